@@ -44,6 +44,8 @@ use startup::{check, open, raft_config};
 
 /// The timeout of a run query to another node, in addition to the query's own wait.
 const RUN_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most that slow links and disks add to a wait.
+const MAX_STRETCH: Duration = Duration::from_secs(3);
 /// How long shutdown waits for the components. Only a hanging disk takes that long, and acknowledged writes are already
 /// durable.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -495,9 +497,10 @@ impl Replica {
         self.node.peers.round_trip(node)
     }
 
-    /// Returns about how long a commit takes, by recent round trips and syncs.
-    pub fn commit_latency(&self) -> Duration {
-        self.node.peers.longest_round_trip() + self.metrics().syncs.typical()
+    /// Lengthens a wait that suits a fast cluster by the measured time of a few commits.
+    pub fn stretched(&self, wait: Duration) -> Duration {
+        let commit = self.node.peers.longest_round_trip() + self.metrics().syncs.typical();
+        wait + (commit * 6).min(MAX_STRETCH)
     }
 
     pub fn clock(&self) -> &Clock {

@@ -45,7 +45,7 @@ impl Auth {
         if let Some(state) = &self.0
             && replica.levels().current() >= Level::BASELINE
         {
-            let _ = seam::timeout(FINAL_FLUSH_TIMEOUT, state.flush_audit(replica, false)).await;
+            let _ = seam::timeout(replica.stretched(FINAL_FLUSH_TIMEOUT), state.flush_audit(replica, false)).await;
         }
     }
 

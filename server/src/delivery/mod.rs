@@ -283,7 +283,7 @@ impl Dispatcher {
     /// Starts draining. If other nodes are up, the dispatcher waits for its shards to move to them.
     fn drain(&mut self) -> Result<(), StoreError> {
         let others = self.replica.store().view().nodes()?.iter().any(|node| node.up && node.id != self.config.node);
-        let timeout = if others { SHARD_MOVE_TIMEOUT } else { Duration::ZERO };
+        let timeout = if others { self.replica.stretched(SHARD_MOVE_TIMEOUT) } else { Duration::ZERO };
         let draining = Draining { owns_shards: self.owns_shards()?, deadline: self.clock.instant() + timeout };
         let (in_flight, queued) = (self.in_flight.len(), self.queues.queued());
         tracing::info!(in_flight, queued, owns_shards = draining.owns_shards, "draining");

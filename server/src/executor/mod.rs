@@ -433,7 +433,11 @@ impl Executor {
         let service = self.service.clone();
         self.calls.push(Box::pin(async move {
             let principal = Principal::cluster();
-            let result = with_timeout(CALL_TIMEOUT, service.heartbeat(&principal, namespace.clone(), request)).await;
+            let result = with_timeout(
+                service.replica.stretched(CALL_TIMEOUT),
+                service.heartbeat(&principal, namespace.clone(), request),
+            )
+            .await;
             let result = result.map(|response| {
                 let item = response.runs.iter().map(|item| (item.state, item.expires_in.map(Millis::to_std)));
                 runs.iter()
@@ -470,7 +474,10 @@ impl Executor {
             let (service, worker) = (self.service.clone(), self.worker(namespace));
             self.calls.push(Box::pin(async move {
                 // A rejected item means that another node holds the run by now, or that it has ended in another way.
-                let result = with_timeout(CALL_TIMEOUT, service.complete_local(worker, items)).await.map(drop);
+                let result =
+                    with_timeout(service.replica.stretched(CALL_TIMEOUT), service.complete_local(worker, items))
+                        .await
+                        .map(drop);
                 if result.is_err() {
                     service.clock.sleep(RETRY_DELAY).await;
                 }

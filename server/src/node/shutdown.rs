@@ -32,7 +32,9 @@ pub(super) async fn await_peer_status(replica: &Replica) {
     let is_up =
         |peer: &PeerStatus| peer.is_member && clock.instant().saturating_duration_since(peer.last_seen) < RECENTLY_SEEN;
     let is_awaited = |peer: &PeerStatus| peer.last_seen < started_at && is_up(peer);
-    while replica.peer_statuses().values().any(is_awaited) && clock.instant() < started_at + PEER_STATUS_TIMEOUT {
+    while replica.peer_statuses().values().any(is_awaited)
+        && clock.instant() < started_at + replica.stretched(PEER_STATUS_TIMEOUT)
+    {
         clock.sleep(PEER_STATUS_INTERVAL).await;
     }
 }
@@ -53,7 +55,7 @@ pub(super) async fn transfer_leadership(replica: &Replica) {
         .filter_map(|node| node.lag.map(|lag| (node.id, lag)))
         .collect();
     let Some((&to, _)) = up.iter().min_by_key(|(_, lag)| **lag) else { return };
-    match seam::timeout(Duration::from_secs(3), replica.transfer_leader(to)).await {
+    match seam::timeout(replica.stretched(Duration::from_secs(3)), replica.transfer_leader(to)).await {
         Some(Ok(())) => tracing::info!(%to, "leadership transferred"),
         Some(Err(error)) => log_failed_transfer(&error),
         None => tracing::warn!(%to, "the leadership transfer timed out"),

@@ -57,7 +57,10 @@ impl Service {
                 };
                 self.read(namespace, read).await
             };
-            advice = seam::timeout(ADVICE_TIMEOUT, reading).await.and_then(Result::ok).unwrap_or_default();
+            advice = seam::timeout(self.replica.stretched(ADVICE_TIMEOUT), reading)
+                .await
+                .and_then(Result::ok)
+                .unwrap_or_default();
         }
         if !self.auth.is_enabled()
             && steps().any(|step| step.signal.as_ref().is_some_and(|signal| signal.not_by_starter))

@@ -30,6 +30,7 @@ const PREVIOUS_LEADER_GRACE: Duration = Duration::from_millis(200);
 pub(crate) struct Placement {
     node: NodeId,
     previous_leader: Option<NodeId>,
+    previous_leader_grace: Duration,
     /// When this node became leader.
     leader_since: Instant,
     /// Only one change is in flight at a time, so that each is computed from the tables that the last one left.
@@ -50,6 +51,7 @@ impl Placement {
         Self {
             node,
             previous_leader,
+            previous_leader_grace: PREVIOUS_LEADER_GRACE,
             leader_since: now,
             in_flight: false,
             stale: true,
@@ -86,6 +88,7 @@ impl Placement {
         }
         let replica = &context.replica;
         let now = context.clock.instant();
+        self.previous_leader_grace = replica.stretched(PREVIOUS_LEADER_GRACE).min(replica.lost_after());
         let lost = self.find_lost(&self.peer_statuses(replica, now), replica.lost_after(), now);
         // Grant leases to the nodes that are up in the tables, except the lost one.
         let holders = self.nodes.iter().filter(|node| node.up && Some(node.id) != lost);
@@ -258,7 +261,7 @@ impl Placement {
         let is_lost = |node: NodeId| {
             let never_seen = peers.get(&node).is_none_or(|peers| peers.incarnation == 0);
             let is_previous_leader = Some(node) == self.previous_leader && never_seen;
-            self.silence(peers, node, now) > if is_previous_leader { PREVIOUS_LEADER_GRACE } else { lost_after }
+            self.silence(peers, node, now) > if is_previous_leader { self.previous_leader_grace } else { lost_after }
         };
         self.nodes.iter().filter(|node| node.up).map(|node| node.id).find(|node| is_lost(*node))
     }

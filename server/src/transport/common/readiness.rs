@@ -34,9 +34,7 @@ pub async fn check_ready(api: &Api) -> ServiceResult<()> {
     }
     let leader_responds = api.service.replica.status().leader.is_some();
     let timeout = if leader_responds { READY_TIMEOUT } else { READY_TIMEOUT_SILENT_LEADER };
-    // A read may wait for the one before it, here and at the leader.
-    let timeout = timeout + api.service.replica.commit_latency().min(READY_TIMEOUT) * 8;
-    match seam::timeout(timeout, api.service.replica.read_barrier()).await {
+    match seam::timeout(api.service.replica.stretched(timeout), api.service.replica.read_barrier()).await {
         Some(Ok(())) if is_registered(&api.service.replica) => Ok(()),
         Some(Ok(())) => not_ready("this node is new, and the leader has not registered it yet"),
         Some(Err(error)) => not_ready(&error.to_string()),
