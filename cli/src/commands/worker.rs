@@ -99,6 +99,7 @@ mod tests {
             order: WorkerOrder::Work,
             claims: Vec::new(),
             next_claim: 0,
+            spares_backups: Default::default(),
             lost_after: Trailing(None),
             weak_after: Trailing(None),
             other_queues: Trailing(None),

@@ -2,8 +2,8 @@
 
 use campanile_model::{
     Authenticated, BACKUP_QUEUE, Code, Command, DeleteTask, PauseTask, Rejection, ResumeTask, RetrySteps, Right,
-    Rights, RunId, RunSource, TaskName, TaskState, Timestamp, TriggerTask, WorkflowAction, WorkflowCommand,
-    parse_private_queue,
+    Rights, Rule, RunId, RunSource, TaskName, TaskState, Timestamp, TriggerTask, WorkerName, WorkerOrder,
+    WorkflowAction, WorkflowCommand, parse_node_worker, parse_private_queue,
 };
 use campanile_seam::{planted, sometimes};
 use campanile_store::{StoreResult, View};
@@ -42,6 +42,18 @@ impl Auth {
         check_command(view, &rights, command)
     }
 
+    /// Exempts backups from an order to a node's worker, unless its actor may stop them.
+    pub fn limit_order(&self, view: &View, now: Timestamp, command: &mut Command) {
+        if let (Some(state), Command::By(acting)) = (&self.0, command)
+            && let Authenticated { by, command: Command::OrderWorker { worker, spares_backups, order } } = &mut **acting
+        {
+            let allowed =
+                state.rights(view, now, by).and_then(|rights| principal::check(&rights, Right::Cluster, None));
+            spares_backups.0 =
+                allowed.is_err() && stops_a_node(worker, *order) && view.level().has(Rule::OrdersSpareBackups);
+        }
+    }
+
     /// Checks that an authenticated caller still has a permission: its token may have been revoked, or its roles
     /// changed.
     pub fn reauthorize(
@@ -59,6 +71,10 @@ impl Auth {
 
         principal::check(&state.rights(view, now, by.actor())?, right, namespace)
     }
+}
+
+fn stops_a_node(worker: &WorkerName, order: WorkerOrder) -> bool {
+    order != WorkerOrder::Work && parse_node_worker(&worker.name).is_some()
 }
 
 /// Returns whether a command starts, changes or stops backups. Each new one may delete an older one.
@@ -84,6 +100,7 @@ fn concerns_backups(view: &View, command: &Command) -> StoreResult<bool> {
         | Command::ResumeTask(ResumeTask { task, .. })
         | Command::ResumeSkipping(ResumeTask { task, .. })
         | Command::DeleteTask(DeleteTask { task, .. })
+        | Command::CancelBackfill { task, .. }
         | Command::TriggerTask(TriggerTask { task, .. }) => is_named(&task.namespace, &task.name),
         Command::StartBackfill(start) => is_named(&start.task.namespace, &start.task.name),
         Command::StartRun(start) => match &start.what {
@@ -92,7 +109,15 @@ fn concerns_backups(view: &View, command: &Command) -> StoreResult<bool> {
         },
         Command::RetryRun(retry) => is_run(&retry.namespace, retry.run),
         Command::Workflow(command) => is_run(&command.namespace, command.run),
-        Command::CancelRun { namespace, run } | Command::StopRun { namespace, run, .. } => is_run(namespace, *run),
+        Command::CancelRun { namespace, run }
+        | Command::StopRun { namespace, run, .. }
+        | Command::RescheduleRun { namespace, run, .. }
+        | Command::PrioritizeRun { namespace, run, .. }
+        | Command::RetryNow { namespace, run } => is_run(namespace, *run),
+        Command::OrderWorker { worker, order, .. } if !view.level().has(Rule::OrdersSpareBackups) => {
+            Ok(stops_a_node(worker, *order)
+                && view.backup_tasks()?.iter().any(|task| task.namespace == worker.namespace))
+        }
         Command::PutQueue { queue, .. } | Command::DeleteQueue { queue, .. } => Ok(queue == BACKUP_QUEUE),
         Command::PutCalendar { namespace, name, .. } => {
             let tasks = view.backup_tasks()?.into_iter().filter(|task| task.namespace == *namespace);

@@ -11,7 +11,7 @@ use campanile_model::api::RetryAsked;
 use campanile_model::{
     Claim, Code, Command, Complete, CompleteItem, Completion, Covered, FireItem, HttpTarget, Idempotency, Json, Level,
     Millis, PreparedPut, PutMode, PutTask, Rejection, Restored, RetryRun, Rule, RunContext, RunSource, Schedule,
-    StartRun, Target, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, WorkerOrder, limits, templates,
+    StartRun, Target, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, limits, templates,
 };
 use campanile_raft::{Prepare, Prepared};
 use campanile_seam::{knob, planted};
@@ -323,6 +323,7 @@ impl Prepare for Preparer {
         let (mut ready, mut rejected) = (Vec::with_capacity(commands.len() + 1), Vec::new());
         for (index, mut command) in commands.into_iter().enumerate() {
             let allowed = self.access.authorize(view, time, &command);
+            self.access.limit_order(view, time, &mut command);
             let prepared = allowed.and_then(|()| self.prepare_command(&mut proposal, &mut command));
             match prepared {
                 Ok(()) => ready.push(command),
@@ -399,7 +400,7 @@ pub(crate) fn reject_empty_claim(view: &View, time: Timestamp, claim: &Claim) ->
     if id.as_ref().is_some_and(|id| worker_row.as_ref().is_some_and(|row| row.claims.contains(id))) {
         return Ok(());
     }
-    let may_work = worker_row.is_none_or(|row| row.order == WorkerOrder::Work);
+    let may_work = worker_row.is_none_or(|row| queues.iter().all(|queue| row.may_claim_from(queue)));
     for queue in queues.iter().filter(|_| may_work) {
         let claimable = view.claimable(&worker.namespace, queue, Some(&about.labels), time);
         // `apply` rejects the claim if the queue does not exist.

@@ -8,8 +8,7 @@ use campanile_model::api::{EndedRun, Why, WhyView};
 use campanile_model::{
     Admission, AttemptResult, BlockedOn, Code, Concurrency, EXCLUDED_HANDLERS_LABEL, EXCLUDED_NODES_LABEL, EXEC_QUEUE,
     HANDLER_QUEUE, Labels, NodeId, OnEndState, QueueBinding, QueueStage, Run, RunId, RunPolicyState, RunState,
-    TaskName, TaskSpec, Timestamp, WorkerName, WorkerOrder, effective_wait_start, excluded_nodes, labels_match, limits,
-    templates,
+    TaskName, TaskSpec, Timestamp, WorkerName, effective_wait_start, excluded_nodes, labels_match, limits, templates,
 };
 use campanile_raft::RunQuery;
 use campanile_store::{RunBlob, View, WorkerQuery};
@@ -453,7 +452,7 @@ fn describe_no_workers(
             }
             // A node's load holds back only its commands.
             match row.about.busy().filter(|_| queue == EXEC_QUEUE || !queue.starts_with('@')) {
-                _ if row.order != WorkerOrder::Work => inactive.push(name),
+                _ if !row.may_claim_from(queue) => inactive.push(name),
                 Some(reason) => busy.push(format!("{name} ({reason})")),
                 None => return Ok(None),
             }

@@ -50,7 +50,11 @@ impl Service {
             WorkerOrder::Work => &op::RESUME_WORKER,
         };
         self.authorize(operation, by, Some(&worker.namespace)).await?;
-        self.write(by, Command::OrderWorker { worker: worker.clone(), order: mode }).await?;
+        self.write(
+            by,
+            Command::OrderWorker { worker: worker.clone(), spares_backups: Default::default(), order: mode },
+        )
+        .await?;
         self.barrier(Consistency::Linearizable).await?;
         let row = self.view().worker(&worker)?;
         let gone =

@@ -49,6 +49,7 @@ fn worker_row() -> WorkerState {
         order: WorkerOrder::Work,
         claims: Vec::new(),
         next_claim: 0,
+        spares_backups: Default::default(),
         lost_after: Trailing(None),
         weak_after: Trailing(None),
         other_queues: Trailing(None),

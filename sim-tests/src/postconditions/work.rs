@@ -50,7 +50,7 @@ pub(super) fn check(step: &Step) {
             });
         }
         (Command::ForgetWorkers { workers }, _) => workers.iter().for_each(|name| check_forgotten(step, name)),
-        (Command::OrderWorker { worker: name, order }, _) => {
+        (Command::OrderWorker { worker: name, order, .. }, _) => {
             let is_new = step.before.workers.get(name).is_some_and(|row| row.order != *order);
             let is_announced = !is_new || step.written.effects.contains(&Hint::WorkerModeSet);
             let holds = worker(step, name).is_some_and(|row| row.order == *order);

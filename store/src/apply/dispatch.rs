@@ -43,7 +43,9 @@ impl<'a> Apply<'a> {
             Command::ForgetDead { namespace, runs } => self.purge_dead_letters(namespace, runs),
             Command::HearWorkers { workers } => self.handle_touch_workers(workers),
             Command::ForgetWorkers { workers } => self.expire_workers(workers),
-            Command::OrderWorker { worker, order } => self.set_worker_mode(worker, *order),
+            Command::OrderWorker { worker, spares_backups, order } => {
+                self.set_worker_mode(worker, *order, *spares_backups)
+            }
             Command::StartRun(start) => self.handle_start_run(start),
             Command::StopRun { namespace, run, within } => self.handle_stop_run(namespace, *run, *within),
             Command::PrioritizeRun { namespace, run, priority } => self.prioritize_run(namespace, *run, *priority),

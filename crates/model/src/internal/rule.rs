@@ -140,6 +140,8 @@ rules! {
     V18 {
         /// An event that comes too late to withdraw a match does not hide one that a source reads after it.
         OverdueMatchesListen,
+        /// A node's worker goes on writing backups if the caller who paused it may not stop them.
+        OrdersSpareBackups,
     }
 }
 

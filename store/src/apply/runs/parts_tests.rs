@@ -191,7 +191,7 @@ fn broadcast_has_a_part_for_each_available_worker() {
         [("a", "eu", "mail"), ("b", "eu", "mail"), ("c", "eu", "post"), ("d", "us", "mail"), ("e", "eu", "mail")];
     let workers = workers.map(|(name, zone, queue)| (worker(name), about(zone, queue)));
     m.run(Command::HearWorkers { workers: workers.to_vec() });
-    m.run(Command::OrderWorker { worker: worker("e"), order: WorkerOrder::Pause });
+    m.run(Command::OrderWorker { worker: worker("e"), spares_backups: Default::default(), order: WorkerOrder::Pause });
     let parent = m.trigger("a");
     assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
     let parts = parts_of(&m, parent);

@@ -302,7 +302,7 @@ mod tests {
             Command::Claim(Box::new(Claim { worker: by(), ..claim_of("w", None, 1) })),
             Command::Beat(Box::new(Beat { worker: by(), lines: Vec::new() })),
             Command::Complete(Box::new(Complete { worker: by(), lines: Vec::new() })),
-            Command::OrderWorker { worker: by(), order: WorkerOrder::Pause },
+            Command::OrderWorker { worker: by(), spares_backups: Default::default(), order: WorkerOrder::Pause },
             Command::SetQuota { namespace: namespace(), quota: Quota::default() },
             Command::SetNetworks { namespace: namespace(), networks: NetworkRules::default() },
             delete("other", true),
@@ -446,7 +446,7 @@ mod tests {
             Command::Claim(Box::new(claim)),
             Command::Beat(Box::new(Beat { worker: worker(), lines: Vec::new() })),
             Command::Complete(Box::new(Complete { worker: worker(), lines: Vec::new() })),
-            Command::OrderWorker { worker: worker(), order: WorkerOrder::Pause },
+            Command::OrderWorker { worker: worker(), spares_backups: Default::default(), order: WorkerOrder::Pause },
             Command::DeleteQueue { namespace: namespace(), queue: "mail".into() },
             Command::DeleteSecret { namespace: namespace(), name: "s".into() },
         ];

@@ -296,7 +296,11 @@ fn record_transcript() -> Transcript {
         "The rest is garbage-collected in small batches",
         90_000,
         vec![
-            Command::OrderWorker { worker: worker("w1"), order: WorkerOrder::Drain },
+            Command::OrderWorker {
+                worker: worker("w1"),
+                spares_backups: Default::default(),
+                order: WorkerOrder::Drain,
+            },
             Command::ForgetWorkers { workers: vec![worker("w1"), worker("w2")] },
             Command::DeleteQueue { namespace, queue },
             Command::TrimTimers { before: at(90_000) },

@@ -434,7 +434,9 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             }
             Command::RetryRun(Box::new(RetryRun { namespace, run: run.id, payload, idempotency: None }))
         }
-        Step::SetWorkerMode(order) => Command::OrderWorker { worker: worker("w1"), order },
+        Step::SetWorkerMode(order) => {
+            Command::OrderWorker { worker: worker("w1"), spares_backups: Default::default(), order }
+        }
         Step::TouchWorkers => {
             let workers = vec![(worker("w1"), AboutWorker::default())];
             Command::HearWorkers { workers }

@@ -11,8 +11,8 @@ use campanile_model::codec::Trailing;
 use campanile_model::{
     Beat, Claim, ClaimReply, ClaimRow, Code, Complete, CompleteItem, CompleteReply, Completion, Delivery,
     HeartbeatItem, HeartbeatReply, Json, Lease, LeasedRun, Millis, NodeId, Outcome, QueueBinding, QueueStage, Reply,
-    Rule, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp, Token, WorkerName, WorkerOrder,
-    limits, parse_private_queue,
+    Rule, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp, Token, WorkerName, limits,
+    parse_private_queue,
 };
 use campanile_seam::{knob, planted, sometimes};
 
@@ -43,7 +43,7 @@ impl Apply<'_> {
             reply.runs = self.replay_claim(&previous, &mut expiries)?;
             sometimes!(ClaimAnsweredAgain, !reply.runs.is_empty());
         }
-        if reply.runs.is_empty() && worker.order == WorkerOrder::Work {
+        if reply.runs.is_empty() && claim.queues.iter().all(|queue| worker.may_claim_from(queue)) {
             self.claim_new_runs(claim, max, &mut reply, &mut expiries)?;
             if !reply.runs.is_empty() {
                 self.store_claim(&claim.worker, &mut worker, id, &reply.runs);

@@ -307,7 +307,9 @@ fn failed_run_is_a_dead_letter_until_retried_or_purged() {
 #[test]
 fn paused_or_draining_worker_gets_no_new_runs() {
     let (mut m, runs) = machine_with_runs(3);
-    let order = |m: &mut Machine, name: &str, order| m.run(Command::OrderWorker { worker: worker(name), order });
+    let order = |m: &mut Machine, name: &str, order| {
+        m.run(Command::OrderWorker { worker: worker(name), spares_backups: Default::default(), order })
+    };
     assert_eq!(code(&order(&mut m, "w", WorkerOrder::Pause)), Some(Code::WorkerNotFound));
     let first = m.claim(claim_of("w", Some("1"), 1));
     for mode in [WorkerOrder::Pause, WorkerOrder::Drain] {

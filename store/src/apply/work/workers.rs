@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::codec::Trailing;
+use campanile_model::codec::{Marked, Trailing};
 use campanile_model::{
     AboutWorker, ClaimRow, Code, LeasedRun, Millis, Partition, Reply, WorkerName, WorkerOrder, WorkerState, limits,
     parse_node_worker,
@@ -53,6 +53,7 @@ impl Apply<'_> {
             order: WorkerOrder::default(),
             claims: Vec::new(),
             next_claim: 0,
+            spares_backups: Default::default(),
             lost_after: Trailing(None),
             weak_after: Trailing(None),
             other_queues: Trailing(None),
@@ -179,13 +180,18 @@ impl Apply<'_> {
         Ok(Reply::Lines { done })
     }
 
-    pub fn set_worker_mode(&mut self, worker: &WorkerName, order: WorkerOrder) -> ApplyResult {
+    pub fn set_worker_mode(
+        &mut self,
+        worker: &WorkerName,
+        order: WorkerOrder,
+        spares_backups: Marked<bool>,
+    ) -> ApplyResult {
         self.check_namespace(&worker.namespace)?;
         let Some(stored) = schema::worker(&self.read(), &self.worker_key(worker))? else {
             return reject(Code::WorkerNotFound, format!("no worker {:?} was seen in the last day", worker.name));
         };
-        if stored.order != order {
-            self.put_worker(worker, &WorkerState { order, ..stored });
+        if (stored.order, stored.spares_backups) != (order, spares_backups) {
+            self.put_worker(worker, &WorkerState { order, spares_backups, ..stored });
             self.emit(Effect::WorkerModeChanged { worker: worker.clone() });
         }
         Ok(Reply::Done)
@@ -438,7 +444,10 @@ mod tests {
         m.run(put_queue(None));
         m.claim(claim_of("w", None, 1));
         let effect_counts = [WorkerOrder::Pause, WorkerOrder::Pause, WorkerOrder::Work].map(|order| {
-            assert_eq!(m.run(Command::OrderWorker { worker: worker("w"), order }), Reply::Done);
+            assert_eq!(
+                m.run(Command::OrderWorker { worker: worker("w"), spares_backups: Default::default(), order }),
+                Reply::Done
+            );
             m.effects.len()
         });
         assert_eq!(effect_counts, [1, 0, 1]);

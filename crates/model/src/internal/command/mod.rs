@@ -174,6 +174,8 @@ pub enum Command {
     /// Sets a worker's mode: pause, drain or work.
     OrderWorker {
         worker: WorkerName,
+        /// Set by the leader. See [`crate::WorkerState::spares_backups`].
+        spares_backups: crate::codec::Marked<bool>,
         order: WorkerOrder,
     },
     StartRun(Box<StartRun>),

@@ -129,6 +129,8 @@ pub struct WorkerState {
     /// When the worker was last seen, accurate to a few seconds.
     pub heard_at: Timestamp,
     pub about: AboutWorker,
+    /// The order does not apply to backups, because its caller lacked the permission `cluster`.
+    pub spares_backups: crate::codec::Marked<bool>,
     pub order: WorkerOrder,
     /// A ring of the ids of the worker's latest claims, at most [`crate::base::limits::CLAIMS_REMEMBERED`]. A claim without
     /// an id has an empty string. Each slot has a [`ClaimRow`] with its runs.
@@ -145,6 +147,12 @@ pub struct WorkerState {
 }
 
 impl WorkerState {
+    /// Returns whether the worker's order lets it claim from a queue.
+    pub fn may_claim_from(&self, queue: &str) -> bool {
+        let shared = crate::parse_private_queue(queue).map_or(queue, |(shared, _)| shared);
+        self.order == WorkerOrder::Work || (*self.spares_backups && shared == crate::BACKUP_QUEUE)
+    }
+
     /// Returns how long the worker may be silent before it loses its runs.
     pub fn lost_after(&self) -> Millis {
         self.lost_after.as_deref().copied().unwrap_or(limits::WORKER_LOST_AFTER)
