@@ -16,6 +16,7 @@ mod retention;
 mod row_counts;
 mod run_index;
 mod scrub;
+mod storage;
 mod versions;
 mod workflows;
 

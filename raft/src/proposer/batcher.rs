@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use campanile_model::{Code, Command, Entry, Rejection, Reply, Timestamp};
+use campanile_model::{Code, Command, Entry, Rejection, Reply, Timestamp, limits};
 use campanile_seam::knob;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -67,12 +67,13 @@ struct InFlight {
 struct Draft {
     commands: Vec<Command>,
     weight: usize,
+    copied_bytes: usize,
     jobs: Vec<(Job, Range<usize>)>,
 }
 
 impl Draft {
     fn new() -> Self {
-        Self { commands: Vec::new(), weight: 0, jobs: Vec::new() }
+        Self { commands: Vec::new(), weight: 0, copied_bytes: 0, jobs: Vec::new() }
     }
 
     fn add(&mut self, job: Job, prepared: Prepared, weight: usize) {
@@ -235,10 +236,13 @@ impl Batcher {
                 job.refuse(ProposeResponse::Rejected(Rejection::new(Code::LimitExceeded, message)));
                 continue;
             }
-            if draft.weight + weight > ENTRY_WEIGHT {
+            // A failed read stops the node.
+            let copied_bytes: usize = prepared.commands.iter().flat_map(|command| view.copied_bytes(command)).sum();
+            if draft.weight + weight > ENTRY_WEIGHT || draft.copied_bytes + copied_bytes > limits::COPIED_BYTES {
                 let full = std::mem::replace(&mut draft, Draft::new());
                 self.append(full, time, term).await;
             }
+            draft.copied_bytes += copied_bytes;
             draft.add(job, prepared, weight);
         }
         self.append(draft, time, term).await;

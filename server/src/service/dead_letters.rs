@@ -215,12 +215,7 @@ impl Service {
             RetryRun { namespace, run, payload, idempotency: idempotency.as_ref().map(key_for_run) }
         };
         let commands = runs.into_iter().map(|run| self.replay_command(retry(run))).collect();
-        let replies = match self.write_all(by, commands).await {
-            // A batch returns a rejection for each item, but a single command fails the whole proposal. Report an
-            // invalid payload the same way in both cases.
-            Err(ServiceError(rejection)) if rejection.code == Code::InvalidField => vec![Reply::Rejected(rejection)],
-            replies => replies?,
-        };
+        let replies = self.write_in_steps(by, commands).await?;
         for (run, reply) in letters.iter_mut().filter(|run| is_pending(run)).zip(replies) {
             match reply {
                 Reply::Run(reply) => run.replayed_as = Some(reply.run),

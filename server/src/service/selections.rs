@@ -74,11 +74,7 @@ impl Service {
         if dry_run || commands.is_empty() {
             return Ok((items, next));
         }
-        let replies = match self.write_all(by, commands).await {
-            // The leader rejects a proposal of a single command as a whole.
-            Err(ServiceError(rejection)) if rejection.code == Code::InvalidField => vec![Reply::Rejected(rejection)],
-            replies => replies?,
-        };
+        let replies = self.write_in_steps(by, commands).await?;
         for (item, reply) in items.iter_mut().filter(|item| item.code.is_none()).zip(replies) {
             match reply {
                 Reply::Run(started) | Reply::Delayed(started, _) => {

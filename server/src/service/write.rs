@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use campanile_model::api::{Change, Written};
-use campanile_model::{Authenticated, Code, Command, EventAction, EventStep, Level, Rejection, Reply, Rule, Stored};
+use campanile_model::{
+    Authenticated, Code, Command, EventAction, EventStep, Level, Rejection, Reply, Rule, Stored, limits,
+};
 use campanile_raft::{Lane, ReadError, RejectedItems};
 
 use super::Service;
@@ -55,6 +57,32 @@ impl Service {
         }
         tracing::debug!(%by, commands = commands.len(), "proposing a client's write");
         self.propose(Lane::Api, by, commands).await
+    }
+
+    /// Commits independent commands in order, in as many entries as the payloads that they copy need, and returns the
+    /// reply to each. After an error the earlier entries stay committed.
+    pub(super) async fn write_in_steps(&self, by: &Principal, commands: Vec<Command>) -> ServiceResult<Vec<Reply>> {
+        let mut replies = Vec::with_capacity(commands.len());
+        let mut commands = commands.into_iter();
+        while commands.len() > 0 {
+            let mut step = Vec::new();
+            let mut bytes = 0;
+            while bytes + limits::PAYLOAD_BYTES <= limits::COPIED_BYTES
+                && let Some(command) = commands.next()
+            {
+                bytes += self.view().copied_bytes(&command)?;
+                step.push(command);
+            }
+            let is_single = step.len() == 1;
+            match self.write_all(by, step).await {
+                // The leader rejects a proposal of a single command as a whole.
+                Err(ServiceError(rejection)) if is_single && rejection.code == Code::InvalidField => {
+                    replies.push(Reply::Rejected(rejection));
+                }
+                result => replies.extend(result?),
+            }
+        }
+        Ok(replies)
     }
 
     /// Commits a worker's heartbeat or completion. Uses the outcome lane, so that a burst of API writes cannot cost the

@@ -11,6 +11,8 @@ pub const NAMESPACE_BYTES: usize = 64;
 pub const NAMESPACES: usize = 1000;
 /// Bytes of a task's payload as compact JSON.
 pub const PAYLOAD_BYTES: usize = 256 << 10;
+/// Bytes of stored payloads that one log entry copies, to retries or to the parts of a run. More take further entries.
+pub const COPIED_BYTES: usize = 4 << 20;
 /// Schedules of one task.
 pub const SCHEDULES: usize = 16;
 /// Bytes of one schedule's text (cron expression, ISO 8601 repeat, zone name).

@@ -142,6 +142,8 @@ rules! {
         OverdueMatchesListen,
         /// A node's worker goes on writing backups if the caller who paused it may not stop them.
         OrdersSpareBackups,
+        /// An entry creates fewer parts of a run if their definition and payload are large.
+        PartsBoundedByBytes,
     }
 }
 

@@ -278,10 +278,11 @@ impl Apply<'_> {
             && route.as_ref().is_some_and(|route| route.queue == campanile_model::PUBLISH_QUEUE);
         let details = Marked(RunDetails { turn: id.map(|_| turn), has_tagged_id, ..RunDetails::default() });
         id.into_iter().for_each(|id| schema::put_turn(self.overlay, turn, id));
-        let id = id.unwrap_or(turn);
-        if let Some(payload) = payload {
-            schema::put_run_blob(self.overlay, id, RunBlob::Payload, payload);
+        // A delayed job has its id, and has stored its payload under it.
+        if let Some(payload) = payload.filter(|_| id.is_none()) {
+            schema::put_run_blob(self.overlay, turn, RunBlob::Payload, payload);
         }
+        let id = id.unwrap_or(turn);
         Run {
             id,
             task,

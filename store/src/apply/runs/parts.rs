@@ -110,7 +110,12 @@ impl Apply<'_> {
         };
         let (total, _) = run.shards().unwrap_or_default();
         let created = run.parts().map_or(0, |parts| parts.made);
-        let batch = created..total.min(created + knob!(ChildRunsPerEntry, PARTS_AT_ONCE));
+        let mut at_once = knob!(ChildRunsPerEntry, PARTS_AT_ONCE);
+        if self.level().has(Rule::PartsBoundedByBytes) {
+            let part_bytes = spec.bytes() + own_payload.as_ref().map_or(0, |payload| payload.len());
+            at_once = at_once.min(campanile_model::limits::COPIED_BYTES.div_ceil(part_bytes.max(1)) as u32);
+        }
+        let batch = created..total.min(created + at_once);
         let count = batch.len() as u32;
         let mut first = None;
         for index in batch {
