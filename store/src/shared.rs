@@ -1,19 +1,22 @@
 //! State shared by the store and its single writer: the open database and its applied index.
 
 use std::ops::Bound;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use campanile_model::Partition;
 use campanile_seam::planted;
 
 use crate::database::Database;
-use crate::engine::{Batch, Disk};
+use crate::engine::{Batch, Disk, Family, Op};
 use crate::error::{StoreError, StoreResult};
 use crate::read_errors::ReadErrorReporter;
 use crate::schema::{self, Globals};
 use crate::snapshot::{Generation, ReceivedSnapshot, Snapshots};
 use crate::view::View;
+
+/// The families that hold payloads and outputs.
+pub(crate) const LARGE_FAMILIES: [Family; 3] = [schema::RUNS, schema::SPECS, schema::STEPS];
 
 /// State shared by the store, its applier and its views.
 pub(crate) struct Shared {
@@ -25,6 +28,8 @@ pub(crate) struct Shared {
     pub current: Mutex<Current>,
     /// Whether the single [`crate::Applier`] exists.
     pub applier_taken: AtomicBool,
+    /// See [`crate::Store::unreclaimed_rows`].
+    pub unreclaimed_rows: AtomicU64,
 }
 
 /// The open database and its applied index. One lock guards both, so that a view's index always matches its rows.
@@ -86,7 +91,13 @@ impl Shared {
             assert!(Arc::ptr_eq(&current.database, database), "a snapshot was installed while a batch was written");
             current.view()
         };
+        let deleted = batch
+            .ops
+            .iter()
+            .filter(|op| !matches!(op, Op::Put { .. }) && LARGE_FAMILIES.contains(&op.family()))
+            .count();
         database.engine().write(batch)?;
+        self.unreclaimed_rows.fetch_add(deleted as u64, Ordering::Relaxed);
         let mut current = self.current();
         current.index = index;
         current.globals = globals;

@@ -10,7 +10,7 @@ use crate::engine::{Disk, Statistic};
 use crate::error::{StoreError, StoreResult};
 use crate::read_errors::ReadErrorReporter;
 use crate::schema::{self};
-use crate::shared::{Current, Shared};
+use crate::shared::{Current, LARGE_FAMILIES, Shared};
 use crate::snapshot::{IncomingSnapshot, Manifest, Snapshot, Snapshots};
 use crate::view::View;
 
@@ -27,7 +27,14 @@ impl Store {
         let current = Mutex::new(Current::open(partition, generation, ReadErrorReporter::default())?);
         let applier_taken = AtomicBool::new(false);
         Ok(Self {
-            shared: Arc::new(Shared { disk, snapshots, snapshot_lock: Mutex::default(), current, applier_taken }),
+            shared: Arc::new(Shared {
+                disk,
+                snapshots,
+                snapshot_lock: Mutex::default(),
+                current,
+                applier_taken,
+                unreclaimed_rows: 0.into(),
+            }),
         })
     }
 
@@ -63,6 +70,19 @@ impl Store {
     /// Starts receiving a snapshot onto a disk whose state is not open, and may be unreadable.
     pub fn receive_replacement(disk: Arc<dyn Disk>, manifest: Manifest) -> StoreResult<IncomingSnapshot> {
         Snapshots::receive_replacement(disk, &schema::FAMILIES, manifest)
+    }
+
+    /// Returns how many rows of runs, steps and definitions were deleted since the last [`Self::reclaim`].
+    pub fn unreclaimed_rows(&self) -> u64 {
+        self.shared.unreclaimed_rows.load(Ordering::Relaxed)
+    }
+
+    /// Frees the space of those rows now. Blocks.
+    pub fn reclaim(&self) -> StoreResult<()> {
+        self.shared.unreclaimed_rows.store(0, Ordering::Relaxed);
+        // The files of a snapshot are links to the old ones.
+        self.release_snapshots_before(u64::MAX);
+        Ok(self.shared.database().engine().compact(&LARGE_FAMILIES)?)
     }
 
     /// Returns the statistics of the open database.

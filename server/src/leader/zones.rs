@@ -1,4 +1,4 @@
-//! Records a node's zone and API address in the log, and moves leadership to the preferred zone.
+//! Records what a node reports about itself in the log, and moves leadership to the preferred zone.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use crate::leader::leading::while_leading;
 
 /// The intervals, in heartbeat intervals of the nodes.
 const CHECK_INTERVAL: u32 = 4;
+const RECHECK_INTERVAL: u32 = 40;
 const PAUSE_AFTER_TRANSFER: u32 = 120;
 /// A node gets the leadership after this many consecutive checks have found it healthy.
 const HEALTHY_CHECKS: u32 = 5;
@@ -44,22 +45,27 @@ async fn run_with(replica: &Replica, info: NodeInfo, beat: Duration) -> StoreRes
     }
 }
 
-/// Writes what the node reports to the log, and the part that needs level 17 once the cluster has reached it.
+/// Keeps the log's record of the node equal to what it reports, as far as the feature level allows.
 async fn record(replica: &Replica, info: &NodeInfo, beat: Duration) -> StoreResult<()> {
     let node = replica.node_id();
     loop {
         let level = replica.levels().current();
-        let info =
-            NodeInfo { commands: info.commands.clone().filter(|_| level.has(Rule::NodeCommands)), ..info.clone() };
-        let mut is_recorded = replica.store().view().named("", &node.to_string())?.as_ref() == Some(&info);
+        let stored = replica.store().view().named::<NodeInfo>("", &node.to_string())?;
+        let has_health = level.has(Rule::NodeHealth);
+        let info = NodeInfo {
+            commands: info.commands.clone().filter(|_| level.has(Rule::NodeCommands)),
+            disk_full: info.disk_full && has_health,
+            labels: info.labels.clone().filter(|_| has_health),
+            ..info.clone()
+        };
+        let mut is_recorded = stored.as_ref() == Some(&info);
         if !is_recorded && level.has(Rule::NodeInfo) && replica.status().leader.is_some() && !replica.is_removed() {
             let step = Box::new(ClusterStep::SetNode { node, info });
-            is_recorded = replica.propose(Lane::Api, vec![Command::ClusterStep(step)]).await.is_ok();
+            // A full disk must not wait behind the writes that fill it.
+            is_recorded = replica.propose(Lane::Outcome, vec![Command::ClusterStep(step)]).await.is_ok();
         }
-        if is_recorded && level.has(Rule::NodeCommands) {
-            return Ok(());
-        }
-        replica.clock().sleep(beat).await;
+        // An earlier report may still be on its way to this node's state, so the record is never final.
+        replica.clock().sleep(if is_recorded && has_health { beat * RECHECK_INTERVAL } else { beat }).await;
     }
 }
 

@@ -1,8 +1,7 @@
-//! Updates a node's gauges by polling, samples its load, and tracks whether the disk is too full for writes.
+//! Updates a node's gauges by polling, and samples its load.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_model::api::{LoadSample, NodeLoad};
@@ -10,7 +9,6 @@ use campanile_model::{NodeId, Timestamp, limits};
 use campanile_raft::Replica;
 use campanile_seam::Clock;
 use campanile_store::StoreError;
-use campanile_store::engine::Disk;
 
 use crate::service::{TIME_AHEAD_TOLERANCE, time_ahead};
 use crate::telemetry::metrics::Metrics;
@@ -18,19 +16,11 @@ use crate::telemetry::runs::MAX_NAMESPACES;
 
 /// Maximum sources with their own metrics.
 const MAX_SOURCES: usize = 1000;
-/// How often the gauges and the disk's free space are refreshed.
+/// How often the gauges are refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps gauges current, and refuses writes while the disk is nearly full.
-pub async fn watch(
-    node: NodeId,
-    replica: Replica,
-    disk: Arc<dyn Disk>,
-    clock: Clock,
-    metrics: Arc<Metrics>,
-    disk_full: Arc<AtomicBool>,
-    min_free_bytes: u64,
-) -> Result<(), StoreError> {
+/// Keeps gauges current.
+pub async fn watch(node: NodeId, replica: Replica, clock: Clock, metrics: Arc<Metrics>) -> Result<(), StoreError> {
     let (mut was_frozen, mut counted) = (false, [0; 3]);
     loop {
         let totals = [&metrics.decisions, &metrics.all_attempts, &metrics.all_requests].map(|counter| counter.get());
@@ -72,32 +62,6 @@ pub async fn watch(
         metrics.events.set_inboxes(inboxes);
         metrics.events.set_sources(view.all_named(None)?.into_iter().take(MAX_SOURCES));
         metrics.set_namespaces(namespaces.into_iter());
-        match disk.space() {
-            Ok(space) => {
-                metrics.disk_free_bytes.set(i64::try_from(space.free_bytes).unwrap_or(i64::MAX));
-                let full = space.free_bytes < min_free_bytes;
-                metrics.disk_full.set(i64::from(full));
-                replica.update_load(|load| {
-                    (load.disk_free_bytes, load.disk_total_bytes) = (space.free_bytes, space.total_bytes);
-                    load.disk_full = full;
-                });
-                if disk_full.swap(full, Ordering::Relaxed) != full {
-                    if full {
-                        tracing::error!(
-                            free_bytes = space.free_bytes,
-                            min_free_bytes,
-                            "disk nearly full: new tasks and triggers are refused"
-                        );
-                    } else {
-                        tracing::info!(
-                            free_bytes = space.free_bytes,
-                            "the disk has free space again: writes are accepted"
-                        );
-                    }
-                }
-            }
-            Err(error) => tracing::warn!(%error, "the disk's free space cannot be read"),
-        }
         clock.sleep(REFRESH_INTERVAL).await;
     }
 }

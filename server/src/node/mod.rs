@@ -3,6 +3,7 @@
 
 pub(crate) mod bind_check;
 mod config;
+mod disk;
 mod fd_budget;
 mod gauges;
 mod reload;

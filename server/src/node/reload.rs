@@ -18,7 +18,7 @@ pub(super) struct Reloadable {
 impl Reloadable {
     pub fn new(config: &NodeConfig) -> Self {
         let (api, preferred_zone) = (config.replica.api_advertise.clone(), config.preferred_zone.clone());
-        let info = watch::Sender::new(NodeInfo { api, zone: None, preferred_zone, commands: None });
+        let info = watch::Sender::new(NodeInfo { api, preferred_zone, ..NodeInfo::default() });
         let settings = Self { delivery_weight: Arc::default(), executor: watch::Sender::default(), info };
         settings.set(config);
         settings
@@ -28,6 +28,7 @@ impl Reloadable {
         self.delivery_weight.store(*delivery_weight, Ordering::Relaxed);
         self.info.send_modify(|info| {
             info.zone = labels.get(ZONE_LABEL).cloned();
+            info.labels = Some(labels.clone());
             info.commands = Some(commands.as_ref().map_or_else(AllowedCommands::default, |commands| AllowedCommands {
                 programs: commands.rules.programs.clone(),
                 shell: commands.rules.shell,

@@ -184,15 +184,15 @@ impl Node {
             "zones",
             crate::leader::zones::run(replica.clone(), settings.info.subscribe(), config.replica.timing.beat),
         );
-        let gauges = gauges::watch(
-            node,
-            replica.clone(),
-            disk,
-            clock.clone(),
-            metrics.clone(),
-            disk_full.clone(),
-            config.min_free_disk_bytes,
-        );
+        let gauges = gauges::watch(node, replica.clone(), clock.clone(), metrics.clone());
+        let disk_watcher = super::disk::DiskWatcher {
+            replica: replica.clone(),
+            metrics: metrics.clone(),
+            is_full: disk_full.clone(),
+            info: settings.info.clone(),
+            min_free_bytes: config.min_free_disk_bytes,
+        };
+        start(&leading, supervisor, "disk", disk_watcher.run());
         let certificates = Certificates::new(config.tls.clone(), config.replica.tls.clone());
         let (watched, watch_clock) = (certificates.clone(), clock.clone());
         start(&leading, supervisor, "certificates", async move { watched.watch(watch_clock).await });

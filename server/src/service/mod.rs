@@ -43,6 +43,7 @@ mod read;
 mod references;
 mod rejects;
 mod resume;
+mod room;
 mod runs;
 mod scan_limiter;
 mod secrets;
@@ -123,8 +124,9 @@ pub struct Inner {
     rotated_to: Mutex<Option<(String, u64)>>,
     pub clock: Clock,
     pub plans: Arc<PlanCache>,
-    /// Set while free disk space is below the minimum. See [`adds_data`].
+    /// Set while free disk space is below the minimum.
     pub disk_full: Arc<AtomicBool>,
+    full_voters: room::FullVoters,
     rate_limiter: RateLimiter,
     scan_limiter: ScanLimiter,
     forecasts: activity::Forecasts,
@@ -229,6 +231,7 @@ impl Service {
             single_sign_on,
             vault,
             secrets,
+            full_voters: Mutex::default(),
             rotated_to: Mutex::default(),
             rate_limiter: RateLimiter::new(requests_per_caller),
             clock,

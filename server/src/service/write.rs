@@ -1,19 +1,15 @@
 //! Proposes commands on behalf of a caller: seals their secrets, attaches the actor, and refuses what the disk or the
 //! feature level cannot take.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use campanile_model::api::{Change, Written};
-use campanile_model::{
-    Authenticated, Code, Command, EventAction, EventStep, Level, Rejection, Reply, Rule, Stored, limits,
-};
+use campanile_model::{Authenticated, Code, Command, Level, Rejection, Reply, Rule, Stored, limits};
 use campanile_raft::{Lane, ReadError, RejectedItems};
 
 use super::Service;
 use crate::auth::{Principal, check_no_token};
 use crate::error::{ServiceError, ServiceResult, unexpected_reply};
-use crate::node_commands::node_commands;
 
 /// How long a write waits for a feature level, and how often it polls. A new cluster reaches the newest level once all
 /// its nodes have reported, and callers should not have to retry meanwhile.
@@ -44,13 +40,7 @@ impl Service {
 
     /// Commits commands in one entry and returns the reply to each.
     pub(super) async fn write_all(&self, by: &Principal, commands: Vec<Command>) -> ServiceResult<Vec<Reply>> {
-        if self.disk_full.load(Ordering::Relaxed) && commands.iter().any(adds_data) {
-            let message = format!(
-                "the disk of node {} is nearly full, so nothing new is accepted; pausing, cancelling and deleting still work",
-                self.node
-            );
-            return Err(ServiceError::new(Code::DiskFull, message));
-        }
+        self.check_room(&commands)?;
         if self.replica.is_removed() {
             // A removed node may never hear from a leader again, so fail now instead of waiting for one.
             return Err(ServiceError::new(Code::NoLeader, ReadError::Removed.to_string()));
@@ -138,64 +128,6 @@ fn set_author(command: &mut Command, by: &Principal) {
         _ => return,
     };
     *author = Some(Box::new(by.author()));
-}
-
-/// Returns whether a command adds data or work. Only these are rejected while the disk is nearly full: the others free
-/// space, stop growth, remove access or change a few small rows.
-fn adds_data(command: &Command) -> bool {
-    match command {
-        Command::PutSecret { instead_of, .. } => instead_of.is_none(),
-        Command::EventAction { action, .. } => {
-            matches!(
-                **action,
-                EventAction::Send(_)
-                    | EventAction::Receive { .. }
-                    | EventAction::ReplayMatches { .. }
-                    | EventAction::InstallPlugin { .. }
-            )
-        }
-        Command::EventStep { step, .. } if let EventStep::Read(read) = &**step => !read.messages.is_empty(),
-        Command::Workflow(command) => matches!(command.action, campanile_model::WorkflowAction::Retry(_)),
-        Command::PutTask(_)
-        | Command::ResumeTask(_)
-        | Command::TriggerTask(_)
-        | Command::StartRun(_)
-        | Command::RetryRun(_)
-        | Command::ResumeSkipping(_)
-        | Command::PutCalendar { .. }
-        | Command::StartBackfill(_)
-        | Command::CreateToken { .. } => true,
-        Command::PauseTask(_)
-        | Command::DeleteTask(_)
-        | Command::CancelRun { .. }
-        | Command::CreateNamespace { .. }
-        | Command::DeleteNamespace { .. }
-        | Command::PutQueue { .. }
-        | Command::DeleteQueue { .. }
-        | Command::Claim(_)
-        | Command::Beat(_)
-        | Command::Complete(_)
-        | Command::ForgetDead { .. }
-        | Command::OrderWorker { .. }
-        | Command::StopRun { .. }
-        | Command::PrioritizeRun { .. }
-        | Command::RescheduleRun { .. }
-        | Command::By(_)
-        | Command::RevokeToken { .. }
-        | Command::DeleteSecret { .. }
-        | Command::SetQuota { .. }
-        | Command::PutRole { .. }
-        | Command::DeleteRole { .. }
-        | Command::SetNetworks { .. }
-        | Command::RetryNow { .. }
-        | Command::ReplaceFileToken { .. }
-        | Command::DeleteCalendar { .. }
-        | Command::CancelBackfill { .. }
-        | Command::AddQueueToSet { .. }
-        | Command::SetBroker { .. }
-        | Command::ResumeCluster
-        | node_commands!() => false,
-    }
 }
 
 /// Rejects a command that has a token in place of a name.

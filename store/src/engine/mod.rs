@@ -154,6 +154,11 @@ pub trait Engine: Read {
     /// Blocks. Writes can continue meanwhile; each batch is either wholly in the copy or not at all.
     fn checkpoint(&self, name: &str) -> io::Result<Arc<dyn Read>>;
 
+    /// Frees the space of the deleted rows of these families now. Blocks.
+    fn compact(&self, _families: &[Family]) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns engine-specific statistics. Called on every metrics scrape, so it must be cheap.
     fn statistics(&self) -> Vec<Statistic>;
 }

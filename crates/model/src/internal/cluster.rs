@@ -118,17 +118,20 @@ impl Restored {
     }
 }
 
-/// What a node has reported from its configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// What a node has reported about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeInfo {
     pub api: String,
     pub zone: Option<String>,
     pub preferred_zone: Option<String>,
     /// `None` below level 17.
     pub commands: Option<AllowedCommands>,
+    /// This and the next fields are unset below level 18.
+    pub disk_full: bool,
+    pub labels: Option<crate::Labels>,
 }
 
-extended_layout! { NodeInfo, [api, zone, preferred_zone], [commands] }
+extended_layout! { NodeInfo, [api, zone, preferred_zone], [commands], [disk_full, labels] }
 
 impl Versioned for NodeInfo {
     const NAME: &'static str = "node info";

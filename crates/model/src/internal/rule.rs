@@ -144,6 +144,8 @@ rules! {
         OrdersSpareBackups,
         /// An entry creates fewer parts of a run if their definition and payload are large.
         PartsBoundedByBytes,
+        /// Nodes report their labels, a full disk and their problems.
+        NodeHealth,
     }
 }
 

@@ -73,8 +73,12 @@ fn deleting_a_rule_deletes_its_alerts_and_notifications() {
 pub(super) fn script_operations() -> Machine {
     let mut m = machine();
     let restore = ClusterStep::Restore { hold: true, catch_up: Some(CatchUpPolicy::Skip) };
-    let info =
-        NodeInfo { api: "a:1".into(), zone: Some("east".into()), preferred_zone: Some("west".into()), commands: None };
+    let info = NodeInfo {
+        api: "a:1".into(),
+        zone: Some("east".into()),
+        preferred_zone: Some("west".into()),
+        ..NodeInfo::default()
+    };
     for step in [restore, ClusterStep::StartFiring, ClusterStep::SetNode { node: NodeId(1), info }] {
         m.run(Command::ClusterStep(Box::new(step)));
         assert!(m.view().is_held(), "only an operator ends a hold");

@@ -419,6 +419,16 @@ impl Engine for RocksEngine {
         }))
     }
 
+    fn compact(&self, families: &[Family]) -> io::Result<()> {
+        self.flush()?;
+        let mut options = rocksdb::CompactOptions::default();
+        options.set_exclusive_manual_compaction(false);
+        for handle in families.iter().filter_map(|family| self.database.db.cf_handle(family.name)) {
+            self.database.db.compact_range_cf_opt(&handle, None::<&[u8]>, None::<&[u8]>, &options);
+        }
+        Ok(())
+    }
+
     fn statistics(&self) -> Vec<Statistic> {
         let database = &self.database;
         let of_family = |family: &Family, property: &PropName| {

@@ -165,6 +165,8 @@ pub fn family_options(name: &str, purpose: Purpose, memory: &SharedMemory) -> Re
     let mut options = Options::default().get_options_from_string(BOTTOMMOST_COMPACTION_DELAY)?;
     options.set_max_write_buffer_number(3);
     options.set_target_file_size_base(32 * MIB as u64);
+    // A compaction frees its input only at its end, so it should fit into the reserve of a nearly full disk.
+    options.set_max_compaction_bytes(192 * MIB as u64);
     options.set_max_bytes_for_level_base(256 * MIB as u64);
     options.set_level_compaction_dynamic_level_bytes(true);
 
