@@ -39,6 +39,7 @@ use openraft::errors::Fatal;
 use tokio::sync::watch;
 
 use crate::clock_guard::ClockGuard;
+use crate::cluster_time::{Correction, RetentionTime};
 use crate::config::Timing;
 use crate::leaderless::LeaderlessTimer;
 use crate::leadership::{Leadership, address_of};
@@ -77,6 +78,7 @@ struct State {
     stepped_down: Option<u64>,
     liveness: Liveness,
     leases: Leases,
+    correction: Correction,
 }
 
 /// Sends and serves node heartbeats. Clones share the state.
@@ -93,6 +95,8 @@ struct Inner {
     leadership: watch::Receiver<Leadership>,
     position: watch::Receiver<Position>,
     clock: Clock,
+    cluster_clock: Clock,
+    retention_time: RetentionTime,
     timing: Timing,
     levels: Levels,
     max_skew_us: i64,
@@ -133,6 +137,8 @@ impl Heartbeats {
         let is_behind = catch_up::may_be_far_behind(deps.applied_until, deps.clock.now());
         let inner = Inner {
             origin: deps.clock.instant(),
+            cluster_clock: deps.clock.correctable(),
+            retention_time: RetentionTime::new(deps.clock.instant(), deps.applied_until),
             node: deps.node,
             incarnation: deps.incarnation,
             raft: deps.raft,
@@ -318,6 +324,14 @@ impl Heartbeats {
         self.inner.clock_guard.distrusted_until()
     }
 
+    pub fn cluster_clock(&self) -> &Clock {
+        &self.inner.cluster_clock
+    }
+
+    pub fn retention_time(&self) -> Timestamp {
+        self.inner.retention_time.at(self.inner.clock.instant(), self.inner.clock.now())
+    }
+
     /// Handles a heartbeat from another node.
     pub fn serve(&self, heartbeat: HeartbeatRequest) -> HeartbeatResponse {
         let inner = &self.inner;
@@ -380,6 +394,7 @@ impl Heartbeats {
         let (mut draining, mut is_behind) = (inner.draining.subscribe(), inner.is_behind.subscribe());
         loop {
             let leadership = *changes.borrow_and_update();
+            self.retention_time();
             let exchange = async {
                 match leadership.leader {
                     Some(_) if leadership.is_leader => inner.tick_as_leader(&leadership).await,
@@ -432,6 +447,10 @@ impl Inner {
             state.leases.start_leading();
         }
         state.liveness.sync_members(&members, self.lost_after(), now);
+    }
+
+    fn correct_cluster_clock(&self, ahead_us: i64, at: Instant, wall_us: i64) {
+        self.cluster_clock.correct(self.state().correction.update(ahead_us, self.max_skew_us, at, wall_us));
     }
 
     fn lost_after(&self) -> Duration {
@@ -515,6 +534,7 @@ impl Inner {
         let is_precise = round_trip <= Duration::from_micros(self.max_skew_us.unsigned_abs());
         let ahead_us = midpoint_us - clock.wall_us;
         if is_precise {
+            self.correct_cluster_clock(ahead_us, sent, sent_us);
             if ahead_us.abs() <= self.max_skew_us {
                 self.clock_guard.record_verdict(true);
             } else {

@@ -14,6 +14,7 @@
 
 mod bootstrap;
 mod clock_guard;
+mod cluster_time;
 mod compaction;
 mod config;
 pub mod damage;

@@ -503,6 +503,16 @@ impl Replica {
         wait + (commit * 6).min(MAX_STRETCH)
     }
 
+    /// Returns this node's clock, set to the leader's while the two are further apart than is allowed.
+    pub fn cluster_clock(&self) -> &Clock {
+        self.node.heartbeats.cluster_clock()
+    }
+
+    /// Returns the time by which data counts as old. It ignores a step of the clock of over a week for a day.
+    pub fn retention_time(&self) -> campanile_model::Timestamp {
+        self.node.heartbeats.retention_time()
+    }
+
     pub fn clock(&self) -> &Clock {
         &self.node.clock
     }

@@ -42,6 +42,8 @@ pub struct Clock {
     fixed_at: Option<Timestamp>,
     /// Milliseconds added to the system's wall clock: zero, unless a test or the simulator sets a node's clock wrong.
     shift_ms: Arc<AtomicI64>,
+    /// Microseconds added after that. See [`Clock::correctable`].
+    correction_us: Arc<AtomicI64>,
     #[cfg(madsim)]
     skew: Arc<std::sync::Mutex<skew::Skew>>,
 }
@@ -73,12 +75,24 @@ impl Clock {
         };
         #[cfg(madsim)]
         let micros = self.skew().apply(micros);
+        let micros = micros.saturating_add(self.correction_us.load(Ordering::Relaxed));
         micros.saturating_add(self.shift_ms.load(Ordering::Relaxed).saturating_mul(1000))
     }
 
     /// Returns monotonic time, which never goes back and is meaningless on another node.
     pub fn instant(&self) -> Instant {
         instant()
+    }
+
+    /// Returns a clock that follows this one, and that can be corrected without changing it.
+    #[must_use]
+    pub fn correctable(&self) -> Self {
+        Self { correction_us: Arc::default(), ..self.clone() }
+    }
+
+    /// Adds `micros` to the wall time of every clone. Replaces any earlier correction.
+    pub fn correct(&self, micros: i64) {
+        self.correction_us.store(micros, Ordering::Relaxed);
     }
 
     /// Sets the wall clock's offset to `millis`, for every clone. Replaces any earlier shift.

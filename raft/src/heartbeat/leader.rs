@@ -28,6 +28,9 @@ impl Inner {
             }
             (verdict, transfer_to)
         };
+        if verdict.trusted {
+            self.correct_cluster_clock(0, now, self.clock.now_us());
+        }
         if self.clock_guard.record_verdict(verdict.trusted) {
             if verdict.trusted {
                 tracing::info!("the clock is within the allowed skew again; accepting writes");

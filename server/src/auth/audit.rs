@@ -76,7 +76,7 @@ impl Auth {
             }
             metrics.set_missing_roles(&missing);
             if replica.leadership().borrow().is_leader {
-                trim_audit(&replica, clock.now().saturating_sub(knob!(AuditKept, retention))).await?;
+                trim_audit(&replica, replica.retention_time().saturating_sub(knob!(AuditKept, retention))).await?;
             }
         }
     }

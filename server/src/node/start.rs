@@ -151,7 +151,7 @@ impl Node {
                 tick: config.replica.timing.tick,
                 spans: config.spans.clone(),
             };
-            let (replica, clock, metrics) = (replica.clone(), clock.clone(), metrics.clone());
+            let (replica, clock, metrics) = (replica.clone(), replica.cluster_clock().clone(), metrics.clone());
             async move {
                 let dispatcher = Dispatcher::new(config, replica, clock, metrics, seam::rng());
                 drop(targets_sender.send(dispatcher.targets()));
@@ -219,7 +219,7 @@ impl Node {
             auth: access.clone(),
             single_sign_on: SingleSignOn::new(config.issuers.clone(), config.egress.clone()),
             vault: config.vault.clone(),
-            clock: clock.clone(),
+            clock: replica.cluster_clock().clone(),
             plans,
             disk_full,
             scan_threads: Threads::clone(&scans),

@@ -98,7 +98,7 @@ impl Service {
             version: env!("CARGO_PKG_VERSION").into(),
             level: state.level(),
             stands_until: Some(state.time())
-                .filter(|time| time_ahead(&status, *time, self.clock.now()) > TIME_AHEAD_TOLERANCE),
+                .filter(|time| time_ahead(&status, *time, self.replica.clock().now()) > TIME_AHEAD_TOLERANCE),
             membership_pending: !status.removed && (status.joint || status.members_since.1 > status.committed),
             held: state.restored().is_some_and(|restored| restored.hold) && state.is_held(),
             preferred_zone: self.preferred_zone.clone(),

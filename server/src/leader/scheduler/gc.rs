@@ -105,7 +105,9 @@ async fn collect_garbage(
             trim_ledger(context, task, cursors).await?;
             continue;
         }
-        while let Some((before, lines)) = ledger_excess(&context.replica.store().view(), task, context.clock.now())? {
+        while let Some((before, lines)) =
+            ledger_excess(&context.replica.store().view(), task, context.replica.retention_time())?
+        {
             let max_lines = lines.min(max_removed);
             let done = propose(context, Command::TrimLedger { task, before, max_lines }).await;
             if done < max_removed {
@@ -116,7 +118,7 @@ async fn collect_garbage(
     let Some(undecided_since) = undecided_since else { return Ok(()) };
     let view = context.replica.store().view();
     if view.counts()?.idempotency_keys > 0 {
-        let command = Command::ExpireKeys { before: context.clock.now(), max_keys: max_removed };
+        let command = Command::ExpireKeys { before: context.replica.retention_time(), max_keys: max_removed };
         propose_until_done(context, command).await;
     }
     let from = view.timers_trimmed_until();
@@ -140,7 +142,7 @@ async fn collect_garbage(
 async fn trim_ledger(context: &Context, task: TaskId, cursors: &mut Cursors) -> StoreResult<()> {
     let (mut cursor, since) = cursors.remove(&task).unwrap_or((TrimCursor::default(), context.clock.now()));
     loop {
-        let (view, now) = (context.replica.store().view(), context.clock.now());
+        let (view, now) = (context.replica.store().view(), context.replica.retention_time());
         let max = knob!(RemovedPerEntry, REMOVED_PER_ENTRY) as usize;
         let found = seam::run_blocking(move || view.ledger_excess(task, cursor, now, max)).await??;
         let LedgerExcess { entries, before, next, again, has_more } = found;

@@ -20,7 +20,7 @@ pub(super) async fn livez() -> &'static str {
 pub(super) async fn readyz(State(api): State<Api>) -> ServiceResult<String> {
     check_ready(&api).await?;
     let (status, time) = (api.service.replica.status(), api.service.view().time());
-    if time_ahead(&status, time, api.service.clock.now()) <= TIME_AHEAD_TOLERANCE {
+    if time_ahead(&status, time, api.service.replica.clock().now()) <= TIME_AHEAD_TOLERANCE {
         return Ok("ok\n".to_owned());
     }
     // The node still accepts writes, so it is ready.
