@@ -4,6 +4,8 @@
 //! [`limits::LEDGER_LINES`] entries. The entries of live runs and of failed work neither go nor count towards that
 //! limit. The search continues from a cursor, so its cost does not depend on how many of those there are.
 
+use std::ops::Bound;
+
 use campanile_model::{LedgerRow, Millis, Origin, Run, TaskId, TaskState, Timestamp, limits};
 use campanile_seam::knob;
 
@@ -43,14 +45,42 @@ pub struct LedgerExcess {
     pub again: TrimCursor,
     /// Whether the step ended at its own limit.
     pub has_more: bool,
+    /// When the entry at which the search has ended becomes old.
+    pub old_at: Option<Timestamp>,
 }
 
 impl View {
     /// Finds at most `max` entries to remove.
     pub fn ledger_excess(&self, id: TaskId, from: TrimCursor, now: Timestamp, max: usize) -> StoreResult<LedgerExcess> {
+        let nothing = LedgerExcess { next: from, again: from, ..LedgerExcess::default() };
+        self.task(id)?.map_or(Ok(nothing), |task| self.excess_of(&task, from, now, max))
+    }
+
+    /// Reads `max` tasks after one. Returns those that have more entries than their retention's number of runs, and the
+    /// task after which to continue.
+    pub fn tasks_over_retention(&self, after: TaskId, max: usize) -> StoreResult<(Vec<TaskId>, Option<TaskId>)> {
+        let rows = self.read().scan(schema::TASKS, Bound::Excluded(&schema::task_key(after)), Bound::Unbounded, false);
+        let mut found = Vec::new();
+        for (count, row) in (1..).zip(rows) {
+            let task: TaskState = schema::decode(&row?.1)?;
+            found.extend((task.lines > task.retention.runs).then_some(task.id));
+            if count == max {
+                return Ok((found, Some(task.id)));
+            }
+        }
+        Ok((found, None))
+    }
+
+    /// Like [`Self::ledger_excess`], by the retention of `task`, which may differ from the stored one.
+    pub fn excess_of(
+        &self,
+        task: &TaskState,
+        from: TrimCursor,
+        now: Timestamp,
+        max: usize,
+    ) -> StoreResult<LedgerExcess> {
         let mut found = LedgerExcess { next: from, again: from, ..LedgerExcess::default() };
-        let Some(task) = self.task(id)? else { return Ok(found) };
-        let (counts, kept) = (self.task_counts(&task)?, u64::from(task.retention.runs));
+        let (counts, kept) = (self.task_counts(task)?, u64::from(task.retention.runs));
         let limit = u64::from(knob!(LedgerEntries, limits::LEDGER_LINES));
         // What lies behind the cursor and may no longer be counted must not push out newer entries.
         let exempt = counts.live + counts.failed.max(from.failed) + from.others;
@@ -59,7 +89,7 @@ impl View {
         // The last `retention.runs` runs are kept, however many entries of skipped occurrences lie between them.
         let fired = task.tally.fired.saturating_sub(task.folded.fired + u64::from(task.one_shot_run.is_some()));
         let mut older_runs = fired.saturating_sub(from.passed() + kept);
-        for (scanned, row) in schema::ledger_rows_after(self.read(), id, from.after).enumerate() {
+        for (scanned, row) in schema::ledger_rows_after(self.read(), task.id, from.after).enumerate() {
             found.has_more = found.entries.len() == max || scanned == knob!(ScanRows, limits::SCAN_ROWS);
             if found.has_more || (over_limit, over_retention) == (0, 0) {
                 break;
@@ -72,15 +102,16 @@ impl View {
             let ended = run.as_ref().filter(|_| key.origin != Origin::Schedule).and_then(|run| run.finished_at);
             let is_old = ended.unwrap_or(last) < now.saturating_sub(task.retention.age);
             if over_limit == 0 && (!is_old || (is_fired && older_runs == 0)) {
+                found.old_at = (!is_old).then(|| ended.unwrap_or(last).saturating_add(task.retention.age));
                 break;
             }
             over_retention = over_retention.saturating_sub(1);
             older_runs = older_runs.saturating_sub(is_fired.into());
             let is_live = run.as_ref().is_some_and(|run| !run.state.is_finished());
-            let is_kept = run.as_ref().map_or(Ok(false), |run| self.is_kept_failure(run, &task, now))?;
+            let is_kept = run.as_ref().map_or(Ok(false), |run| self.is_kept_failure(run, task, now))?;
             let is_held = run.as_ref().map_or(Ok(false), |run| self.is_held_child(run))?;
             let is_counted = match run.as_ref().filter(|run| run.details.is_counted) {
-                Some(run) => (is_live && run.counts_while_live()) || self.is_open_failure(run, &task)?,
+                Some(run) => (is_live && run.counts_while_live()) || self.is_open_failure(run, task)?,
                 None => false,
             };
             over_limit = over_limit.saturating_sub((!is_counted).into());

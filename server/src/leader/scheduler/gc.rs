@@ -13,6 +13,7 @@ use tokio::sync::Mutex;
 
 use super::Context;
 use super::legacy_retention::ledger_excess;
+use super::trim_schedule::TrimSchedule;
 use super::window::task_of_row;
 use crate::definition::plan_cache::PlanCache;
 
@@ -24,10 +25,16 @@ const SCAN_STEP: usize = 4096;
 const READ_BATCH: usize = 512;
 /// Maximum ledger entries or idempotency keys that one log entry removes.
 const REMOVED_PER_ENTRY: u32 = 1000;
-/// Maximum tasks queued for trimming. A task that does not fit is reported again as its ledger grows.
+/// Maximum tasks queued for trimming. A task that does not fit is found by a later sweep.
 const TRIM_QUEUE: usize = 10_000;
 /// Tasks trimmed by one job.
 const TRIM_BATCH: usize = 256;
+/// Tasks that a sweep reads in each scan interval.
+const SWEEP_STEP: usize = 10_000;
+/// How often to look at entries that wait for something other than their age: dead letters, and long runs.
+const RECHECK_INTERVAL: Millis = Millis::from_hours(1);
+/// A quiet task is trimmed late by its retention's age divided by this, so that a trim removes many entries.
+const SLACK_DIVISOR: u64 = 10;
 /// A trim that has passed fewer entries than this begins at the start again.
 const MIN_PASSED: u32 = 64;
 /// How long the timer of an unusable definition is postponed. Another build may lead by then.
@@ -41,7 +48,15 @@ pub(crate) struct GarbageCollector {
     tasks: BTreeSet<TaskId>,
     scanned_at: Option<Timestamp>,
     /// The job that is running holds the lock.
-    cursors: Arc<Mutex<Cursors>>,
+    trims: Arc<Mutex<Trims>>,
+    /// A task did not fit into the queue.
+    has_forgotten: bool,
+}
+
+#[derive(Default)]
+struct Trims {
+    cursors: Cursors,
+    schedule: TrimSchedule,
 }
 
 /// For each task that was trimmed lately: where the next trim continues, and when a trim last began at the start.
@@ -54,6 +69,8 @@ impl GarbageCollector {
         sometimes!(TrimForgotten, self.tasks.len() >= knob!(TrimQueue, TRIM_QUEUE));
         if self.tasks.len() < knob!(TrimQueue, TRIM_QUEUE) {
             self.tasks.insert(task);
+        } else {
+            self.has_forgotten = true;
         }
     }
 
@@ -70,10 +87,17 @@ impl GarbageCollector {
         if !due && self.tasks.is_empty() {
             return;
         }
-        let Ok(mut cursors) = self.cursors.clone().try_lock_owned() else { return };
+        let Ok(mut trims) = self.trims.clone().try_lock_owned() else { return };
+        if std::mem::take(&mut self.has_forgotten) {
+            trims.schedule.sweep_by(now, now);
+        }
+        if due {
+            let room = knob!(TrimQueue, TRIM_QUEUE).saturating_sub(self.tasks.len());
+            self.tasks.extend(trims.schedule.due(context.replica.retention_time(), room));
+        }
         // A trim begins at the start again once that costs little: the more entries it has to pass, the later.
         let passes_per_interval = u64::from(limits::LEDGER_LINES);
-        cursors.retain(|_, (cursor, since)| {
+        trims.cursors.retain(|_, (cursor, since)| {
             *since <= now && now.since(*since).0 < every.0 * (1 + cursor.passed() / passes_per_interval)
         });
         let mut tasks = std::mem::take(&mut self.tasks);
@@ -85,7 +109,7 @@ impl GarbageCollector {
         }
         let context = context.clone();
         context.replica.supervisor().clone().spawn("gc", async move {
-            if let Err(error) = collect_garbage(&context, tasks, &mut cursors, due.then_some(undecided_since)).await {
+            if let Err(error) = collect_garbage(&context, tasks, &mut trims, due.then_some(undecided_since)).await {
                 context.replica.supervisor().raise(format!("garbage collection failed: {error}"));
             }
         });
@@ -96,13 +120,14 @@ impl GarbageCollector {
 async fn collect_garbage(
     context: &Arc<Context>,
     tasks: BTreeSet<TaskId>,
-    cursors: &mut Cursors,
+    Trims { cursors, schedule }: &mut Trims,
     undecided_since: Option<Timestamp>,
 ) -> StoreResult<()> {
     let max_removed = knob!(RemovedPerEntry, REMOVED_PER_ENTRY);
     for task in tasks {
         if context.replica.store().view().level().has(Rule::KeptFailures) {
-            trim_ledger(context, task, cursors).await?;
+            let next = trim_ledger(context, task, cursors).await?;
+            schedule.set(task, next, context.replica.retention_time());
             continue;
         }
         while let Some((before, lines)) =
@@ -117,6 +142,13 @@ async fn collect_garbage(
     }
     let Some(undecided_since) = undecided_since else { return Ok(()) };
     let view = context.replica.store().view();
+    if let Some(after) = schedule.sweep.filter(|_| view.level().has(Rule::KeptFailures)) {
+        let swept = view.clone();
+        let (found, next) = seam::run_blocking(move || swept.tasks_over_retention(after, SWEEP_STEP)).await??;
+        let now = context.replica.retention_time();
+        found.into_iter().for_each(|task| schedule.set(task, Some(now), now));
+        schedule.sweep = next;
+    }
     if view.counts()?.idempotency_keys > 0 {
         let command = Command::ExpireKeys { before: context.replica.retention_time(), max_keys: max_removed };
         propose_until_done(context, command).await;
@@ -138,27 +170,37 @@ async fn collect_garbage(
     Ok(())
 }
 
-/// Removes the entries of a task's ledger that its retention no longer keeps.
-async fn trim_ledger(context: &Context, task: TaskId, cursors: &mut Cursors) -> StoreResult<()> {
+/// Removes the entries of a task's ledger that its retention no longer keeps. Returns when to trim it again.
+async fn trim_ledger(context: &Context, task: TaskId, cursors: &mut Cursors) -> StoreResult<Option<Timestamp>> {
     let (mut cursor, since) = cursors.remove(&task).unwrap_or((TrimCursor::default(), context.clock.now()));
-    loop {
+    let (is_done, old_at) = loop {
         let (view, now) = (context.replica.store().view(), context.replica.retention_time());
         let max = knob!(RemovedPerEntry, REMOVED_PER_ENTRY) as usize;
         let found = seam::run_blocking(move || view.ledger_excess(task, cursor, now, max)).await??;
-        let LedgerExcess { entries, before, next, again, has_more } = found;
+        let LedgerExcess { entries, before, next, again, has_more, old_at } = found;
         let count = entries.len() as u32;
         let is_done = count == 0 || propose(context, Command::CompactLedger { task, entries, before }).await == count;
         cursor = if is_done { next } else { again };
         if !(is_done && has_more) {
-            break;
+            break (is_done, old_at);
         }
-    }
+    };
     // A running backfill adds entries behind the cursor.
     let is_backfilled = context.replica.store().view().backfill_timers()?.iter().any(|timer| timer.task == task);
     if cursor.passed() >= knob!(TrimEvery, MIN_PASSED).into() && !is_backfilled && cursors.len() < TRIM_QUEUE {
         cursors.insert(task, (cursor, since));
     }
-    Ok(())
+    let view = context.replica.store().view();
+    // The next entry beyond the retention reports a task that has none now.
+    let Some(task) = view.task(task)?.filter(|task| task.lines > task.retention.runs) else { return Ok(None) };
+    let now = context.replica.retention_time();
+    let is_busy = !is_done || view.task_counts(&task)?.live > 0 || cursor.passed() == 0;
+    let recheck = now.saturating_add(if is_busy { task.retention.age.min(RECHECK_INTERVAL) } else { RECHECK_INTERVAL });
+    Ok(Some(match old_at.map(|at| at.saturating_add(Millis(task.retention.age.0 / SLACK_DIVISOR))) {
+        Some(at) if is_done && cursor.passed() == 0 => at,
+        Some(at) => at.min(recheck),
+        None => recheck,
+    }))
 }
 
 /// Proposes a command repeatedly, until it removes less than a full batch or fails.
@@ -260,7 +302,7 @@ mod tests {
         });
         node.write(Command::Outcomes { lines: lines.collect() }).await;
         node.clock.shift(3_600_000);
-        collect_garbage(&Arc::new(leader_context(&node)), [task].into(), &mut Cursors::new(), Some(at(3600)))
+        collect_garbage(&Arc::new(leader_context(&node)), [task].into(), &mut Trims::default(), Some(at(3600)))
             .await
             .unwrap();
         let view = node.replica.store().view();
@@ -375,7 +417,7 @@ mod tests {
             node.clock.shift(secs * 1000);
             node.put(&format!("by-hand-{secs}"), webhook(Vec::new())).await;
             let index_before = node.replica.store().view().index();
-            collect_garbage(&context, BTreeSet::new(), &mut Cursors::new(), Some(at(secs))).await.unwrap();
+            collect_garbage(&context, BTreeSet::new(), &mut Trims::default(), Some(at(secs))).await.unwrap();
             let view = node.replica.store().view();
             (view.index() - index_before, view.timers_trimmed_until())
         };
@@ -486,10 +528,10 @@ mod tests {
         for (millis, scanned_at) in [(0, 0), (9999, 0), (10_000, 10_000), (19_999, 10_000), (9999, 9999)] {
             node.clock.shift(millis);
             gc.tick(&context, at(0));
-            drop(gc.cursors.lock().await);
+            drop(gc.trims.lock().await);
             assert_eq!(gc.scanned_at, Some(at(0).saturating_add(Millis(scanned_at))), "{millis} ms later");
             gc.tick(&context, at(0));
-            assert!(gc.cursors.try_lock().is_ok(), "a scan has just run");
+            assert!(gc.trims.try_lock().is_ok(), "a scan has just run");
         }
         node.stop().await;
     }
@@ -499,7 +541,7 @@ mod tests {
         let node = OneNode::start().await;
         let (context, mut gc) = (Arc::new(leader_context(&node)), GarbageCollector::default());
         (0..=TRIM_BATCH as u64).for_each(|task| gc.queue_trim(TaskId(task)));
-        let running_job = gc.cursors.clone().lock_owned().await;
+        let running_job = gc.trims.clone().lock_owned().await;
         gc.tick(&context, at(0));
         assert_eq!((gc.tasks.len(), gc.scanned_at), (TRIM_BATCH + 1, None));
         drop(running_job);
@@ -527,11 +569,11 @@ mod tests {
         };
         let (context, trimmed_until) = (Arc::new(leader_context(&node)), stored().2);
         node.clock.shift(9000);
-        collect_garbage(&context, [task].into(), &mut Cursors::new(), None).await.unwrap();
+        collect_garbage(&context, [task].into(), &mut Trims::default(), None).await.unwrap();
         assert_eq!(stored(), (Some(2), 5, trimmed_until));
         // The idempotency keys have expired by then.
         node.clock.shift(3_600_000);
-        collect_garbage(&context, BTreeSet::new(), &mut Cursors::new(), Some(at(3600))).await.unwrap();
+        collect_garbage(&context, BTreeSet::new(), &mut Trims::default(), Some(at(3600))).await.unwrap();
         assert_eq!(stored(), (Some(2), 0, trimmed_until), "there are no timers");
         node.stop().await;
     }

@@ -24,6 +24,7 @@ mod recovery;
 mod spilled_ranges;
 #[cfg(test)]
 mod testing;
+mod trim_schedule;
 mod window;
 
 use std::sync::Arc;

@@ -203,6 +203,9 @@ impl Apply<'_> {
         task.period = prepared.period;
         task.overlap = spec.overlap;
         task.pause_on_failure = spec.pause_on_failure;
+        if task.retention != spec.retention && task.lines > spec.retention.runs {
+            self.emit(crate::Effect::TrimDue { task: task.id });
+        }
         task.retention = spec.retention;
         task.on_finish = spec.on_finish;
         task.grace = spec.catch_up.grace;
