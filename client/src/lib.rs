@@ -56,6 +56,7 @@ mod plugins;
 mod queues;
 mod runs;
 mod sender;
+mod storage;
 mod tasks;
 mod tls;
 mod transport;

@@ -25,6 +25,8 @@ pub enum Cluster {
     /// Show the cluster's state, as seen by the node that responds
     #[command(after_help = examples::CLUSTER_STATUS)]
     Status,
+    /// Show how many bytes each namespace and task has stored
+    Storage,
     /// Add a node that was started with --join
     #[command(after_help = examples::CLUSTER_ADD)]
     Add {
@@ -63,6 +65,7 @@ impl Cluster {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let cluster = match self {
             Self::Status => client.cluster().await?,
+            Self::Storage => return output.print(client.storage().await?.as_slice(), super::storage::describe),
             Self::Add { node, peer, learner } => {
                 add(client, &AddNode { id: NodeId(node), peer, votes: !learner }, output).await?
             }

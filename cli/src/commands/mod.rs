@@ -42,6 +42,7 @@ mod serve;
 mod signals;
 mod source;
 mod steps;
+mod storage;
 mod task;
 mod terminal;
 mod times;

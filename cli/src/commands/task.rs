@@ -130,6 +130,8 @@ pub enum Task {
         /// The new version [default: the current one]
         to: Option<u32>,
     },
+    /// Remove a task's finished runs now, to free disk space; dead letters stay
+    Purge(super::storage::Purge),
     /// Restore the definition of an earlier version, as a new version
     #[command(after_help = examples::TASK_ROLLBACK)]
     Rollback {
@@ -242,6 +244,7 @@ impl Task {
             }
             Self::Pause { tasks } => tasks.apply(Action::Pause, client, output).await,
             Self::Resume { tasks, skip } => tasks.apply(Action::Resume { skip }, client, output).await,
+            Self::Purge(purge) => purge.run(client, output).await,
             Self::Trigger(trigger) => trigger.run(client, output).await,
             Self::History { name, version: None } => history::list(client, &name, output).await,
             Self::History { name, version: Some(version) } => history::show(client, &name, version, output).await,

@@ -31,6 +31,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("task logs", "a"),
     ("task history", "a"),
     ("task diff", "a"),
+    ("task purge", "a --yes"),
+    ("cluster storage", ""),
     ("task rollback", "a 1"),
     ("task backfill", "a --from 1h"),
     ("run list", ""),

@@ -52,6 +52,7 @@ mod selectors;
 mod shared_scans;
 mod staleness;
 mod steps;
+mod storage;
 mod tasks;
 #[cfg(feature = "grpc")]
 pub mod watch;

@@ -110,6 +110,7 @@ operations! {
     CANCEL_BACKFILL =
         new("cancel_backfill", "POST", "/v1/namespaces/{ns}/tasks/{name}/backfills/{backfill}/cancel", Permission(Run))
             .class(Control);
+    PURGE_RUNS = new("purge_runs", "POST", "/v1/namespaces/{ns}/tasks/{name}/purge", Permission(Write));
     LIST_RUNS = new("list_runs", "GET", "/v1/namespaces/{ns}/tasks/{name}/runs", Permission(Read));
     GET_LEDGER = new("get_ledger", "GET", "/v1/namespaces/{ns}/tasks/{name}/ledger", Permission(Read));
     PREVIEW = new("preview", "POST", "/v1/namespaces/{ns}/preview", Permission(Read))
@@ -227,6 +228,7 @@ operations! {
     CLOSE_DUMP = new("close_dump", "DELETE", "/v1/cluster/dumps/{id}", Permission(Cluster));
     GET_DIGEST = new("get_digest", "GET", "/v1/cluster/digest", Permission(Observe));
     GET_LOAD = new("get_load", "GET", "/v1/cluster/load", Permission(Observe));
+    LIST_STORAGE = new("list_storage", "GET", "/v1/cluster/storage", Permission(Cluster));
     GET_SHARDS = new("get_shards", "GET", "/v1/cluster/shards", Permission(Observe));
     WHOAMI = new("whoami", "GET", "/v1/whoami", Authenticated);
     GET_SESSION = new("get_session", "GET", "/v1/session", Authenticated);

@@ -31,6 +31,7 @@ mod routes;
 mod runs;
 mod secrets;
 mod session;
+mod storage;
 mod tasks;
 mod work;
 mod workflows;

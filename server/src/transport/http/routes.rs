@@ -8,7 +8,8 @@ use http::Method;
 
 use super::{
     Api, access, activity, alerts, backfills, batch, brokers, calendars, cloudevents, cluster, dumps, events, health,
-    history, hooks, jobs, logs, matches, namespaces, plugins, rejects, runs, secrets, session, tasks, work, workflows,
+    history, hooks, jobs, logs, matches, namespaces, plugins, rejects, runs, secrets, session, storage, tasks, work,
+    workflows,
 };
 use crate::service::operations::{self as op, Operation};
 
@@ -56,6 +57,7 @@ handlers! {
         START_BACKFILL => backfills::start,
         PREVIEW_BACKFILL => backfills::preview,
         CANCEL_BACKFILL => backfills::cancel,
+        PURGE_RUNS => storage::purge,
         LIST_RUNS => runs::list,
         GET_LEDGER => runs::ledger,
         PREVIEW => tasks::preview_definition,
@@ -149,6 +151,7 @@ handlers! {
         READ_DUMP => dumps::read,
         CLOSE_DUMP => dumps::close,
         GET_LOAD => cluster::load,
+        LIST_STORAGE => storage::list,
         GET_SHARDS => cluster::shards,
         GET_SESSION => session::get,
         SIGN_IN => session::sign_in,

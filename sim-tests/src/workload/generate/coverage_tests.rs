@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 119] = [
+const UNPLANNED_ROUTES: [(&str, &str); 121] = [
     ("get /v1/namespaces/{ns}/plugins", "the simulated build has no sandbox"),
     ("get /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
     ("put /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
@@ -79,6 +79,8 @@ const UNPLANNED_ROUTES: [(&str, &str); 119] = [
     ("get /v1/cluster", "called by the nemesis, and while waiting for convergence"),
     ("get /v1/cluster/digest", "computed by the simulator at every node"),
     ("get /v1/cluster/load", "reads no replicated state"),
+    ("get /v1/cluster/storage", "it only adds up the sizes of rows"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/purge", "it makes the search and the entries of a trim"),
     ("get /v1/cluster/shards", "the simulator reads the shard table at every node"),
     ("get /v1/session", "returns the permissions that the auth workload exercises"),
     ("post /v1/session", "only sets a cookie"),

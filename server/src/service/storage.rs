@@ -1,0 +1,82 @@
+//! Shows which tasks fill the disk, and purges finished runs ahead of their retention.
+
+use std::collections::BTreeMap;
+
+use campanile_model::api::{PurgeRequest, PurgedRuns, TaskStorage};
+use campanile_model::{Code, Command, Reply, Retention, Rule, TaskId, TaskName, TaskState, limits};
+use campanile_raft::Lane;
+use campanile_store::{LedgerExcess, TrimCursor};
+
+use super::tasks::Listed;
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
+
+impl Service {
+    /// Counts the bytes of one page of rows, by task.
+    pub async fn list_storage(&self, by: &Principal, after: Option<Vec<u8>>) -> ServiceResult<Listed<TaskStorage>> {
+        self.authorize(&op::LIST_STORAGE, by, None).await?;
+        self.barrier(Consistency::Linearizable).await?;
+        self.read("", move |view| {
+            let page = view.stored_bytes(after.as_deref())?;
+            let mut items = BTreeMap::<_, TaskStorage>::new();
+            for (task, bytes) in page.items {
+                let Some(TaskState { namespace, name, .. }) = view.task(task)? else { continue };
+                let item = items.entry((namespace.clone(), name.clone())).or_default();
+                item.namespace = namespace;
+                item.task = Some(name).filter(|name| !name.is_empty());
+                item.bytes += bytes;
+            }
+            Ok((items.into_values().collect(), page.next))
+        })
+        .await
+    }
+
+    /// Removes the runs that a retention of no runs would remove. So live runs, dead letters and what a workflow may
+    /// still undo or continue all stay.
+    pub async fn purge_runs(&self, by: &Principal, name: TaskName, request: PurgeRequest) -> ServiceResult<PurgedRuns> {
+        self.authorize(&op::PURGE_RUNS, by, Some(&name.namespace)).await?;
+        self.barrier(Consistency::Linearizable).await?;
+        // The entries carry no actor, so the leader cannot check the permission again.
+        self.auth.reauthorize(
+            &self.view(),
+            self.clock.now(),
+            by,
+            campanile_model::Right::Write,
+            Some(&name.namespace),
+        )?;
+        if !self.view().level().has(Rule::KeptFailures) {
+            return Err(ServiceError::new(Code::LevelTooLow, "a purge needs feature level 17"));
+        }
+        let task = find_task(&self.view(), &name)?;
+        self.audit(by, "purge_runs", format!("{}/{}", name.namespace, name.name), &Ok(())).await;
+        let retention = Retention { runs: 0, age: request.older_than.unwrap_or_default() };
+        let mut purged = self.trim(&name.namespace, task.id, retention).await?;
+        purged.left = self.view().task(task.id)?.map_or(0, |task| task.lines.into());
+        Ok(purged)
+    }
+
+    async fn trim(&self, namespace: &str, task: TaskId, retention: Retention) -> ServiceResult<PurgedRuns> {
+        let now = self.clock.now();
+        let mut purged = PurgedRuns::default();
+        let mut cursor = TrimCursor::default();
+        loop {
+            let search = self.read(namespace, move |view| match view.task(task)? {
+                Some(task) => Ok(view.excess_of(&TaskState { retention, ..task }, cursor, now, limits::PAGE_ITEMS)?),
+                None => Ok(LedgerExcess::default()),
+            });
+            let LedgerExcess { entries, before, next, has_more, .. } = search.await?;
+            let count = entries.len() as u32;
+            if count > 0 {
+                let replies =
+                    self.replica.propose(Lane::Backlog, vec![Command::CompactLedger { task, entries, before }]).await?;
+                let done = if let [Reply::Lines { done }] = replies[..] { done } else { 0 };
+                purged.removed += u64::from(done);
+                purged.more |= done < count;
+                self.barrier(Consistency::Linearizable).await?;
+            }
+            if !has_more {
+                return Ok(purged);
+            }
+            cursor = next;
+        }
+    }
+}
