@@ -12,6 +12,8 @@ mod error;
 mod events;
 mod executor;
 mod expression;
+#[doc(hidden)]
+pub mod health;
 mod leader;
 mod node;
 mod node_commands;

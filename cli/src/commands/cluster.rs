@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use campanile_client::Client;
 use campanile_model::NodeId;
 use campanile_model::api::{AddNode, ClusterView, NodeView, ResumeItem, ResumePreview};
+use campanile_server::health::{HELD, MEMBERSHIP_PENDING, nodes_without_auth};
 use clap::Subcommand;
 
 use super::examples;
@@ -14,11 +15,6 @@ use super::output::{Output, json_name, key_values, or_dash, table};
 /// How long `cluster add` retries a node that is unreachable. A node that has just started may not listen yet.
 const ADD_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const ADD_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-
-pub const MEMBERSHIP_PENDING: &str =
-    "a membership change is pending: it needs a majority of the old voters and a majority of the new ones";
-
-pub const HELD: &str = "the cluster was restored with --hold, and fires nothing until `campanile cluster resume`";
 
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
@@ -132,13 +128,6 @@ fn state(node: &NodeView, has_leader: bool, is_asked: bool) -> &'static str {
         (None, false) if has_leader => "down",
         (None, false) => "unknown",
     }
-}
-
-/// Returns the nodes that have authentication off, if any other node has it on.
-pub fn nodes_without_auth(cluster: &ClusterView) -> Vec<NodeId> {
-    let with_auth =
-        |is_on| cluster.nodes.iter().filter(move |node| node.asks_callers == Some(is_on)).map(|node| node.id);
-    if with_auth(true).next().is_some() { with_auth(false).collect() } else { Vec::new() }
 }
 
 fn describe(cluster: &ClusterView) -> String {

@@ -3,10 +3,10 @@
 use campanile_client::Client;
 use campanile_model::api::{NamespaceView, SourceView};
 use campanile_model::{Millis, Timestamp};
+use campanile_server::health::{Finding, problem, warning};
 use futures::{StreamExt, stream};
 
 use super::super::words::plural;
-use super::{Finding, problem, warning};
 
 /// The lag of a source, in messages, above which to warn.
 const MAX_LAG: u64 = 10_000;

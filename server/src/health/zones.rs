@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use campanile_model::api::{ClusterView, Role};
 
-use super::{Finding, warning};
+use super::finding::{Finding, warning};
 
 /// Finds nothing in a cluster without zones.
 pub fn check_zones(cluster: &ClusterView) -> Vec<Finding> {

@@ -1,0 +1,10 @@
+//! Judges what nodes report about themselves, for `campanile doctor`. Nothing here reads a node.
+
+mod cluster;
+mod finding;
+mod metrics;
+mod zones;
+
+pub use cluster::{HELD, MEMBERSHIP_PENDING, check_cluster, check_own_view, nodes_without_auth};
+pub use finding::{Finding, Severity, problem, warning};
+pub use metrics::check_metrics;
