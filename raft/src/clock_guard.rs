@@ -79,6 +79,11 @@ impl ClockGuard {
         self.inner.state().verdict = None;
     }
 
+    /// Whether the last comparison has found the clock wrong.
+    pub fn is_rejected(&self) -> bool {
+        self.inner.state().verdict == Some(false)
+    }
+
     /// Whether a comparison has found the clock right or wrong.
     pub fn has_verdict(&self) -> bool {
         self.inner.state().verdict.is_some() || planted!(ClockNotCompared)

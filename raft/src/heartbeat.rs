@@ -324,6 +324,10 @@ impl Heartbeats {
         self.inner.clock_guard.distrusted_until()
     }
 
+    pub fn is_clock_rejected(&self) -> bool {
+        self.inner.clock_guard.is_rejected()
+    }
+
     pub fn cluster_clock(&self) -> &Clock {
         &self.inner.cluster_clock
     }

@@ -58,6 +58,7 @@ pub use identity::ClusterId;
 pub use leadership::Leadership;
 pub use levels::Levels;
 pub use liveness::PeerStatus;
+pub use network::client::Transfer;
 #[cfg(madsim)]
 pub use network::fake_peer::{is_accepted_as_member, is_accepted_as_peer};
 pub use network::wire::{Capacity, RunQuery, RunQueryReply};

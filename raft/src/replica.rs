@@ -513,6 +513,11 @@ impl Replica {
         self.node.heartbeats.retention_time()
     }
 
+    /// Whether the other voters' clocks have shown this leader's to be wrong.
+    pub fn is_clock_rejected(&self) -> bool {
+        self.node.heartbeats.is_clock_rejected()
+    }
+
     pub fn clock(&self) -> &Clock {
         &self.node.clock
     }

@@ -50,6 +50,8 @@ pub struct NodeStatus {
     pub lag: Option<u64>,
     /// It sends heartbeats, but acknowledges no entries. Leader only.
     pub stalled: bool,
+    /// The snapshot that it needs. Leader only.
+    pub transfer: Option<crate::network::client::Transfer>,
     /// The time since its last heartbeat. Leader only.
     pub last_seen: Option<Duration>,
     /// How far its wall clock is ahead of the leader's. The leader knows it for all nodes, and each node for itself.
@@ -114,6 +116,12 @@ impl Components {
                     None => (leader == Some(id) && this_node.0 == id).then_some(0),
                 },
                 stalled: self.heartbeats.is_stalled(NodeId(id)),
+                transfer: self
+                    .peers
+                    .transfers()
+                    .get(&NodeId(id))
+                    .cloned()
+                    .filter(|_| matched.is_some_and(|matched| index(*matched) < last_log)),
                 last_seen: peer.map(|peer| now.saturating_duration_since(peer.last_seen)),
                 clock_skew_ms: match peer {
                     Some(peer) => peer.ahead_us.map(|ahead| ahead as f64 / 1000.0),

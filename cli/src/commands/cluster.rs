@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use campanile_client::Client;
 use campanile_model::NodeId;
 use campanile_model::api::{AddNode, ClusterView, NodeView, ResumeItem, ResumePreview};
-use campanile_server::health::{HELD, MEMBERSHIP_PENDING, nodes_without_auth};
+use campanile_server::health::{HELD, MEMBERSHIP_PENDING, check_definition, nodes_without_auth};
 use clap::Subcommand;
 
 use super::examples;
@@ -67,7 +67,14 @@ impl Cluster {
             }
             Self::Resume { dry_run: true } => return output.print(&client.preview_resume().await?, describe_resume),
             Self::Resume { .. } => client.resume_cluster().await?,
-            Self::Remove { node } => client.remove_node(NodeId(node)).await?,
+            Self::Remove { node } => {
+                let cluster = client.remove_node(NodeId(node)).await?;
+                // A node that has removed itself answers no more.
+                if cluster.node == NodeId(node) || warn_of_stranded_tasks(client, output).await.is_err() {
+                    output.note("run `campanile doctor` to find tasks that only this node could run");
+                }
+                cluster
+            }
             Self::TransferLeader { node } => client.transfer_leader(NodeId(node)).await?,
         };
         output.print(&cluster, describe)
@@ -88,6 +95,16 @@ async fn add(client: &Client, node: &AddNode, output: &mut Output) -> campanile_
             result => return result,
         }
     }
+}
+
+async fn warn_of_stranded_tasks(client: &Client, output: &mut Output) -> campanile_client::Result<()> {
+    for namespace in client.list_namespaces().await? {
+        let findings = client.with_namespace(&namespace.name).list_findings(usize::MAX).await?;
+        for found in findings.iter().filter(|found| found.warning.code == "no_member") {
+            output.note(&format!("warning: {}", check_definition(&namespace.name, found).message));
+        }
+    }
+    Ok(())
 }
 
 fn describe_resume(preview: &ResumePreview) -> String {
@@ -188,6 +205,9 @@ fn describe(cluster: &ClusterView) -> String {
     text.push_str(&table(&header[..header.len() - usize::from(!has_zones)], rows));
     for (node, why) in cluster.nodes.iter().filter_map(|node| Some((node.id, node.distrust.as_ref()?))) {
         text.push_str(&format!("\nTLS trust failed between nodes {} and {node}: {why}\n", cluster.node));
+    }
+    for warning in &cluster.warnings {
+        text.push_str(&format!("\nnode {} reports: {}\n", cluster.node, warning.message));
     }
     for node in nodes_without_auth(cluster) {
         text.push_str(&format!("\nnode {node} has authentication off, unlike other nodes: start it with --tokens\n"));

@@ -30,6 +30,8 @@ pub async fn run(connection: &Connection, client: &Client, output: &mut Output) 
     }
     if cluster.leader.is_some() {
         findings.extend(events::check_namespaces(client, Clock::system().now()).await);
+    } else {
+        findings.push(warning(None, "tasks, queues, backups and tokens were not checked, because that needs a leader"));
     }
     findings.extend(checks.join_all().await.into_iter().flatten());
     findings.sort_by_key(|finding| (finding.severity, finding.node));
@@ -48,8 +50,13 @@ async fn check_node(node_client: Client, id: NodeId, address: String) -> Vec<Fin
         Err(why) => return vec![problem(Some(id), format!("does not answer at {address}: {why}"))],
     };
     let mut findings = check_metrics(id, &metrics, Clock::system().now());
-    if let Ok(cluster) = node_client.cluster().await {
-        findings.extend(check_own_view(&cluster));
+    // A node is ready only after a linearizable read.
+    if let Err(why) = node_client.ready().await {
+        findings.push(problem(Some(id), format!("is not ready: {}", why.message())));
+    }
+    match node_client.cluster().await {
+        Ok(cluster) => findings.extend(check_own_view(&cluster)),
+        Err(why) => findings.push(warning(Some(id), format!("its links to other nodes were not checked: {why}"))),
     }
     findings
 }

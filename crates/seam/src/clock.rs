@@ -95,6 +95,10 @@ impl Clock {
         self.correction_us.store(micros, Ordering::Relaxed);
     }
 
+    pub fn is_corrected(&self) -> bool {
+        self.correction_us.load(Ordering::Relaxed) != 0
+    }
+
     /// Sets the wall clock's offset to `millis`, for every clone. Replaces any earlier shift.
     pub fn shift(&self, millis: i64) {
         self.shift_ms.store(millis, Ordering::Relaxed);

@@ -43,6 +43,9 @@ const APPEND_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The append stream is reopened if a follower acknowledges none of the sent entries for this long.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The delay after a peer has found a snapshot too large for its disk, or damaged.
+const REFUSED_SNAPSHOT_DELAY: Duration = Duration::from_secs(5);
+
 /// What a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Traffic {
@@ -52,6 +55,14 @@ pub enum Traffic {
     Snapshot,
     /// Calls that may wait or be large, such as queries for the output of a command.
     Output,
+}
+
+/// The state of a snapshot that a peer needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Transfer {
+    Sending,
+    /// The peer has refused the last one, for this reason.
+    Refused(String),
 }
 
 /// The connections to all peers. Clones share them.
@@ -66,11 +77,21 @@ struct Inner {
     timing: Timing,
     election_timeout: ElectionTimeout,
     channels: Mutex<BTreeMap<(NodeId, Traffic), Channel>>,
+    transfers: Mutex<BTreeMap<NodeId, Transfer>>,
 }
 
 impl Peers {
     pub fn new(identity: Identity, metrics: Arc<Metrics>, timing: Timing, election_timeout: ElectionTimeout) -> Self {
-        Self { inner: Arc::new(Inner { identity, metrics, timing, election_timeout, channels: Mutex::default() }) }
+        Self {
+            inner: Arc::new(Inner {
+                identity,
+                metrics,
+                timing,
+                election_timeout,
+                channels: Mutex::default(),
+                transfers: Mutex::default(),
+            }),
+        }
     }
 
     /// Returns the shared channel to a node for one kind of traffic.
@@ -94,6 +115,11 @@ impl Peers {
     /// Whether another node's API requires authentication, as it last reported.
     pub fn auth_enabled(&self, node: NodeId) -> Option<bool> {
         self.channels().get(&(node, Traffic::Control))?.auth_enabled()
+    }
+
+    /// The snapshots that this node sends, or has last tried to send, as the leader.
+    pub fn transfers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Transfer>> {
+        self.inner.transfers.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     pub fn timing(&self) -> &Timing {
@@ -134,6 +160,8 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &PeerNode) -> Peer {
+        // Each leadership begins with new clients.
+        self.transfers().remove(&NodeId(target));
         let peer = self.peer(target, node, Traffic::Control);
         Peer { heartbeats: Some(EmptyAppends::new(peer.channel.clone())), ..peer }
     }
@@ -148,6 +176,7 @@ impl Peers {
         Peer {
             channel: self.channel(NodeId(target), &node.peer, traffic),
             control: self.channel(NodeId(target), &node.peer, Traffic::Control),
+            node: NodeId(target),
             heartbeats: None,
             peers: self.clone(),
         }
@@ -156,6 +185,7 @@ impl Peers {
 
 /// One peer, as openraft sees it.
 pub struct Peer {
+    node: NodeId,
     channel: Channel,
     /// Votes are urgent, so they always use the control channel.
     control: Channel,
@@ -306,7 +336,16 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let sending = send_snapshot(&self.channel, vote, snapshot);
+        let sending = async {
+            self.peers.transfers().insert(self.node, Transfer::Sending);
+            let result = send_snapshot(&self.channel, vote, snapshot).await;
+            self.peers.transfers().remove(&self.node);
+            if let Err(CallError::Refused { status: 507, reason }) = &result {
+                self.peers.transfers().insert(self.node, Transfer::Refused(reason.clone()));
+                clock::sleep(REFUSED_SNAPSHOT_DELAY).await;
+            }
+            result
+        };
         match futures::future::select(std::pin::pin!(sending), std::pin::pin!(cancel)).await {
             futures::future::Either::Left((result, _)) => {
                 let vote = result.map_err(|error| StreamingError::from(rpc_error(error)))?;

@@ -289,7 +289,12 @@ impl Server {
         if call == wire::SNAPSHOT {
             let frames = FrameReader::new(body);
             let vote = receive_snapshot(&node.raft, &node.store, &node.receiving, frames).await;
-            let vote = vote.map_err(|error| PeerError::new(StatusCode::BAD_REQUEST, format!("snapshot: {error}")))?;
+            let vote = vote.map_err(|error| match error.get_ref().and_then(|error| error.downcast_ref()) {
+                Some(campanile_store::StoreError::SnapshotRejected(why)) => {
+                    PeerError::new(StatusCode::INSUFFICIENT_STORAGE, format!("snapshot: {why}"))
+                }
+                _ => PeerError::new(StatusCode::BAD_REQUEST, format!("snapshot: {error}")),
+            })?;
             return Ok(encoded(&wire::PeerSnapshotResponse { vote: StoredVote::from(&vote) }, level));
         }
         let body = read_small(call, body).await?;

@@ -57,7 +57,12 @@ pub fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {
 
 /// Returns the findings that only the node which has answered knows.
 pub fn check_own_view(cluster: &ClusterView) -> Vec<Finding> {
-    check_peer_trust(cluster).into_iter().chain(check_auth(cluster)).chain(check_stalled(cluster)).collect()
+    let reported = cluster.warnings.iter().map(|found| {
+        let may_serve = ["slow_link", "slow_disk", "snapshot_sending"].contains(&found.code.as_str());
+        let report = if may_serve { warning } else { problem };
+        report(Some(cluster.node), &found.message)
+    });
+    reported.chain(check_peer_trust(cluster)).chain(check_auth(cluster)).chain(check_stalled(cluster)).collect()
 }
 
 /// Reports the nodes whose heartbeats reach the leader, but to which the leader cannot send the log.
@@ -121,7 +126,7 @@ mod tests {
             check_auth(&serde_json::from_value(cluster).unwrap()).map(|finding| (finding.severity, finding.node))
         };
         let (yes, no) = (Some(true), Some(false));
-        assert_eq!(check([yes, None, no]), Some((Severity::Problem, Some(NodeId(3)))));
+        assert_eq!(check([yes, None, no]), Some((crate::health::Severity::Problem, Some(NodeId(3)))));
         assert_eq!(check([no, no, no]), None, "no node has authentication on");
         assert_eq!(check([None, None, no]), None, "no node is known to have authentication on");
         assert_eq!(check([yes, no, yes]), None, "only the node without tokens reports it");

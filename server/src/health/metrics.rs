@@ -70,7 +70,7 @@ pub fn check_metrics(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding
             }
             ("disk_full", _) if value > 0.0 => {
                 let message = "its disk is nearly full (--min-free-disk): it rejects new tasks and triggers, while \
-                     schedules keep adding runs. Free some space, or pause and delete tasks";
+                     schedules keep adding runs. `cluster storage` shows what takes the space, and `task purge` frees it";
                 findings.push(problem(id, message));
             }
             ("disk_free_bytes", _) if value < MIN_DISK_FREE_BYTES => {

@@ -10,6 +10,7 @@ use campanile_raft::Replica;
 use campanile_seam::Clock;
 use campanile_store::StoreError;
 
+use super::warnings::Warnings;
 use crate::service::{TIME_AHEAD_TOLERANCE, time_ahead};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::runs::MAX_NAMESPACES;
@@ -20,7 +21,13 @@ const MAX_SOURCES: usize = 1000;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps gauges current.
-pub async fn watch(node: NodeId, replica: Replica, clock: Clock, metrics: Arc<Metrics>) -> Result<(), StoreError> {
+pub async fn watch(
+    node: NodeId,
+    replica: Replica,
+    clock: Clock,
+    metrics: Arc<Metrics>,
+    mut warnings: Warnings,
+) -> Result<(), StoreError> {
     let (mut was_frozen, mut counted) = (false, [0; 3]);
     loop {
         let totals = [&metrics.decisions, &metrics.all_attempts, &metrics.all_requests].map(|counter| counter.get());
@@ -31,6 +38,7 @@ pub async fn watch(node: NodeId, replica: Replica, clock: Clock, metrics: Arc<Me
             add_to_sample(load, clock.now(), std::array::from_fn(|index| totals[index] - counted[index]));
         });
         counted = totals;
+        warnings.refresh(&replica, &status);
         metrics.set_status(node, &status);
         let ahead = time_ahead(&status, view.time(), clock.now());
         metrics.time_ahead_seconds.set(ahead.0 as f64 / 1000.0);
@@ -81,7 +89,6 @@ fn add_to_sample(load: &mut NodeLoad, now: Timestamp, [decisions, webhooks, requ
 
 #[cfg(test)]
 mod tests {
-    use campanile_store::engine::MemDisk;
     use futures::FutureExt;
 
     use super::*;
@@ -102,8 +109,8 @@ mod tests {
     async fn scheduler_is_not_active_while_log_time_is_frozen() {
         let (node, metrics) = (OneNode::start().await, Arc::new(Metrics::default()));
         let scheduler_active = || {
-            let (disk, clock) = (MemDisk::new().attach(), node.clock.clone());
-            let watching = watch(NodeId(1), node.replica.clone(), disk, clock, metrics.clone(), Arc::default(), 0);
+            let warnings = Warnings::new(Default::default(), Arc::default());
+            let watching = watch(NodeId(1), node.replica.clone(), node.clock.clone(), metrics.clone(), warnings);
             assert!(watching.now_or_never().is_none(), "the loop keeps running");
             metrics.scheduler_active.get()
         };

@@ -10,6 +10,7 @@ mod reload;
 mod scrub;
 mod shutdown;
 mod start;
+mod warnings;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

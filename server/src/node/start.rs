@@ -184,7 +184,6 @@ impl Node {
             "zones",
             crate::leader::zones::run(replica.clone(), settings.info.subscribe(), config.replica.timing.beat),
         );
-        let gauges = gauges::watch(node, replica.clone(), clock.clone(), metrics.clone());
         let disk_watcher = super::disk::DiskWatcher {
             replica: replica.clone(),
             metrics: metrics.clone(),
@@ -198,7 +197,6 @@ impl Node {
         start(&leading, supervisor, "certificates", async move { watched.watch(watch_clock).await });
         metrics.insecure.set(i64::from(config.insecure));
         metrics.set_security(config.ports().describe(&config.networks), !config.networks.lead_to_credentials());
-        start(&leading, supervisor, "gauges", gauges);
         if config.insecure {
             let clock = clock.clone();
             start(&leading, supervisor, "insecure-warning", async move {
@@ -229,6 +227,9 @@ impl Node {
             tracer,
             preferred_zone: config.preferred_zone.clone(),
         });
+        let warnings = super::warnings::Warnings::new(config.replica.cluster.clone(), service.warnings.clone());
+        let gauges = gauges::watch(node, replica.clone(), clock.clone(), metrics.clone(), warnings);
+        start(&leading, supervisor, "gauges", gauges);
         let (notifying, testing) = (replica.clone(), service.clone());
         start(&deliveries, supervisor, "notifications", async move {
             let Ok(targets) = targets.await else { return Ok(()) };

@@ -75,7 +75,7 @@ impl Service {
                 zone: info(node.id).and_then(|info| info.zone.clone()),
                 peer: node.peer.clone(),
                 lag: node.lag,
-                stalled: node.stalled,
+                stalled: node.stalled && node.transfer.is_none(),
                 clock_skew_ms: node.clock_skew_ms,
                 answers: node.reachable,
                 distrust: node.tls_error.clone(),
@@ -103,6 +103,7 @@ impl Service {
             held: state.restored().is_some_and(|restored| restored.hold) && state.is_held(),
             preferred_zone: self.preferred_zone.clone(),
             nodes,
+            warnings: self.warnings.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone(),
             tasks: counts.tasks,
             live_runs: counts.live_runs,
         })

@@ -435,7 +435,7 @@ fn list_runs(runs: impl IntoIterator<Item = RunId>) -> String {
 }
 
 /// Explains why no worker with these labels claims from the queue. Returns `None` if one can.
-fn describe_no_workers(
+pub(super) fn describe_no_workers(
     view: &View,
     namespace: &str,
     queue: &str,

@@ -3,13 +3,13 @@
 //! not fire.
 
 use campanile_model::api::{Finding, Warning};
-use campanile_model::{AlertRule, HookCounts, Millis, RunState, SourceRow, TaskId, TaskState, TaskStatus, limits};
+use campanile_model::{AlertRule, HookCounts, Millis, SourceRow, TaskId, TaskStatus, limits};
 use campanile_store::{TaskQuery, View};
 
 use super::advice::{pluralize, unfired_warning};
 use super::references::Offered;
 use super::tasks::Listed;
-use super::{Consistency, Principal, Service, ServiceResult, check_namespace, op};
+use super::{Consistency, Principal, Service, ServiceResult, check_namespace, op, stuck};
 use crate::definition::calendar_warnings;
 use crate::events::faults;
 
@@ -33,12 +33,19 @@ impl Service {
             let query =
                 TaskQuery { namespace: namespace.clone(), after, max: limits::PAGE_ITEMS, ..TaskQuery::default() };
             let (page, offered) = (view.list_tasks(&query)?, Offered::new(&service, view, &namespace)?);
+            let members: Vec<_> = service.replica.status().nodes.iter().map(|node| node.id).collect();
             // Tasks without a name come last.
             let next = page.next.filter(|_| page.items.iter().all(|task| !task.name.is_empty()));
             for task in
                 page.items.into_iter().filter(|task| !task.name.is_empty() && task.status != TaskStatus::Finished)
             {
-                findings.extend(unfired_warning(&task).map(|warning| Finding::new("task", &task.name, warning)));
+                let warnings = [
+                    stuck::overdue(view, &task, service.clock.now()),
+                    stuck::no_member(view, &task, &members)?,
+                    unfired_warning(&task),
+                ];
+                findings
+                    .extend(warnings.into_iter().flatten().map(|warning| Finding::new("task", &task.name, warning)));
                 let Some(spec) = view.spec(task.id, task.version)? else { continue };
                 findings
                     .extend(offered.unmet(&spec)?.into_iter().map(|warning| Finding::new("task", &task.name, warning)));
@@ -49,10 +56,12 @@ impl Service {
     }
 
     fn other_findings(&self, view: &View, namespace: &str) -> ServiceResult<Vec<Finding>> {
-        let mut findings = Vec::new();
+        let mut findings = stuck::unserved_queues(view, namespace, self.clock.now())?;
         for task in view.backup_tasks()?.into_iter().filter(|task| task.namespace == namespace) {
-            findings
-                .extend(backup_warning(view, &task)?.map(|warning| Finding::new("task", task.display_name(), warning)));
+            findings.extend(
+                stuck::backup_warning(view, &task, self.clock.now())?
+                    .map(|warning| Finding::new("task", task.display_name(), warning)),
+            );
         }
         let mut after = None;
         loop {
@@ -105,18 +114,4 @@ impl Service {
         }
         Ok(findings)
     }
-}
-
-fn backup_warning(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>> {
-    let results = view.results(task)?;
-    let restored_at = view.restored().and_then(|restored| restored.gap).map(|gap| gap.from);
-    if restored_at.is_some_and(|at| task.version_at <= at && results.last_success <= Some(at)) {
-        let message = "it writes backups to the location of the cluster that this one was restored from, which refuses \
-                       them; give it a new location";
-        return Ok(Some(Warning::new("backup_location", message)));
-    }
-    let last = results.last.filter(|(_, state, _)| results.failures > 0 && *state != RunState::Cancelled);
-    let Some((run, ..)) = last else { return Ok(None) };
-    let error = view.run(run)?.and_then(|mut run| run.attempts.pop()).map(|attempt| attempt.error).unwrap_or_default();
-    Ok(Some(Warning::new("backup_failed", format!("its latest backup, run {run}, failed: {error}"))))
 }

@@ -53,6 +53,7 @@ mod shared_scans;
 mod staleness;
 mod steps;
 mod storage;
+mod stuck;
 mod tasks;
 #[cfg(feature = "grpc")]
 pub mod watch;
@@ -128,6 +129,8 @@ pub struct Inner {
     /// Set while free disk space is below the minimum.
     pub disk_full: Arc<AtomicBool>,
     full_voters: room::FullVoters,
+    /// What this node has found too slow or stuck.
+    pub warnings: Arc<Mutex<Vec<campanile_model::api::Warning>>>,
     rate_limiter: RateLimiter,
     scan_limiter: ScanLimiter,
     forecasts: activity::Forecasts,
@@ -233,6 +236,7 @@ impl Service {
             vault,
             secrets,
             full_voters: Mutex::default(),
+            warnings: Arc::default(),
             rotated_to: Mutex::default(),
             rate_limiter: RateLimiter::new(requests_per_caller),
             clock,

@@ -507,6 +507,7 @@ mod tests {
     fn leader_exports_replication_lag() {
         let node = |id, lag| NodeStatus {
             stalled: false,
+            transfer: None,
             id: NodeId(id),
             role: Role::Follower,
             peer: String::new(),

@@ -47,6 +47,10 @@ pub struct ClusterView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preferred_zone: Option<String>,
     pub nodes: Vec<NodeView>,
+    /// What the responding node has found too slow or stuck: `slow_link`, `slow_disk`, `not_committing`, `wrong_clock`,
+    /// `other_addresses`, `snapshot_sending` or `snapshot_refused`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<super::Warning>,
     pub tasks: u64,
     pub live_runs: u64,
 }

@@ -1,0 +1,121 @@
+//! Finds work that should happen and does not: occurrences that do not fire, runs that nobody can take, and backups that
+//! are not written.
+
+use campanile_model::api::{Finding, Warning};
+use campanile_model::{
+    Labels, Millis, NODE_LABEL, NodeId, NodeInfo, QueueStage, RunState, TaskState, TaskStatus, Timestamp, labels_match,
+    limits, node_labels, parse_private_queue,
+};
+use campanile_store::View;
+
+use super::ServiceResult;
+use super::explain::describe_no_workers;
+
+/// How late an occurrence may be, and how long runs may wait before it matters whether anybody can take them.
+const MAX_LATENESS: Millis = Millis::from_mins(1);
+const MIN_WAIT: Millis = Millis::from_secs(10);
+/// How long a backup may run while its next occurrences are skipped.
+const MAX_BACKUP_OVERLAP: Millis = Millis::from_hours(1);
+
+pub(super) fn overdue(view: &View, task: &TaskState, now: Timestamp) -> Option<Warning> {
+    let next = task.next.filter(|_| task.status == TaskStatus::Active && !view.is_held())?;
+    (now.since(next.due_at) > MAX_LATENESS).then(|| {
+        Warning::new(
+            "overdue",
+            format!("its occurrence of {} has not fired; `campanile task why` says more", next.due_at),
+        )
+    })
+}
+
+/// Warns if the task runs on nodes, and no member has its labels.
+pub(super) fn no_member(view: &View, task: &TaskState, members: &[NodeId]) -> ServiceResult<Option<Warning>> {
+    let Some(route) = task.route.as_ref().filter(|route| route.queue.starts_with('@') && !route.labels.is_empty())
+    else {
+        return Ok(None);
+    };
+    for member in members {
+        let reported = view.named::<NodeInfo>("", &member.to_string())?.and_then(|info| info.labels);
+        let may_match = match reported {
+            Some(labels) => labels_match(&route.labels, &labels.into_iter().chain(node_labels(*member)).collect()),
+            None => route.labels.get(NODE_LABEL).is_none_or(|node| *node == member.to_string()),
+        };
+        if may_match {
+            return Ok(None);
+        }
+    }
+    let labels: Vec<String> = route.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let message =
+        format!("no member can run it: none has {}; change its labels, and cancel its waiting runs", labels.join(", "));
+    Ok(Some(Warning::new("no_member", message)))
+}
+
+/// Finds the queues whose runs have no worker or node, and names a run for each set of labels.
+pub(super) fn unserved_queues(view: &View, namespace: &str, now: Timestamp) -> ServiceResult<Vec<Finding>> {
+    let mut findings = Vec::new();
+    let any = Labels::new();
+    for (name, queue) in view.queues(namespace)? {
+        let is_open =
+            queue.waiting > 0 && !queue.settings.paused && !view.is_held() && parse_private_queue(&name).is_none();
+        if !is_open || view.waiting_since(namespace, &name)?.is_none_or(|since| now.since(since) < MIN_WAIT) {
+            continue;
+        }
+        let wanted = queue.selectors().iter().filter(|selector| selector.waiting > 0).map(|selector| &selector.labels);
+        for labels in wanted.chain((queue.waiting_for(&any) > 0).then_some(&any)) {
+            let Some(why) = describe_no_workers(view, namespace, &name, labels, now)? else { continue };
+            let example =
+                view.runs_in_queue((namespace, &name), None, limits::PAGE_ITEMS)?.items.into_iter().find(|run| {
+                    run.work.as_ref().is_some_and(|work| {
+                        work.route.labels == *labels && matches!(work.stage, QueueStage::Waiting { .. })
+                    })
+                });
+            let example = example.map(|run| format!("; one is run {}", run.id)).unwrap_or_default();
+            findings.push(Finding::new(
+                "queue",
+                &name,
+                Warning::new("no_workers", format!("its runs wait: {why}{example}")),
+            ));
+        }
+    }
+    Ok(findings)
+}
+
+/// Warns about a backup task whose latest backup has failed, waits, or was not started.
+pub(super) fn backup_warning(view: &View, task: &TaskState, now: Timestamp) -> ServiceResult<Option<Warning>> {
+    if view.is_held() {
+        return failed_backup(view, task);
+    }
+    let blocking = view.live_among(&view.live_runs_of(task, 1)?)?.pop();
+    let skipped = task.open_line.filter(|_| task.status != TaskStatus::Finished);
+    let message = match (blocking, skipped) {
+        (Some(run), _) if run.state == RunState::Pending && now.since(run.due_at) > MIN_WAIT => {
+            format!(
+                "run {0} has waited since {1}; `campanile run why {0}` says why, and `run cancel` lets later ones start",
+                run.id, run.due_at
+            )
+        }
+        (Some(run), Some(skipped)) if now.since(skipped.first) > MAX_BACKUP_OVERLAP => {
+            format!("run {} has not ended, and has held up those since {}", run.id, skipped.first)
+        }
+        (None, Some(skipped))
+            if task.history.results.last_success < Some(skipped.first) && task.history.results.failures == 0 =>
+        {
+            format!("none has started since {}; `campanile task why` says why", skipped.first)
+        }
+        _ => return failed_backup(view, task),
+    };
+    Ok(Some(Warning::new("backup_overdue", format!("its backup is overdue: {message}"))))
+}
+
+fn failed_backup(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>> {
+    let results = view.results(task)?;
+    let restored_at = view.restored().and_then(|restored| restored.gap).map(|gap| gap.from);
+    if restored_at.is_some_and(|at| task.version_at <= at && results.last_success <= Some(at)) {
+        let message = "it writes backups to the location of the cluster that this one was restored from, which refuses \
+                       them; give it a new location";
+        return Ok(Some(Warning::new("backup_location", message)));
+    }
+    let last = results.last.filter(|(_, state, _)| results.failures > 0 && *state != RunState::Cancelled);
+    let Some((run, ..)) = last else { return Ok(None) };
+    let error = view.run(run)?.and_then(|mut run| run.attempts.pop()).map(|attempt| attempt.error).unwrap_or_default();
+    Ok(Some(Warning::new("backup_failed", format!("its latest backup, run {run}, failed: {error}"))))
+}
