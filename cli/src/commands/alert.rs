@@ -52,7 +52,7 @@ pub enum Alert {
 pub struct Put {
     #[arg(value_name = "NAME")]
     name: String,
-    /// When an alert fires: consecutive_failures=N, failure_rate=RATIO, missed, anomaly, or a span for
+    /// When an alert fires: consecutive_failures=N, failure_rate=RATIO, missed, anomaly, problems, or a span for
     /// not_started_within, not_finished_within, no_success_for, queue_age, lateness, node_down, unfired_events,
     /// source_faults or hook_refusals
     #[arg(long, value_name = "CONDITION[=VALUE]", value_parser = condition)]
@@ -213,7 +213,7 @@ fn describe(rule: &AlertRuleView) -> String {
     rows.extend(rule.error.clone().map(|error| ("error", error)));
     let alerts = rule.alerts.iter().map(|alert| {
         let subject = alert.task.clone().or(alert.queue.clone()).or(alert.node.map(|node| format!("node {node}")));
-        let subject = subject.or(alert.source.clone()).or(alert.hook.clone());
+        let subject = subject.or(alert.source.clone()).or(alert.hook.clone()).or(alert.problem.clone());
         vec![or_dash(subject), alert.since.to_string(), alert.summary.clone()]
     });
     let alerts = (rule.firing > 0).then(|| format!("\n{}", table(&["FIRING", "SINCE", "WHY"], alerts)));

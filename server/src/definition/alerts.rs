@@ -43,8 +43,12 @@ fn check_condition(when: &AlertCondition) -> Result<(), Rejection> {
     };
     match *when {
         AlertCondition::ConsecutiveFailures(0) => Err(invalid(field, "the number of failures must be at least 1")),
-        AlertCondition::Missed(false) => Err(invalid(field, "write true; to turn the rule off, silence or delete it")),
-        AlertCondition::ConsecutiveFailures(_) | AlertCondition::Missed(true) => Ok(()),
+        AlertCondition::Missed(false) | AlertCondition::Problems(false) => {
+            Err(invalid(field, "write true; to turn the rule off, silence or delete it"))
+        }
+        AlertCondition::ConsecutiveFailures(_) | AlertCondition::Missed(true) | AlertCondition::Problems(true) => {
+            Ok(())
+        }
         AlertCondition::FailureRate(rate) if !(Ratio(1)..=Ratio::ONE).contains(&rate.ratio) => {
             Err(limit(format!("{field}.ratio"), "the ratio must be above 0 and at most 1"))
         }
@@ -67,8 +71,8 @@ fn check_condition(when: &AlertCondition) -> Result<(), Rejection> {
 
 fn check_selector(selector: &AlertSelector, when: &AlertCondition) -> Result<(), Rejection> {
     match when {
-        AlertCondition::NodeDown(_) if *selector != AlertSelector::default() => {
-            return Err(invalid("match", "node_down watches all nodes, and takes no match"));
+        AlertCondition::NodeDown(_) | AlertCondition::Problems(_) if *selector != AlertSelector::default() => {
+            return Err(invalid("match", format!("{} watches all nodes, and takes no match", when.name())));
         }
         AlertCondition::SourceFaults(_) | AlertCondition::HookRefusals(_)
             if selector.task.is_some() || selector.queue.is_some() =>

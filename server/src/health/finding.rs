@@ -12,7 +12,7 @@ pub enum Severity {
     Note,
 }
 
-#[derive(Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Finding {
     pub severity: Severity,
     /// Absent if the finding concerns the whole cluster.
@@ -20,16 +20,34 @@ pub struct Finding {
     pub node: Option<NodeId>,
     #[serde(rename = "what")]
     pub message: String,
+    /// It is a problem, or becomes one if nobody acts.
+    #[serde(skip)]
+    pub is_urgent: bool,
+}
+
+impl Finding {
+    pub(super) fn urgent(self) -> Self {
+        Self { is_urgent: true, ..self }
+    }
+
+    /// Returns a name that stays while the finding lasts: its words up to the first colon, without measurements.
+    pub fn subject(&self) -> String {
+        let head = self.message.split(": ").next().unwrap_or_default();
+        let Some(node) = self.node else { return head.to_owned() };
+        let words =
+            head.split(' ').map(|word| if word.starts_with(|first: char| first.is_ascii_digit()) { "…" } else { word });
+        format!("node {node}: {}", words.collect::<Vec<_>>().join(" "))
+    }
 }
 
 pub fn problem(node: Option<NodeId>, message: impl Into<String>) -> Finding {
-    Finding { severity: Severity::Problem, node, message: message.into() }
+    Finding { severity: Severity::Problem, node, message: message.into(), is_urgent: true }
 }
 
 pub fn warning(node: Option<NodeId>, message: impl Into<String>) -> Finding {
-    Finding { severity: Severity::Warning, node, message: message.into() }
+    Finding { severity: Severity::Warning, node, message: message.into(), is_urgent: false }
 }
 
 pub fn note(node: Option<NodeId>, message: impl Into<String>) -> Finding {
-    Finding { severity: Severity::Note, node, message: message.into() }
+    Finding { severity: Severity::Note, node, message: message.into(), is_urgent: false }
 }

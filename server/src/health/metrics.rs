@@ -49,10 +49,13 @@ pub fn check_metrics(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding
                 if at <= now {
                     findings.push(problem(id, format!("its certificate ({which}) expired at {at}")));
                 } else if renew_at <= now {
-                    findings.push(warning(
-                        id,
-                        format!("its certificate ({which}) expires at {at}, or an intermediate or its CA does"),
-                    ));
+                    findings.push(
+                        warning(
+                            id,
+                            format!("its certificate ({which}) expires at {at}, or an intermediate or its CA does"),
+                        )
+                        .urgent(),
+                    );
                 } else {
                     findings.push(note(id, format!("its certificate ({which}) is valid until {at}")));
                 }
@@ -74,7 +77,8 @@ pub fn check_metrics(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding
                 findings.push(problem(id, message));
             }
             ("disk_free_bytes", _) if value < MIN_DISK_FREE_BYTES => {
-                findings.push(warning(id, format!("has {:.0} MiB left on its disk", value / f64::from(1 << 20))));
+                findings
+                    .push(warning(id, format!("has {:.0} MiB left on its disk", value / f64::from(1 << 20))).urgent());
             }
             ("http_connections_limit", _) if value < MIN_CONNECTIONS => {
                 let why = "raise its open file limit (LimitNOFILE, ulimit -Hn)";

@@ -1,4 +1,4 @@
-//! Judges what nodes report about themselves, for `campanile doctor`. Nothing here reads a node.
+//! Judges what nodes report about themselves, for `campanile doctor` and for alerts. Nothing here reads a node.
 
 mod cluster;
 mod finding;

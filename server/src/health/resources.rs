@@ -22,5 +22,5 @@ pub fn check_token(token: &TokenView, now: Timestamp) -> Option<Finding> {
     let end = token.expires_at.filter(|end| *end > now)?;
     let life = end.since(token.created_at);
     let ends_soon = life >= LONG_LIVED && end.since(now) <= Millis(life.0 / 10).min(MAX_NOTICE);
-    ends_soon.then(|| warning(None, format!("token {} expires soon: replace it before {end}", token.name)))
+    ends_soon.then(|| warning(None, format!("token {} expires soon: replace it before {end}", token.name)).urgent())
 }

@@ -52,7 +52,10 @@ async fn record(replica: &Replica, info: &NodeInfo, beat: Duration) -> StoreResu
         let level = replica.levels().current();
         let stored = replica.store().view().named::<NodeInfo>("", &node.to_string())?;
         let has_health = level.has(Rule::NodeHealth);
+        // A node that has just started has not checked yet.
+        let problems = info.problems.clone().or_else(|| stored.as_ref()?.problems.clone());
         let info = NodeInfo {
+            problems: problems.filter(|problems| !problems.is_empty()),
             commands: info.commands.clone().filter(|_| level.has(Rule::NodeCommands)),
             disk_full: info.disk_full && has_health,
             labels: info.labels.clone().filter(|_| has_health),

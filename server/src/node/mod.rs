@@ -6,6 +6,7 @@ mod config;
 mod disk;
 mod fd_budget;
 mod gauges;
+mod problems;
 mod reload;
 mod scrub;
 mod shutdown;

@@ -34,9 +34,9 @@ use crate::telemetry::certificates::Certificates;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::run_log;
 use crate::telemetry::traces::Tracer;
-use crate::transport::common::ApiState;
 use crate::transport::common::admission::{BatchLimiter, BodyBudget};
 use crate::transport::common::subscribers::Subscribers;
+use crate::transport::common::{Api, ApiState};
 use crate::transport::listener;
 use crate::transport::listener::LocalRouter;
 
@@ -295,7 +295,9 @@ impl Node {
             host_checks_origin: config.host_checks_origin,
             draining: draining.clone(),
         };
-        let router = crate::transport::router(state);
+        let api = Api::new(state);
+        start(&scans, supervisor, "problems", super::problems::report(api.clone(), settings.info.clone()));
+        let router = crate::transport::router(api);
         let local_router = LocalRouter::new(router.clone());
         let server_ended = listening.map(|(listener, _)| {
             let server = listener::serve(connections.api, listener, config.tls, router, metrics.clone(), api_drain);

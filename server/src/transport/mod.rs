@@ -9,8 +9,7 @@ pub(crate) mod http;
 pub(crate) mod listener;
 
 /// Builds the router of the API port.
-pub(crate) fn router(state: common::ApiState) -> axum::Router {
-    let api = common::Api::new(state);
+pub(crate) fn router(api: common::Api) -> axum::Router {
     let router = http::router(&api);
     #[cfg(feature = "grpc")]
     let router = {

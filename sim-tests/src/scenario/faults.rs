@@ -96,7 +96,7 @@ pub const KINDS: &[Kind] = &[
 
 /// The names of the node components that the `panic` fault can target. A random component is chosen by its position
 /// here, so a different order changes what a seed does.
-pub const COMPONENTS: [&str; 41] = [
+pub const COMPONENTS: [&str; 42] = [
     "heartbeats",
     "log-compaction",
     "bootstrap",
@@ -137,6 +137,7 @@ pub const COMPONENTS: [&str; 41] = [
     "delayed-jobs",
     "logs",
     "run-log",
+    "problems",
     "disk",
 ];
 

@@ -42,7 +42,7 @@ impl AlertRuleView {
     }
 }
 
-/// An alert about a task, a queue, a node, a source or a hook.
+/// An alert about a task, a queue, a node, a source, a hook or a problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -56,6 +56,8 @@ pub struct AlertView {
     pub source: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hook: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
     pub since: Timestamp,
     /// Why the alert fired.
     pub summary: String,
@@ -63,12 +65,14 @@ pub struct AlertView {
 
 impl From<Alert> for AlertView {
     fn from(Alert { subject, since, summary, .. }: Alert) -> Self {
-        let view = Self { task: None, queue: None, node: None, source: None, hook: None, since, summary };
+        let view =
+            Self { task: None, queue: None, node: None, source: None, hook: None, problem: None, since, summary };
         match subject {
             AlertSubject::Task(name) => Self { task: Some(name), ..view },
             AlertSubject::Queue(name) => Self { queue: Some(name), ..view },
             AlertSubject::Node(id) => Self { node: Some(id), ..view },
             AlertSubject::Source(name) => Self { source: Some(name), ..view },
+            AlertSubject::Problem(name) => Self { problem: Some(name), ..view },
             AlertSubject::Hook(name) => Self { hook: Some(name), ..view },
         }
     }

@@ -201,7 +201,17 @@ impl Command {
 
     /// Returns the permissions that a `PutTask` needs in addition to `write`.
     pub fn extra_rights(&self) -> Vec<Right> {
-        if let Self::PutTask(put) = self { put.spec.extra_rights() } else { Vec::new() }
+        match self {
+            Self::PutTask(put) => put.spec.extra_rights(),
+            // Problems are about all namespaces.
+            Self::EventAction { action, .. }
+                if let EventAction::SetAlert { spec: Some(spec), .. } = &**action
+                    && matches!(spec.when, crate::AlertCondition::Problems(_)) =>
+            {
+                vec![Right::Cluster]
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// Returns the command without its [`Authenticated`] wrapper.

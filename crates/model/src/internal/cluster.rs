@@ -129,9 +129,11 @@ pub struct NodeInfo {
     /// This and the next fields are unset below level 18.
     pub disk_full: bool,
     pub labels: Option<crate::Labels>,
+    /// The summary of each problem by its subject, while an alert rule asks for them.
+    pub problems: Option<std::collections::BTreeMap<String, String>>,
 }
 
-extended_layout! { NodeInfo, [api, zone, preferred_zone], [commands], [disk_full, labels] }
+extended_layout! { NodeInfo, [api, zone, preferred_zone], [commands], [disk_full, labels, problems] }
 
 impl Versioned for NodeInfo {
     const NAME: &'static str = "node info";

@@ -46,7 +46,9 @@ impl AlertSpec {
             self.when,
             AlertCondition::UnfiredEvents(_) | AlertCondition::SourceFaults(_) | AlertCondition::HookRefusals(_)
         );
-        if is_about_events || self.holds_for.is_some() || self.notify.as_ref().is_some_and(is_new) {
+        if matches!(self.when, AlertCondition::Problems(_)) {
+            crate::Rule::NodeHealth.since()
+        } else if is_about_events || self.holds_for.is_some() || self.notify.as_ref().is_some_and(is_new) {
             Level::V17
         } else {
             Level::V16
@@ -114,6 +116,8 @@ pub enum AlertCondition {
     SourceFaults(Millis),
     /// Within this time, a hook has refused a request.
     HookRefusals(Millis),
+    /// `true`: `campanile doctor` would report a problem, a low disk, or a certificate or token that expires soon.
+    Problems(bool),
 }
 
 impl AlertCondition {
@@ -242,6 +246,7 @@ pub enum AlertSubject {
     Node(crate::NodeId),
     Source(String),
     Hook(String),
+    Problem(String),
 }
 
 impl AlertSubject {
@@ -252,6 +257,7 @@ impl AlertSubject {
             Self::Queue(name) => ("queue", name.clone()),
             Self::Node(id) => ("node", id.to_string()),
             Self::Source(name) => ("source", name.clone()),
+            Self::Problem(name) => ("problem", name.clone()),
             Self::Hook(name) => ("hook", name.clone()),
         }
     }

@@ -70,6 +70,7 @@ impl Subject<'_> {
             }
             AlertCondition::QueueAge(_)
             | AlertCondition::NodeDown(_)
+            | AlertCondition::Problems(_)
             | AlertCondition::SourceFaults(_)
             | AlertCondition::HookRefusals(_) => Ok(Verdict::Clear),
         }

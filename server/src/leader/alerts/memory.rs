@@ -29,6 +29,7 @@ pub struct Memory {
     pub changed: BTreeMap<String, BTreeSet<TaskId>>,
     /// Where the sweep of each namespace continues.
     pub sweeps: BTreeMap<String, Vec<u8>>,
+    pub members: Vec<NodeId>,
     /// Since when this leader has seen each member down.
     pub down_since: BTreeMap<NodeId, Timestamp>,
     /// Since when the conditions of rules with `for` have held, until their alerts fire.
@@ -62,9 +63,9 @@ impl Memory {
 
     pub fn note_nodes(&mut self, replica: &Replica, view: &View, now: Timestamp) -> StoreResult<()> {
         let rows = view.nodes()?;
-        let down =
-            replica.status().nodes.into_iter().filter(|node| !rows.iter().any(|row| row.id == node.id && row.up));
-        self.down_since = down.map(|node| (node.id, self.down_since.get(&node.id).copied().unwrap_or(now))).collect();
+        self.members = replica.status().nodes.iter().map(|node| node.id).collect();
+        let down = self.members.iter().filter(|node| !rows.iter().any(|row| row.id == **node && row.up));
+        self.down_since = down.map(|node| (*node, self.down_since.get(node).copied().unwrap_or(now))).collect();
         Ok(())
     }
 

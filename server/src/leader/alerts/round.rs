@@ -253,7 +253,7 @@ impl<'m> Round<'m> {
             (AlertSubject::Node(node), AlertCondition::NodeDown(span)) => {
                 self.memory.down_since.get(node).map(|_| node_down(span)).into()
             }
-            (AlertSubject::Source(_) | AlertSubject::Hook(_), _) => {
+            (AlertSubject::Source(_) | AlertSubject::Hook(_) | AlertSubject::Problem(_), _) => {
                 let mut findings = self.judge_others(&key.0, rule)?.into_iter();
                 findings.find(|(subject, _)| *subject == key.2).and_then(|(_, why)| why).into()
             }
@@ -283,6 +283,14 @@ impl<'m> Round<'m> {
             AlertCondition::NodeDown(span) => {
                 let down = self.memory.down_since.iter().filter(|(_, since)| self.now.since(**since) >= span);
                 Ok(down.map(|(node, _)| (AlertSubject::Node(*node), Some(node_down(span)))).collect())
+            }
+            AlertCondition::Problems(_) => {
+                let mut problems = BTreeMap::new();
+                for node in &self.memory.members {
+                    let info = self.view.named::<campanile_model::NodeInfo>("", &node.to_string())?;
+                    problems.extend(info.and_then(|info| info.problems).unwrap_or_default());
+                }
+                Ok(problems.into_iter().map(|(subject, why)| (AlertSubject::Problem(subject), Some(why))).collect())
             }
             AlertCondition::SourceFaults(span) => {
                 let mut sources = self.view.all_named::<SourceRow>(Some(namespace))?;

@@ -20,6 +20,7 @@ pub fn is_about_tasks(when: &AlertCondition) -> bool {
         when,
         AlertCondition::QueueAge(_)
             | AlertCondition::NodeDown(_)
+            | AlertCondition::Problems(_)
             | AlertCondition::SourceFaults(_)
             | AlertCondition::HookRefusals(_)
     )

@@ -34,6 +34,14 @@ impl Api {
     pub fn new(state: ApiState) -> Self {
         Self(Arc::new(state))
     }
+
+    /// Refreshes the gauges that nothing else does, and returns all metrics as OpenMetrics.
+    pub fn render_metrics(&self) -> String {
+        self.metrics.set_sealing_keys(self.service.sealed_with(), self.service.vault.missing());
+        self.certificates.update_metrics(&self.metrics);
+        self.metrics.set_issuers_without_keys(self.service.auth.issuers_without_keys());
+        self.metrics.render(self.service.replica.metrics(), &self.service.replica.databases())
+    }
 }
 
 impl std::ops::Deref for Api {

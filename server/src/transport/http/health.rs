@@ -34,10 +34,7 @@ pub(super) async fn metrics(State(api): State<Api>, headers: HeaderMap) -> Respo
     // Another scrape must not see the gauges while they are replaced.
     let _exclusive = api.metrics.scrape.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     queues.into_iter().flatten().for_each(|queues| api.metrics.queues.set(queues));
-    api.metrics.set_sealing_keys(api.service.sealed_with(), api.service.vault.missing());
-    api.certificates.update_metrics(&api.metrics);
-    api.metrics.set_issuers_without_keys(api.service.auth.issuers_without_keys());
-    let text = api.metrics.render(api.service.replica.metrics(), &api.service.replica.databases());
+    let text = api.render_metrics();
     let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if accepted.contains("application/openmetrics-text") {
         ([(CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], text).into_response()

@@ -28,7 +28,8 @@ unfired_events: 1h
 queue_age: 10m
 node_down: 1m
 source_faults: 1h
-hook_refusals: 1h`;
+hook_refusals: 1h
+problems: true`;
 
   const yaml = import('../../format/yaml');
   let newName = $state('');

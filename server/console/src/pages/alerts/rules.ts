@@ -32,12 +32,14 @@ export function describeCondition(when: Schemas['AlertCondition']): string {
   if ('source_faults' in when)
     return `A source is failing, or had a gap or a rejected message within ${when.source_faults}`;
   if ('hook_refusals' in when) return `A hook refused a request within ${when.hook_refusals}`;
+  if ('problems' in when) return 'The checks of campanile doctor find a problem';
   const { deviations = 5, runs = 30 } = when.anomaly;
   return `A run's duration is more than ${plural(deviations, 'deviation')} from the median of the last ${runs} runs`;
 }
 
 export function describeMatch({ when, match: { task, labels = {}, queue } = {} }: AlertRule): string {
   if ('node_down' in when) return 'All nodes';
+  if ('problems' in when) return 'The whole cluster';
   if ('queue_age' in when) return queue ? `Queue ${queue}` : 'All queues';
   const pairs = Object.entries(labels).map(([key, value]) => `${key}=${value}`);
   const kind = 'source_faults' in when ? 'sources' : 'hook_refusals' in when ? 'hooks' : 'tasks';
@@ -50,8 +52,9 @@ export function describeMatch({ when, match: { task, labels = {}, queue } = {} }
 }
 
 /** Returns the name and the page of what an alert is about. */
-export function subjectOf({ task, queue, node, source, hook }: Schemas['AlertView']): Subject {
+export function subjectOf({ task, queue, node, source, hook, problem }: Schemas['AlertView']): Subject {
   if (task) return { name: task, page: ['tasks', task] };
+  if (problem) return { name: problem, page: ['cluster'] };
   if (source) return { name: `Source ${source}`, page: ['events'], query: { tab: 'sources', search: source } };
   if (hook) return { name: `Hook ${hook}`, page: ['events'], query: { tab: 'hooks' } };
   return queue ? { name: `Queue ${queue}`, page: ['queues', queue] } : { name: `Node ${node}`, page: ['cluster'] };
