@@ -146,6 +146,8 @@ rules! {
         PartsBoundedByBytes,
         /// Nodes report their labels, a full disk and their problems.
         NodeHealth,
+        /// At the limit of tokens, expired ones make room.
+        ExpiredTokensMakeRoom,
     }
 }
 

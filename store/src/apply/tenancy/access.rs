@@ -258,7 +258,10 @@ impl Apply<'_> {
                 format!("token {name:?} already exists; revoke it or choose another name"),
             );
         }
-        if self.cached.access.tokens >= limits::TOKENS {
+        let is_full = self.cached.access.tokens >= limits::TOKENS;
+        let makes_room = is_full && self.level().has(campanile_model::Rule::ExpiredTokensMakeRoom);
+        let expired = if makes_room { self.expired_tokens()? } else { Vec::new() };
+        if is_full && expired.is_empty() {
             return reject(
                 Code::LimitExceeded,
                 format!("the limit of {} tokens is reached; revoke one first", limits::TOKENS),
@@ -275,7 +278,21 @@ impl Apply<'_> {
         let token = AccessToken { created_at: self.time, ..token.clone() };
         schema::put_token(self.overlay, key, &token);
         self.access_counts_mut().tokens += 1;
+        self.access_counts_mut().tokens -= expired.len() as u64;
+        expired.into_iter().for_each(|key| self.overlay.delete(schema::NAMES, key));
         Ok(Reply::Done)
+    }
+
+    /// Returns the keys of the tokens that have expired.
+    fn expired_tokens(&self) -> StoreResult<Vec<Vec<u8>>> {
+        let mut expired = Vec::new();
+        for row in schema::scan_names(&self.read(), &schema::subspace_prefix(self.partition, Subspace::Token)) {
+            let (key, value) = row?;
+            if schema::decode::<AccessToken>(&value)?.expires_at.is_some_and(|at| at <= self.time) {
+                expired.push(key);
+            }
+        }
+        Ok(expired)
     }
 
     pub fn revoke_token(&mut self, name: &str) -> ApplyResult {

@@ -391,6 +391,12 @@ fn tokens_roles_and_secrets_are_limited() {
     assert_eq!([m.run(role("n0".into())), m.run(secret("n0".into()))], [Reply::Done, Reply::Done]);
     m.run(Command::RevokeToken { name: "n0".into() });
     assert_eq!(m.run(create("more".into())), Reply::Done, "revoking a token frees a slot");
+    m.run(Command::RevokeToken { name: "n1".into() });
+    let expired = Box::new(AccessToken { expires_at: Some(at(0)), ..*token("viewer", None) });
+    m.run(Command::CreateToken { name: "expired".into(), token: expired });
+    assert_eq!(m.run(create("in-its-place".into())), Reply::Done);
+    assert_eq!((m.view().token("expired").unwrap(), m.view().tokens().unwrap().len()), (None, limits::TOKENS as usize));
+    assert_eq!(code(&m.run(create("too-many".into()))), Some(Code::LimitExceeded));
 }
 
 #[test]
