@@ -64,7 +64,7 @@ pub(crate) fn decide_expired(
             WheelTimer::Task(task, timer)
                 if !timer.paused && now.since(timer.next.due_at) <= timer.grace && !is_in_gap(context, &timer) =>
             {
-                if let Some(line) = decide_without_read(context, task, &timer) {
+                if let Some(line) = decide_without_read(context, task, &timer).filter(|line| is_last_due(line, now)) {
                     proposals.fire([line], info);
                 } else {
                     let view = view.get_or_insert_with(|| context.replica.store().view());
@@ -171,6 +171,12 @@ fn decide_without_read(context: &Context, task: TaskId, timer: &TaskTimer) -> Op
     Some(fire(task, timer, next))
 }
 
+/// Returns whether no later occurrence is due. If one is, it must share the entry: the next timer is armed only by the
+/// commit, so a task whose period is shorter than a commit would fall further and further behind.
+fn is_last_due(line: &FireItem, now: Timestamp) -> bool {
+    line.next.is_none_or(|next| next.due_at > now)
+}
+
 fn fire(task: TaskId, timer: &TaskTimer, next: Option<Next>) -> FireItem {
     let scheduled_at = timer.next.scheduled_at;
     FireItem {
@@ -216,10 +222,13 @@ fn compile_and_decide(
 ) -> Result<Vec<FireItem>, StoreError> {
     let Some(state) = view.task(task)?.filter(|state| state.version == timer.version) else { return Ok(Vec::new()) };
     match context.plans.get(view, &state) {
-        Ok(compiled) if compiled.plan.calendar_change().is_some() => {
+        Ok(compiled) => {
+            let line = fire(task, timer, compiled.plan.next(timer.next.scheduled_at));
+            if compiled.plan.calendar_change().is_none() && is_last_due(&line, now) {
+                return Ok(vec![line]);
+            }
             Ok(decide_task(context, view, &state, Some(timer), now)?.lines)
         }
-        Ok(compiled) => Ok(vec![fire(task, timer, compiled.plan.next(timer.next.scheduled_at))]),
         Err(error) => skip_unusable(error),
     }
 }

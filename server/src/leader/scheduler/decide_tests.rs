@@ -71,6 +71,16 @@ async fn due_timer_fires_and_names_the_next_occurrence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn occurrences_that_came_due_during_a_slow_commit_share_an_entry() {
+    let node = OneNode::start().await;
+    node.put("a", webhook(vec![Schedule::Every(Millis(100))])).await;
+    node.clock.shift(450);
+    let [fire] = decide_all(&leader_context(&node)).0.try_into().unwrap();
+    assert_eq!(node.write(fire).await, Reply::Lines { done: 4 });
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn occurrences_of_a_paused_task_are_skipped_in_one_item() {
     let node = OneNode::start().await;
     let task = node.put("a", webhook(vec![Schedule::Every(Millis(100))])).await;
