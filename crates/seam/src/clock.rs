@@ -4,8 +4,8 @@
 //! are never mixed. Under the simulator both are virtual, and each machine's clocks may run at their own rate. Code
 //! that waits or measures time must therefore use this module, never tokio or std.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use campanile_model::Timestamp;
@@ -35,6 +35,9 @@ pub fn timer_until(deadline: Instant) -> tokio::time::Sleep {
     timer(deadline.saturating_duration_since(instant()))
 }
 
+/// An instant, and the right wall time at that instant, in microseconds.
+type Correction = Option<(Instant, i64)>;
+
 /// A node's wall clock and monotonic clock. Clones share the wall clock's shift.
 #[derive(Clone, Debug, Default)]
 pub struct Clock {
@@ -42,10 +45,10 @@ pub struct Clock {
     fixed_at: Option<Timestamp>,
     /// Milliseconds added to the system's wall clock: zero, unless a test or the simulator sets a node's clock wrong.
     shift_ms: Arc<AtomicI64>,
-    /// Microseconds added after that. See [`Clock::correctable`].
-    correction_us: Arc<AtomicI64>,
+    /// See [`Clock::correctable`].
+    correction: Option<Arc<Mutex<Correction>>>,
     #[cfg(madsim)]
-    skew: Arc<std::sync::Mutex<skew::Skew>>,
+    skew: Arc<Mutex<skew::Skew>>,
 }
 
 impl Clock {
@@ -67,6 +70,13 @@ impl Clock {
 
     /// Returns wall time in microseconds since the epoch, for comparing clocks.
     pub fn now_us(&self) -> i64 {
+        match self.correction().and_then(|correction| *correction) {
+            Some((at, micros)) => micros.saturating_add(instant().saturating_duration_since(at).as_micros() as i64),
+            None => self.uncorrected_us(),
+        }
+    }
+
+    fn uncorrected_us(&self) -> i64 {
         let micros = match (self.fixed_at, SystemTime::now().duration_since(UNIX_EPOCH)) {
             (Some(at), _) => at.as_millis().saturating_mul(1000),
             (None, Ok(after)) => i64::try_from(after.as_micros()).unwrap_or(i64::MAX),
@@ -75,7 +85,6 @@ impl Clock {
         };
         #[cfg(madsim)]
         let micros = self.skew().apply(micros);
-        let micros = micros.saturating_add(self.correction_us.load(Ordering::Relaxed));
         micros.saturating_add(self.shift_ms.load(Ordering::Relaxed).saturating_mul(1000))
     }
 
@@ -87,16 +96,23 @@ impl Clock {
     /// Returns a clock that follows this one, and that can be corrected without changing it.
     #[must_use]
     pub fn correctable(&self) -> Self {
-        Self { correction_us: Arc::default(), ..self.clone() }
+        Self { correction: Some(Arc::default()), ..self.clone() }
     }
 
-    /// Adds `micros` to the wall time of every clone. Replaces any earlier correction.
+    /// Adds `micros` to the wall time of every clone of a correctable clock. Replaces any earlier correction. Unless
+    /// `micros` is zero, the clock then runs on monotonic time, so that it stays right when the system's is set right.
     pub fn correct(&self, micros: i64) {
-        self.correction_us.store(micros, Ordering::Relaxed);
+        if let Some(mut correction) = self.correction() {
+            *correction = (micros != 0).then(|| (instant(), self.uncorrected_us().saturating_add(micros)));
+        }
     }
 
     pub fn is_corrected(&self) -> bool {
-        self.correction_us.load(Ordering::Relaxed) != 0
+        self.correction().is_some_and(|correction| correction.is_some())
+    }
+
+    fn correction(&self) -> Option<MutexGuard<'_, Correction>> {
+        Some(self.correction.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Sets the wall clock's offset to `millis`, for every clone. Replaces any earlier shift.
@@ -228,5 +244,23 @@ mod skew {
 
     fn true_us() -> i64 {
         Clock::system().now_us()
+    }
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_corrected_clock_stays_right_when_the_systems_is_set_right() {
+        const DAY_MS: i64 = 86_400_000;
+        let system = Clock::fixed(Timestamp::from_millis(0));
+        let corrected = system.correctable();
+        system.shift(-DAY_MS);
+        corrected.correct(DAY_MS * 1000);
+        system.shift(0);
+        assert_eq!(corrected.now().as_millis() / DAY_MS, 0);
+        corrected.correct(0);
+        assert_eq!(corrected.now(), system.now());
     }
 }
