@@ -237,7 +237,6 @@ impl Cluster {
 
     /// Creates a machine with an empty disk and starts a node on it.
     pub fn add(&mut self, id: NodeId) {
-        let machine_ip = super::network::address(id);
         let disk = MemDisk::new();
         steady::set_sync_delay(&disk, self.world.sync);
         let clock = Clock::system();
@@ -260,15 +259,15 @@ impl Cluster {
         let handle = Handle::current()
             .create_node()
             .name(format!("node-{id}"))
-            .ip(machine_ip)
+            .ip(machine_ip(id))
             .restart_on_panic()
             .init(move || run_node(incarnation.clone()))
             .build();
         self.names.set(handle.id(), id);
-        campanile_seam::links::set_address(handle.id(), machine_ip);
+        campanile_seam::links::set_address(handle.id(), machine_ip(id));
         for other in self.hosts.keys() {
             let round_trip = self.world.round_trip_between(id, *other).to_std();
-            campanile_seam::delay::set_round_trip(machine_ip, super::network::address(*other), round_trip);
+            campanile_seam::delay::set_round_trip(machine_ip(id), machine_ip(*other), round_trip);
         }
         let is_paused = Arc::default();
         if self.world.throttle.0 > 0 {
@@ -545,4 +544,8 @@ impl Cluster {
         let last = self.hosts.keys().map(|id| id.0).max().unwrap_or(0);
         NodeId(last.max(u64::from(self.founders)) + 1)
     }
+}
+
+pub fn machine_ip(node: NodeId) -> std::net::IpAddr {
+    std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, node.0 as u8))
 }

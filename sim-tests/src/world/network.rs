@@ -8,7 +8,7 @@ use std::time::Duration;
 use campanile_model::{Millis, NodeId};
 use madsim::net::NetSim;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, machine_ip};
 
 /// The latency of a healthy network.
 const NORMAL_LATENCY: std::ops::Range<Duration> = Duration::from_micros(1000)..Duration::from_micros(4000);
@@ -94,14 +94,10 @@ fn set_cut(cluster: &Cluster, from: NodeId, to: NodeId, cut: bool) {
     } else {
         network.unclog_link(from_host.machine, to_host.machine);
     }
-    campanile_seam::links::set_cut(address(from), address(to), cut);
-}
-
-pub fn address(node: NodeId) -> std::net::IpAddr {
-    std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, node.0 as u8))
+    campanile_seam::links::set_cut(machine_ip(from), machine_ip(to), cut);
 }
 
 /// Returns the address at which other nodes reach a node.
 fn peer_port(node: NodeId) -> SocketAddr {
-    SocketAddr::new(address(node), 7801)
+    SocketAddr::new(machine_ip(node), 7801)
 }

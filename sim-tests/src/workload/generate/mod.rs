@@ -218,7 +218,8 @@ fn bounds(scenario: &Scenario, seed: u64) -> Bounds {
             let name = aliases::original(bound.name());
             let mut rng = SmallRng::seed_from_u64(world_seed(seed) ^ xxhash_rust::xxh3::xxh3_64(name.as_bytes()));
             if rng.random_bool(share) {
-                bounds.insert(bound.name().to_owned(), rng.random_range(bound.small()));
+                let value = rng.random_range(bound.small()) * world::scale(*bound, &scenario.world);
+                bounds.insert(bound.name().to_owned(), value);
             }
         }
         staged::set_bounds(scenario, seed, &mut bounds);
@@ -230,7 +231,7 @@ fn bounds(scenario: &Scenario, seed: u64) -> Bounds {
 /// Expands a scenario into one that contains the seed's plan explicitly. The seed behaves the same on both.
 pub fn expand_scenario(scenario: &Scenario, seed: u64) -> Scenario {
     let resolved = resolve_scenario(scenario, seed);
-    let plan = scenario.plan().unwrap_or_else(|| plan(scenario, resolved.start, seed));
+    let plan = scenario.plan().unwrap_or_else(|| plan(&resolved, resolved.start, seed));
     resolved.with_plan(&plan)
 }
 

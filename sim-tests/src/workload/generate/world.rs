@@ -1,6 +1,7 @@
 //! Draws a steady world from the range in which default settings must serve.
 
 use campanile_model::{Millis, NodeId};
+use campanile_seam::sim::Bound;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
@@ -9,6 +10,7 @@ use crate::scenario::world::{Link, World};
 
 /// With the 2 to 8 ms of every simulated link, this makes about 200 ms.
 const MAX_ROUND_TRIP_MS: u64 = 195;
+const DEFAULT_COMMIT_MS: u64 = 10;
 const MAX_SYNC_MS: u64 = 300;
 const MAX_THROTTLE_MS: u64 = 85;
 
@@ -26,6 +28,23 @@ pub fn draw(percent: u32, nodes: u32, seed: u64) -> Option<World> {
     let pairs = (1..=u64::from(nodes)).flat_map(|second| (1..second).map(move |first| [first, second].map(NodeId)));
     let links = pairs.map(|between| Link { between, round_trip: Millis(up_to(round_trip.0, &mut rng)) }).collect();
     Some(World { round_trip, links, sync, throttle })
+}
+
+/// Returns the factor for a small value of `bound`. Some bounds limit the work per commit. They grow with the time of a
+/// commit, so that the cluster can do as much per second as in the default world.
+pub fn scale(bound: Bound, world: &World) -> u64 {
+    match bound {
+        Bound::CatchUpPerEntry
+        | Bound::FireItems
+        | Bound::WaitingDecisions
+        | Bound::OutcomeItems
+        | Bound::OutcomesWaiting
+        | Bound::ForwardedCommands
+        | Bound::EntryBytes
+        | Bound::LogBatch
+        | Bound::LogRead => 1 + world.commits(1).0 / DEFAULT_COMMIT_MS,
+        _ => 1,
+    }
 }
 
 /// Draws a value, and often the limit itself.
