@@ -170,6 +170,20 @@ class Operations:
         call = build_call("get_shards", "GET", "/v1/cluster/shards", headers=headers, expects=("owners",))
         return cast("types.ShardMap", self._sender.send(call))
 
+    def list_storage(
+        self, *, page_token: str | None = None, headers: Mapping[str, str] | None = None
+    ) -> types.PageTaskStorage:
+        """Counts the stored bytes by task, a part of the state at a time. A task can be on many pages."""
+        call = build_call(
+            "list_storage",
+            "GET",
+            "/v1/cluster/storage",
+            query={"page_token": page_token},
+            headers=headers,
+            expects=("items",),
+        )
+        return cast("types.PageTaskStorage", self._sender.send(call))
+
     def list_namespaces(
         self,
         *,
@@ -1706,6 +1720,23 @@ class Operations:
         )
         return cast("types.Preview", self._sender.send(call))
 
+    def purge_runs(
+        self, name: str, body: types.PurgeRequest, *, headers: Mapping[str, str] | None = None
+    ) -> types.PurgedRuns:
+        """Removes a task's finished runs now. Dead letters stay, as does what a workflow may still undo or
+        continue."""
+        call = build_call(
+            "purge_runs",
+            "POST",
+            "/v1/namespaces/{}/tasks/{}/purge",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("removed", "left", "more"),
+        )
+        return cast("types.PurgedRuns", self._sender.send(call))
+
     def resume_task(
         self,
         name: str,
@@ -2229,6 +2260,20 @@ class AsyncOperations:
         """Returns the owner of every shard, as this node knows it. Works without a leader."""
         call = build_call("get_shards", "GET", "/v1/cluster/shards", headers=headers, expects=("owners",))
         return cast("types.ShardMap", await self._sender.send(call))
+
+    async def list_storage(
+        self, *, page_token: str | None = None, headers: Mapping[str, str] | None = None
+    ) -> types.PageTaskStorage:
+        """Counts the stored bytes by task, a part of the state at a time. A task can be on many pages."""
+        call = build_call(
+            "list_storage",
+            "GET",
+            "/v1/cluster/storage",
+            query={"page_token": page_token},
+            headers=headers,
+            expects=("items",),
+        )
+        return cast("types.PageTaskStorage", await self._sender.send(call))
 
     async def list_namespaces(
         self,
@@ -3773,6 +3818,23 @@ class AsyncOperations:
             expects=("items",),
         )
         return cast("types.Preview", await self._sender.send(call))
+
+    async def purge_runs(
+        self, name: str, body: types.PurgeRequest, *, headers: Mapping[str, str] | None = None
+    ) -> types.PurgedRuns:
+        """Removes a task's finished runs now. Dead letters stay, as does what a workflow may still undo or
+        continue."""
+        call = build_call(
+            "purge_runs",
+            "POST",
+            "/v1/namespaces/{}/tasks/{}/purge",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("removed", "left", "more"),
+        )
+        return cast("types.PurgedRuns", await self._sender.send(call))
 
     async def resume_task(
         self,

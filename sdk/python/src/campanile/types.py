@@ -93,6 +93,15 @@ class AlertConditionNotStartedWithin(TypedDict):
     """A run has not started this long after it was due."""
 
 
+class AlertConditionProblems(TypedDict):
+    """`true`: `campanile doctor` would report a problem, a low disk, or a certificate or token that expires
+    soon."""
+
+    problems: bool
+    """`true`: `campanile doctor` would report a problem, a low disk, or a certificate or token that expires
+    soon."""
+
+
 class AlertConditionQueueAge(TypedDict):
     """A run has waited in a queue for this long."""
 
@@ -219,10 +228,11 @@ class AlertTest(TypedDict):
 
 
 class AlertView(TypedDict):
-    """An alert about a task, a queue, a node, a source or a hook."""
+    """An alert about a task, a queue, a node, a source, a hook or a problem."""
 
     hook: NotRequired[str | None]
     node: NotRequired[NodeId | None]
+    problem: NotRequired[str | None]
     queue: NotRequired[str | None]
     since: Timestamp
     source: NotRequired[str | None]
@@ -809,6 +819,9 @@ class ClusterView(TypedDict):
     tzdb: str
     """Version of the time zone database in use."""
     version: str
+    warnings: NotRequired[list[Warning]]
+    """What the responding node has found too slow or stuck: `slow_link`, `slow_disk`, `not_committing`,
+    `wrong_clock`, `other_addresses`, `snapshot_sending` or `snapshot_refused`."""
 
 
 class CompleteRequest(TypedDict):
@@ -1087,7 +1100,7 @@ class Finding(TypedDict):
     field: NotRequired[str | None]
     message: str
     kind: str
-    """`task`, `calendar`, `alert`, `source`, `hook`, `event` or `quota`."""
+    """`task`, `queue`, `calendar`, `alert`, `source`, `hook`, `event` or `quota`."""
     name: str
 
 
@@ -1670,6 +1683,13 @@ class PageStepView(TypedDict):
     next_page_token: NotRequired[str | None]
 
 
+class PageTaskStorage(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[TaskStorage]
+    next_page_token: NotRequired[str | None]
+
+
 class PageTaskView(TypedDict):
     """One page of a list. The last page has no `next_page_token`."""
 
@@ -1850,6 +1870,15 @@ class PurgeRequest(TypedDict):
     """Selects only this task's dead letters."""
     runs: NotRequired[list[RunId] | None]
     """Selects exactly these runs instead of the oldest ones. An empty list selects none."""
+
+
+class PurgedRuns(TypedDict):
+    left: int
+    """The entries that the task still has."""
+    more: bool
+    """Some runs could not go yet, such as workflow runs whose steps are being removed. Send the request again."""
+    removed: int
+    """The ledger entries that were removed, each with its run."""
 
 
 class PutNamespace(TypedDict):
@@ -2986,6 +3015,16 @@ class TaskSpecSentBack(TypedDict):
     """Read-only: ignored in requests"""
 
 
+class TaskStorage(TypedDict):
+    """A task's share of the rows that one page has counted. Add up the pages for its total."""
+
+    bytes: int
+    """The size of its definitions, runs, payloads and outputs, before compression."""
+    namespace: str
+    task: NotRequired[str | None]
+    """Absent for the tasks without a name, which are counted together."""
+
+
 class TaskView(TypedDict):
     """A task's definition and its current state."""
 
@@ -3310,6 +3349,7 @@ AlertCondition: TypeAlias = (
     | AlertConditionUnfiredEvents
     | AlertConditionSourceFaults
     | AlertConditionHookRefusals
+    | AlertConditionProblems
 )
 """When an alert fires. It resolves when the condition no longer holds."""
 

@@ -16,7 +16,8 @@ export type AlertCondition =
   | { anomaly: T.Anomaly }
   | { unfired_events: Millis }
   | { source_faults: Millis }
-  | { hook_refusals: Millis };
+  | { hook_refusals: Millis }
+  | { problems: boolean };
 export type AlertReceiver = {
   body?: null | T.Json;
   format?: T.AlertFormat;

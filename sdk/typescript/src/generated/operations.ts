@@ -181,6 +181,18 @@ export class Operations {
     return this.#send(operation, {}, undefined, options);
   }
 
+  /** `GET /v1/cluster/storage` */
+  listStorage(options?: CallOptions & { page_token?: string }): Promise<T.PageTaskStorage> {
+    const operation = {
+      id: 'list_storage',
+      method: 'GET',
+      path: '/v1/cluster/storage',
+      query: ['page_token'],
+      fields: ['items'],
+    };
+    return this.#send(operation, {}, undefined, options);
+  }
+
   /** `GET /v1/namespaces` */
   listNamespaces(options?: CallOptions & { consistency?: 'linearizable' | 'stale' }): Promise<T.Namespaces> {
     const operation = {
@@ -1430,6 +1442,17 @@ export class Operations {
       fields: ['items'],
     };
     return this.#send(operation, { name }, undefined, options);
+  }
+
+  /** `POST /v1/namespaces/{ns}/tasks/{name}/purge` */
+  purgeRuns(name: string, body: T.PurgeRequest, options?: CallOptions): Promise<T.PurgedRuns> {
+    const operation = {
+      id: 'purge_runs',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/tasks/{name}/purge',
+      fields: ['removed', 'left', 'more'],
+    };
+    return this.#send(operation, { name }, body, options);
   }
 
   /** `POST /v1/namespaces/{ns}/tasks/{name}/resume` */

@@ -13,7 +13,8 @@ export type AlertCondition =
   | { anomaly: Anomaly }
   | { unfired_events: Millis }
   | { source_faults: Millis }
-  | { hook_refusals: Millis };
+  | { hook_refusals: Millis }
+  | { problems: boolean };
 export type AlertFormat = 'json' | 'slack' | 'dingtalk' | 'alertmanager' | (string & {});
 export type AlertMail = {
   from: string;
@@ -57,6 +58,7 @@ export type AlertTest = { delivered: boolean; error?: string | null; warnings?: 
 export type AlertView = {
   hook?: string | null;
   node?: null | NodeId;
+  problem?: string | null;
   queue?: string | null;
   since: Timestamp;
   source?: string | null;
@@ -285,6 +287,7 @@ export type ClusterView = {
   term: number;
   tzdb: string;
   version: string;
+  warnings?: Warning[];
 };
 export type CompleteRequest = { runs: CompleteRun[]; worker: string };
 export type CompleteRun = {
@@ -584,6 +587,7 @@ export type PageSecretView = { items: SecretView[]; next_page_token?: string | n
 export type PageSignInProvider = { items: SignInProvider[]; next_page_token?: string | null };
 export type PageSourceView = { items: SourceView[]; next_page_token?: string | null };
 export type PageStepView = { items: StepView[]; next_page_token?: string | null };
+export type PageTaskStorage = { items: TaskStorage[]; next_page_token?: string | null };
 export type PageTaskView = { items: TaskView[]; next_page_token?: string | null };
 export type PageTokenView = { items: TokenView[]; next_page_token?: string | null };
 export type PageVersionInfo = { items: VersionInfo[]; next_page_token?: string | null };
@@ -629,6 +633,8 @@ export type PublishTarget = {
   templates?: boolean;
   topic: string;
 };
+export type PurgeRequest = { dry_run?: boolean; max?: number; task?: string | null; runs?: RunId[] | null };
+export type PurgedRuns = { left: number; more: boolean; removed: number };
 export type PutNamespace = { networks?: null | NetworkRules; quota?: null | Quota };
 export type PutRole = { more_rights?: Right[]; rights: Right[]; tokens_expire_with_maker?: boolean | null };
 export type PutSecret = { hosts?: string[] | null; keep_old?: null | Millis; value: string };
@@ -1057,6 +1063,7 @@ export type TaskSpec = {
   triggers?: Trigger[];
 };
 export type TaskStatus = 'active' | 'paused' | 'finished' | 'deleted' | (string & {});
+export type TaskStorage = { bytes: number; namespace: string; task?: string | null };
 export type TaskView = {
   broadcast?: null | Broadcast;
   callback?: null | HttpTarget;
@@ -1421,4 +1428,3 @@ export type PutRoleSentBack = {
   name?: unknown;
   built_in?: unknown;
 };
-export type PurgeRequest = { dry_run?: boolean; max?: number; task?: string | null; runs?: RunId[] | null };

@@ -224,6 +224,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/cluster/storage": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_storage"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces": {
 parameters: {
 query?: never;
@@ -1296,6 +1312,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/tasks/{name}/purge": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["purge_runs"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/tasks/{name}/resume": {
 parameters: {
 query?: never;
@@ -1700,6 +1732,8 @@ unfired_events: components["schemas"]["Millis"];
 source_faults: components["schemas"]["Millis"];
 } | {
 hook_refusals: components["schemas"]["Millis"];
+} | {
+problems: boolean;
 };
 /** @enum {string} */
 AlertFormat: "json" | "slack" | "dingtalk" | "alertmanager";
@@ -1759,6 +1793,7 @@ warnings?: components["schemas"]["Warning"][];
 AlertView: {
 hook?: string | null;
 node?: null | components["schemas"]["NodeId"];
+problem?: string | null;
 queue?: string | null;
 since: components["schemas"]["Timestamp"];
 source?: string | null;
@@ -2150,6 +2185,7 @@ tasks: number;
 term: number;
 tzdb: string;
 version: string;
+warnings?: components["schemas"]["Warning"][];
 };
 CompleteRequest: {
 runs: components["schemas"]["CompleteRun"][];
@@ -2751,6 +2787,10 @@ Page_StepView: {
 items: components["schemas"]["StepView"][];
 next_page_token?: string | null;
 };
+Page_TaskStorage: {
+items: components["schemas"]["TaskStorage"][];
+next_page_token?: string | null;
+};
 Page_TaskView: {
 items: components["schemas"]["TaskView"][];
 next_page_token?: string | null;
@@ -2859,6 +2899,26 @@ exchange?: string | null;
 format?: components["schemas"]["EventFormat"];
 templates?: boolean;
 topic: string;
+};
+PurgeRequest: {
+/** @default false */
+dry_run?: boolean;
+/**
+* Format: int32
+* @default 100
+*/
+max?: number;
+/** @default null */
+task?: string | null;
+/** @default null */
+runs?: components["schemas"]["RunId"][] | null;
+};
+PurgedRuns: {
+/** Format: int64 */
+left: number;
+more: boolean;
+/** Format: int64 */
+removed: number;
 };
 PutNamespace: {
 /** @default null */
@@ -3633,6 +3693,12 @@ triggers?: components["schemas"]["Trigger"][];
 };
 /** @enum {string} */
 TaskStatus: "active" | "paused" | "finished" | "deleted";
+TaskStorage: {
+/** Format: int64 */
+bytes: number;
+namespace: string;
+task?: string | null;
+};
 TaskView: {
 broadcast?: null | components["schemas"]["Broadcast"];
 callback?: null | components["schemas"]["HttpTarget"];
@@ -4146,19 +4212,6 @@ rights: components["schemas"]["Right"][];
 tokens_expire_with_maker?: boolean | null;
 name?: unknown;
 built_in?: unknown;
-};
-PurgeRequest: {
-/** @default false */
-dry_run?: boolean;
-/**
-* Format: int32
-* @default 100
-*/
-max?: number;
-/** @default null */
-task?: string | null;
-/** @default null */
-runs?: components["schemas"]["RunId"][] | null;
 };
 };
 responses: never;
@@ -4696,6 +4749,35 @@ headers: {
 };
 content: {
 "application/json": components["schemas"]["ShardMap"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_storage: {
+parameters: {
+query?: {
+page_token?: string;
+};
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_TaskStorage"];
 };
 };
 default: {
@@ -8210,6 +8292,40 @@ headers: {
 };
 content: {
 "application/json": components["schemas"]["Preview"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+purge_runs: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["PurgeRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["PurgedRuns"];
 };
 };
 default: {
