@@ -15,7 +15,7 @@ use campanile_store::engine::Disk;
 use campanile_store::{ReceivedSnapshot, Store};
 
 use crate::config::ReplicaConfig;
-use crate::error::StartError;
+use crate::error::{Damage, StartError};
 use crate::identity::{Build, DiskContents, Identity};
 use crate::log_store::offline::StoppedLog;
 use crate::network::channel::Channel;
@@ -26,21 +26,6 @@ use crate::state_machine::Position;
 pub const MARKS: &str = "failure";
 const REASON_FILE: &str = "failure/reason.txt";
 const REPAIR_FILE: &str = "failure/repair";
-
-/// What cannot be read on a disk.
-#[derive(Debug, thiserror::Error)]
-pub enum Damage {
-    #[error(
-        "the log in this data directory is damaged, so this node must not vote ({0}); delete the directory, start with \
-         --join under an unused node id, and remove the old id from the cluster"
-    )]
-    Log(String),
-    #[error(
-        "the state in this data directory is damaged ({0}); to replace it with another node's, run `campanile data \
-         repair DIR` and start the node"
-    )]
-    State(String),
-}
 
 /// Reads every row of a disk on which no node runs.
 pub fn check(disk: &Arc<dyn Disk>, partition: Partition) -> Result<(), StartError> {

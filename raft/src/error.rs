@@ -5,6 +5,21 @@ use std::time::Duration;
 use bincode::{Decode, Encode};
 use campanile_model::{NodeId, Rejection};
 
+/// What cannot be read on a disk.
+#[derive(Debug, thiserror::Error)]
+pub enum Damage {
+    #[error(
+        "the log in this data directory is damaged, so this node must not vote ({0}); delete the directory, start with \
+         --join under an unused node id, and remove the old id from the cluster"
+    )]
+    Log(String),
+    #[error(
+        "the state in this data directory is damaged ({0}); to replace it with another node's, run `campanile data \
+         repair DIR` and start the node"
+    )]
+    State(String),
+}
+
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -62,7 +77,7 @@ pub enum StartError {
     )]
     IdInUse(NodeId),
     #[error(transparent)]
-    Damaged(#[from] crate::damage::Damage),
+    Damaged(#[from] Damage),
     #[error(
         "cannot repair the state, because no node has sent a copy ({0}); start again when one is up, or restore the \
          cluster from a backup"

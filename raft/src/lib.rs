@@ -53,7 +53,7 @@ mod types;
 
 pub use config::{Limits, ReplicaConfig, SnapshotPolicy, Timing};
 pub use effects::{Cursor, EffectEvent, EffectStream};
-pub use error::{MembershipError, ProposeError, ReadError, StartError};
+pub use error::{Damage, MembershipError, ProposeError, ReadError, StartError};
 pub use identity::ClusterId;
 pub use leadership::Leadership;
 pub use levels::Levels;

@@ -4,8 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use campanile_model::Partition;
-use campanile_raft::StartError;
-use campanile_raft::damage::{self, Damage};
+use campanile_raft::{Damage, StartError, damage};
 
 use crate::Result;
 use crate::directory::cannot;
