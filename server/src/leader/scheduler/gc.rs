@@ -366,7 +366,7 @@ mod tests {
         let runs = trigger_many(&node, 4).await;
         end_all(&node, &runs[..2], Outcome::Failed).await;
         end_all(&node, &runs[2..], Outcome::Succeeded).await;
-        for (days, failed, expired) in [(13, 2, 0), (15, 0, 2)] {
+        for (days, failed, expired) in [(5, 2, 0), (10, 2, 0), (13, 2, 0), (15, 0, 2)] {
             node.clock.shift(days * 86_400_000);
             assert_eq!(trim(&node, &mut Cursors::new(), [&runs[..2], &runs[2..]]).await, [failed, 1]);
             assert_eq!(node.replica.store().view().job_counts("default").unwrap().expired, expired);

@@ -141,7 +141,8 @@ const UNPLANNED_ROUTES: [(&str, &str); 121] = [
 ];
 
 /// Query parameters that no plan uses, each with the reason.
-const UNPLANNED_PARAMETERS: [(&str, &str, &str); 85] = [
+const UNPLANNED_PARAMETERS: [(&str, &str, &str); 86] = [
+    ("get /v1/cluster/storage", "page_token", "route not planned"),
     ("get /v1/namespaces/{ns}/findings", "page_token", "route not planned"),
     ("get /v1/namespaces/{ns}/calendars", "include", "route not planned"),
     ("get /v1/namespaces/{ns}/calendars/{name}", "include", "route not planned"),
