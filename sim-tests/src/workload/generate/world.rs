@@ -35,6 +35,7 @@ pub fn draw(percent: u32, nodes: u32, seed: u64) -> Option<World> {
 pub fn scale(bound: Bound, world: &World) -> u64 {
     match bound {
         Bound::CatchUpPerEntry
+        | Bound::RemovedPerEntry
         | Bound::FireItems
         | Bound::WaitingDecisions
         | Bound::OutcomeItems
