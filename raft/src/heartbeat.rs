@@ -538,7 +538,10 @@ impl Inner {
         let is_precise = round_trip <= Duration::from_micros(self.max_skew_us.unsigned_abs());
         let ahead_us = midpoint_us - clock.wall_us;
         if is_precise {
-            self.correct_cluster_clock(ahead_us, sent, sent_us);
+            // If the clock has jumped since the request, the difference no longer applies to it.
+            if (self.clock.now_us() - midpoint_us).abs() <= self.max_skew_us {
+                self.correct_cluster_clock(ahead_us, sent, sent_us);
+            }
             if ahead_us.abs() <= self.max_skew_us {
                 self.clock_guard.record_verdict(true);
             } else {
