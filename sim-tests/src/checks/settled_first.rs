@@ -12,6 +12,7 @@ use campanile_model::{RunState, TaskId, TaskStatus};
 
 use super::index::Facts;
 use super::report::Report;
+use super::support::task_timeline::Specs;
 use crate::history::Event;
 use crate::verdict::Finding;
 
@@ -30,6 +31,7 @@ pub fn check(facts: &Facts) -> Finding {
             _ => None,
         })
         .collect();
+    let specs = Specs::gather(facts.history);
     for (id, task) in &facts.tasks {
         for change in task.rows.windows(2) {
             let [before, after] = [change[0].value, change[1].value];
@@ -38,8 +40,8 @@ pub fn check(facts: &Facts) -> Finding {
                 && (after.status == TaskStatus::Finished || failures.contains(&(*id, after.index)));
             let (Some(next), Some(time)) = (before.next, facts.entry_time(after.index)) else { continue };
             // A paused one-time task keeps its occurrence until it is resumed.
-            let is_held = before.status == TaskStatus::Paused
-                && facts.spec(*id, before.version).is_some_and(|spec| spec.is_one_shot());
+            let candidates = || specs.candidates(*id, before.version, &before.name, change[0].t);
+            let is_held = before.status == TaskStatus::Paused && candidates().iter().any(|spec| spec.is_one_shot());
             let is_last_skipped = skipped.contains(&(*id, after.index, next.scheduled_at))
                 && facts.spec(*id, before.version).is_none_or(|spec| spec.is_one_shot());
             report.check(

@@ -272,7 +272,7 @@ fn from_final<'h>(view: &'h TaskView, ledger: &'h LedgerView, t: u64) -> TaskTim
     // The task was created as finished, or updated after it finished, so this version decided nothing.
     let starts_finished = view.state == TaskStatus::Finished
         && match view.version {
-            1 => ledger.tally.total() == 0,
+            1 => ledger.tally.total() == ledger.tally.triggered,
             _ => {
                 view.spec.has_only_one_time_schedules()
                     && decisions.iter().all(|decision| decision.last <= checkable_after)
