@@ -224,7 +224,7 @@ impl Driver {
     }
 
     /// Waits until a task's backfills have ended, and records them. A backfill gives way to a busy schedule, so one that
-    /// is slow is cancelled. One that is stuck is not.
+    /// is slow is cancelled. One that starts nothing is not, but the schedule is paused for it.
     async fn read_backfills(&mut self, name: &str, task: TaskId) -> Result<(), Error> {
         let (until, mut started_before) = (Instant::now() + BACKFILL_WAIT, None);
         loop {
@@ -239,6 +239,8 @@ impl Driver {
             if running.started > *started_before.get_or_insert(running.started) && Instant::now() > until {
                 let id = running.id;
                 self.nodes.call_with_retry(|client| async move { client.cancel_backfill(name, id).await }).await?;
+            } else if Instant::now() > until {
+                self.nodes.call_with_retry(|client| async move { client.pause_task(name, None).await }).await?;
             }
             sleep(RETRY_DELAY).await;
         }
