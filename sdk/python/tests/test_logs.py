@@ -214,9 +214,11 @@ class Logs(Case):
     def test_results_do_not_wait_while_log_requests_fail_and_the_lines_follow(self):
         is_back = self.gate()
         endpoint, _ = self.log_proxy(lambda forward: forward() if is_back.is_set() else DROP)
+        # This creates the queue, without which the worker would warn of that too.
+        first = self.submit()
         with self.assertLogs("campanile") as logged:
             self.work(lambda job: job.log(job.run_id), endpoint)
-            runs = [self.ended(self.submit())["id"] for _ in range(3)]
+            runs = [self.ended(first)["id"], *(self.ended(self.submit())["id"] for _ in range(2))]
             is_back.set()
             wait_for("the lines", lambda: all(self.text(run) == f"{run}\n" for run in runs))
         [warning] = logged.output
