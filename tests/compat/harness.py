@@ -276,7 +276,8 @@ class Node:
 
 
 def unique() -> str:
-    return os.urandom(8).hex()
+    """Returns a new word. It has a letter, because a name such as `t123` has the form of an id."""
+    return "a" + os.urandom(8).hex()[1:]
 
 
 @dataclass(frozen=True)
