@@ -30,6 +30,7 @@ class Mailbox:
     def __init__(self, url):
         self.url, self.reply, self.unknown, self.envelopes, self.logins = url, "250 OK", [], [], []
         self.refused_ids = []
+        self.greylisted = []
 
     def authenticate(self, server, session, envelope, mechanism, login):
         self.logins.append(mechanism)
@@ -38,6 +39,8 @@ class Mailbox:
     async def handle_RCPT(self, server, session, envelope, address, options):
         if address in self.unknown:
             return "550 no such user"
+        if address in self.greylisted:
+            return "451 greylisted"
         envelope.rcpt_tos.append(address)
         return "250 OK"
 
@@ -226,6 +229,17 @@ class Mail(AlertCase):
         mailbox.unknown = ["ops@example.com"]
         self.assertIn("ops@example.com: 550", self.rule_with(unsent=None)["error"])
         self.assertEqual([envelope.rcpt_tos for envelope in mailbox.envelopes], [["dev@example.com"]])
+
+    def test_a_recipient_that_is_put_off_gets_the_mail_later_and_holds_up_nobody(self):
+        mailbox = self.server()
+        mailbox.greylisted = ["ops@example.com"]
+        self.mail_rule(mailbox.url)
+        self.fire_and_resolve()
+        mailbox.mails(2)
+        mailbox.greylisted = []
+        mailbox.mails(4)
+        recipients = [envelope.rcpt_tos for envelope in mailbox.envelopes]
+        self.assertEqual(recipients, [["dev@example.com"]] * 2 + [["ops@example.com"]] * 2)
 
     def test_a_server_that_is_down_loses_nothing(self):
         [port] = free_ports(1)

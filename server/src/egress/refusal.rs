@@ -9,10 +9,12 @@ pub struct Refusal {
     pub wait: Option<Millis>,
     /// Whether it would refuse the same message again, and may still take the next.
     pub is_final: bool,
+    /// The recipients of a mail for whom the server has said "later", while it took the mail for others.
+    pub deferred: Vec<String>,
 }
 
 impl From<String> for Refusal {
     fn from(error: String) -> Self {
-        Self { error, wait: None, is_final: false }
+        Self { error, wait: None, is_final: false, deferred: Vec::new() }
     }
 }

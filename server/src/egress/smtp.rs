@@ -88,8 +88,12 @@ impl Mail<'_> {
         }
         session.ask("the sender", &format!("MAIL FROM:<{}>", self.settings.from)).await?;
         let mut refused = Vec::new();
+        let mut deferred = Vec::new();
         for recipient in &self.settings.to {
-            refused.extend(session.ask(recipient, &format!("RCPT TO:<{recipient}>")).await.err());
+            if let Err(refusal) = session.ask(recipient, &format!("RCPT TO:<{recipient}>")).await {
+                deferred.extend((!refusal.is_final).then(|| recipient.clone()));
+                refused.push(refusal);
+            }
         }
         if refused.len() == self.settings.to.len() {
             return Err(Refusal { is_final: false, ..refused.swap_remove(0) });
@@ -99,7 +103,7 @@ impl Mail<'_> {
         // The mail has been accepted, whatever happens to the connection.
         drop(session.0.write_all(b"QUIT\r\n").await);
         // The others must not get the mail again.
-        refused.pop().map_or(Ok(()), |refusal| Err(Refusal { is_final: true, ..refusal }))
+        refused.pop().map_or(Ok(()), |refusal| Err(Refusal { is_final: true, deferred, ..refusal }))
     }
 
     fn domain(&self) -> &str {
@@ -177,7 +181,10 @@ impl Session {
                 [class @ (b'4' | b'5'), b'0'..=b'9', b'0'..=b'9', ..] => {
                     let error =
                         format!("the mail server refused {what}: {}", text.replace(char::is_control, " ").trim());
-                    return Err(Refusal { error, wait: None, is_final: class == b'5' && what == "the mail" });
+                    return Err(Refusal {
+                        is_final: class == b'5' && (what == "the mail" || what.contains('@')),
+                        ..error.into()
+                    });
                 }
                 _ => return Err("the server closed the connection, or does not speak SMTP".to_owned().into()),
             }

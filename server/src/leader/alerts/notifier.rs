@@ -10,6 +10,7 @@ use campanile_raft::{Lane, Replica};
 use campanile_store::{Effect, StoreResult};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use tokio::sync::mpsc;
 
 use super::sender::send;
 use crate::delivery::Targets;
@@ -50,8 +51,23 @@ enum Paced {
 
 /// Posts notifications whenever this node leads, until the node stops.
 pub async fn notify(replica: Replica, targets: Targets) -> StoreResult<()> {
-    let notifier = Notifier { replica, targets, booked_until: Mutex::default() };
-    while_leading(&notifier.replica, || notifier.run()).await
+    let (deferred, mut mails) = mpsc::channel(CONCURRENT_RULES);
+    let notifier = Notifier { replica, targets, booked_until: Mutex::default(), deferred };
+    let mails = futures::stream::poll_fn(|context| mails.poll_recv(context));
+    tokio::select! {
+        biased;
+        result = while_leading(&notifier.replica, || notifier.run()) => result,
+        () = mails.for_each_concurrent(CONCURRENT_RULES, |mail| notifier.send_later(mail)) => Ok(()),
+    }
+}
+
+/// A mail that some of its recipients have yet to get. It waits in memory, so that it holds up no later one.
+struct DeferredMail {
+    rule: RuleName,
+    spec: AlertSpec,
+    id: String,
+    notifications: Vec<Notification>,
+    recipients: Vec<String>,
 }
 
 struct Notifier {
@@ -59,6 +75,7 @@ struct Notifier {
     targets: Targets,
     /// Until when the messages so far have used up each rate.
     booked_until: Mutex<BTreeMap<Paced, Instant>>,
+    deferred: mpsc::Sender<DeferredMail>,
 }
 
 /// How the serving of a rule has ended.
@@ -160,8 +177,20 @@ impl Notifier {
             let refusal = self.send(rule_name, &rule.spec, &id, &notifications).await.err();
             let is_given_up = |refusal: &Refusal| refusal.is_final || now.since(oldest) > limits::NOTIFICATION_KEPT;
             let is_done = refusal.as_ref().is_none_or(is_given_up);
+            let recipients = refusal.as_ref().map(|refusal| refusal.deferred.clone()).filter(|to| !to.is_empty());
+            let is_deferred = recipients.is_some_and(|recipients| {
+                let mail =
+                    DeferredMail { rule: rule_name.clone(), spec: rule.spec.clone(), id, notifications, recipients };
+                self.deferred.try_send(mail).is_ok()
+            });
             let error = refusal.as_ref().map(|refusal| {
-                if is_done { format!("a notification was given up: {}", refusal.error) } else { refusal.error.clone() }
+                if is_deferred {
+                    format!("a mail was put off for some recipients: {}", refusal.error)
+                } else if is_done {
+                    format!("a notification was given up: {}", refusal.error)
+                } else {
+                    refusal.error.clone()
+                }
             });
             if is_done || error != rule.error {
                 rule.unsent.start = if is_done { next } else { first };
@@ -181,6 +210,19 @@ impl Notifier {
             self.refresh(rule_name, &rule.spec).await?;
         }
         Ok(Served::Well)
+    }
+
+    /// Tries a mail again with pauses that double, for about two hours.
+    async fn send_later(&self, DeferredMail { rule, mut spec, id, notifications, mut recipients }: DeferredMail) {
+        for doublings in 0..14 {
+            self.replica.clock().sleep(RETRY_DELAYS.0 * (1 << doublings)).await;
+            spec.notify.iter_mut().flat_map(|to| &mut to.mail).for_each(|mail| mail.to.clone_from(&recipients));
+            match self.send(&rule, &spec, &id, &notifications).await {
+                Err(refusal) if !refusal.deferred.is_empty() => recipients = refusal.deferred,
+                Err(refusal) if !refusal.is_final => {}
+                _ => return,
+            }
+        }
     }
 
     /// Tells an Alertmanager again of the alerts that are firing. If that fails, the next refresh repeats it.

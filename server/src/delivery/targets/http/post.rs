@@ -52,7 +52,7 @@ impl Http {
             let wait = headers.get(RETRY_AFTER).and_then(|value| retry_after(value, self.clock.now()));
             // These are about the message. Others, such as 401 and 404, end when the rule or the receiver is corrected.
             let is_final = [400, 409, 413, 415, 422].contains(&status.as_u16());
-            return Err(Refusal { error: describe_status(status), wait, is_final });
+            return Err(Refusal { wait, is_final, ..describe_status(status).into() });
         }
         // DingTalk refuses a message with the status 200.
         let answer = body.captured.output(Vec::new(), false).ok().flatten();
