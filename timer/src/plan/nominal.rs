@@ -14,6 +14,9 @@ const SHIFT_MAX: Millis = Millis::from_days(limits::SHIFT_DAYS as u64 + 2);
 const MAX_RANGES: usize = 32;
 /// The most firings that are compared after a change of calendars.
 const MAX_COMPARED: usize = 500;
+/// The most of those that follow another within ten seconds. On the day of a clock change, finding one takes a search
+/// through four hours of occurrences.
+const MAX_DENSE: usize = 5;
 
 /// One schedule of a plan without its calendars, and without the occurrences that have run.
 pub(super) struct OwnOccurrences<'p> {
@@ -136,7 +139,13 @@ impl Plan {
     pub fn dropped_by(&self, changed: &Self, now: Timestamp) -> Vec<Timestamp> {
         let mut dropped = Vec::new();
         let soon = self.firings(now).map(|next| next.scheduled_at).take_while(|at| at.since(now) < SHIFT_MAX);
-        for at in soon.take(MAX_COMPARED) {
+        let mut previous = Timestamp::MIN;
+        let mut dense = 0;
+        let is_affordable = |at: &Timestamp| {
+            dense += usize::from(at.since(std::mem::replace(&mut previous, *at)) < Millis::from_secs(10));
+            dense <= MAX_DENSE
+        };
+        for at in soon.take(MAX_COMPARED).take_while(is_affordable) {
             for index in 0..self.rules.len() {
                 let (Some(filter), own) = (changed.filter(index), changed.all_own(index)) else { continue };
                 let merges =
