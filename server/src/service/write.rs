@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use campanile_model::api::{Change, Written};
-use campanile_model::{Authenticated, Code, Command, Level, Rejection, Reply, Rule, Stored, limits};
+use campanile_model::{Authenticated, Code, Command, Due, Level, Millis, Rejection, Reply, Rule, Stored, limits};
 use campanile_raft::{Lane, ReadError, RejectedItems};
 
 use super::Service;
@@ -16,6 +16,8 @@ use crate::error::{ServiceError, ServiceResult, unexpected_reply};
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How much too early a job may run after the clocks were set back.
+const EARLY_MAX: Millis = Millis::from_mins(1);
 
 impl Service {
     /// Commits one command and returns its reply. A rejection becomes an error.
@@ -41,12 +43,30 @@ impl Service {
     /// Commits commands in one entry and returns the reply to each.
     pub(super) async fn write_all(&self, by: &Principal, commands: Vec<Command>) -> ServiceResult<Vec<Reply>> {
         self.check_room(&commands)?;
+        commands.iter().try_for_each(|command| self.check_not_early(command))?;
         if self.replica.is_removed() {
             // A removed node may never hear from a leader again, so fail now instead of waiting for one.
             return Err(ServiceError::new(Code::NoLeader, ReadError::Removed.to_string()));
         }
         tracing::debug!(%by, commands = commands.len(), "proposing a client's write");
         self.propose(Lane::Api, by, commands).await
+    }
+
+    /// Refuses a job whose time has come only by a log time that is ahead of the clocks. It would run at once.
+    fn check_not_early(&self, command: &Command) -> ServiceResult<()> {
+        let due = match command {
+            Command::StartRun(start) => start.options.as_ref().and_then(|options| options.due),
+            Command::RescheduleRun { due, .. } => Some(*due),
+            _ => None,
+        };
+        match due {
+            Some(Due::At(at)) if at.since(self.clock.now()) > EARLY_MAX && at <= self.view().time() => {
+                let message =
+                    "the clocks were set back, so this job would run at once; `campanile doctor` names the repair";
+                Err(ServiceError::field(Code::ClockSkew, "at", message))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Commits independent commands in order, in as many entries as the payloads that they copy need, and returns the
