@@ -262,7 +262,7 @@ impl Dispatcher {
                 () = ticker.due() => {
                     self.refresh_quotas()?;
                     self.send()?;
-                    self.report_capacity(ticker.due_at());
+                    self.report_capacity(ticker.due_at())?;
                     ticker.ticked(self.is_idle());
                     continue;
                 }
@@ -474,12 +474,17 @@ impl Dispatcher {
 
     /// Reports this node's capacity to the leader. The node is strained if it lacks connections, or is late for the
     /// tick that was due at `due_at`.
-    fn report_capacity(&self, due_at: Instant) {
+    fn report_capacity(&self, due_at: Instant) -> Result<(), StoreError> {
         let is_late = seam::clock::instant().saturating_duration_since(due_at) > MAX_TICK_LAG;
         self.replica.set_capacity(Capacity {
-            weight: self.config.weight.load(Ordering::Relaxed),
+            weight: if self.targets.secrets().are_open_only_to_others()? {
+                0
+            } else {
+                self.config.weight.load(Ordering::Relaxed)
+            },
             overloaded: is_late || self.queues.is_saturated(),
         });
+        Ok(())
     }
 
     fn start(&mut self, destination: Destination, attempt: Attempt) {

@@ -205,7 +205,7 @@ async fn quotas_are_refreshed_periodically_and_strain_is_reported() {
             QueueLimits { connections, connections_per_host: 9, queue: 9, queue_per_destination: 9, bytes: 999 };
         dispatcher.queues = HostQueues::new(bounds);
         dispatcher.queue(vec![run.clone()]).unwrap();
-        dispatcher.report_capacity(due_at);
+        dispatcher.report_capacity(due_at).unwrap();
         assert_eq!(
             node.replica.capacity(),
             Capacity { weight: 100, overloaded: strained },

@@ -263,7 +263,7 @@ impl Node {
             access.clone().run_audit_flusher(replica.clone(), clock.clone(), config.audit_kept, metrics.clone());
         start(&leading, supervisor, "audit", audit);
         start(&leading, supervisor, "key-rotation", service.clone().run_key_rotation());
-        start(&leading, supervisor, "missing-key-scan", service.clone().run_missing_key_scan());
+        start(&leading, supervisor, "missing-key-scan", service.clone().run_missing_key_scan(settings.info.clone()));
         start(&leading, supervisor, "worker-registry", service.clone().run_worker_registry());
         start(&leading, supervisor, "scrub", scrub::run(replica.clone(), clock.clone()));
         let (waiters, events, logs) = (service.waiters.clone(), service.events.clone(), service.logs.clone());

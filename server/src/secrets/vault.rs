@@ -15,7 +15,10 @@ use aes_gcm_siv::{Aes256GcmSiv, Nonce};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use campanile_model::secrets::{has_only_references, is_secret_header, is_secret_variable, parts, reference};
-use campanile_model::{BrokerSpec, Command, DEFAULT_NAMESPACE, HttpTarget, Level, OAuth2, Secret, TaskSpec, Timestamp};
+use campanile_model::{
+    BrokerSpec, Command, DEFAULT_NAMESPACE, HttpTarget, Level, NodeInfo, OAuth2, Rule, SEALED_PREFIX, Secret, TaskSpec,
+    Timestamp, split_sealed,
+};
 use campanile_raft::Replica;
 use campanile_seam::planted;
 use campanile_store::View;
@@ -24,8 +27,6 @@ use serde::{Deserialize, Serialize};
 use super::redact::{REDACTED, host_and_port};
 use crate::policy::placeholders::{Values, percent_encode};
 
-/// The prefix of a sealed text. The key id, a `:` and base64 follow.
-const SEALED_PREFIX: &str = "sealed:";
 /// Limits on the number and length of the missing key ids recorded. Earlier builds accepted texts that only look
 /// sealed.
 const MAX_MISSING: usize = 20;
@@ -137,7 +138,7 @@ impl Vault {
 
     /// Opens a sealed text. Returns an unsealed text unchanged.
     pub fn open(&self, text: &str) -> Result<String, String> {
-        let Some((id, sealed)) = split(text) else {
+        let Some((id, sealed)) = split_sealed(text) else {
             return Ok(text.to_owned());
         };
         let ciphers = self.ciphers();
@@ -155,7 +156,7 @@ impl Vault {
 
     /// Adds the id of the key that sealed `text` to `missing`, if this vault lacks that key, or has another of that id.
     pub fn find_missing(&self, text: &str, missing: &mut BTreeSet<String>) {
-        if let Some((id, _)) = split(text)
+        if let Some((id, _)) = split_sealed(text)
             && !missing.contains(id)
             && (!self.has_key(id) || self.open(text).is_err())
         {
@@ -233,11 +234,6 @@ impl Vault {
     }
 }
 
-/// Splits a sealed text into its key id and ciphertext. Returns `None` if it does not look sealed.
-fn split(text: &str) -> Option<(&str, &str)> {
-    text.strip_prefix(SEALED_PREFIX)?.split_once(':')
-}
-
 /// Records the id of a missing key, unless the set is full or the id is implausible. Metrics show ids unescaped, and a
 /// text that only looks sealed can contain anything.
 fn record_missing(missing: &mut BTreeSet<String>, id: &str) {
@@ -274,6 +270,20 @@ pub struct Secrets {
 impl Secrets {
     pub fn new(vault: Vault, replica: Replica) -> Self {
         Self { vault, replica }
+    }
+
+    /// Returns whether this node lacks a key, and another node that is up does not.
+    pub fn are_open_only_to_others(&self) -> campanile_store::StoreResult<bool> {
+        if self.vault.missing_ids().is_empty() || !self.replica.levels().current().has(Rule::NodeHealth) {
+            return Ok(false);
+        }
+        let view = self.replica.store().view();
+        for node in view.nodes()?.iter().filter(|node| node.up && node.id != self.replica.node_id()) {
+            if view.named("", &node.id.to_string())?.is_some_and(|info: NodeInfo| !info.lacks_keys) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns a webhook's headers with their secrets resolved, and with a run's `values` filled in.

@@ -131,9 +131,11 @@ pub struct NodeInfo {
     pub labels: Option<crate::Labels>,
     /// The summary of each problem by its subject, while an alert rule asks for them.
     pub problems: Option<std::collections::BTreeMap<String, String>>,
+    /// Whether some secrets are sealed with a key that the node does not have.
+    pub lacks_keys: bool,
 }
 
-extended_layout! { NodeInfo, [api, zone, preferred_zone], [commands], [disk_full, labels, problems] }
+extended_layout! { NodeInfo, [api, zone, preferred_zone], [commands], [disk_full, labels, problems, lacks_keys] }
 
 impl Versioned for NodeInfo {
     const NAME: &'static str = "node info";

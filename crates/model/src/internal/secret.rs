@@ -49,3 +49,11 @@ impl<Context> Decode<Context> for Secret {
 impl Versioned for Secret {
     const NAME: &'static str = "secret";
 }
+
+/// The prefix of a sealed text. The key id, a `:` and base64 follow.
+pub const SEALED_PREFIX: &str = "sealed:";
+
+/// Splits a sealed text into its key id and ciphertext. Returns `None` if it does not look sealed.
+pub fn split_sealed(text: &str) -> Option<(&str, &str)> {
+    text.strip_prefix(SEALED_PREFIX)?.split_once(':')
+}

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use campanile_model::Level;
+use campanile_model::{Level, NodeInfo};
 use campanile_store::{StoreError, StoreResult};
+use tokio::sync::watch;
 
 use crate::service::{Consistency, Service};
 
@@ -21,13 +22,15 @@ const SCAN_BATCH: usize = 100;
 const SCAN_PAUSE: Duration = Duration::from_millis(20);
 
 impl Service {
-    /// Periodically reports the missing keys to the vault. Never returns.
-    pub async fn run_missing_key_scan(self) -> Result<(), StoreError> {
+    /// Periodically reports the missing keys to the vault, and through `info` to the other nodes. Never returns.
+    pub async fn run_missing_key_scan(self, info: watch::Sender<NodeInfo>) -> Result<(), StoreError> {
         let mut last_scan = None::<(Instant, u64)>;
         loop {
             self.clock.sleep(POLL_INTERVAL).await;
             let (now, generation) = (self.clock.instant(), self.vault.generation());
-            let interval = if self.vault.missing().is_empty() { SCAN_INTERVAL } else { SCAN_INTERVAL_WHILE_MISSING };
+            let lacks_keys = !self.vault.missing().is_empty();
+            info.send_if_modified(|info| std::mem::replace(&mut info.lacks_keys, lacks_keys) != lacks_keys);
+            let interval = if lacks_keys { SCAN_INTERVAL_WHILE_MISSING } else { SCAN_INTERVAL };
             if last_scan.is_some_and(|(at, scanned_generation)| scanned_generation == generation && now < at + interval)
             {
                 continue;
