@@ -1,12 +1,13 @@
 //! Reads all rows of a state in pages, and loads such pages into an empty disk. Backups and the digest are made of
 //! these pages, so their content and their order must not change.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::{self, Versioned};
-use campanile_model::{Level, Partition};
+use campanile_model::{Level, Partition, Secret, TaskSpec, split_sealed};
 
 use crate::engine::{Batch, Disk, Family, KeyValue, Read};
 use crate::error::{StoreError, StoreResult};
@@ -27,6 +28,23 @@ pub struct DumpPage {
 
 impl Versioned for DumpPage {
     const NAME: &'static str = "dump page";
+}
+
+impl DumpPage {
+    /// Returns the names of the keys that seal the page's secrets. Passes over rows that this build cannot read.
+    pub fn key_names(&self) -> BTreeSet<String> {
+        let mut sealed = Vec::new();
+        for (key, value) in &self.rows {
+            if self.family == schema::NAMES.name && schema::Subspace::of(key) == Some(schema::Subspace::Secret) {
+                sealed.extend(codec::decode(value).map(|secret: Secret| secret.value));
+            } else if self.family == schema::SPECS.name
+                && let Ok(mut spec) = codec::decode::<TaskSpec>(value)
+            {
+                sealed.extend(spec.secrets_mut(Level::NEWEST).into_iter().map(|(_, text)| text.clone()));
+            }
+        }
+        sealed.iter().filter_map(|text| split_sealed(text)).map(|(name, _)| name.to_owned()).collect()
+    }
 }
 
 /// Reads the page at a cursor. The first page has the empty cursor. Returns `None` for a cursor that no page gave.

@@ -1,5 +1,7 @@
 //! The `backup` command: writes, lists and verifies backups.
 
+use std::collections::BTreeSet;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use campanile_backup::{Location, Manifest};
@@ -64,6 +66,8 @@ struct Details {
     tasks: u64,
     bytes: u64,
     digest: String,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    keys: BTreeSet<String>,
 }
 
 impl Listed {
@@ -73,9 +77,11 @@ impl Listed {
         match manifest {
             None => Self { state: "incomplete", ..listed },
             Some(Err(error)) => Self { state: "damaged", error: Some(error), ..listed },
-            Some(Ok(Manifest { id, cluster_id, created_at, index, tasks, bytes, digest, .. })) => {
-                Self { id, details: Some(Details { cluster_id, created_at, index, tasks, bytes, digest }), ..listed }
-            }
+            Some(Ok(Manifest { id, cluster_id, created_at, index, tasks, bytes, digest, keys, .. })) => Self {
+                id,
+                details: Some(Details { cluster_id, created_at, index, tasks, bytes, digest, keys }),
+                ..listed
+            },
         }
     }
 }
@@ -92,7 +98,13 @@ fn describe(backups: &[Listed]) -> String {
             column(|details| details.digest.clone()),
         ]
     };
-    table(&["BACKUP", "STATE", "INDEX", "TASKS", "SIZE", "DIGEST"], backups.iter().map(row))
+    let mut text = table(&["BACKUP", "STATE", "INDEX", "TASKS", "SIZE", "DIGEST"], backups.iter().map(row));
+    let keys: BTreeSet<_> =
+        backups.iter().flat_map(|backup| &backup.details).flat_map(|details| &details.keys).collect();
+    if !keys.is_empty() {
+        text.push_str(&format!("\nThe secrets can be read only with the keys {:?}.\n", Vec::from_iter(keys)));
+    }
+    text
 }
 
 /// Returns a function that draws the progress of reading a backup.

@@ -1,5 +1,7 @@
 //! A backup's manifest: JSON whose last field is the checksum of all bytes before that field.
 
+use std::collections::BTreeSet;
+
 use campanile_model::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -24,6 +26,9 @@ pub struct Manifest {
     /// The size of all parts.
     pub bytes: u64,
     pub parts: Vec<Part>,
+    /// The names of the keys that its secrets are sealed with.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub keys: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -31,7 +31,19 @@ impl<'a> Writer<'a> {
     pub(crate) fn new(storage: &'a dyn Storage, id: String, dump: &Dump) -> Self {
         let Dump { cluster_id, created_at, index, level, tasks, .. } = dump.clone();
         let (format, digest, parts) = (manifest::FORMAT, String::new(), Vec::new());
-        let manifest = Manifest { format, id, cluster_id, created_at, index, level, tasks, digest, bytes: 0, parts };
+        let manifest = Manifest {
+            format,
+            id,
+            cluster_id,
+            created_at,
+            index,
+            level,
+            tasks,
+            digest,
+            bytes: 0,
+            parts,
+            keys: [].into(),
+        };
         Self { storage, manifest, digester: Digester::default(), pages: Vec::new(), is_finished: false }
     }
 
@@ -44,6 +56,7 @@ impl<'a> Writer<'a> {
             self.write_part()?;
         }
         self.digester.add(page);
+        self.manifest.keys.extend(page.key_names());
         let encoded = codec::encode(page, campanile_model::Level::NEWEST);
         self.pages.extend((encoded.len() as u32).to_be_bytes());
         self.pages.extend(encoded);
