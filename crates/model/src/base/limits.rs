@@ -175,6 +175,8 @@ pub const QUEUES: usize = 1000;
 pub const QUEUE_BYTES: usize = 100;
 /// Distinct label selectors among the tasks of one queue.
 pub const QUEUE_LABELS: usize = 64;
+/// In a namespace with at most this many tasks, [`QUEUE_LABELS`] counts only the selectors of waiting runs.
+pub const TASKS_WITH_OWN_LABELS: u64 = 10_000;
 /// Bytes of a worker's name, and of a `claim_id`.
 pub const WORKER_BYTES: usize = 100;
 /// Workers remembered in one namespace. A worker not seen for a day is forgotten.

@@ -148,6 +148,10 @@ rules! {
         NodeHealth,
         /// At the limit of tokens, expired ones make room.
         ExpiredTokensMakeRoom,
+        /// A restore can set log time back, and a delayed job records the start of its `delay` for that.
+        ClockRepair,
+        /// At a queue's limit of label sets, those without waiting runs make room.
+        IdleLabelSetsMakeRoom,
     }
 }
 

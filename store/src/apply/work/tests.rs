@@ -196,14 +196,20 @@ fn only_workers_with_the_labels_get_a_run() {
     assert_eq!(claim(labels("new"), 2), [runs[0], runs[3]], "the oldest matching runs go first");
     assert_eq!(claim(labels("new"), 9), [runs[4]]);
     assert_eq!(queue(&m).waiting, 1);
-    let many = (0..limits::QUEUE_LABELS).map(|number| target_with(labels(&number.to_string())));
+    let unused = 100;
+    let many = (0..unused + limits::QUEUE_LABELS).map(|number| target_with(labels(&number.to_string())));
     let rejected = many.enumerate().find_map(|(number, target)| {
         let spec = TaskSpec { target, ..queue_task() };
         let put = m.prepared_put(&format!("t{number}-"), spec, PutMode::Create, None);
-        code(&m.run(Command::PutTask(Box::new(put)))).map(|code| (number, code))
+        let rejection = code(&m.run(Command::PutTask(Box::new(put))));
+        if rejection.is_none() && number >= unused {
+            m.trigger(&format!("t{number}-"));
+        }
+        rejection.map(|code| (number, code))
     });
-    assert_eq!(rejected, Some((limits::QUEUE_LABELS - 2, Code::LimitExceeded)));
-    for (name, labels) in [("plain", Labels::new()), ("known", labels("5"))] {
+    assert_eq!(rejected, Some((unused + limits::QUEUE_LABELS - 1, Code::LimitExceeded)));
+    assert_eq!(queue(&m).selectors().len(), limits::QUEUE_LABELS);
+    for (name, labels) in [("plain", Labels::new()), ("known", labels("105"))] {
         // `create` panics if the put is rejected.
         m.create(name, TaskSpec { target: target_with(labels), ..queue_task() }, None);
     }

@@ -107,6 +107,14 @@ impl CachedQueue {
         u16::try_from(index + 1).unwrap_or(u16::MAX)
     }
 
+    /// If the list is full, gives a new selector the slot of one that no waiting run uses.
+    pub(super) fn replace_idle_selector(&mut self, labels: &Labels) {
+        let full = self.row.wanted.as_mut().filter(|all| all.len() >= campanile_model::limits::QUEUE_LABELS);
+        if let Some(idle) = full.and_then(|all| all.iter_mut().rfind(|selector| selector.waiting == 0)) {
+            idle.labels.clone_from(labels);
+        }
+    }
+
     pub(super) fn rank_of(&mut self, route: &QueueBinding) -> Rank {
         Rank::new(route.priority, route.share, self.selector_index(&route.labels))
     }

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::codec::Trailing;
 use campanile_model::{
-    Code, Labels, Millis, Queue, QueueBinding, QueueSettings, QueueStage, Reply, Run, RunId, Timestamp, has_exclusions,
-    labels_match, limits, parse_private_queue, private_queue,
+    Code, Labels, Millis, Queue, QueueBinding, QueueSettings, QueueStage, Reply, Rule, Run, RunId, Timestamp,
+    has_exclusions, labels_match, limits, parse_private_queue, private_queue,
 };
 use campanile_seam::sometimes;
 
@@ -42,7 +42,9 @@ impl Apply<'_> {
         let selectors = self.cached.queues.get(&key).map_or(&[][..], |cached| cached.row.selectors());
         let is_known = labels.is_empty() || selectors.iter().any(|selector| selector.labels == *labels);
         // Exclusions do not come from tasks, so they do not count against the limit.
-        let task_selectors = selectors.iter().filter(|selector| !has_exclusions(&selector.labels)).count();
+        let of_tasks = selectors.iter().filter(|selector| !has_exclusions(&selector.labels));
+        let task_selectors =
+            of_tasks.filter(|selector| selector.waiting > 0 || !self.reuses_selectors(namespace)).count();
         if !is_known && task_selectors >= limits::QUEUE_LABELS {
             let message = format!(
                 "tasks of queue {queue:?} already use {task_selectors} different label sets; reuse one or use \
@@ -63,6 +65,13 @@ impl Apply<'_> {
             );
         }
         Ok(())
+    }
+
+    /// Returns whether a label selector without waiting runs makes room for another. Its tasks add it again when they
+    /// fire, so only the number of tasks bounds the list.
+    fn reuses_selectors(&self, namespace: &str) -> bool {
+        let tasks = self.cached.namespaces.get(namespace).map_or(0, |cached| cached.row.counts.tasks);
+        self.level().has(Rule::IdleLabelSetsMakeRoom) && tasks <= limits::TASKS_WITH_OWN_LABELS
     }
 
     /// Returns the queue and marks it as changed. Creates it if needed, because a task may keep firing into a deleted
@@ -93,7 +102,12 @@ impl Apply<'_> {
             route.labels.is_empty() || cached.row.selectors().iter().any(|selector| selector.labels == route.labels)
         });
         if !is_known {
-            self.queue_mut(key).selector_index(&route.labels);
+            let reuses = self.reuses_selectors(&route.namespace);
+            let queue = self.queue_mut(key);
+            if reuses {
+                queue.replace_idle_selector(&route.labels);
+            }
+            queue.selector_index(&route.labels);
             if route.queue.starts_with('@') {
                 // Nodes register for the queues that they serve, so they must learn of a new one before a run waits in
                 // it.
