@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use campanile_model::{
-    BACKUP_QUEUE, CatchUpPolicy, ClusterStep, Command, Entry, Level, NodeId, Partition, Rule, TaskState, codec,
+    BACKUP_QUEUE, CatchUpPolicy, ClusterStep, Command, Entry, Level, NodeId, Partition, Rule, TaskState, Timestamp,
+    codec,
 };
 use campanile_store::engine::Disk;
-use campanile_store::{Loader, Store, StoreError, format_1};
+use campanile_store::{ClockReport, Loader, Loss, NextOccurrence, Repair, Store, StoreError, format_1};
 
 use crate::encoding::{AppliedMeta, StoredMembers};
 use crate::error::StartError;
@@ -31,8 +32,12 @@ pub enum RestoreError {
     NoCluster,
     #[error("its log lacks entry {0}, so it is damaged; use another node's directory or a backup")]
     MissingEntry(u64),
-    #[error("its state is damaged ({0}); use another node's directory or a backup")]
+    #[error("its state is damaged ({0}); use another node's directory or a backup, or salvage it with --force")]
     Damaged(StoreError),
+    #[error("{0}; use another node's directory or a backup")]
+    BeyondSalvage(StoreError),
+    #[error("its time is {0}, which is not after --time; restore it without that option")]
+    NotAhead(Timestamp),
 
     #[error("it has feature level {0}, and this build supports only {newest}; use a newer build", newest = Level::NEWEST)]
     TooNew(Level),
@@ -47,19 +52,25 @@ pub enum RestoreError {
 }
 
 /// Where a state comes from.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct Source {
     pub cluster: ClusterId,
     pub index: u64,
+    /// Set if the state was salvaged.
+    pub loss: Option<Loss>,
 }
 
 /// What must be the same for all nodes of the new cluster.
-#[derive(Clone, Debug, bincode::Encode)]
-pub struct Options {
+#[derive(Clone, Default)]
+pub struct Options<'a> {
     /// The members and their peer addresses.
     pub members: BTreeMap<NodeId, String>,
     pub hold: bool,
     pub catch_up: Option<CatchUpPolicy>,
+    /// The time to which log time is set back, and how the schedules go on from there.
+    pub time: Option<(Timestamp, NextOccurrence<'a>)>,
+    /// Whether a damaged state is salvaged.
+    pub force: bool,
 }
 
 /// Whether the first release wrote the copy of a node's disk.
@@ -70,14 +81,18 @@ pub fn is_format_1(copy: &dyn Disk) -> Result<bool, RestoreError> {
 /// Applies the whole log on the copy of a node's disk to its state, and removes the log. That includes entries that the
 /// node did not know to be committed, because the leader may have acknowledged them.
 ///
-/// The state ends up on `target`. That is the copy itself, or an empty disk if the copy [has format 1](is_format_1).
-pub fn replay(copy: Arc<dyn Disk>, target: Arc<dyn Disk>) -> Result<Source, RestoreError> {
+/// The state ends up on `target`. That is the copy itself, or an empty disk with `force` or if the copy
+/// [has format 1](is_format_1).
+pub fn replay(copy: Arc<dyn Disk>, target: Arc<dyn Disk>, force: bool) -> Result<Source, RestoreError> {
     let (cluster, log_until) = identity::read_stopped(&*copy)?.ok_or(RestoreError::NoCluster)?;
     let log = StoppedLog::open(&*copy)?;
+    let mut loss = None;
     if log.is_format_1 {
         let loader = Loader::open(target.clone())?;
         let index = format_1::convert_state(copy.clone(), &loader)?;
         loader.finish(index)?;
+    } else if force {
+        loss = Some(Repair::salvage(&open_state(copy.clone())?, &target).map_err(RestoreError::BeyondSalvage)?);
     }
     let store = open_state(target)?;
     store.verify().map_err(RestoreError::Damaged)?;
@@ -103,7 +118,7 @@ pub fn replay(copy: Arc<dyn Disk>, target: Arc<dyn Disk>) -> Result<Source, Rest
     drop(entries);
     drop(log);
     copy.remove_dir("log")?;
-    Ok(Source { cluster, index: next - 1 })
+    Ok(Source { cluster, index: next - 1, loss })
 }
 
 fn open_state(disk: Arc<dyn Disk>) -> Result<Store, RestoreError> {
@@ -118,24 +133,27 @@ pub struct Begun {
     pub tasks: u64,
     /// Describes the tasks that write backups.
     pub backup_tasks: Vec<String>,
+    pub clock: Option<ClockReport>,
 }
 
 /// Makes a disk that has a state and no log the disk of `node` in a new cluster.
 pub fn begin_cluster(
     disk: Arc<dyn Disk>,
-    source: Source,
+    source: &mut Source,
     node: NodeId,
-    options: &Options,
+    options: &Options<'_>,
 ) -> Result<Begun, RestoreError> {
-    let (store, Options { members, hold, catch_up }) = (open_state(disk.clone())?, options.clone());
+    let store = open_state(disk.clone())?;
+    let Options { members, hold, catch_up, .. } = options.clone();
+    let hold = hold || source.loss.is_some();
+    let (repaired, clock) = repair(&store, source, options)?;
     let level =
         store.level().max(if hold || catch_up.is_some() { Rule::RestoreEntry.since() } else { Level::BASELINE });
-    let raises = (store.level().0 + 1..=level.0).map(|to| Command::RaiseLevel { to: Level(to) });
     let restore = (level.has(Rule::RestoreEntry))
         .then(|| Command::ClusterStep(Box::new(ClusterStep::Restore { hold, catch_up })));
-    let entry = Entry { time: store.view().time(), commands: raises.chain(restore).collect() };
+    let entry = Entry { time: store.view().time(), commands: raises(&store, level).chain(restore).collect() };
 
-    let last = log_id(1, source.index + INDEX_GAP);
+    let last = log_id(1, repaired + 1);
     let voters = vec![members.keys().map(|id| id.0).collect::<BTreeSet<_>>()];
     // Each node reports its API address when it starts.
     let nodes = members.into_iter().map(|(id, peer)| (id.0, PeerNode { peer, api: String::new() })).collect();
@@ -147,7 +165,11 @@ pub fn begin_cluster(
     store.flush()?;
 
     let mut seed = Vec::new();
-    codec::encode_body(&(source.index, entry.time, options), &mut seed);
+    codec::encode_body(&(source.index, entry.time, &options.members, hold, catch_up), &mut seed);
+    if clock.is_some() || source.loss.is_some() {
+        // These also depend on the build, and on where the source is damaged.
+        seed.extend(store.view().digest()?.to_string().bytes());
+    }
     let cluster = source.cluster.successor(&seed);
     offline::begin_after(&*disk, PARTITION, last)?;
     identity::write_restored(&*disk, node, cluster, last.index)?;
@@ -161,5 +183,31 @@ pub fn begin_cluster(
                 .then(|| format!("a task of namespace {namespace}")),
         );
     }
-    Ok(Begun { cluster, level, tasks: view.counts()?.tasks, backup_tasks })
+    Ok(Begun { cluster, level, tasks: view.counts()?.tasks, backup_tasks, clock })
+}
+
+fn raises(store: &Store, level: Level) -> impl Iterator<Item = Command> {
+    (store.level().0 + 1..=level.0).map(|to| Command::RaiseLevel { to: Level(to) })
+}
+
+/// Sets log time back and finishes a salvage, as far as they were asked for. Returns the last log index that is used.
+fn repair(
+    store: &Store,
+    source: &mut Source,
+    options: &Options<'_>,
+) -> Result<(u64, Option<ClockReport>), RestoreError> {
+    let index = source.index + INDEX_GAP - 1;
+    if let Some((now, _)) = options.time {
+        let time = store.view().time();
+        if time <= now {
+            return Err(RestoreError::NotAhead(time));
+        }
+        let mut applier = store.applier();
+        applier.apply(index, &Entry { time, commands: raises(store, Rule::ClockRepair.since()).collect() })?;
+        applier.commit(index, &[])?;
+    }
+    let mut repair = Repair::new(store, index);
+    let clock = options.time.map(|(now, next)| repair.set_time_back(now, next)).transpose()?;
+    source.loss.iter_mut().try_for_each(|loss| repair.cancel_runs_without_payloads(loss))?;
+    Ok((repair.finish(), clock))
 }

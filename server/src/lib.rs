@@ -34,6 +34,8 @@ pub use campanile_runner::Rules;
 #[doc(hidden)]
 pub use definition::calendar_warnings;
 pub use definition::json_errors::humanize;
+#[doc(hidden)]
+pub use definition::plan_cache::next_occurrences;
 pub use definition::{check_alert, check_broker, check_hook, check_source, unify_urls};
 pub use egress::{DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls};
 pub use executor::backups::BackupWriter;

@@ -1,5 +1,6 @@
 """A rough world for real nodes: host names, slow links that can lose an answer, and slow disks."""
 
+import json
 import os
 import queue
 import socket
@@ -122,6 +123,29 @@ class RoughCase(Case):
         wait_for("the new voter", is_voter)
         node.wait_until_ready()
         return node
+
+    def restart(self, node, arguments):
+        node.kill()
+        node.arguments = arguments
+        node.start(BINARY)
+        node.wait_until_ready()
+
+    def restore(self, *options):
+        """Restores all nodes from the first one's directory, starts them, and returns the report."""
+        for node in self.nodes:
+            node.kill()
+            node.data.rename(node.data.with_suffix(".old"))
+        reports = []
+        for node in self.nodes:
+            own = ["--data", str(node.data), "--node", str(node.number), "--cluster", self.members]
+            result = run(BINARY, ["restore", str(self.node.data.with_suffix(".old")), *own, "--json", *options])
+            self.assertEqual(result.returncode, 0, result.stderr)
+            reports.append(json.loads(result.stdout))
+            node.start(BINARY)
+        self.assertEqual(reports, reports[:1] * len(reports))
+        for node in self.nodes:
+            node.wait_until_ready()
+        return reports[0]
 
     def lead(self, node):
         def leads():

@@ -26,7 +26,7 @@ class Damage(RoughCase):
     def fill(self):
         """Returns the payloads of jobs by their ids. The start of the log is gone, so a new node needs a snapshot."""
         self.start_apart(0, lambda _: ["--snapshot-log-bytes", "4MiB"])
-        self.put("t")
+        self.put("t", retry={"max_attempts": 1})
         jobs = {}
 
         def grow():
@@ -90,6 +90,30 @@ class Damage(RoughCase):
 
         flip_a_bit(largest(self.nodes[1].data / "log", "*.log"))
         self.assertIn("under an unused node id", self.cli("data", "repair", str(self.nodes[1].data), status=1))
+
+    def test_a_salvage_keeps_what_verifies_and_lists_the_rest(self):
+        jobs = self.fill()
+        for _ in range(len(jobs) // 2):
+            self.fail_next()
+        self.node.stop()
+        for file in (self.node.data / "state").rglob("*.sst"):
+            if file.stat().st_size > 500_000:
+                flip_a_bit(file)
+        lost = self.restore("--force")["lost"]
+        gone = {*lost["payloads"], *lost["finished_runs"]}
+        self.assertTrue(0 < len(gone) < len(jobs) / 4, lost)
+        self.wait_for_doctor("--hold")
+        self.cli("cluster", "resume")
+        self.cli("run", "retry", "--task", "t", "--yes")
+        expected = [payload for job, payload in jobs.items() if job not in gone]
+        received = []
+        while len(received) < len(expected):
+            leases = wait_for("runs", lambda: self.node.claim(DEFAULT, "q", "w", 10))
+            received += [self.node.get(f"{DEFAULT}/runs/{lease['run']}")["payload"] for lease in leases]
+            self.node.complete(DEFAULT, "w", leases, {"result": "succeed"})
+        self.assertCountEqual(map(hash, received), map(hash, expected))
+        self.cli("task", "purge", "t", "--yes")
+        self.wait_for_doctor(status=0)
 
     def test_a_wiped_directory_takes_a_new_id_after_a_start_under_the_old_one(self):
         self.start_apart(0)

@@ -5,7 +5,7 @@ import os
 from collections import Counter
 from contextlib import suppress
 
-from harness import BINARY, DEFAULT, wait_for
+from harness import DEFAULT, wait_for
 from rough import RoughCase
 
 FULL = ["--min-free-disk", "1000000GiB"]
@@ -13,12 +13,6 @@ MIB = 1 << 20
 
 
 class Space(RoughCase):
-    def restart(self, node, arguments):
-        node.kill()
-        node.arguments = arguments
-        node.start(BINARY)
-        node.wait_until_ready()
-
     def submit(self, count, size=2):
         return [self.node.trigger(DEFAULT, "t", os.urandom(size // 2).hex()) for _ in range(count)]
 

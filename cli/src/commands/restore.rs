@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
-use campanile_model::{CatchUpPolicy, NodeId};
+use campanile_backup::repairs::Repairs;
+use campanile_model::{CatchUpPolicy, Millis, NodeId, RunId, Timestamp};
 use campanile_raft::restore::Options;
 use clap::Args;
 
 use super::backup::show_bytes;
 use super::failure::Failure;
-use super::output::{Output, key_values};
+use super::output::{Output, key_values, table};
 use super::words::words;
 use crate::config::Cluster;
 
@@ -34,33 +35,83 @@ pub struct Restore {
     /// says]
     #[arg(long, value_name = "POLICY", value_parser = words::<CatchUpPolicy>(&["skip", "fire_once", "fire_all"]))]
     catch_up: Option<CatchUpPolicy>,
+    /// Set the cluster's time back to this one, after the clocks were ahead: the present, such as
+    /// 2026-10-01T09:30:00Z, and the same for all nodes
+    #[arg(long, value_name = "TIME")]
+    time: Option<Timestamp>,
+    /// Salvage what verifies in a damaged data directory, list the loss, and start on hold
+    #[arg(long)]
+    force: bool,
+    /// Print the result, and leave --data as it was
+    #[arg(long)]
+    dry_run: bool,
 }
 
 impl Restore {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
-        let Self { source, data, node, cluster, hold, catch_up } = self;
-        let (node, options) = (NodeId(node), Options { members: cluster.0, hold, catch_up });
+        let Self { source, data, node, cluster, hold, catch_up, time, force, dry_run } = self;
+        time.map(check_time).transpose()?;
+        let next = campanile_server::next_occurrences();
+        let node = NodeId(node);
+        let options = Options { members: cluster.0, hold, catch_up, time: time.map(|time| (time, &next as _)), force };
         if !options.members.contains_key(&node) {
             return Err(Failure::usage(format!("--cluster does not list node {node}")));
         }
-        let restored = campanile_backup::restore(&source, &data, node, &options, &mut show_bytes());
+        let restored = campanile_backup::restore(&source, &data, node, &options, dry_run, &mut show_bytes());
         let restored = restored.map_err(Failure::failed)?;
         restored.warnings.iter().for_each(|warning| output.note(&format!("warning: {warning}")));
         output.print(&restored, |restored| {
             key_values(vec![
-                ("restored", format!("node {node} in {}", data.display())),
+                (if dry_run { "would restore" } else { "restored" }, format!("node {node} in {}", data.display())),
                 ("source", format!("{}, at log index {}", restored.source, restored.source_index)),
                 ("tasks", restored.tasks.to_string()),
                 ("cluster", restored.cluster_id.clone()),
                 ("fingerprint", restored.fingerprint.clone()),
-            ])
+            ]) + &describe(&restored.repairs)
         })?;
         output.flush()?;
-        if options.members.len() > 1 {
+        if options.members.len() > 1 && !dry_run {
             output.note(
                 "restore the other nodes from the same source with the same options; each must print this fingerprint",
             );
         }
         Ok(())
     }
+}
+
+/// Refuses a corrected time that is not about the present. The nodes' clocks differ, and they are restored in turn.
+fn check_time(time: Timestamp) -> Result<(), Failure> {
+    let now = campanile_seam::Clock::system().now();
+    if time.since(now) > Millis::from_mins(1) || now.since(time) > Millis::from_days(1) {
+        return Err(Failure::usage(format!(
+            "--time must be in the last 24 hours, and this machine's clock says {now}"
+        )));
+    }
+    Ok(())
+}
+
+fn describe(repairs: &Repairs) -> String {
+    let list = |title: &str, runs: &[RunId]| match runs {
+        [] => String::new(),
+        _ => format!("{title}: {}\n", runs.iter().map(RunId::to_string).collect::<Vec<_>>().join(" ")),
+    };
+    let mut text = String::new();
+    if let Some(clock) = &repairs.clock {
+        text += &format!("\nOccurrences and jobs that wait for their time again: {}\n", clock.reopened);
+        text += &list("Jobs accepted by the wrong clock that keep their times; check them", &clock.unchanged_jobs);
+        text += &format!("Runs that fired early, and do not fire again: {}\n", clock.fired_early.len());
+        if !clock.fired_early.is_empty() {
+            let rows = clock.fired_early.iter().map(|early| {
+                vec![early.namespace.clone(), early.task.clone(), early.run.to_string(), early.due_at.to_string()]
+            });
+            text += &table(&["NAMESPACE", "TASK", "RUN", "DUE"], rows);
+        }
+    }
+    if let Some(lost) = &repairs.lost {
+        text += "\nThe cluster starts on hold.\n";
+        text.extend(lost.tables.iter().map(|table| format!("Some {table} may be lost.\n")));
+        text += &list("Finished runs that are lost", &lost.finished_runs);
+        text += &list("Runs that lost their payloads, and are cancelled unless they had ended", &lost.payloads);
+    }
+    text
 }

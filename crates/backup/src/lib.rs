@@ -11,6 +11,7 @@ mod id;
 mod location;
 mod manifest;
 mod parts;
+pub mod repairs;
 mod restore;
 mod s3;
 mod storage;

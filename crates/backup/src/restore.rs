@@ -6,18 +6,19 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use campanile_model::{NodeId, Rule};
 use campanile_raft::restore::{self as raft, Begun, Options, Source};
-use campanile_store::Loader;
 use campanile_store::engine::{Disk, FsDisk};
+use campanile_store::{DumpPage, Loader};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use serde::Serialize;
 
 use crate::directory::cannot;
+use crate::repairs::Repairs;
 use crate::{Location, Result};
 
 /// The folder of a restore that has not finished.
@@ -35,14 +36,18 @@ pub struct Restored {
     pub fingerprint: String,
     pub tasks: u64,
     pub warnings: Vec<String>,
+    #[serde(flatten)]
+    pub repairs: Repairs,
 }
 
-/// Restores `node` into `data`. `progress` gets the bytes of a backup that were read, and their total.
+/// Restores `node` into `data`, or only rehearses that in a `dry_run`.
+/// `progress` gets the bytes of a backup that were read, and their total.
 pub fn restore(
     source: &str,
     data: &Path,
     node: NodeId,
-    options: &Options,
+    options: &Options<'_>,
+    dry_run: bool,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Restored> {
     let staging = data.join(STAGING);
@@ -55,9 +60,10 @@ pub fn restore(
     let is_new = !data.exists();
     drop(fs::remove_dir_all(&staging));
     fs::DirBuilder::new().recursive(true).mode(0o750).create(&staging).map_err(cannot("create", &staging))?;
-    let restored = restore_in(source, data, node, options, progress);
+    let restored = build(source, data, node, options, progress)
+        .and_then(|(built, restored)| if dry_run { Ok(restored) } else { install(&built, data).map(|()| restored) });
     let removed = fs::remove_dir_all(&staging).and_then(|()| File::open(data)?.sync_all());
-    if is_new && restored.is_err() {
+    if is_new && (dry_run || restored.is_err()) {
         drop(fs::remove_dir(data));
     }
     restored.and_then(|restored| removed.map(|()| restored).map_err(cannot("remove", &staging)))
@@ -67,27 +73,30 @@ pub(crate) fn open_disk(path: &Path) -> Result<Arc<dyn Disk>> {
     Ok(Arc::new(FsDisk::open(path).map_err(|error| error.to_string())?))
 }
 
-fn restore_in(
+/// Builds the node in a folder of the staging folder, and returns that folder.
+fn build(
     name: &str,
     data: &Path,
     node: NodeId,
-    options: &Options,
+    options: &Options<'_>,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<Restored> {
+) -> Result<(PathBuf, Restored)> {
     let (mut built, mut name, mut warnings) = (data.join(STAGING).join("new"), name.to_owned(), Vec::new());
-    let source = if Path::new(&name).join("node.json").exists() {
+    let mut source = if Path::new(&name).join("node.json").exists() {
         let copy = data.join(STAGING).join("copy");
         copy_node(Path::new(&name), &copy, Tables::Copy)?;
         let copy_name = copy.display().to_string();
         let unusable = |error| format!("cannot restore from {name}: {error}").replace(&copy_name, &name);
         let disk = open_disk(&copy)?;
-        let target = if raft::is_format_1(&*disk).map_err(unusable)? {
+        let target = if options.force || raft::is_format_1(&*disk).map_err(unusable)? {
             open_disk(&built)?
         } else {
             built = copy;
             disk.clone()
         };
-        raft::replay(disk, target).map_err(unusable)?
+        raft::replay(disk, target, options.force).map_err(unusable)?
+    } else if options.force {
+        return Err(format!("--force salvages a node's data directory, and {name} has no node.json"));
     } else {
         let location = Location::open(&name)?;
         let mut backups = location.list_existing()?;
@@ -96,14 +105,21 @@ fn restore_in(
         }
         let backup = backups.last().expect("one backup is complete");
         let loader = Loader::open(open_disk(&built)?).map_err(|error| error.to_string())?;
-        let manifest = location.read(backup, |page| loader.add(page).map_err(|error| error.to_string()), progress)?;
+        let mut keys = std::collections::BTreeSet::new();
+        let load = |page: DumpPage| {
+            keys.extend(page.key_names());
+            loader.add(page).map_err(|error| error.to_string())
+        };
+        let manifest = location.read(backup, load, progress)?;
+        warnings
+            .extend(keys.iter().map(|key| format!("its secrets need the key {key:?} in each node's --secret-keys")));
         loader.finish(manifest.index).map_err(|error| error.to_string())?;
         name = location.path_of(&backup.id);
         let cluster = manifest.cluster_id.parse().map_err(|_| format!("backup {name} has an invalid cluster id"))?;
-        Source { cluster, index: manifest.index }
+        Source { cluster, index: manifest.index, loss: None }
     };
-    let begun = raft::begin_cluster(open_disk(&built)?, source, node, options);
-    let Begun { cluster, tasks, level, backup_tasks } =
+    let begun = raft::begin_cluster(open_disk(&built)?, &mut source, node, options);
+    let Begun { cluster, tasks, level, backup_tasks, clock } =
         begun.map_err(|error| format!("cannot restore from {name}: {error}"))?;
     if !level.has(Rule::RestoreGap) {
         warnings.push(format!(
@@ -113,15 +129,22 @@ fn restore_in(
     warnings.extend(backup_tasks.iter().map(|task| {
         format!("{task} writes backups to a location of the old cluster, which refuses the new one; give it another")
     }));
-    take_owner(&built, &fs::metadata(data).map_err(cannot("read", data))?)
-        .map_err(cannot("change the owner of", &built))?;
-    for file in NODE_FILES {
-        fs::rename(built.join(file), data.join(file)).map_err(cannot("create", &data.join(file)))?;
-    }
+    let repairs = Repairs::new(clock, source.loss);
     let cluster_id = cluster.to_string();
     // All clusters that are restored from one share the other digits.
     let fingerprint = cluster_id[8..16].to_owned();
-    Ok(Restored { source: name, source_index: source.index, cluster_id, fingerprint, tasks, warnings })
+    Ok((
+        built,
+        Restored { source: name, source_index: source.index, cluster_id, fingerprint, tasks, warnings, repairs },
+    ))
+}
+
+fn install(built: &Path, data: &Path) -> Result<()> {
+    take_owner(built, &fs::metadata(data).map_err(cannot("read", data))?)
+        .map_err(cannot("change the owner of", built))?;
+    NODE_FILES
+        .iter()
+        .try_for_each(|file| fs::rename(built.join(file), data.join(file)).map_err(cannot("create", &data.join(file))))
 }
 
 /// Gives files to the owner of the data directory, if root is restoring them. The node runs as that user.

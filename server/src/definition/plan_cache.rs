@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use campanile_model::{Rejection, TaskId, TaskSpec, TaskState};
+use campanile_model::{Next, Rejection, TaskId, TaskSpec, TaskState, Timestamp};
 use campanile_seam::{knob, probe_fill, sometimes};
 use campanile_store::{StoreError, View};
 use campanile_timer::{Anchors, Calendars, Plan};
@@ -153,5 +153,16 @@ impl PlanCache {
         probe_fill!("compiled plans", entries.count(), knob!(Plans, MAX_ENTRIES));
         drop(entries);
         compiled
+    }
+}
+
+/// Returns the [`campanile_store::NextOccurrence`] of a restore.
+pub fn next_occurrences() -> impl Fn(&View, &TaskState, Timestamp) -> Result<Option<Next>, StoreError> {
+    let plans = PlanCache::default();
+    move |view, task, after| match plans.get(view, task) {
+        Ok(compiled) => Ok(compiled.plan.next(after)),
+        Err(PlanError::Store(error)) => Err(error),
+        // This build could not fire the task either.
+        Err(PlanError::Compile { .. } | PlanError::Missing { .. }) => Ok(task.next),
     }
 }

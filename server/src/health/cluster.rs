@@ -31,7 +31,8 @@ pub fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {
         findings.push(problem(None, MEMBERSHIP_PENDING));
     }
     if let Some(until) = cluster.stands_until {
-        findings.push(problem(None, format!("the clocks were set back: nothing fires until {until}")));
+        let repair = "If that is too long, stop the nodes and repair the time with `campanile restore --time`";
+        findings.push(problem(None, format!("the clocks were set back: nothing fires until {until}. {repair}")));
     }
     if cluster.level < Level::NEWEST {
         let message = "a node runs an older build or with --max-level, or is down";

@@ -14,10 +14,12 @@
 
 mod cluster;
 mod context;
+mod correction;
 mod dispatch;
 mod events;
 mod limits;
 mod notice;
+pub(crate) mod offline;
 mod recent;
 mod restore;
 mod retention;

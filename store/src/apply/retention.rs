@@ -139,17 +139,21 @@ impl Apply<'_> {
 
     /// Removes the run of a ledger entry, and adds the entry to the task's compacted counts.
     fn fold_run(&mut self, task: &mut TaskState, key: LedgerKey, row: &LedgerRow, run: &Run) -> StoreResult<()> {
-        if let LedgerRow::Missed { reason, .. } = row {
-            task.folded.add(*reason, 1);
-        } else {
-            task.folded.fired += 1;
-            task.folded.not_started += u64::from(run.state == RunState::Missed);
-            task.folded.add_origin(key.origin);
-            if self.level().has(Rule::TaskHistory) {
-                task.history.compacted_until = task.history.compacted_until.max(Some(key.scheduled_at));
-            }
-        }
+        self.fold_entry(task, key, row);
+        task.folded.not_started += u64::from(run.state == RunState::Missed && matches!(row, LedgerRow::Fired { .. }));
         self.expire_run(run, task)
+    }
+
+    /// Adds an entry that has a run to the task's compacted counts.
+    pub fn fold_entry(&self, task: &mut TaskState, key: LedgerKey, row: &LedgerRow) {
+        if let LedgerRow::Missed { reason, .. } = row {
+            return task.folded.add(*reason, 1);
+        }
+        task.folded.fired += 1;
+        task.folded.add_origin(key.origin);
+        if self.level().has(Rule::TaskHistory) {
+            task.history.compacted_until = task.history.compacted_until.max(Some(key.scheduled_at));
+        }
     }
 
     /// Removes a run that retention no longer keeps. Counts it if it is failed work that nobody has dealt with.
@@ -310,7 +314,7 @@ fn expires_at(task: &TaskState) -> Option<Timestamp> {
             let retention = knob!(FinishedKept, FINISHED_KEPT);
             // Retention starts when a one-shot is decided, and for any other task when its last run ends.
             let ended = if task.one_shot { task.version_at } else { task.last_ended };
-            expires.then(|| ended.max(task.version_at).max(task.decided_until).saturating_add(retention))
+            expires.then(|| ended.max(task.version_at).max(task.last_decided()).saturating_add(retention))
         }
     }
 }

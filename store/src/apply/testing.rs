@@ -119,6 +119,21 @@ impl Machine {
         Self { store, applier, index, now, effects, log }
     }
 
+    /// Sets log time back, with every schedule taken to be due each minute, and checks the result's integrity.
+    pub fn set_time_back(self, now: Timestamp) -> (Self, crate::ClockReport) {
+        let Self { store, applier, index, effects, log, .. } = self;
+        drop(applier);
+        let mut repair = crate::Repair::new(&store, index);
+        let each_minute = |view: &View, task: &TaskState, after: Timestamp| {
+            let has_schedules = !view.spec(task.id, task.version)?.unwrap().schedules.is_empty();
+            Ok(next((after.millis_from(at(0)).div_euclid(60_000) + 1) * 60).filter(|_| has_schedules))
+        };
+        let report = repair.set_time_back(now, &each_minute).unwrap();
+        let index = repair.finish();
+        assert_eq!(store.view().check_integrity().unwrap(), [""; 0]);
+        (Self { applier: store.applier(), store, index, now, effects, log }, report)
+    }
+
     pub fn view(&self) -> View {
         self.store.view()
     }

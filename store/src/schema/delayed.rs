@@ -140,3 +140,7 @@ pub(crate) fn put_turn(overlay: &mut Overlay, turn: RunId, run: RunId) {
 pub(crate) fn delete_turn(overlay: &mut Overlay, turn: RunId) {
     overlay.delete(DELAYED, turn_key(turn));
 }
+
+pub(crate) fn delayed_job_prefix(partition: Partition) -> [u8; 2] {
+    [partition.0, JOB]
+}

@@ -73,3 +73,7 @@ pub(crate) fn set_suspect_run(overlay: &mut Overlay, partition: Partition, worke
         None => overlay.delete(FAILURES, suspect_key(partition, worker)),
     }
 }
+
+pub(crate) fn failure_prefix(partition: Partition) -> [u8; 2] {
+    [partition.0, FAILURE]
+}

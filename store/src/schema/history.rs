@@ -47,5 +47,5 @@ pub(crate) fn outages(read: &dyn Read, partition: Partition) -> StoreResult<Outa
 }
 
 pub(crate) fn put_outages(overlay: &mut Overlay, partition: Partition, outages: &Outages) {
-    put(overlay, HISTORY, vec![partition.0], outages);
+    super::rows::set(overlay, HISTORY, vec![partition.0], (!outages.0.is_empty()).then_some(outages));
 }

@@ -158,3 +158,7 @@ pub(crate) fn hook_ids(
     });
     rows.collect()
 }
+
+pub(crate) fn event_prefix(inbox: InboxKey<'_>) -> Vec<u8> {
+    inbox.key(EVENT, &[])
+}

@@ -12,7 +12,7 @@ pub(crate) fn decode<T: Versioned>(bytes: &[u8]) -> StoreResult<T> {
     codec::decode(bytes).map_err(|source| StoreError::Codec { what: T::NAME, source })
 }
 
-pub(super) fn get<T: Versioned>(read: &dyn Read, family: Family, key: &[u8]) -> StoreResult<Option<T>> {
+pub(crate) fn get<T: Versioned>(read: &dyn Read, family: Family, key: &[u8]) -> StoreResult<Option<T>> {
     read.get(family, key)?.map(|bytes| decode(&bytes)).transpose()
 }
 
@@ -45,7 +45,7 @@ pub(super) fn overlaid<T: Versioned>(
     }
 }
 
-pub(super) fn put<T: Versioned>(overlay: &mut Overlay, family: Family, key: Vec<u8>, row: &T) {
+pub(crate) fn put<T: Versioned>(overlay: &mut Overlay, family: Family, key: Vec<u8>, row: &T) {
     overlay.put(family, key, codec::encode(row, overlay.level));
 }
 

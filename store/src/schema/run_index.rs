@@ -138,3 +138,7 @@ pub(crate) fn put_minute_counts(overlay: &mut Overlay, partition: Partition, nam
 pub(crate) fn delete_minute_counts(overlay: &mut Overlay, partition: Partition, namespace: &str) {
     delete_prefix(overlay, RUN_INDEX, kind_key(partition, COUNTS, namespace, &[]));
 }
+
+pub(crate) fn indexed_run_prefix(partition: Partition) -> [u8; 2] {
+    [partition.0, RUN]
+}

@@ -202,7 +202,7 @@ pub(crate) struct RemovableRow {
 /// Returns at most `max` of the rows of a workflow run's steps.
 pub(crate) fn removable_step_rows(read: &dyn Read, run: RunId, max: usize) -> StoreResult<Vec<RemovableRow>> {
     let removable = |(key, value): (Vec<u8>, Vec<u8>)| {
-        let row: Option<StepRow> = (key.get(8) == Some(&ROW)).then(|| decode(&value)).transpose()?;
+        let row: Option<StepRow> = is_step_row_key(&key).then(|| decode(&value)).transpose()?;
         let held_run = row.as_ref().and_then(|row| row.record.latest.filter(|_| row.record.holds_latest));
         Ok(RemovableRow { key, held_run, owned_run: row.and_then(|row| row.run.filter(|_| row.owns_run)) })
     };
@@ -223,4 +223,8 @@ pub(crate) fn runs_to_evaluate(read: &dyn Read, from: RunId, max: usize) -> Stor
     let rows = read.scan(EVALUATIONS, Bound::Included(&run_key(from)), Bound::Unbounded, false).take(max);
     let parse = |key: Vec<u8>| key[..].try_into().map(u64::from_be_bytes).map_err(|_| bad_key(EVALUATIONS, &key));
     rows.map(|row| parse(row?.0).map(RunId)).collect()
+}
+
+pub(crate) fn is_step_row_key(key: &[u8]) -> bool {
+    key.get(8) == Some(&ROW)
 }

@@ -466,11 +466,14 @@ fn check_ledger(task: &TaskState, rows: &Rows, violations: &mut Violations) {
         .collect();
     violations.require(spans.is_sorted_by(|a, b| a.1 < b.0), || format!("task {id} has overlapping ledger entries"));
     let last = spans.last().map(|(_, last)| *last).max(task.one_shot_run.map(|(at, _)| at));
-    violations.require(last.is_none_or(|last| last <= task.decided_until), || {
+    violations.require(last.is_none_or(|last| last <= task.last_decided()), || {
         format!("task {id} is decided until {}, but its ledger reaches {last:?}", task.decided_until)
     });
     if let Some(open) = task.open_line {
-        let is_last = spans.last().is_some_and(|(first, _)| *first == open.first);
+        let is_last = spans
+            .iter()
+            .rfind(|(first, _)| *first <= task.decided_until)
+            .is_some_and(|(first, _)| *first == open.first);
         let matches_row = entries.iter().any(|(entry, row)| {
             let LedgerRow::Range { reason, version, .. } = row else { return false };
             entry.scheduled_at == open.first && (*reason, *version) == (open.reason, open.version)

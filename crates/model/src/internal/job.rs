@@ -89,7 +89,7 @@ impl RunDetails {
 }
 
 /// A job that is not due yet. It has the id of its run, but is in no queue, ledger or count of live runs.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DelayedJob {
     pub id: RunId,
     pub task: TaskId,
@@ -107,6 +107,14 @@ pub struct DelayedJob {
     pub caller: Option<String>,
     /// The cancelled job that this one restores.
     pub retry_of: Option<RunId>,
+    /// When the job's `delay` began, if that and not `at` has set its time. From level 18 on.
+    pub delayed_at: Option<Timestamp>,
+}
+
+super::codec::extended_layout! {
+    DelayedJob,
+    [id, task, number, submitted_at, due_at, priority, labels, own_payload, trace, caller, retry_of],
+    [delayed_at],
 }
 
 impl Versioned for DelayedJob {

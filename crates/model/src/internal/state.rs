@@ -83,14 +83,18 @@ pub struct TaskState {
 }
 
 /// The fields that a [`TaskState`] has from level 17 on.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskDetails {
     /// For a part or a callback that has not fired: the id of its run.
     pub occurrence: Option<Box<crate::OccurrenceId>>,
     pub recent: crate::RecentResults,
     pub covered: crate::Covered,
     pub matches: crate::TaskMatches,
+    /// The spans of coming occurrences that a wrong clock has fired already, with both ends. From level 18 on.
+    pub fired_early: Vec<(Timestamp, Timestamp)>,
 }
+
+codec::extended_layout! { TaskDetails, [occurrence, recent, covered, matches], [fired_early] }
 
 /// The value of [`TaskState::route`] for a version 1 row, which lacks it.
 const NO_ROUTE: Option<QueueBinding> = None;
@@ -135,6 +139,16 @@ impl TaskState {
     /// Returns the held occurrence, if it is overdue at `now`.
     pub fn overdue_held(&self, level: Level, now: Timestamp) -> Option<Next> {
         self.next.filter(|next| self.is_held(level) && next.due_at <= now)
+    }
+
+    /// See [`TaskDetails::fired_early`].
+    pub fn has_fired_early(&self, at: Timestamp) -> bool {
+        self.details.fired_early.iter().any(|(first, last)| (*first..=*last).contains(&at))
+    }
+
+    /// Returns [`Self::decided_until`], or the last occurrence that has fired early.
+    pub fn last_decided(&self) -> Timestamp {
+        self.details.fired_early.iter().map(|(_, last)| *last).fold(self.decided_until, Ord::max)
     }
 
     /// Returns the name that clients use: the task's name, or else its id.
@@ -324,6 +338,11 @@ bincode::impl_borrow_decode!(Tally);
 impl Tally {
     pub fn add(&mut self, reason: Reason, count: u64) {
         *self.counter(reason) += count;
+    }
+
+    #[doc(hidden)]
+    pub fn remove(&mut self, reason: Reason, count: u64) {
+        *self.counter(reason) -= count;
     }
 
     /// Counts an occurrence by its origin. Its outcome is counted separately.

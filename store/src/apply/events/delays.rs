@@ -13,6 +13,7 @@ use campanile_seam::{knob, sometimes};
 
 use super::STEP_BYTES;
 use crate::apply::context::{Apply, ApplyResult};
+use crate::apply::correction::Correction;
 use crate::error::StoreResult;
 use crate::schema::{self, Matches, Wait, Waiter};
 
@@ -79,6 +80,20 @@ impl Apply<'_> {
         inbox.pending += 1;
         inbox.next_due = inbox.next_due.into_iter().chain([id.at]).min();
         Ok(())
+    }
+
+    /// Restarts the delay of a match whose event was accepted by a wrong clock.
+    pub fn correct_delayed_match(
+        &mut self,
+        namespace: &str,
+        id: MatchId,
+        mut delayed: DelayedMatch,
+        clock: Correction,
+    ) -> StoreResult<()> {
+        self.remove_delayed(namespace, id, &delayed.delay)?;
+        let at = clock.restart(id.at, delayed.event.accepted_at);
+        delayed.delay.first_at.iter_mut().chain([&mut delayed.event.accepted_at]).for_each(|at| clock.clamp(at));
+        self.store_delayed(namespace, MatchId { at, ..id }, delayed)
     }
 
     pub(super) fn pending_quota(&self, namespace: &str) -> u64 {

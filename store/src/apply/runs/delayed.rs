@@ -4,7 +4,7 @@
 //! A job was acknowledged, so nothing may reject it later. If it cannot start, its run ends and says why.
 
 use campanile_model::{
-    Code, DELAYED_STEP, Dedup, DedupMode, DelayTimer, DelayedJob, Due, Leftover, Millis, Origin, Overlap, Reply,
+    Code, DELAYED_STEP, Dedup, DedupMode, DelayTimer, DelayedJob, Due, Leftover, Millis, Origin, Overlap, Reply, Rule,
     RunContext, RunId, RunState, TaskId, TaskState, Timestamp, limits,
 };
 use campanile_seam::sometimes;
@@ -21,9 +21,9 @@ const BUFFER_POLL: Millis = Millis::from_secs(1);
 impl Apply<'_> {
     /// Starts a job, or stores it until it is due. A job that is due now never passes one that was due before it, if its
     /// task keeps an order.
-    pub(super) fn submit_job(&mut self, task: TaskState, input: &RunInput, due_at: Timestamp) -> ApplyResult {
-        if due_at > self.time || self.has_earlier_jobs(&task)? {
-            self.delay_job(task, input, due_at)
+    pub(super) fn submit_job(&mut self, task: TaskState, input: &RunInput, due: Due) -> ApplyResult {
+        if due.resolve(self.time) > self.time || self.has_earlier_jobs(&task)? {
+            self.delay_job(task, input, due)
         } else {
             self.start_manual_run(task, input)
         }
@@ -41,7 +41,13 @@ impl Apply<'_> {
         Ok(first.is_some_and(|job| job.due_at <= self.time))
     }
 
-    fn delay_job(&mut self, mut task: TaskState, input: &RunInput, due_at: Timestamp) -> ApplyResult {
+    /// See [`DelayedJob::delayed_at`].
+    fn start_of_delay(&self, due: Due) -> Option<Timestamp> {
+        (matches!(due, Due::After(_)) && self.level().has(Rule::ClockRepair)).then_some(self.time)
+    }
+
+    fn delay_job(&mut self, mut task: TaskState, input: &RunInput, due: Due) -> ApplyResult {
+        let due_at = due.resolve(self.time);
         let namespace = &task.namespace;
         self.check_namespace_open(namespace)?;
         let allowed = self.cached.namespaces[namespace].row.quota().delayed_runs.unwrap_or(limits::DELAYED_RUNS);
@@ -62,6 +68,7 @@ impl Apply<'_> {
             trace: input.carried.as_ref().and_then(|context| context.trace.clone()),
             caller: self.caller.clone(),
             retry_of: input.retry_of,
+            delayed_at: self.start_of_delay(due),
         };
         if let Some(payload) = &input.payload {
             schema::put_run_blob(self.overlay, job.id, RunBlob::Payload, payload);
@@ -108,6 +115,7 @@ impl Apply<'_> {
         };
         schema::delete_delayed_job(self.overlay, &job);
         job.due_at = due.resolve(self.time);
+        job.delayed_at = self.start_of_delay(due);
         schema::put_delayed_job(self.overlay, &job);
         self.emit(Effect::JobDelayed);
         Ok(Reply::Run(job.reply()))

@@ -1,8 +1,8 @@
 //! Operators' commands on runs: trigger, start, stop, prioritize and cancel.
 
 use campanile_model::{
-    Code, Counts, FanOut, JobOptions, Json, Millis, Origin, Reply, Rule, Run, RunContext, RunDetails, RunId, RunReply,
-    RunSource, RunState, StartRun, TaskName, TaskState, TriggerTask, templates,
+    Code, Counts, Due, FanOut, JobOptions, Json, Millis, Origin, Reply, Rule, Run, RunContext, RunDetails, RunId,
+    RunReply, RunSource, RunState, StartRun, TaskName, TaskState, TriggerTask, templates,
 };
 
 use super::retries::RetryKind;
@@ -23,7 +23,7 @@ impl Apply<'_> {
             return Ok(reply);
         }
         let task = self.existing_task(&trigger.task)?;
-        let reply = self.submit_job(task, &RunInput::default(), self.time)?;
+        let reply = self.submit_job(task, &RunInput::default(), Due::At(self.time))?;
         self.store_reply(namespace, trigger.idempotency.as_ref(), &reply)?;
         Ok(reply)
     }
@@ -75,7 +75,7 @@ impl Apply<'_> {
         let reply = match source {
             RunSource::Task(name) => {
                 let task = self.existing_task(&TaskName { namespace: namespace.clone(), name: name.clone() })?;
-                self.submit_job(task, &input, options.due.map_or(self.time, |due| due.resolve(self.time)))?
+                self.submit_job(task, &input, options.due.unwrap_or(Due::At(self.time)))?
             }
             RunSource::Again(run) => self.start_retry_run(namespace, *run, input, RetryKind::Plain)?,
             RunSource::Letter(run) => self.start_retry_run(namespace, *run, input, RetryKind::Replay)?,

@@ -528,7 +528,7 @@ impl Apply<'_> {
     }
 
     /// Starts the first buffered run if no other run is live.
-    fn start_next_buffered_run(&mut self, task: &mut TaskState) -> StoreResult<()> {
+    pub fn start_next_buffered_run(&mut self, task: &mut TaskState) -> StoreResult<()> {
         let Some(first) = task.live.first() else { return Ok(()) };
         let run = schema::required_live_run(&self.read(), *first)?;
         if run.is_buffered() {

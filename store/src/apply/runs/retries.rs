@@ -2,8 +2,8 @@
 //! the newest can be retried, unless the caller forces it, or the work is no workflow and has not succeeded yet.
 
 use campanile_model::{
-    Code, Json, OccurrenceId, Reply, RetryRun, RetrySteps, Rule, Run, RunDetails, RunId, RunState, StepLink, TaskState,
-    TaskStatus, WorkCause,
+    Code, Due, Json, OccurrenceId, Reply, RetryRun, RetrySteps, Rule, Run, RunDetails, RunId, RunState, StepLink,
+    TaskState, TaskStatus, WorkCause,
 };
 
 use super::RunInput;
@@ -86,8 +86,11 @@ impl Apply<'_> {
             let retry = RetrySteps { latest: true, payload: input.payload, ..RetrySteps::default() };
             return self.retry_steps(namespace, id, &retry);
         }
-        let reply =
-            if is_early { self.submit_job(task, &input, run.due_at) } else { self.start_manual_run(task, &input) }?;
+        let reply = if is_early {
+            self.submit_job(task, &input, Due::At(run.due_at))
+        } else {
+            self.start_manual_run(task, &input)
+        }?;
         let (Reply::Run(started) | Reply::Delayed(started, _)) = &reply else { return Ok(reply) };
         // If the dedup key was taken, the reply may name another run.
         if is_early || schema::required_live_run(&self.read(), started.run)?.retry_of == Some(id) {

@@ -69,6 +69,7 @@ impl Apply<'_> {
             }
         }
         task.decided_until = last_decided(item, &task);
+        task.details.fired_early.retain(|(_, last)| *last > task.decided_until);
         task.next = item.next.filter(|_| task.remaining != Some(0));
         match task.next {
             Some(_) => self.arm_task_timer(&task),
@@ -81,7 +82,9 @@ impl Apply<'_> {
 
     fn fire_occurrence(&mut self, task: &mut TaskState, next: Next) -> ApplyResult<()> {
         let dedup = task.flow.as_ref().and_then(|flow| flow.dedup.clone());
-        if self.apply_dedup(task, dedup.as_ref(), Origin::Schedule, next.due_at)?.is_some() {
+        if task.has_fired_early(next.scheduled_at)
+            || self.apply_dedup(task, dedup.as_ref(), Origin::Schedule, next.due_at)?.is_some()
+        {
             let reason = Reason::Deduplicated;
             return self.record_skipped(task, next.scheduled_at, next.scheduled_at, 1, reason);
         }

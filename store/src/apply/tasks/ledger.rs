@@ -1,8 +1,8 @@
 //! Writes the ledger. Every decided occurrence is counted, and gets its own ledger entry or joins a range.
 
 use campanile_model::{
-    Kind, LedgerRow, OpenRange, Origin, Reason, Rule, Run, RunPolicy, RunPolicyState, RunState, TaskState, Timestamp,
-    limits,
+    Kind, LedgerRow, Millis, OpenRange, Origin, Reason, Rule, Run, RunPolicy, RunPolicyState, RunState, TaskState,
+    Timestamp, limits,
 };
 use campanile_seam::{knob, probe_row};
 
@@ -40,6 +40,13 @@ impl Apply<'_> {
         count: u64,
         reason: Reason,
     ) -> ApplyResult<()> {
+        let key = LedgerKey { task: task.id, scheduled_at: first, origin: Origin::Schedule };
+        let has_entry = task.has_fired_early(first) && schema::ledger_row(&self.read(), key)?.is_some();
+        if has_entry {
+            task.open_line = None;
+            let rest = first.saturating_add(Millis(1));
+            return if count > 1 { self.record_skipped(task, rest, last, count - 1, reason) } else { Ok(()) };
+        }
         task.tally.add(reason, count);
         self.record_activity(&task.namespace, |activity| activity.decided[reason.kind() as usize] += count);
         if reason.kind() == Kind::Missed {
@@ -68,7 +75,6 @@ impl Apply<'_> {
             }
             return Ok(());
         }
-        let key = LedgerKey { task: task.id, scheduled_at: first, origin: Origin::Schedule };
         self.add_ledger_entry(task, key, &LedgerRow::Range { last, count, reason, version });
         task.version_lines += 1;
         task.open_line = Some(OpenRange { first, reason, version });

@@ -591,6 +591,13 @@ proptest! {
     }
 
     #[test]
+    fn invariants_hold_after_time_is_set_back(steps in proptest::collection::vec(any_step(), 1..80), share in 0..10_u64) {
+        let (m, _) = run_history(&steps);
+        let now = at(0).saturating_add(Millis(m.view().time().since(at(0)).0 * share / 10));
+        prop_assert_eq!(m.set_time_back(now).0.view().time(), now);
+    }
+
+    #[test]
     fn view_is_unaffected_by_later_writes(
         before in proptest::collection::vec(any_step(), 1..40),
         after in proptest::collection::vec(any_step(), 1..40),

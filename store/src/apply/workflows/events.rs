@@ -101,7 +101,7 @@ impl Apply<'_> {
     }
 
     /// Has events kept for the steps of a run and of its child workflows, or ends that.
-    pub(super) fn set_interests(&mut self, run: &WorkflowRun, is_interested: bool) -> StoreResult<()> {
+    pub fn set_interests(&mut self, run: &WorkflowRun, is_interested: bool) -> StoreResult<()> {
         let mut waits = Vec::new();
         for step in &run.graph.event_steps {
             let definition = schema::compiled_step(&self.read(), run.version(), *step)?;

@@ -9,6 +9,7 @@
 mod approvals;
 mod carry;
 mod children;
+mod clock;
 mod commands;
 mod definitions;
 mod driver;

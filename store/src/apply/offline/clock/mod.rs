@@ -1,0 +1,179 @@
+//! Sets log time back after the clocks were ahead.
+//!
+//! What has started is never repeated. What was missed or released too early, and has not started, waits for its time
+//! again. Times that only describe, as in the audit log, stay as they were written.
+
+mod runs;
+mod tasks;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use campanile_model::codec::Versioned;
+use campanile_model::{
+    AccessToken, AlertRule, DelayedJob, IdempotencyRow, Next, Notification, Partition, RunId, Secret, StoredEvent,
+    TaskId, TaskState, Timestamp, WorkerState, limits,
+};
+
+use super::Repair;
+use crate::apply::context::{Apply, ApplyResult};
+use crate::apply::correction::Correction;
+use crate::engine::{Family, Read};
+use crate::schema::{self, CalendarKey, InboxKey, NamedRow, Subspace, TtlKeyKind};
+use crate::{StoreError, StoreResult, View};
+
+/// Returns a task's first occurrence after an instant. The view has its definition and its calendars.
+pub type NextOccurrence<'a> = &'a dyn Fn(&View, &TaskState, Timestamp) -> StoreResult<Option<Next>>;
+
+/// What a repair of the clock has found and done.
+#[derive(Debug, Default)]
+pub struct ClockReport {
+    pub early: BTreeMap<TaskId, EarlyRuns>,
+    /// The occurrences and jobs that wait for their time again.
+    pub reopened: u64,
+    /// Jobs that were accepted by the wrong clock, and are not known to have had a `delay`.
+    pub unchanged_jobs: Vec<RunId>,
+}
+
+/// The runs of a task that have started or ended before their time.
+#[derive(Debug)]
+pub struct EarlyRuns {
+    pub namespace: String,
+    pub task: String,
+    /// Each run with the time at which it was due.
+    pub runs: BTreeMap<RunId, Timestamp>,
+}
+
+impl Repair {
+    /// Makes `now` the log's time. It must be earlier, and the state must have level 18.
+    pub fn set_time_back(&mut self, now: Timestamp, next: NextOccurrence<'_>) -> StoreResult<ClockReport> {
+        let clock = Correction { wrong: self.time, now };
+        let partition = self.store.partition();
+        let outages = schema::outages(self.store.view().read(), partition)?;
+        let jumped_to = outages.0.iter().map(|(_, until)| *until).find(|until| *until > now).unwrap_or(now);
+        let mut report = ClockReport::default();
+        self.time = now;
+        self.step(|apply| apply.correct_cluster(clock))?;
+        self.correct_named_rows(partition, clock)?;
+        self.each(schema::IDEM, &[], |apply, key, row| apply.correct_key(key, row, clock))?;
+        for namespace in self.store.view().namespaces()?.keys() {
+            self.correct_inbox(InboxKey { partition, namespace }, clock)?;
+        }
+        self.each(schema::DELAYED, &schema::delayed_job_prefix(partition), |apply, _, job: DelayedJob| {
+            report.unchanged_jobs.extend((job.submitted_at > now && job.delayed_at.is_none()).then_some(job.id));
+            apply.correct_delayed_job(job, clock);
+            Ok(())
+        })?;
+        // The passes after these may start runs, whose times are right.
+        for family in [schema::LIVE, schema::RUNS] {
+            self.each_run(family, |apply, run| Ok(apply.correct_workflow(&run, clock)?))?;
+        }
+        self.each_run(schema::RUNS, |apply, run| apply.correct_finished_run(run, clock, &mut report))?;
+        self.each_run(schema::LIVE, |apply, run| apply.correct_live_run(run, clock, &mut report))?;
+        let view = self.store.view();
+        self.each(schema::TASKS, &[], |apply, _, task| {
+            report.reopened += apply.correct_task(task, clock, jumped_to, |task, after| next(&view, task, after))?;
+            Ok(())
+        })?;
+        Ok(report)
+    }
+
+    /// Changes each row with a prefix in place.
+    fn rewrite<T: Versioned>(&mut self, family: Family, prefix: &[u8], change: impl Fn(&mut T)) -> StoreResult<()> {
+        self.each(family, prefix, |apply, key, mut row| {
+            change(&mut row);
+            schema::put(apply.overlay, family, key, &row);
+            Ok(())
+        })
+    }
+
+    fn correct_named_rows(&mut self, partition: Partition, clock: Correction) -> StoreResult<()> {
+        let subspace = |kind| schema::subspace_prefix(partition, kind);
+        self.rewrite(schema::NAMES, &subspace(Subspace::Token), |token: &mut AccessToken| {
+            // An expiry before the creation was computed by a clock that was right again.
+            if let Some(end) = token.expires_at.filter(|end| *end > token.created_at) {
+                token.expires_at = Some(clock.restart(end, token.created_at));
+            }
+            token.used_at.iter_mut().chain([&mut token.created_at]).for_each(|at| clock.clamp(at));
+        })?;
+        self.rewrite(schema::NAMES, &subspace(Subspace::Secret), |secret: &mut Secret| {
+            secret.before.iter_mut().for_each(|(_, until)| *until = clock.restart(*until, secret.changed_at));
+            clock.clamp(&mut secret.changed_at);
+        })?;
+        self.rewrite(schema::NAMES, &subspace(Subspace::Worker), |worker: &mut WorkerState| {
+            clock.clamp(&mut worker.since);
+            clock.clamp(&mut worker.heard_at);
+            let queues = worker.other_queues.iter_mut().flat_map(|queues| queues.iter_mut());
+            queues.for_each(|(_, until)| clock.shift(until));
+        })?;
+        self.rewrite(schema::SOURCES, &[partition.0, AlertRule::KIND], |rule: &mut AlertRule| {
+            clock.clamp(&mut rule.created_at);
+            rule.silenced_until.iter_mut().for_each(|until| clock.shift(until));
+        })?;
+        self.rewrite(schema::SOURCES, &[partition.0, Notification::KIND], |notification: &mut Notification| {
+            clock.clamp(&mut notification.at);
+        })
+    }
+
+    fn correct_inbox(&mut self, inbox: InboxKey<'_>, clock: Correction) -> StoreResult<()> {
+        self.rewrite(schema::EVENTS, &schema::event_prefix(inbox), |event: &mut StoredEvent| {
+            clock.clamp(&mut event.accepted_at);
+        })?;
+        let view = self.store.view();
+        let mut from = campanile_model::MatchId::first_at(clock.now);
+        while let Some((id, delayed)) = view.next_delayed_match(inbox.namespace, from)? {
+            if delayed.event.accepted_at > clock.now {
+                self.step(|apply| Ok(apply.correct_delayed_match(inbox.namespace, id, delayed, clock)?))?;
+            }
+            from = id.successor();
+        }
+        Ok(())
+    }
+}
+
+impl Apply<'_> {
+    /// Corrects the tables that are small enough for one step.
+    fn correct_cluster(&mut self, clock: Correction) -> ApplyResult<()> {
+        let partition = self.partition;
+        clock.clamp(&mut self.cached.globals.timers_trimmed_until);
+        if let Some(gap) = self.cached.globals.restored.0.as_mut().and_then(|restored| restored.gap.as_mut()) {
+            gap.until.iter_mut().chain([&mut gap.from, &mut gap.stopped_at]).for_each(|at| clock.clamp(at));
+        }
+        let mut outages = schema::outages(&self.read(), partition)?;
+        outages.0.retain(|(from, _)| *from < clock.now);
+        outages.0.iter_mut().for_each(|(_, until)| clock.clamp(until));
+        schema::put_outages(self.overlay, partition, &outages);
+        for (key, queue) in &mut self.cached.queues {
+            clock.clamp(&mut queue.row.created_at);
+            clock.clamp(&mut queue.row.bucket.at);
+            self.cached.changed_queues.insert(key.clone());
+        }
+        for namespace in &self.cached.namespaces.keys().cloned().collect::<Vec<_>>() {
+            self.update_job_counts(namespace, |counts| clock.clamp(&mut counts.failed_since))?;
+            if let Some(mut change) = schema::calendar_change(&self.read(), partition, namespace)? {
+                clock.clamp(&mut change.at);
+                schema::put_calendar_change(self.overlay, CalendarKey { partition, namespace, name: "" }, &change);
+            }
+        }
+        Ok(())
+    }
+
+    fn correct_key(&mut self, key: Vec<u8>, mut row: IdempotencyRow, clock: Correction) -> ApplyResult<()> {
+        let before = row.expires_at;
+        clock.shift(&mut row.expires_at);
+        match schema::ttl_key_kind(&key) {
+            // The next slot, or the lateness of the holder.
+            Some(TtlKeyKind::Rate | TtlKeyKind::Dedup) => row.fingerprint = 0,
+            // A key that has expired only by the wrong clock must still stop a repeat.
+            None if before <= clock.wrong => return Ok(()),
+            None => row.expires_at = before.min(row.expires_at.max(clock.now.saturating_add(limits::IDEMPOTENCY_TTL))),
+        }
+        let expiry_key = schema::expiry_key(before, &key);
+        let kind = self.read().get(schema::IDEM_EXPIRY, &expiry_key).map_err(StoreError::from)?;
+        self.overlay.delete(schema::IDEM_EXPIRY, expiry_key);
+        self.overlay.put(schema::IDEM_EXPIRY, schema::expiry_key(row.expires_at, &key), kind.unwrap_or_default());
+        schema::put_idempotency(self.overlay, key, &row);
+        Ok(())
+    }
+}
