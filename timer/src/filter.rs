@@ -15,6 +15,8 @@ use crate::calendar::Calendar;
 
 /// No clock change is larger than this.
 const CLOCK_CHANGE_MAX: Millis = Millis::from_hours(2);
+/// The step of a search around a clock change. Every clock change is more than twice as large.
+const STRIDE: Millis = Millis::from_mins(2);
 
 /// The calendars that a definition names, as they were after one change.
 #[derive(Clone, Debug, Default)]
@@ -153,8 +155,8 @@ impl Filter {
         Some(if is_plain { Millis(0) } else { CLOCK_CHANGE_MAX })
     }
 
-    /// Returns the excluded occurrences of `day`, each with its instant on `target`. Those that are clearly not after
-    /// `after` there are passed over.
+    /// Returns the excluded occurrences of `day`, each with its instant on `target`. Those that are clearly not the
+    /// first after `after` there are passed over.
     fn moves_from(
         &self,
         day: Date,
@@ -174,8 +176,19 @@ impl Filter {
                 after = just_before(self.next_boundary(at));
             }
         };
-        let earliest = next_excluded(just_before(from.saturating_sub(self.margin(day, target)?).max(start)));
-        let excluded = std::iter::successors(earliest, move |at| next_excluded(*at));
+        let margin = self.margin(day, target)?;
+        // Passes over a stride whose occurrences keep their order, and all land on one side of `after`.
+        let after_stride = move |at: Timestamp| {
+            let later = next_excluded(at.saturating_add(STRIDE)).filter(|later| later.since(at).0 < 2 * STRIDE.0)?;
+            let first = self.moved(at, target, own)?;
+            let last = self.moved(later, target, own)?;
+            let keeps_order = first <= last && last.since(first) <= later.since(at);
+            (keeps_order && (last <= after || just_before(first) > after)).then_some(later)
+        };
+        let earliest = next_excluded(just_before(from.saturating_sub(margin).max(start)));
+        let excluded = std::iter::successors(earliest, move |at| {
+            Some(*at).filter(|_| margin > Millis(0)).and_then(after_stride).or_else(|| next_excluded(*at))
+        });
         Some(excluded.filter_map(move |at| Some((at, self.moved(at, target, own)?))))
     }
 

@@ -120,6 +120,32 @@ fn cases() -> impl Strategy<Value = Case> {
 }
 
 #[test]
+fn a_dense_schedule_agrees_with_the_oracle_around_a_clock_change() {
+    for (zone, first_day) in CHANGES {
+        let first_day: Date = first_day.parse().unwrap();
+        // Clocks change on a Sunday, which is first the target of the shift and then its source.
+        for (weekday, weekdays) in [("sat", 0b101_1111), ("sun", 0b011_1111)] {
+            let base = cron(&format!("*/30 * 0-3 * * {weekday}"), zone, Dst::Vixie);
+            let case = Case {
+                zone,
+                first_day,
+                base,
+                weekdays,
+                holidays: vec![first_day - 30.days()],
+                shift: Some(Shift::Next),
+            };
+            let [from, until] = [5, 10].map(|days| instant(&format!("{}T00:00:00Z", first_day + days.days())));
+            let plan = case.plan();
+            let expected = case.oracle(from, until);
+            assert!(expected.len() > 500, "{case:?}");
+            for pair in expected.windows(2).step_by(7) {
+                assert_eq!(plan.next_after(pair[0].0), Some(pair[1].0), "{case:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_daily_time_in_a_gap_runs_once_a_day() {
     for (weekdays, shift) in [(0b001_1111, Shift::Next), (0b001_1111, Shift::Previous), (0b101_1111, Shift::Next)] {
         let (zone, first_day) = ("Europe/Berlin", Date::constant(2027, 3, 22));
