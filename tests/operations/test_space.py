@@ -75,16 +75,18 @@ class Space(RoughCase):
         self.assertCountEqual([run["state"] for run in self.runs("t")], ["failed", "pending"])
         wait_for("the space", lambda: self.state_bytes() < MIB)
 
-    def test_retries_of_large_jobs_take_several_entries(self):
+    def test_retries_of_large_jobs_take_several_entries_and_pages(self):
         self.start()
         self.put("t", retry={"max_attempts": 1})
-        failed = self.submit(50, 200_000)
-        self.work(50, result="fail", error="boom")
+        failed = self.submit(90, 200_000)
+        self.work(90, result="fail", error="boom")
         before = self.node.metric("campanile_raft_entries_proposed_total")
-        items = self.node.call("POST", f"{DEFAULT}/runs:retry", {"task": "t"})["runs"]
-        self.assertGreaterEqual(self.node.metric("campanile_raft_entries_proposed_total") - before, 3)
+        page = self.node.call("POST", f"{DEFAULT}/runs:retry", {"task": "t"})
+        self.assertGreaterEqual(self.node.metric("campanile_raft_entries_proposed_total") - before, 4)
+        rest = self.node.call("POST", f"{DEFAULT}/runs:retry", {"task": "t", "page_token": page["next_page_token"]})
+        items = page["runs"] + rest["runs"]
         self.assertEqual([item["run"] for item in items], failed)
-        self.assertEqual(Counter(run["state"] for run in self.runs("t")), {"failed": 50, "pending": 50})
+        self.assertEqual(Counter(run["state"] for run in self.runs("t")), {"failed": 90, "pending": 90})
         old, new = (self.node.get(f"{DEFAULT}/runs/{items[-1][key]}")["payload"] for key in ("run", "retried_as"))
         self.assertEqual(old, new)
 

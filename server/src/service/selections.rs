@@ -133,6 +133,9 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<L
     // Retries keep the order of their runs. A cancel begins with the newest, so that it lets no waiting run start.
     let (runs, next) = if action == RunAction::Retry {
         let mut page = view.list_oldest_runs(filter)?;
+        if let Some(max) = runs_within_bytes(view, &filter.namespace, &page.items)? {
+            page = view.list_oldest_runs(&RunFilter { max, ..filter.clone() })?;
+        }
         page.items.sort_by_key(Run::turn);
         (page.items, page.next)
     } else {
@@ -148,6 +151,18 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<L
         }
     }
     Ok((items, next))
+}
+
+/// Returns how many runs one request retries, if that is not all. Copying more payloads would outlast its timeout.
+fn runs_within_bytes(view: &View, namespace: &str, runs: &[Run]) -> ServiceResult<Option<usize>> {
+    let mut bytes = 0;
+    for (count, run) in runs.iter().enumerate().filter(|(_, run)| run.own_payload) {
+        bytes += view.copied_bytes(&RunAction::Retry.command(namespace, &SelectedRun::new(run.id)))?;
+        if bytes > 4 * limits::COPIED_BYTES {
+            return Ok(Some(count));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns why a selected run is left as it is, if it is.

@@ -147,7 +147,9 @@ impl Service {
             let compact = Command::TrimLedger { task, before, max_lines };
             // The remaining entries belong to runs that are live, or whose successors are pending.
             let is_done = |reply: &Reply| !matches!(reply, Reply::Lines { done: 1.. });
-            if self.replica.propose(Lane::Backlog, vec![compact]).await?.iter().all(is_done) {
+            // Entries that are added meanwhile are few, and on a slow link there would always be one more.
+            let is_last = max_lines < knob!(RemovedPerEntry, COMPACT_BATCH);
+            if self.replica.propose(Lane::Backlog, vec![compact]).await?.iter().all(is_done) || is_last {
                 return Ok(());
             }
         }
