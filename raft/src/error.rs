@@ -9,7 +9,7 @@ use campanile_model::{NodeId, Rejection};
 #[derive(Debug, thiserror::Error)]
 pub enum Damage {
     #[error(
-        "the log in this data directory is damaged, so this node must not vote ({0}); delete the directory, start with \
+        "the log in this data directory is damaged, so this node must not vote ({0}); move the directory away, start with \
          --join under an unused node id, and remove the old id from the cluster"
     )]
     Log(String),

@@ -31,7 +31,7 @@ pub mod snapshot;
 mod store;
 mod view;
 
-pub use apply::offline::{ClockReport, EarlyRuns, Loss, NextOccurrence, Repair};
+pub use apply::offline::{ClockReport, EarlyRun, Loss, NextOccurrence, Repair, SkippedSpan};
 pub use apply::{Applier, backfill_waits};
 pub use digest::{Digest, Digester};
 pub use dump::{DumpPage, Loader};

@@ -115,6 +115,19 @@ class Damage(RoughCase):
         self.cli("task", "purge", "t", "--yes")
         self.wait_for_doctor(status=0)
 
+    def test_a_salvage_deletes_the_one_time_tasks_that_it_cannot_read(self):
+        self.start_apart(0)
+        names = {f"once-{number}" for number in range(20)}
+        for name in names:
+            self.put(name, schedules=[{"delay": "1ms"}], payload=os.urandom(30_000).hex())
+        self.node.stop()
+        flip_a_bit(largest(self.node.data / "state", "*.sst"))
+        lost = {name.removeprefix("default/") for name in self.restore("--force")["lost"]["tasks"]}
+        self.assertIn(len(lost), range(1, 5))
+        self.cli("cluster", "resume")
+        self.assertEqual({task["name"] for task in self.node.items(f"{DEFAULT}/tasks")}, names - lost)
+        wait_for("their runs", lambda: self.node.get("/v1/cluster")["live_runs"] == len(names - lost))
+
     def test_a_wiped_directory_takes_a_new_id_after_a_start_under_the_old_one(self):
         self.start_apart(0)
         wiped = self.nodes[2]

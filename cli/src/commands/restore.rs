@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use campanile_backup::repairs::Repairs;
-use campanile_model::{CatchUpPolicy, Millis, NodeId, RunId, Timestamp};
+use campanile_backup::Restored;
+use campanile_model::{CatchUpPolicy, Millis, NodeId, Timestamp};
 use campanile_raft::restore::Options;
 use clap::Args;
 
@@ -67,7 +67,7 @@ impl Restore {
                 ("tasks", restored.tasks.to_string()),
                 ("cluster", restored.cluster_id.clone()),
                 ("fingerprint", restored.fingerprint.clone()),
-            ]) + &describe(&restored.repairs)
+            ]) + &describe(restored)
         })?;
         output.flush()?;
         if options.members.len() > 1 && !dry_run {
@@ -90,26 +90,42 @@ fn check_time(time: Timestamp) -> Result<(), Failure> {
     Ok(())
 }
 
-fn describe(repairs: &Repairs) -> String {
-    let list = |title: &str, runs: &[RunId]| match runs {
-        [] => String::new(),
-        _ => format!("{title}: {}\n", runs.iter().map(RunId::to_string).collect::<Vec<_>>().join(" ")),
-    };
+/// Returns a line with the items, or nothing if there are none.
+fn list(title: &str, items: impl IntoIterator<Item = impl ToString>) -> String {
+    let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
+    if items.is_empty() { String::new() } else { format!("{title}: {}\n", items.join(" ")) }
+}
+
+fn describe(restored: &Restored) -> String {
     let mut text = String::new();
-    if let Some(clock) = &repairs.clock {
+    if let Some(clock) = &restored.clock {
         text += &format!("\nOccurrences and jobs that wait for their time again: {}\n", clock.reopened);
         text += &list("Jobs accepted by the wrong clock that keep their times; check them", &clock.unchanged_jobs);
         text += &format!("Runs that fired early, and do not fire again: {}\n", clock.fired_early.len());
         if !clock.fired_early.is_empty() {
             let rows = clock.fired_early.iter().map(|early| {
-                vec![early.namespace.clone(), early.task.clone(), early.run.to_string(), early.due_at.to_string()]
+                vec![
+                    early.namespace.clone(),
+                    early.task.clone(),
+                    early.run.to_string(),
+                    early.state.as_str().to_owned(),
+                    early.due_at.to_string(),
+                ]
             });
-            text += &table(&["NAMESPACE", "TASK", "RUN", "DUE"], rows);
+            text += &table(&["NAMESPACE", "TASK", "RUN", "STATE", "DUE"], rows);
+        }
+        if !clock.skipped.is_empty() {
+            text += "Occurrences that will be skipped, because they may have fired and their runs were removed:\n";
+            let rows = clock.skipped.iter().map(|span| {
+                vec![span.namespace.clone(), span.task.clone(), span.first.to_string(), span.last.to_string()]
+            });
+            text += &table(&["NAMESPACE", "TASK", "FROM", "TO"], rows);
         }
     }
-    if let Some(lost) = &repairs.lost {
+    if let Some(lost) = &restored.lost {
         text += "\nThe cluster starts on hold.\n";
         text.extend(lost.tables.iter().map(|table| format!("Some {table} may be lost.\n")));
+        text += &list("One-time tasks and parts that lost their definitions, and are deleted", &lost.tasks);
         text += &list("Finished runs that are lost", &lost.finished_runs);
         text += &list("Runs that lost their payloads, and are cancelled unless they had ended", &lost.payloads);
     }

@@ -11,7 +11,6 @@ mod id;
 mod location;
 mod manifest;
 mod parts;
-pub mod repairs;
 mod restore;
 mod s3;
 mod storage;

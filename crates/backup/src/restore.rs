@@ -12,13 +12,12 @@ use std::sync::Arc;
 use campanile_model::{NodeId, Rule};
 use campanile_raft::restore::{self as raft, Begun, Options, Source};
 use campanile_store::engine::{Disk, FsDisk};
-use campanile_store::{DumpPage, Loader};
+use campanile_store::{ClockReport, DumpPage, Loader, Loss};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use serde::Serialize;
 
 use crate::directory::cannot;
-use crate::repairs::Repairs;
 use crate::{Location, Result};
 
 /// The folder of a restore that has not finished.
@@ -36,8 +35,10 @@ pub struct Restored {
     pub fingerprint: String,
     pub tasks: u64,
     pub warnings: Vec<String>,
-    #[serde(flatten)]
-    pub repairs: Repairs,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clock: Option<ClockReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost: Option<Loss>,
 }
 
 /// Restores `node` into `data`, or only rehearses that in a `dry_run`.
@@ -129,14 +130,11 @@ fn build(
     warnings.extend(backup_tasks.iter().map(|task| {
         format!("{task} writes backups to a location of the old cluster, which refuses the new one; give it another")
     }));
-    let repairs = Repairs::new(clock, source.loss);
+    let Source { index: source_index, loss: lost, .. } = source;
     let cluster_id = cluster.to_string();
     // All clusters that are restored from one share the other digits.
     let fingerprint = cluster_id[8..16].to_owned();
-    Ok((
-        built,
-        Restored { source: name, source_index: source.index, cluster_id, fingerprint, tasks, warnings, repairs },
-    ))
+    Ok((built, Restored { source: name, source_index, cluster_id, fingerprint, tasks, warnings, clock, lost }))
 }
 
 fn install(built: &Path, data: &Path) -> Result<()> {

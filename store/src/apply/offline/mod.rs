@@ -6,9 +6,9 @@ mod salvage;
 
 use std::ops::Bound;
 
-use campanile_model::Timestamp;
 use campanile_model::codec::Versioned;
-pub use clock::{ClockReport, EarlyRuns, NextOccurrence};
+use campanile_model::{Run, RunId, Timestamp};
+pub use clock::{ClockReport, EarlyRun, NextOccurrence, SkippedSpan};
 pub use salvage::Loss;
 
 use super::context::{Apply, ApplyError, ApplyResult};
@@ -85,12 +85,18 @@ impl Repair {
     fn each_run(
         &mut self,
         family: Family,
-        mut visit: impl FnMut(&mut Apply<'_>, campanile_model::Run) -> ApplyResult<()>,
+        mut visit: impl FnMut(&mut Apply<'_>, Run) -> ApplyResult<()>,
     ) -> StoreResult<()> {
         self.each_raw(family, &[], |apply, (key, _)| {
             // Longer keys are blobs. The visit of another run may have changed this one.
             let run = if key.len() == size_of::<u64>() { schema::get(&apply.read(), family, &key)? } else { None };
             run.map_or(Ok(()), |run| visit(apply, run))
         })
+    }
+}
+
+impl Apply<'_> {
+    fn any_run(&self, id: RunId) -> StoreResult<Option<Run>> {
+        Ok(schema::live_run(&self.read(), id)?.or(schema::finished_run(&self.read(), id)?))
     }
 }

@@ -6,7 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use campanile_model::{DelayedJob, Json, LedgerRow, RunId, StepRow, TaskState};
+use campanile_model::{
+    DelayedJob, DeleteTask, Json, LedgerRow, QueueTarget, RunId, StepRow, Target, TaskName, TaskSpec, TaskState,
+    TaskStatus,
+};
 
 use super::Repair;
 use crate::apply::context::{Apply, ApplyResult};
@@ -15,7 +18,8 @@ use crate::schema::{self, FailureRow, RunBlob, Subspace};
 use crate::{DumpPage, Loader, Store, StoreError, StoreResult};
 
 /// The tables that can lose rows, and what is lost with them.
-const SALVAGEABLE: [(Family, &str); 4] = [
+const SALVAGEABLE: [(Family, &str); 5] = [
+    (schema::SPECS, "one-time tasks, parts and earlier versions of tasks"),
     (schema::RUNS, "payloads, results, checkpoints and finished runs"),
     (schema::IDEM, "idempotency and dedup keys"),
     (schema::RUN_INDEX, "counts of runs by minute"),
@@ -25,17 +29,23 @@ const SALVAGEABLE: [(Family, &str); 4] = [
 const SEARCH_DEPTH: u32 = 8;
 
 /// What a salvage has lost.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, serde::Serialize)]
 pub struct Loss {
     /// Describes the damaged tables.
     pub tables: Vec<&'static str>,
     pub finished_runs: BTreeSet<RunId>,
     /// The runs and jobs that have lost their payloads. The unfinished ones are cancelled.
     pub payloads: BTreeSet<RunId>,
+    /// The one-time tasks and parts that have lost their definitions, as `NAMESPACE/NAME`. They are deleted.
+    pub tasks: BTreeSet<String>,
 }
 
 fn lost_payload() -> Json {
     Json::from_value(&"this payload was lost with a damaged file".into())
+}
+
+fn lost_definition() -> TaskSpec {
+    TaskSpec { payload: Some(lost_payload()), ..TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("lost"))) }
 }
 
 /// Copies the readable rows between two keys, which are included. Returns whether all were readable.
@@ -99,6 +109,7 @@ impl Repair {
         let partition = self.store.partition();
         let mut task_of_lost = BTreeMap::new();
         self.each(schema::TASKS, &[], |apply, _, task: TaskState| {
+            apply.replace_lost_definitions(&task)?;
             task_of_lost.extend(apply.forget_lost_runs(task.clone())?.into_iter().map(|run| (run, task.clone())));
             Ok(())
         })?;
@@ -167,6 +178,17 @@ impl Repair {
 
     /// Keeps the runs whose payloads were lost from being started or replayed, and adds them to `loss`.
     pub fn cancel_runs_without_payloads(&mut self, loss: &mut Loss) -> StoreResult<()> {
+        self.each(schema::TASKS, &[], |apply, _, TaskState { id, .. }| {
+            let task = schema::required_task(&apply.read(), id)?;
+            let is_lost = schema::required_spec(&apply.read(), id, task.version)? == lost_definition();
+            if is_lost && task.status != TaskStatus::Deleted {
+                let name = TaskName { namespace: task.namespace.clone(), name: task.display_name() };
+                loss.tasks.insert(format!("{}/{}", name.namespace, name.name));
+                apply.save_task(&TaskState { next: None, ..task });
+                apply.delete_task(&DeleteTask { task: name, if_version: None, cancel_runs: true })?;
+            }
+            Ok(())
+        })?;
         self.each_payload(|apply, id, payload| {
             if payload != Some(lost_payload()) {
                 return Ok(());
@@ -188,9 +210,25 @@ impl Repair {
 }
 
 impl Apply<'_> {
+    /// Puts a placeholder in the place of each lost definition. Fails if a task that goes on has lost one that it uses.
+    fn replace_lost_definitions(&mut self, task: &TaskState) -> StoreResult<()> {
+        for version in 1..=task.version {
+            let is_used = version == task.version || schema::has_version_refs(&self.read(), task.id, version)?;
+            if !(is_used || task.history.keeps(version)) || schema::spec(&self.read(), task.id, version)?.is_some() {
+                continue;
+            }
+            if is_used && !(task.one_shot && version == task.version && !task.has_triggers()) {
+                let name = task.display_name();
+                return Err(StoreError::Corrupt(format!("the definition of task {name:?} cannot be salvaged")));
+            }
+            schema::put_spec(self.overlay, task.id, version, &lost_definition());
+        }
+        Ok(())
+    }
+
     /// Returns the task version of a run, or `None` if the run is lost.
     fn version_of(&self, id: RunId) -> StoreResult<Option<u32>> {
-        Ok(schema::live_run(&self.read(), id)?.or(schema::finished_run(&self.read(), id)?).map(|run| run.version))
+        Ok(self.any_run(id)?.map(|run| run.version))
     }
 
     /// Removes the ledger entries of a task's lost runs, as retention would, and returns those runs.

@@ -119,7 +119,7 @@ impl Apply<'_> {
     }
 
     /// Ends the keeping of events for the retry of a finished run. The caller writes the run.
-    pub(super) fn stop_keeping_events(&mut self, run: &mut WorkflowRun) -> StoreResult<()> {
+    pub fn stop_keeping_events(&mut self, run: &mut WorkflowRun) -> StoreResult<()> {
         if run.events.kept_until.take().is_some() {
             self.set_interests(run, false)?;
             run.wake_at = None;

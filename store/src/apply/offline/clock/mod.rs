@@ -8,13 +8,12 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-
 use campanile_model::codec::Versioned;
 use campanile_model::{
-    AccessToken, AlertRule, DelayedJob, IdempotencyRow, Next, Notification, Partition, RunId, Secret, StoredEvent,
-    TaskId, TaskState, Timestamp, WorkerState, limits,
+    AccessToken, AlertRule, DelayedJob, IdempotencyRow, Next, Notification, Partition, RunId, RunState, Secret,
+    StoredEvent, TaskState, Timestamp, WorkerState, limits,
 };
+use serde::Serialize;
 
 use super::Repair;
 use crate::apply::context::{Apply, ApplyResult};
@@ -27,22 +26,33 @@ use crate::{StoreError, StoreResult, View};
 pub type NextOccurrence<'a> = &'a dyn Fn(&View, &TaskState, Timestamp) -> StoreResult<Option<Next>>;
 
 /// What a repair of the clock has found and done.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize)]
 pub struct ClockReport {
-    pub early: BTreeMap<TaskId, EarlyRuns>,
+    pub fired_early: Vec<EarlyRun>,
+    pub skipped: Vec<SkippedSpan>,
     /// The occurrences and jobs that wait for their time again.
     pub reopened: u64,
     /// Jobs that were accepted by the wrong clock, and are not known to have had a `delay`.
     pub unchanged_jobs: Vec<RunId>,
 }
 
-/// The runs of a task that have started or ended before their time.
-#[derive(Debug)]
-pub struct EarlyRuns {
+/// A run that has started or ended before its time.
+#[derive(Debug, Serialize)]
+pub struct EarlyRun {
     pub namespace: String,
     pub task: String,
-    /// Each run with the time at which it was due.
-    pub runs: BTreeMap<RunId, Timestamp>,
+    pub run: RunId,
+    pub state: RunState,
+    pub due_at: Timestamp,
+}
+
+/// Coming occurrences that will be skipped. Retention has removed the record of which of them fired early.
+#[derive(Debug, Serialize)]
+pub struct SkippedSpan {
+    pub namespace: String,
+    pub task: String,
+    pub first: Timestamp,
+    pub last: Timestamp,
 }
 
 impl Repair {
@@ -51,7 +61,9 @@ impl Repair {
         let clock = Correction { wrong: self.time, now };
         let partition = self.store.partition();
         let outages = schema::outages(self.store.view().read(), partition)?;
-        let jumped_to = outages.0.iter().map(|(_, until)| *until).find(|until| *until > now).unwrap_or(now);
+        // The jump was recorded as an outage if any task came due in it.
+        let (from, to) = outages.0.iter().copied().find(|(_, until)| *until > now).unwrap_or((now, now));
+        let jump = tasks::Jump { clock, from: from.min(now), to };
         let mut report = ClockReport::default();
         self.time = now;
         self.step(|apply| apply.correct_cluster(clock))?;
@@ -73,9 +85,9 @@ impl Repair {
         self.each_run(schema::LIVE, |apply, run| apply.correct_live_run(run, clock, &mut report))?;
         let view = self.store.view();
         self.each(schema::TASKS, &[], |apply, _, task| {
-            report.reopened += apply.correct_task(task, clock, jumped_to, |task, after| next(&view, task, after))?;
-            Ok(())
+            Ok(apply.correct_task(task, jump, &|task, after| next(&view, task, after), &mut report)?)
         })?;
+        report.fired_early.sort_by_key(|early| early.run);
         Ok(report)
     }
 
@@ -159,10 +171,18 @@ impl Apply<'_> {
         Ok(())
     }
 
+    /// Returns when a dedup key ends, if its holder took it before the clocks jumped.
+    fn dedup_end(&self, row: &IdempotencyRow, clock: Correction) -> StoreResult<Option<Timestamp>> {
+        let campanile_model::Reply::Run(holder) = &row.reply else { return Ok(None) };
+        let run = self.any_run(holder.run)?.filter(|run| run.fired_at <= clock.now);
+        Ok(run.and_then(|run| Some(run.fired_at.saturating_add(run.flow.as_ref()?.flow.dedup.as_ref()?.ttl))))
+    }
+
     fn correct_key(&mut self, key: Vec<u8>, mut row: IdempotencyRow, clock: Correction) -> ApplyResult<()> {
         let before = row.expires_at;
         clock.shift(&mut row.expires_at);
         match schema::ttl_key_kind(&key) {
+            Some(TtlKeyKind::Dedup) if self.dedup_end(&row, clock)? == Some(before) => return Ok(()),
             // The next slot, or the lateness of the holder.
             Some(TtlKeyKind::Rate | TtlKeyKind::Dedup) => row.fingerprint = 0,
             // A key that has expired only by the wrong clock must still stop a repeat.

@@ -2,7 +2,7 @@
 
 use campanile_model::{DelayedJob, Millis, Origin, QueueStage, Run, RunState, TaskState, TaskStatus};
 
-use super::{ClockReport, EarlyRuns};
+use super::{ClockReport, EarlyRun};
 use crate::StoreResult;
 use crate::apply::context::{Apply, ApplyResult};
 use crate::apply::correction::Correction;
@@ -19,6 +19,18 @@ fn is_early(run: &Run, clock: Correction) -> bool {
         Origin::Event(_) => run.fired_at.since(run.due_at) > LATE_BY_JUMP,
     };
     has_own_time && run.due_at > clock.now && run.fired_at >= run.due_at && run.is_listed() && !run.is_unfired()
+}
+
+/// Returns whether an early run has reached no target, and can wait for its time again.
+fn can_take_back(run: &Run, task: &TaskState, clock: Correction) -> bool {
+    let has_place_to_wait = match run.origin {
+        Origin::Schedule => true,
+        // A person may have cancelled it.
+        Origin::Manual(_) => run.state != RunState::Cancelled || run.details.error.is_some(),
+        Origin::Event(_) => false,
+    };
+    let is_untouched = (!run.has_begun() || run.never_began()) && run.details.retried_as.is_none();
+    is_early(run, clock) && is_untouched && has_place_to_wait && task.status != TaskStatus::Deleted
 }
 
 fn ledger_key(run: &Run) -> LedgerKey {
@@ -44,8 +56,15 @@ impl Apply<'_> {
         if run.finished_at <= Some(clock.now) {
             return Ok(());
         }
-        let task = schema::required_task(&self.read(), run.task)?;
+        let mut task = schema::required_task(&self.read(), run.task)?;
         let namespace = &task.namespace;
+        if can_take_back(&run, &task, clock) {
+            self.remove_dead_letter(&run, namespace)?;
+            schema::delete_indexed_run(self.overlay, &run, namespace);
+            schema::delete_finished_run(self.overlay, run.id);
+            task.tally.not_started -= u64::from(run.state == RunState::Missed);
+            return Ok(self.take_back(&run, task, report)?);
+        }
         let failure = schema::failure(&self.read(), namespace, &run)?;
         schema::set_failure(self.overlay, namespace, &run, None);
         schema::delete_indexed_run(self.overlay, &run, namespace);
@@ -65,10 +84,9 @@ impl Apply<'_> {
         report: &mut ClockReport,
     ) -> ApplyResult<()> {
         let task = schema::required_task(&self.read(), run.task)?;
-        let can_wait = run.state == RunState::Pending && !run.has_begun() && !matches!(run.origin, Origin::Event(_));
-        if can_wait && is_early(&run, clock) && task.status != TaskStatus::Deleted {
-            report.reopened += 1;
-            return Ok(self.take_back(run, task)?);
+        if can_take_back(&run, &task, clock) {
+            self.remove_live_run(&mut run, &task.namespace)?;
+            return Ok(self.take_back(&run, task, report)?);
         }
         if let Some(retry_at) = &mut run.retry_at {
             let failed_at = run.attempts.last().filter(|_| run.state == RunState::Retrying).map(|last| last.ended_at);
@@ -105,8 +123,9 @@ impl Apply<'_> {
         report: &mut ClockReport,
     ) -> StoreResult<()> {
         if is_early(run, clock) {
-            let new = || EarlyRuns { namespace: task.namespace.clone(), task: task.display_name(), runs: [].into() };
-            report.early.entry(task.id).or_insert_with(new).runs.insert(run.id, run.due_at);
+            let Run { id, state, due_at, .. } = *run;
+            let namespace = task.namespace.clone();
+            report.fired_early.push(EarlyRun { namespace, task: task.display_name(), run: id, state, due_at });
         }
         // Otherwise the entry would stay the newest of its ledger, and out of the reach of retention.
         if run.origin != Origin::Schedule
@@ -130,28 +149,37 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Undoes the firing of a run that has not started. A job is delayed again under its id.
-    fn take_back(&mut self, mut run: Run, mut task: TaskState) -> StoreResult<()> {
-        self.leave_queue(&run)?;
-        self.release_limits(&mut run)?;
-        self.free_dedup_key(&run)?;
-        if let Some(workflow) = schema::workflow_run(&self.read(), run.id)? {
-            self.set_interests(&workflow, false)?;
-            schema::delete_workflow_run(self.overlay, run.id);
-        }
-        self.update_task_counts(task.id, |counts| counts.live -= u64::from(run.counts_while_live()))?;
-        self.update_counts(&task.namespace, |counts| counts.live_runs -= 1);
+    fn remove_live_run(&mut self, run: &mut Run, namespace: &str) -> StoreResult<()> {
+        self.leave_queue(run)?;
+        self.release_limits(run)?;
+        self.free_dedup_key(run)?;
+        self.update_task_counts(run.task, |counts| counts.live -= u64::from(run.counts_while_live()))?;
+        self.update_counts(namespace, |counts| counts.live_runs -= 1);
         run.details.turn.into_iter().for_each(|turn| schema::delete_turn(self.overlay, turn));
         self.overlay.delete(schema::LIVE, schema::run_key(run.id).to_vec());
+        Ok(())
+    }
+
+    /// Undoes the firing of a run whose row has been removed. A job is delayed again under its id.
+    fn take_back(&mut self, run: &Run, mut task: TaskState, report: &mut ClockReport) -> StoreResult<()> {
+        report.reopened += 1;
+        if let Some(mut workflow) = schema::workflow_run(&self.read(), run.id)? {
+            if run.state.is_finished() {
+                self.stop_keeping_events(&mut workflow)
+            } else {
+                self.set_interests(&workflow, false)
+            }?;
+            schema::delete_workflow_run(self.overlay, run.id);
+        }
         if task.one_shot_run.take_if(|(_, id)| *id == run.id).is_none() {
-            schema::delete_ledger_row(self.overlay, ledger_key(&run));
+            schema::delete_ledger_row(self.overlay, ledger_key(run));
             task.lines -= 1;
         }
         self.release_version(&mut task, run.version)?;
         task.tally.fired -= 1;
         if let Origin::Manual(number) = run.origin {
             task.tally.triggered -= 1;
-            schema::put_delayed_job(self.overlay, &job_of(&run, number));
+            schema::put_delayed_job(self.overlay, &job_of(run, number));
             self.update_job_counts(&task.namespace, |counts| counts.delayed += 1)?;
             self.update_task_counts(task.id, |counts| counts.delayed += 1)?;
         } else if run.version == task.version {

@@ -1,9 +1,11 @@
 //! Moves each task's schedule back to the corrected time, and remembers which later occurrences have fired.
 
 use campanile_model::{
-    Kind, LedgerRow, Millis, Next, Origin, Reason, Schedule, TaskSpec, TaskState, TaskStatus, Timestamp,
+    CatchUp, CatchUpPolicy, Kind, LedgerRow, Millis, Next, Origin, Reason, Schedule, TaskSpec, TaskState, TaskStatus,
+    Timestamp,
 };
 
+use super::{ClockReport, SkippedSpan};
 use crate::StoreResult;
 use crate::apply::context::Apply;
 use crate::apply::correction::Correction;
@@ -16,21 +18,51 @@ fn just_before(at: Timestamp) -> Timestamp {
     at.saturating_sub(Millis(1))
 }
 
+/// The step that took the clocks ahead.
+#[derive(Clone, Copy)]
+pub(super) struct Jump {
+    pub clock: Correction,
+    pub from: Timestamp,
+    pub to: Timestamp,
+}
+
+/// Returns a task's first occurrence after an instant.
+type NextAfter<'a> = &'a dyn Fn(&TaskState, Timestamp) -> StoreResult<Option<Next>>;
+
+/// Returns an instant before which the task's catch-up has fired nothing when the clocks jumped to `at`.
+fn catch_up_start(
+    task: &TaskState,
+    spec: &TaskSpec,
+    at: Timestamp,
+    next_after: NextAfter<'_>,
+) -> StoreResult<Timestamp> {
+    let CatchUp { policy, window, grace } = spec.catch_up;
+    let [mut first, late] = [window.max(grace), grace].map(|span| at.saturating_sub(span).saturating_sub(spec.jitter));
+    let mut last = late;
+    // Searches for the last late occurrence. With calendars, that may not be the one that fires.
+    while policy == CatchUpPolicy::FireOnce && spec.calendars().is_empty() && last.since(first).0 > 1 {
+        let middle = first.saturating_add(Millis(last.since(first).0 / 2));
+        let has_later = next_after(task, middle)?.is_some_and(|next| next.scheduled_at < late);
+        *if has_later { &mut first } else { &mut last } = middle;
+    }
+    Ok(if policy == CatchUpPolicy::Skip { late } else { first })
+}
+
 impl Apply<'_> {
-    /// Returns how many occurrences are to be decided again. The clocks jumped to `jumped_to` or beyond.
     pub(super) fn correct_task(
         &mut self,
         mut task: TaskState,
-        clock: Correction,
-        jumped_to: Timestamp,
-        next_after: impl Fn(&TaskState, Timestamp) -> StoreResult<Option<Next>>,
-    ) -> StoreResult<u64> {
+        jump: Jump,
+        next_after: NextAfter<'_>,
+        report: &mut ClockReport,
+    ) -> StoreResult<()> {
+        let clock = jump.clock;
         let now = clock.now;
         let decided = task.tally.total();
         let mut spec = schema::required_spec(&self.read(), task.id, task.version)?;
         // Parts and callbacks are due when they are written.
         let is_due_at_once = spec.schedules == [Schedule::At(task.version_at)] && task.version_at > now;
-        let is_affected = task.decided_until.max(task.version_at) > now;
+        let is_affected = task.decided_until > jump.from || task.version_at > now;
         // A `delay` and an `every` keep the time that they had left.
         for anchor in [&mut task.created_at, &mut task.version_at, &mut task.since].into_iter().filter(|at| **at > now)
         {
@@ -43,7 +75,19 @@ impl Apply<'_> {
             task.next = Some(Next { scheduled_at: now, due_at: now });
         } else if is_affected && task.status != TaskStatus::Deleted {
             let pending = task.next.map(|next| just_before(next.scheduled_at));
-            let reopened = self.reopen_ledger(&mut task, &spec, now, jumped_to)?;
+            let entries = self.entries_to_reopen(&task, &spec, jump)?;
+            let oldest_range = entries.iter().find(|(_, row)| row.run().is_none()).map(|(key, _)| key.scheduled_at);
+            let reopened = self.reopen_ledger(&mut task, &spec, entries)?;
+            // Retention has removed entries, oldest first, so all that catch-up could reach may have fired.
+            if let Some(compacted) = task.history.compacted_until.filter(|_| !spec.schedules.is_empty()) {
+                let first = catch_up_start(&task, &spec, jump.to, next_after)?.max(now);
+                let last = oldest_range.map_or(compacted, |range| compacted.min(just_before(range)));
+                if first <= last && last > now {
+                    task.details.fired_early.push((first, last));
+                    let namespace = task.namespace.clone();
+                    report.skipped.push(SkippedSpan { namespace, task: task.display_name(), first, last });
+                }
+            }
             task.decided_until = pending.map_or(reopened, |pending| pending.min(reopened));
             let has_fires_left = task.remaining != Some(0) && task.one_shot_run.is_none();
             task.next = next_after(&task, task.decided_until)?.filter(|_| has_fires_left);
@@ -68,32 +112,24 @@ impl Apply<'_> {
         }
         self.arm_task_timer(&task);
         self.save_task(&task);
-        Ok(decided - task.tally.total())
+        report.reopened += decided - task.tally.total();
+        Ok(())
     }
 
-    /// Removes the entries of future occurrences that did not fire, and remembers those that did. Returns the instant
+    /// Removes the entries of occurrences that did not fire, and remembers those that did. Returns the instant
     /// until which the occurrences stay decided.
     fn reopen_ledger(
         &mut self,
         task: &mut TaskState,
         spec: &TaskSpec,
-        now: Timestamp,
-        jumped_to: Timestamp,
+        entries: Vec<(LedgerKey, LedgerRow)>,
     ) -> StoreResult<Timestamp> {
-        let entries = self.future_entries(task, now)?;
+        let now = self.time;
         let mut fired = std::mem::take(&mut task.details.fired_early);
-        // Retention has removed entries, so all that catch-up could reach may have fired.
-        if let Some(compacted) = task.history.compacted_until {
-            let reach = Millis(spec.catch_up.window.max(spec.catch_up.grace).0.saturating_add(spec.jitter.0));
-            let first = jumped_to.saturating_sub(reach).max(now);
-            let oldest_range = entries.iter().find(|(_, row)| row.run().is_none());
-            let last = oldest_range.map_or(compacted, |(key, _)| compacted.min(just_before(key.scheduled_at)));
-            fired.extend((first <= last && last > now).then_some((first, last)));
-        }
-        let mut decided_until = now;
+        let mut decided_until = task.decided_until.min(now);
         let mut follows_fired = false;
         for (key, row) in entries {
-            let has_fired = self.reopen_entry(task, key, &row, &mut decided_until)?;
+            let has_fired = self.reopen_entry(task, spec, key, &row, &mut decided_until)?;
             let extends_span = follows_fired || fired.len() >= MAX_SPANS;
             match fired.last_mut() {
                 _ if !has_fired => {}
@@ -108,16 +144,41 @@ impl Apply<'_> {
         Ok(decided_until)
     }
 
-    /// Returns the entries of scheduled occurrences that reach beyond `now`, oldest first.
-    fn future_entries(&self, task: &TaskState, now: Timestamp) -> StoreResult<Vec<(LedgerKey, LedgerRow)>> {
+    /// Returns whether the leader could decide past occurrences again that this version skipped for this reason.
+    fn can_decide_again(&self, task: &TaskState, spec: &TaskSpec, reason: Reason, version: u32) -> StoreResult<bool> {
+        let is_still_paused = reason == Reason::Paused && task.status == TaskStatus::Paused;
+        let has_delay = spec.schedules.iter().any(|schedule| matches!(schedule, Schedule::Delay(_)));
+        let has_same_times = version == task.version
+            || (!has_delay && schema::required_spec(&self.read(), task.id, version)?.schedules == spec.schedules);
+        Ok(has_same_times && (reason.kind() == Kind::Missed || is_still_paused))
+    }
+
+    /// Returns the latest entries of scheduled occurrences, oldest first: those of the future, and those since the jump
+    /// as far back as they can be decided again.
+    fn entries_to_reopen(
+        &self,
+        task: &TaskState,
+        spec: &TaskSpec,
+        jump: Jump,
+    ) -> StoreResult<Vec<(LedgerKey, LedgerRow)>> {
         let mut entries = Vec::new();
         for entry in schema::newest_ledger_rows(&self.read(), task.id) {
             let (key, row) = entry?;
-            let last = if let LedgerRow::Range { last, .. } = row { last } else { key.scheduled_at };
-            match key.origin {
-                Origin::Schedule if last <= now => break,
-                Origin::Schedule => entries.push((key, row)),
-                Origin::Manual(_) | Origin::Event(_) => {}
+            let (last, is_final) = match row {
+                _ if key.origin != Origin::Schedule => continue,
+                LedgerRow::Range { last, reason, version, .. } => {
+                    (last, key.scheduled_at <= self.time && !self.can_decide_again(task, spec, reason, version)?)
+                }
+                _ => (key.scheduled_at, false),
+            };
+            // Occurrences that fired after this one may have lost their entries.
+            let is_compacted = key.scheduled_at <= self.time && Some(key.scheduled_at) <= task.history.compacted_until;
+            if last <= jump.from || ((is_final || is_compacted) && last <= self.time) {
+                break;
+            }
+            entries.push((key, row));
+            if is_final {
+                break;
             }
         }
         entries.reverse();
@@ -128,6 +189,7 @@ impl Apply<'_> {
     fn reopen_entry(
         &mut self,
         task: &mut TaskState,
+        spec: &TaskSpec,
         key: LedgerKey,
         row: &LedgerRow,
         decided_until: &mut Timestamp,
@@ -145,9 +207,7 @@ impl Apply<'_> {
                 (reason, 1, run.version)
             }
             LedgerRow::Range { last, count, reason, version } => {
-                let is_still_paused = reason == Reason::Paused && task.status == TaskStatus::Paused;
-                let can_decide_again = version == task.version && (reason.kind() == Kind::Missed || is_still_paused);
-                if first <= self.time && !can_decide_again {
+                if first <= self.time && !self.can_decide_again(task, spec, reason, version)? {
                     // Only the number of occurrences is stored, so they are taken to be evenly spaced.
                     let share = u128::from(count - 1) * u128::from(self.time.since(first).0);
                     let past = 1 + (share / u128::from(last.since(first).0)) as u64;
@@ -155,6 +215,11 @@ impl Apply<'_> {
                     let row = LedgerRow::Range { last: self.time, count: past, reason, version };
                     schema::put_ledger_row(self.overlay, key, &row);
                     return Ok(false);
+                }
+                if first <= self.time && version != task.version {
+                    // The task was edited by the wrong clock, and the new version takes these occurrences over.
+                    task.since = task.since.min(just_before(first));
+                    task.version_at = task.version_at.min(just_before(first));
                 }
                 (reason, count, version)
             }

@@ -4,6 +4,10 @@ use crate::apply::testing::*;
 
 const YEAR: i64 = 365 * 86_400;
 
+fn early_runs(report: &crate::ClockReport) -> Vec<(RunId, Timestamp)> {
+    report.fired_early.iter().map(|early| (early.run, early.due_at)).collect()
+}
+
 fn submit(m: &mut Machine, due: Due) -> RunId {
     let start = StartRun {
         namespace: "default".into(),
@@ -32,7 +36,7 @@ fn missed_occurrences_fire_when_due_and_fired_ones_do_not() {
     m.decide(id, Decision::Lapse { last: at(120), count: 2, reason: Reason::BeyondWindow }, next(180));
     let early = m.fire(id, next(240)).unwrap();
     let (mut m, report) = m.set_time_back(at(70));
-    assert_eq!((report.reopened, &report.early[&id].runs), (2, &[(early, at(180))].into()));
+    assert_eq!((report.reopened, early_runs(&report)), (2, vec![(early, at(180))]));
     assert_eq!(m.task(id).next, next(60));
     assert_eq!([120, 180, 240, 300].map(|then| m.fire(id, next(then)).is_some()), [true, true, false, true]);
     assert_eq!((m.task(id).tally.total(), m.task(id).details.fired_early.len()), (4, 0));
@@ -46,7 +50,8 @@ fn an_occurrence_that_retention_has_removed_does_not_fire_again() {
     let early = m.fire(id, next(120)).unwrap();
     m.outcome(early, Outcome::Succeeded);
     m.run(Command::TrimLedger { task: id, before: at(61), max_lines: 9 });
-    let (mut m, _) = m.set_time_back(at(1));
+    let (mut m, report) = m.set_time_back(at(1));
+    assert_eq!(report.skipped[0].last, at(60));
     assert_eq!([120, 180].map(|then| m.fire(id, next(then)).is_some()), [false, true]);
     assert_eq!(m.task(id).tally.deduplicated, 1);
 }
@@ -54,13 +59,13 @@ fn an_occurrence_that_retention_has_removed_does_not_fire_again() {
 #[test]
 fn jobs_that_have_not_started_wait_for_their_time() {
     let mut m = Machine::new();
-    let id = m.create("a", queue_task(), None);
+    m.create("a", queue_task(), None);
     let [started, released] = [1000, 2000].map(|secs| submit(&mut m, Due::At(at(secs))));
     assert_eq!(claim_at(&mut m, YEAR, 1), [started]);
     let relative = submit(&mut m, Due::After(Millis::from_secs(30)));
     let absolute = submit(&mut m, Due::At(at(YEAR + 30)));
     let (mut m, report) = m.set_time_back(at(10));
-    assert_eq!((&report.early[&id].runs, report.unchanged_jobs), (&[(started, at(1000))].into(), vec![absolute]));
+    assert_eq!((early_runs(&report), report.unchanged_jobs), (vec![(started, at(1000))], vec![absolute]));
     assert!(m.get_run(started).lease().unwrap().until < at(100));
     for (due, job) in [(40, relative), (2000, released), (YEAR + 30, absolute)] {
         assert_eq!((claim_at(&mut m, due - 1, 9), claim_at(&mut m, due, 9)), (vec![], vec![job]));
@@ -74,7 +79,32 @@ fn a_missed_one_time_task_is_active_again() {
     let id = m.create("a", one_shot(60), next(60));
     m.now = at(YEAR);
     m.decide(id, Decision::Lapse { last: at(60), count: 1, reason: Reason::BeyondWindow }, None);
-    let (mut m, _) = m.set_time_back(at(10));
+    // It has really come due since the jump.
+    let (mut m, _) = m.set_time_back(at(70));
     assert_eq!((m.task(id).status, m.view().job_counts("default").unwrap().failed), (TaskStatus::Active, 0));
     assert!(m.fire(id, None).is_some());
+}
+
+#[test]
+fn an_edit_by_the_wrong_clock_loses_no_occurrence() {
+    let mut m = Machine::new();
+    let id = m.create("a", recurring(), next(60));
+    m.now = at(YEAR);
+    let count = YEAR as u64 / 60;
+    m.decide(id, Decision::Lapse { last: at(YEAR), count, reason: Reason::BeyondWindow }, next(YEAR + 60));
+    m.put("a", with_overlap(Overlap::Skip), next(YEAR + 60));
+    let (m, report) = m.set_time_back(at(130));
+    assert_eq!((m.task(id).next, m.task(id).since < at(60), report.reopened), (next(60), true, count));
+}
+
+#[test]
+fn a_job_that_missed_its_start_by_the_wrong_clock_waits_again() {
+    let mut m = Machine::new();
+    m.create("a", TaskSpec { start_by: Some(Millis::from_hours(1)), ..queue_task() }, None);
+    let job = submit(&mut m, Due::At(at(1000)));
+    claim_at(&mut m, YEAR, 0);
+    m.attempt(job, Token::default(), AttemptAction::Expire);
+    assert_eq!(m.get_run(job).state, RunState::Missed);
+    let (mut m, _) = m.set_time_back(at(10));
+    assert_eq!((claim_at(&mut m, 999, 1), claim_at(&mut m, 1000, 1)), (vec![], vec![job]));
 }
