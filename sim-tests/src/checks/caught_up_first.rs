@@ -9,6 +9,7 @@ use campanile_model::NodeId;
 
 use super::index::{At, Facts, FenceFact, ReplicaEvent};
 use super::report::Report;
+use crate::history::Event;
 use crate::verdict::Finding;
 
 /// A node's components may run for this many microseconds before its start is recorded.
@@ -29,7 +30,9 @@ pub fn check(facts: &Facts) -> Finding {
                 continue;
             }
             let (before, after) = events.split_at(events.partition_point(|event| event.t <= row.t));
-            if is_for_previous_process(row, rows.get(position + 1), after) {
+            if is_for_previous_process(row, rows.get(position + 1), after)
+                || was_proposed_before_start(facts, row, before)
+            {
                 continue;
             }
             let Some(last) = required_index(facts, *node, before) else { continue };
@@ -68,6 +71,15 @@ fn required_index(facts: &Facts, node: NodeId, before: &[At<ReplicaEvent>]) -> O
     };
     let count = facts.entries.partition_point(|entry| entry.t.saturating_add(age) <= began);
     Some(facts.entries[..count].last()?.index)
+}
+
+/// Returns whether the row's entry was written long before the node's process began, and only committed after that.
+fn was_proposed_before_start(facts: &Facts, row: &FenceFact, before: &[At<ReplicaEvent>]) -> bool {
+    let began =
+        before.iter().rfind(|event| matches!(event.value, ReplicaEvent::StartOrStop)).map_or(0, |event| event.t);
+    let term = facts.entries.iter().find(|entry| entry.index == row.index).map(|entry| entry.term);
+    let mut earlier = facts.history.events.iter().take_while(|timed| timed.t + STARTUP_SLACK < began);
+    earlier.any(|timed| matches!(&timed.event, Event::Raft(state) if state.leads && Some(state.term) == term && state.last >= row.index))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The steady conditions of a simulation. Unlike faults, they last to its end and excuse nothing: they only lengthen the
 //! checkers' bounds on time.
 
-use campanile_model::{Millis, NodeId};
+use campanile_model::{Millis, NodeId, limits};
 use serde::{Deserialize, Serialize};
 
 use super::validation::ValidationError;
@@ -21,6 +21,8 @@ pub struct World {
     pub sync: Millis,
     /// How long each node is stopped in every [`THROTTLE_PERIOD`].
     pub throttle: Millis,
+    /// The size of every sixteenth payload of the job workload.
+    pub payload_bytes: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -56,6 +58,9 @@ impl World {
         }
         if self.throttle >= THROTTLE_PERIOD {
             return refuse("throttle", format!("`throttle` must be below {THROTTLE_PERIOD}, or no node ever runs"));
+        }
+        if self.payload_bytes > limits::PAYLOAD_BYTES {
+            return refuse("payload_bytes", format!("`payload_bytes` must be at most {}", limits::PAYLOAD_BYTES));
         }
         for Link { between: [first, second], round_trip } in &self.links {
             if first == second || [first, second].iter().any(|node| !(1..=u64::from(nodes)).contains(&node.0)) {

@@ -110,6 +110,10 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
         allocations: allocator::allocations() - allocated,
         ..cost::disk_work(&disks)
     };
+    if scenario.world.throttle.0 > 0 {
+        // madsim would drop the tasks of a stopped node outside any node, where their destructors cannot read the clock.
+        std::mem::forget(runtime);
+    }
     let header = Header {
         format: FORMAT,
         version: env!("CARGO_PKG_VERSION").to_owned(),

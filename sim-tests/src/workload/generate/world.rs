@@ -1,6 +1,6 @@
 //! Draws a steady world from the range in which default settings must serve.
 
-use campanile_model::{Millis, NodeId};
+use campanile_model::{Millis, NodeId, limits};
 use campanile_seam::sim::Bound;
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -27,15 +27,23 @@ pub fn draw(percent: u32, nodes: u32, seed: u64) -> Option<World> {
     let round_trip = Millis(up_to(MAX_ROUND_TRIP_MS - 2 * throttle.0, &mut rng));
     let pairs = (1..=u64::from(nodes)).flat_map(|second| (1..second).map(move |first| [first, second].map(NodeId)));
     let links = pairs.map(|between| Link { between, round_trip: Millis(up_to(round_trip.0, &mut rng)) }).collect();
-    Some(World { round_trip, links, sync, throttle })
+    let payload_bytes = if rng.random_bool(0.4) { up_to(limits::PAYLOAD_BYTES as u64, &mut rng) as usize } else { 0 };
+    Some(World { round_trip, links, sync, throttle, payload_bytes })
 }
 
 /// Returns the factor for a small value of `bound`. Some bounds limit the work per commit. They grow with the time of a
-/// commit, so that the cluster can do as much per second as in the default world.
+/// commit, so that the cluster can do as much per second as in the default world. Bounds on bytes grow with the
+/// payloads.
 pub fn scale(bound: Bound, world: &World) -> u64 {
     match bound {
+        // These limit no work.
+        _ if bound.name().starts_with("log_kept") => 1,
+        _ if bound.name().ends_with("_bytes") && world.payload_bytes > 0 => {
+            1 + (world.payload_bytes as u64 / 1024).max(world.commits(1).0 / DEFAULT_COMMIT_MS)
+        }
         Bound::CatchUpPerEntry
         | Bound::RemovedPerEntry
+        | Bound::CancelsPerEntry
         | Bound::FireItems
         | Bound::WaitingDecisions
         | Bound::OutcomeItems

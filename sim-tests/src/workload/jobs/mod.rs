@@ -39,10 +39,17 @@ const FAR: Millis = Millis::from_days(300);
 const NUMBER_LABEL: &str = "job";
 
 /// Runs until `stop` is set and all jobs have ended.
-pub async fn run(nodes: Vec<String>, rng: SmallRng, recorder: Recorder, stop: Arc<AtomicBool>) {
+pub async fn run(nodes: Vec<String>, rng: SmallRng, payload_bytes: usize, recorder: Recorder, stop: Arc<AtomicBool>) {
     let nodes = Nodes::new(nodes, NAMESPACE);
-    let driver =
-        Driver { nodes, rng, recorder: recorder.clone(), submitted: 0, far: Vec::new(), one_shots: Vec::new() };
+    let driver = Driver {
+        nodes,
+        rng,
+        payload_bytes,
+        recorder: recorder.clone(),
+        submitted: 0,
+        far: Vec::new(),
+        one_shots: Vec::new(),
+    };
     if let Err(error) = driver.run(&stop).await {
         let (what, error) = ("the result of the job workload".to_owned(), error.to_string());
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
@@ -66,6 +73,7 @@ struct Driver {
     nodes: Nodes,
     rng: SmallRng,
     recorder: Recorder,
+    payload_bytes: usize,
     submitted: u64,
     /// The jobs that are still delayed by [`FAR`].
     far: Vec<(u64, RunId)>,
@@ -171,6 +179,17 @@ impl Driver {
         Job { number: self.submitted, line, is_delayed, failures }
     }
 
+    /// Pads some payloads to the size that the world has.
+    fn payload(&self, job: &Job) -> Option<Json> {
+        if self.payload_bytes == 0 || !job.number.is_multiple_of(16) {
+            return Json::of(job).ok();
+        }
+        let mut padded = json!(job);
+        padded["padding"] = "".into();
+        padded["padding"] = "x".repeat(self.payload_bytes.saturating_sub(padded.to_string().len())).into();
+        Json::of(&padded).ok()
+    }
+
     /// Submits jobs, and repeats each with its key until it is accepted.
     async fn submit(&mut self, task: &str, count: usize) -> Result<(), Error> {
         let mut waiting = Vec::new();
@@ -178,7 +197,7 @@ impl Driver {
             let near = Some(Millis(self.rng.random_range(1..6000)));
             let delay = *[None, None, None, near, near, Some(FAR)].choose(&mut self.rng).expect("there are choices");
             let job = self.next_job(task, delay.is_some());
-            let mut request = JobRequest::new(Json::of(&job).ok());
+            let mut request = JobRequest::new(self.payload(&job));
             (request.delay, request.key) = (delay, Some(job.number.to_string()));
             request.priority = self.rng.random_bool(0.2).then_some(5);
             request.labels.insert(NUMBER_LABEL.to_owned(), job.number.to_string());

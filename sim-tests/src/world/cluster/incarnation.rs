@@ -140,7 +140,8 @@ async fn poll(
             term: status.term,
             voted_for: Some(status.voted_for).filter(|node| node.0 != 0),
             elected: status.elected,
-            leads: leadership.is_leader,
+            // The two are published by different tasks, and a pause may come between them.
+            leads: leadership.is_leader && leadership.term == status.term,
             last: status.last_log,
             committed: status.committed,
             applied: status.applied,
