@@ -410,7 +410,10 @@ mod tests {
             let text = expand_scenario(&full, seed).text().unwrap();
             let written = scenario::read_str(&text, "written".as_ref()).unwrap();
             let start = super::start(&full, seed);
-            assert_eq!((written.plan(), super::start(&written, seed)), (Some(plan(&full, start, seed)), start));
+            assert_eq!(
+                (written.plan(), super::start(&written, seed)),
+                (Some(plan(&resolve_scenario(&full, seed), start, seed)), start)
+            );
             assert_eq!(written.nodes, nodes(&full, seed));
             assert_eq!((&written.workload.tasks, written.span), (&full.workload.tasks, full.span));
             assert_eq!(expand_scenario(&written, seed), written);
