@@ -39,7 +39,7 @@ keep-binary = [ "$(TARGET)" = target ] || install -D "$(TARGET)/$(PROFILE)/campa
 .PHONY: build install docs package demo check check-sim test test-long lint lint-sim test-build unit doc-tests pytest usage \
 	jobs brokers brokers-long operations openapi sdks grpc plugins console console-test generate compat kubernetes sim sim-build sim-unit stories scenarios \
 	regressions sweep sim-usage cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup \
-	dev-binary release-binary format pytest-short sim-short-build sim-short properties
+	dev-binary release-binary format pytest-short sim-short-build sim-short properties month bench-rough
 
 build: tools
 	@$(call announce,$(if $(filter dist,$(PROFILE)),48,24))
@@ -97,7 +97,7 @@ else
 endif
 
 test-long: tools
-	@SEEDS=300 $(VENV)/python scripts/stages.py test-build properties compat kubernetes brokers-long --beside sim-build hunt sweep
+	@SEEDS=300 $(VENV)/python scripts/stages.py test-build properties compat kubernetes brokers-long month --beside sim-build hunt sweep
 
 properties: test-build
 	scripts/properties.sh $(SEED)
@@ -175,6 +175,9 @@ compat: test-build
 # Every set-up of the brokers, with the slow ones and those of RabbitMQ.
 brokers-long: test-build
 	CAMPANILE_TEST_LONG=1 $(VENV)/pytest tests/brokers/test_accounting.py
+
+month: test-build
+	$(VENV)/pytest tests/long/test_month.py
 
 # The Helm chart in a real Kubernetes API server.
 kubernetes: test-build
@@ -265,6 +268,9 @@ bench-full: FULL = 1
 bench bench-full: build
 	mkdir -p target/bench
 	target/release/campanile bench $(if $(QUICK),--quick) $(if $(FULL),--full) --out target/bench/report.json | tee target/bench/report.md
+
+bench-rough: test-build
+	$(VENV)/pytest -qs tests/long/bench_rough.py
 
 bench-micro: tools
 	$(release-cargo) bench --locked -p campanile-model -p campanile-timer -p campanile-store
