@@ -39,6 +39,11 @@ class Damage(RoughCase):
         wait_for("a purge", grow)
         return jobs
 
+    def stop_when_current(self):
+        """A read first waits for every acknowledged write."""
+        self.node.get(f"{DEFAULT}/queues")
+        self.node.stop()
+
     def assert_stops(self, node, text):
         self.assertNotEqual(node.process.wait(DEADLINE_SECONDS), 0)
         self.assertIn(text, node.log.read_text()[-3000:])
@@ -95,7 +100,7 @@ class Damage(RoughCase):
         jobs = self.fill()
         for _ in range(len(jobs) // 2):
             self.fail_next()
-        self.node.stop()
+        self.stop_when_current()
         for file in (self.node.data / "state").rglob("*.sst"):
             if file.stat().st_size > 500_000:
                 flip_a_bit(file)
@@ -120,7 +125,7 @@ class Damage(RoughCase):
         names = {f"once-{number}" for number in range(20)}
         for name in names:
             self.put(name, schedules=[{"delay": "1ms"}], payload=os.urandom(30_000).hex())
-        self.node.stop()
+        self.stop_when_current()
         flip_a_bit(largest(self.node.data / "state", "*.sst"))
         lost = {name.removeprefix("default/") for name in self.restore("--force")["lost"]["tasks"]}
         self.assertIn(len(lost), range(1, 5))
