@@ -100,6 +100,7 @@ fn describe(restored: &Restored) -> String {
     let mut text = String::new();
     if let Some(clock) = &restored.clock {
         text += &format!("\nOccurrences and jobs that wait for their time again: {}\n", clock.reopened);
+        text += "Idempotency keys and event ids may have expired early: a request that is sent again may run again.\n";
         text += &list("Jobs accepted by the wrong clock that keep their times; check them", &clock.unchanged_jobs);
         text += &format!("Runs that fired early, and do not fire again: {}\n", clock.fired_early.len());
         if !clock.fired_early.is_empty() {

@@ -542,10 +542,12 @@ impl Apply<'_> {
     pub fn finish_task(&mut self, task: &mut TaskState) {
         assert!(task.next.is_none(), "task {} cannot finish: it has an occurrence left", task.id);
         task.status = TaskStatus::Finished;
-        task.open_line = None;
+        // The clocks may be ahead, and a repair can reopen the occurrences only while the task exists.
+        let is_late = task.open_line.take().is_some_and(|unfired| self.time.since(unfired.first) > FINISHED_KEPT)
+            && self.level().has(Rule::ClockRepair);
         self.emit(Effect::TaskDisarmed { task: task.id });
         if self.may_expire(task) {
-            self.arm_expiry(task.id, knob!(FinishedKept, FINISHED_KEPT));
+            self.arm_expiry(task.id, if is_late { limits::DEAD_LETTER_AGE } else { knob!(FinishedKept, FINISHED_KEPT) });
         }
     }
 

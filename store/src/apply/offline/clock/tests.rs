@@ -108,3 +108,15 @@ fn a_job_that_missed_its_start_by_the_wrong_clock_waits_again() {
     let (mut m, _) = m.set_time_back(at(10));
     assert_eq!((claim_at(&mut m, 999, 1), claim_at(&mut m, 1000, 1)), (vec![], vec![job]));
 }
+
+#[test]
+fn a_task_that_the_wrong_clock_has_finished_stays_like_a_dead_letter() {
+    let mut m = Machine::new();
+    let id = m.create("a", TaskSpec { on_finish: OnFinish::Delete, ..recurring() }, next(60));
+    m.now = at(YEAR);
+    m.decide(id, Decision::Lapse { last: at(600), count: 10, reason: Reason::BeyondWindow }, None);
+    let timers = m.view().timers(None, at(2 * YEAR), 9).unwrap();
+    assert_eq!(timers.last().unwrap().key.wake_at, at(YEAR).saturating_add(limits::DEAD_LETTER_AGE));
+    let (m, _) = m.set_time_back(at(10));
+    assert_eq!((m.task(id).status, m.task(id).next), (TaskStatus::Active, next(60)));
+}
