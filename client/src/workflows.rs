@@ -1,6 +1,8 @@
 //! Client methods for workflow runs. A workflow is written, triggered, cancelled and retried like any other task.
 
-use campanile_model::api::{ApprovalView, Page, RejectRequest, RunView, SignalRequest, StepView};
+use campanile_model::api::{
+    ApprovalView, Page, RejectRequest, RetryPlan, RetryRequest, RunView, SettleRequest, SignalRequest, StepView,
+};
 use campanile_model::{Json, RunId};
 use http::Method;
 
@@ -70,6 +72,18 @@ impl Client {
         let target = self.namespace_path().literal("/runs").segment(&run.to_string()).literal("/steps").segment(step);
         let call = Call::new(Method::POST, target.literal("/reject").finish(), Idempotency::Idempotent);
         self.send(call.json(&RejectRequest::new(reason))?).await?.json()
+    }
+
+    /// Returns what [`Self::retry_run`] would do with each step or part. Changes nothing.
+    pub async fn plan_retry(&self, run: RunId, request: &RetryRequest) -> Result<RetryPlan> {
+        let target = self.namespace_path().literal("/runs").segment(&run.to_string()).literal("/retry-plan").finish();
+        self.send(Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?).await?.json()
+    }
+
+    /// Records whether the work of a finished run, of a step or of an undo had its effect.
+    pub async fn settle_run(&self, run: RunId, request: &SettleRequest) -> Result<RunView> {
+        let target = self.namespace_path().literal("/runs").segment(&run.to_string()).literal("/settle").finish();
+        self.send(Call::new(Method::POST, target, Idempotency::NonIdempotent).json(request)?).await?.json()
     }
 
     /// Pauses a workflow run. Its running steps may end, and nothing new starts in it or in its child workflows.

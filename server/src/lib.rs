@@ -26,6 +26,7 @@ mod telemetry;
 mod testing;
 mod ticker;
 mod transport;
+mod workflows;
 
 pub use auth::{
     FileToken, FileTokens, Issuer, IssuerConfig, Issuers, SignInConfig, hide_tokens, new_token, read_token,

@@ -25,6 +25,16 @@ pub(crate) fn is_failure(run: &Run, level: Level) -> bool {
     has_failed && run.owned_step().is_none()
 }
 
+/// Returns whether a finished run has left work in doubt or an undo, and no other run speaks for it. A person who cancels
+/// a job knows of its doubt, and the next occurrence of a schedule makes up for one that is no workflow.
+pub(crate) fn needs_person(run: &Run) -> bool {
+    let is_job = run.state != RunState::Cancelled && !(run.origin == Origin::Schedule && run.details.is_counted);
+    (run.in_doubt() > 0 || run.owes_undo())
+        && (run.is_workflow() || is_job)
+        && run.for_step().is_none()
+        && run.part().is_none()
+}
+
 /// Returns the queue in which the run is a dead letter, if it has failed permanently. A fan-out parent is never a dead
 /// letter; its parts are.
 pub(crate) fn queue_of(run: &Run, level: Level) -> Option<&str> {
@@ -43,7 +53,8 @@ pub(crate) fn is_kept(
     now: Timestamp,
     retention_of: impl FnOnce(&[u8]) -> StoreResult<Option<Millis>>,
 ) -> StoreResult<bool> {
-    if !is_failure(run, Rule::KeptFailures.since()) || task.status == TaskStatus::Deleted {
+    let is_unsettled = run.is_workflow() && needs_person(run) && schema::is_unsettled(read, &task.namespace, run)?;
+    if !(is_unsettled || is_failure(run, Rule::KeptFailures.since())) || task.status == TaskStatus::Deleted {
         return Ok(false);
     }
     let key_of = |queue| schema::subspace_key(run.id.place().partition(), Subspace::Queue, &task.namespace, queue);
@@ -51,7 +62,7 @@ pub(crate) fn is_kept(
         Some(queue) => {
             (retention_of(&queue)?, read.get(schema::NAMES, &schema::dead_letter_key(&queue, run.id))?.is_some())
         }
-        None => (None, schema::failure(read, &task.namespace, run)?.is_some()),
+        None => (None, is_unsettled || schema::failure(read, &task.namespace, run)?.is_some()),
     };
     let age = age.unwrap_or(knob!(DeadLetterAge, limits::DEAD_LETTER_AGE));
     Ok(is_open && run.finished_at.is_some_and(|ended| ended.saturating_add(age) > now))

@@ -10,6 +10,7 @@
 
 mod apply;
 mod attempt_error;
+mod chains;
 mod database;
 mod dead_letters;
 mod digest;
@@ -32,7 +33,8 @@ mod store;
 mod view;
 
 pub use apply::offline::{ClockReport, EarlyRun, Loss, NextOccurrence, Repair, SkippedSpan};
-pub use apply::{Applier, backfill_waits};
+pub use apply::{Applier, backfill_waits, dry_run};
+pub use chains::{Chains, EarlierPart, Recorded};
 pub use digest::{Digest, Digester};
 pub use dump::{DumpPage, Loader};
 pub use effect::{Activity, Effect, Effects, RunChange, RunSummary, TaskTimer};

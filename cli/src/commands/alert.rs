@@ -52,9 +52,9 @@ pub enum Alert {
 pub struct Put {
     #[arg(value_name = "NAME")]
     name: String,
-    /// When an alert fires: consecutive_failures=N, failure_rate=RATIO, missed, anomaly, problems, or a span for
-    /// not_started_within, not_finished_within, no_success_for, queue_age, lateness, node_down, unfired_events,
-    /// source_faults or hook_refusals
+    /// When an alert fires: consecutive_failures=N, failure_rate=RATIO, missed, anomaly, problems, unsettled, or a span
+    /// for not_started_within, not_finished_within, no_success_for, queue_age, lateness, node_down, unfired_events,
+    /// source_faults, hook_refusals or approval_waiting
     #[arg(long, value_name = "CONDITION[=VALUE]", value_parser = condition)]
     when: AlertCondition,
     /// Fire only after the condition has held this long

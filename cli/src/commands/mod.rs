@@ -33,6 +33,7 @@ mod next;
 mod output;
 mod plugin;
 mod queue;
+mod recovery;
 #[cfg(test)]
 mod reference;
 mod restore;

@@ -279,9 +279,9 @@ fn describe_dead(runs: &[RunView]) -> String {
         let last = run.attempts.last();
         vec![
             run.id.to_string(),
-            run.task.clone().unwrap_or_else(|| run.task_id.to_string()),
+            super::steps::task_with_parent(run),
             or_dash(run.finished_at),
-            run.attempt.to_string(),
+            format!("{}{}", run.attempt, if run.in_doubt > 0 { ", in doubt" } else { "" }),
             last.map(|attempt| attempt.error.clone())
                 .filter(|error| !error.is_empty())
                 .or(run.error.clone())
@@ -295,6 +295,7 @@ fn print_dead_letter_results(output: &mut Output, response: &DeadAnswer) -> Resu
     if response.more {
         output.note("more dead letters match");
     }
+    response.runs.iter().filter_map(|run| run.detail.as_ref()).for_each(|detail| output.note(detail));
     let row = |run: &DeadRun| vec![run.run.to_string(), or_dash(run.replayed_as), or_dash(run.code.as_ref())];
     output.print(response, |response| table(&["RUN", "AGAIN AS", "REFUSED"], response.runs.iter().map(row)))
 }

@@ -11,10 +11,11 @@ use super::definition;
 use super::examples;
 use super::failure::Failure;
 use super::output::{Output, excerpt, json_name, key_values, or_dash, pairs, table};
+use super::recovery;
 use super::steps::{self, describe_state};
 use super::task::logs::{self, LONG_POLL_WAIT};
 use super::task::trigger::{delay_or_time, wait_for_end};
-use super::task::{executed_by, origin, print_triggered, random_key};
+use super::task::{executed_by, origin, print_triggered};
 use super::times::{Clock, When};
 use super::words::{self, words};
 use selection::{Action, Selection};
@@ -89,9 +90,12 @@ pub enum Run {
         #[arg(long, value_name = "JSON", conflicts_with = "filter")]
         payload: Option<String>,
         /// For a workflow run: keep the results of steps that succeeded, except this step and its descendants; `failed`
-        /// keeps them all; repeatable
+        /// keeps them all, and for a fan-out the parts that succeeded; repeatable
         #[arg(long, value_name = "STEP", conflicts_with = "filter")]
         from: Vec<String>,
+        /// Accept this step's result although its input has changed; repeatable
+        #[arg(long, value_name = "STEP", conflicts_with = "filter")]
+        keep: Vec<String>,
         /// With --from, use the workflow's current version instead of the run's
         #[arg(long, requires = "from")]
         latest: bool,
@@ -101,6 +105,8 @@ pub enum Run {
         #[command(flatten)]
         runs: Selection,
     },
+    /// Record whether work that is in doubt, or an undo that is owed, had its effect
+    Settle(recovery::Settle),
     /// Start the next attempt of a retrying run now, skipping its backoff
     RetryNow {
         /// The run's id, such as r81923
@@ -151,10 +157,12 @@ impl Run {
             Self::Why { id, step: Some(step) } => return steps::explain(client, id, &step, output).await,
             Self::Retry { id: None, runs, .. } => return runs.apply(Action::Retry, client, output).await,
             Self::Cancel { id: None, runs, .. } => return runs.apply(Action::Cancel, client, output).await,
-            Self::Retry { id: Some(id), payload, from, latest, force, .. } => {
-                let request = RetryRequest { force, ..retry_request(payload, from, latest)? };
-                return print_triggered(output, &client.retry_run(id, &request, Some(&random_key())).await?);
+            Self::Retry { id: Some(id), payload, from, keep, latest, force, runs } => {
+                let request = RetryRequest { force, keep, ..retry_request(payload, from, latest)? };
+                let started = recovery::retry(client, (id, &request), runs.dry_run, output).await?;
+                return started.map_or(Ok(()), |started| print_triggered(output, &started));
             }
+            Self::Settle(settle) => settle.run(client).await?,
             Self::Follow { task, state, after } => {
                 let mut query = EventQuery { task, state, after };
                 // The first request returns at once, with a position that is valid on every node.
@@ -188,6 +196,9 @@ impl Run {
                 let clock = Clock::of_task(client, &run.task_id.to_string()).await?;
                 return output.print(&run, |run| describe_in(run, &clock));
             }
+            Self::Cancel { runs, .. } if runs.dry_run => {
+                return Err(Failure::usage("--dry-run cannot be used with the id of a run to cancel"));
+            }
             Self::RetryNow { id } => client.retry_run_now(id).await?,
             Self::Cancel { id: Some(id), force: true, .. } => client.force_cancel_run(id).await?,
             Self::Cancel { id: Some(id), grace, force: false, .. } => client.cancel_run_within(id, grace).await?,
@@ -209,7 +220,7 @@ pub fn retry_request(payload: Option<String>, from: Vec<String>, latest: bool) -
         _ => Some(RetryFrom::Steps(from)),
     };
     let payload = payload.as_deref().map(definition::parse_payload).transpose()?;
-    Ok(RetryRequest { payload, from, version: latest.then_some(RetryVersion::Latest), force: false })
+    Ok(RetryRequest { payload, from, version: latest.then_some(RetryVersion::Latest), ..RetryRequest::default() })
 }
 
 /// Prints all parts of a run, from every page. A run has at most a thousand parts.
@@ -275,6 +286,7 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         ("run", run.id.to_string()),
         ("task", run.task.clone().unwrap_or_else(|| run.task_id.to_string())),
         ("occurrence", run.occurrence_id.to_string()),
+        ("work id", run.work_id.map(|id| id.to_string()).unwrap_or_default()),
         ("version", run.version.to_string()),
         ("origin", origin(run)),
         ("state", describe_state(run)),
@@ -318,6 +330,7 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         ("successors", run.followed_by.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
         ("callback", run.callback.map(|task| format!("by task {task}")).unwrap_or_default()),
     ]);
+    text += &recovery::describe_unsettled(run);
     if !run.attempts.is_empty() {
         let rows = run.attempts.iter().map(|attempt| {
             vec![

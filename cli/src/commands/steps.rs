@@ -189,7 +189,20 @@ pub async fn explain(client: &Client, id: RunId, name: &str, output: &mut Output
 /// Formats a run's state, and whether a workflow run is paused or ending.
 pub fn describe_state(run: &RunView) -> String {
     let ending = run.ending.map(|state| format!(", ending as {}", state.as_str())).unwrap_or_default();
-    format!("{}{}{ending}", run.state.as_str(), if run.paused { ", paused" } else { "" })
+    format!("{}{}{ending}", state_with_doubt(run), if run.paused { ", paused" } else { "" })
+}
+
+/// Returns a run's state, and what it has left unsettled.
+pub fn state_with_doubt(run: &RunView) -> String {
+    let marks =
+        [(run.in_doubt > 0, ", in doubt"), (run.undo_owed, ", undo owed"), (run.settled_as_made, ", settled as made")];
+    marks.iter().filter(|(holds, _)| *holds).fold(run.state.as_str().to_owned(), |text, (_, mark)| text + mark)
+}
+
+/// Names a run's task, and the workflow run whose step it is.
+pub fn task_with_parent(run: &RunView) -> String {
+    let task = run.task.clone().unwrap_or_else(|| run.task_id.to_string());
+    run.workflow.iter().fold(task, |task, step| format!("{task} (in {})", step.run))
 }
 
 #[cfg(test)]

@@ -116,6 +116,9 @@ pub enum Runs {
         /// Also run this step and its descendants again; repeatable
         #[arg(long, value_name = "STEP", default_value = run::FROM_FAILED)]
         from: Vec<String>,
+        /// Accept this step's result although its input has changed; repeatable
+        #[arg(long, value_name = "STEP", conflicts_with = "undo")]
+        keep: Vec<String>,
         /// Use the workflow's current version instead of the run's
         #[arg(long)]
         latest: bool,
@@ -125,6 +128,12 @@ pub enum Runs {
         /// Run no step, and only try again the undos that failed or never ran
         #[arg(long, conflicts_with_all = ["from", "payload"])]
         undo: bool,
+        /// Send at_most_once work in doubt again; with --undo, send work in doubt again, and then undo it
+        #[arg(long)]
+        resend: bool,
+        /// Print what the retry would do with each step, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         /// Retry the run although it has been retried before, which may repeat work
         #[arg(long)]
         force: bool,
@@ -323,10 +332,12 @@ impl Runs {
             Self::Reject { id, step } => output.print(&client.reject_step(id, &step, reason).await?, |step| {
                 format!("rejected step {} of run {id}; its state is {}", step.step, step.state.as_str())
             }),
-            Self::Retry { id, from, latest, payload, undo, force, follow } => {
-                let mut request = RetryRequest { force, ..run::retry_request(payload, from, latest)? };
+            Self::Retry { id, from, latest, payload, keep, undo, resend, dry_run, force, follow } => {
+                let mut request = RetryRequest { force, keep, resend, ..run::retry_request(payload, from, latest)? };
                 request.from = if undo { Some(RetryFrom::Undo) } else { request.from };
-                let started = client.retry_run(id, &request, Some(&task::random_key())).await?;
+                let Some(started) = super::recovery::retry(client, (id, &request), dry_run, output).await? else {
+                    return Ok(());
+                };
                 follow
                     .report(client, &started, if undo { RunState::Cancelled } else { RunState::Succeeded }, output)
                     .await

@@ -95,6 +95,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("run follow", ""),
     ("run retry", "r1"),
     ("run retry-now", "r1"),
+    ("run settle", "r1 --made"),
     ("run cancel", "r1"),
     ("run reschedule", "r1 --delay 1h"),
     ("run prioritize", "r1 5"),

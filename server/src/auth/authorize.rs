@@ -157,6 +157,14 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
         Command::Workflow(command) if let WorkflowAction::Retry(RetrySteps { latest: false, .. }) = command.action => {
             check_old_version(view, by, command)
         }
+        // A result goes into the commands and requests of later steps, as a change of the task would.
+        Command::Workflow(command) if matches!(command.action, WorkflowAction::Settle(_)) => {
+            let run = view.run(command.run).map_err(storage_error)?;
+            let spec = run.map(|run| view.spec(run.task, run.version)).transpose().map_err(storage_error)?.flatten();
+            spec.iter()
+                .flat_map(|spec| spec.extra_rights())
+                .try_for_each(|right| principal::check(by, right, Some(&command.namespace)))
+        }
         Command::CreateToken { token, .. } => {
             principal::check_no_escalation(by, &rights(view, &token.grants).map_err(storage_error)?, "token")
         }

@@ -43,12 +43,13 @@ fn check_condition(when: &AlertCondition) -> Result<(), Rejection> {
     };
     match *when {
         AlertCondition::ConsecutiveFailures(0) => Err(invalid(field, "the number of failures must be at least 1")),
-        AlertCondition::Missed(false) | AlertCondition::Problems(false) => {
+        AlertCondition::Missed(false) | AlertCondition::Problems(false) | AlertCondition::Unsettled(false) => {
             Err(invalid(field, "write true; to turn the rule off, silence or delete it"))
         }
-        AlertCondition::ConsecutiveFailures(_) | AlertCondition::Missed(true) | AlertCondition::Problems(true) => {
-            Ok(())
-        }
+        AlertCondition::ConsecutiveFailures(_)
+        | AlertCondition::Missed(true)
+        | AlertCondition::Problems(true)
+        | AlertCondition::Unsettled(true) => Ok(()),
         AlertCondition::FailureRate(rate) if !(Ratio(1)..=Ratio::ONE).contains(&rate.ratio) => {
             Err(limit(format!("{field}.ratio"), "the ratio must be above 0 and at most 1"))
         }
@@ -63,6 +64,7 @@ fn check_condition(when: &AlertCondition) -> Result<(), Rejection> {
         | AlertCondition::QueueAge(span)
         | AlertCondition::Lateness(span)
         | AlertCondition::UnfiredEvents(span)
+        | AlertCondition::ApprovalWaiting(span)
         | AlertCondition::SourceFaults(span)
         | AlertCondition::HookRefusals(span)
         | AlertCondition::NodeDown(span) => check_range(&field, span, Millis(1), limits::ALERT_SPAN_MAX),

@@ -52,6 +52,15 @@ fn check_repeat(field: &str, step: &Step, repeat: &Repeat) -> Result<(), Rejecti
                        step into a child workflow";
         return Err(invalid(field, message));
     }
+    let is_webhook = matches!(step.target, Some(Target::Http(_)));
+    if repeat.while_status.len() > 300
+        || repeat.while_status.iter().any(|status| !is_webhook || !(300..600).contains(status))
+    {
+        return Err(invalid(
+            format!("{field}.while_status"),
+            "this needs an http target, and statuses from 300 to 599",
+        ));
+    }
     if !(1..=limits::STEP_ROUNDS).contains(&repeat.max) {
         return Err(limit(
             format!("{field}.max"),

@@ -128,10 +128,7 @@ impl Matcher {
         let Some((wait, key)) = &delay.unless else { return Ok(None) };
         let (view, namespace, mut withdrawals) =
             (self.view.clone(), self.namespace.clone(), std::mem::take(&mut self.withdrawals));
-        let key_of = |stored: &StoredEvent| {
-            self.key(&mut EventScope { stored, scope: None }, "match", wait.matcher.as_deref()).ok()
-        };
-        let found = withdrawals.find((&view, &namespace), &Wanted { wait, key: *key, sent_from, own, before }, key_of);
+        let found = self.find(&mut withdrawals, &Wanted { wait, key: *key, sent_from, own, before, taken: &[] });
         self.withdrawals = withdrawals;
         Ok(match found? {
             Found::Event(number) => {
@@ -142,8 +139,28 @@ impl Matcher {
                 ))
             }
             Found::TooMany => Some(Match::Error("unless: too many events may have withdrawn this one".to_owned())),
+            Found::Nothing if self.may_have_expired(stored)? => Some(Match::Error(
+                "unless: the message is older than the event window, so its event may have come unnoticed".to_owned(),
+            )),
             Found::Nothing => None,
         })
+    }
+
+    /// Returns whether an event is a rejected message's replay, and events may have expired that were sent after it.
+    fn may_have_expired(&self, stored: &StoredEvent) -> StoreResult<bool> {
+        let Some(late) = stored.late.filter(|late| late.source.is_none()) else { return Ok(false) };
+        let inbox = self.view.inbox(&self.namespace)?;
+        let window = self.view.namespace(&self.namespace)?.map(|row| row.quota()).unwrap_or_default().window();
+        let first = self.view.events(&self.namespace, inbox.kept_from..inbox.next, false).next().transpose()?;
+        let is_old = self.view.time().since(late.sent.0) >= window;
+        Ok(is_old && inbox.kept_from > 0 && first.is_none_or(|(_, first)| first.accepted_at >= late.sent.0))
+    }
+
+    /// Searches the events that were accepted earlier.
+    pub fn find(&mut self, searched: &mut Withdrawals, wanted: &Wanted<'_>) -> StoreResult<Found> {
+        let (view, namespace, matcher) = (self.view.clone(), self.namespace.clone(), wanted.wait.matcher.as_deref());
+        let key_of = |stored: &StoredEvent| self.key(&mut EventScope { stored, scope: None }, "match", matcher).ok();
+        searched.find((&view, &namespace), wanted, key_of)
     }
 
     /// Evaluates a task's triggers for an event that has been matched before.

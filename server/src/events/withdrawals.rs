@@ -1,4 +1,4 @@
-//! Finds the event of an `unless` among those that were accepted before the match that it withdraws.
+//! Finds the event of an `unless`, or of a step, among those that were accepted before the match or the run.
 //!
 //! Sources that catch up deliver in any order, so a payment may be accepted before its order. A replay, too, makes a
 //! match after later events.
@@ -6,21 +6,33 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use campanile_model::{EventKey, EventWait, Late, ListenerId, LogPosition, StoredEvent, Timestamp, patterns_of};
+use campanile_model::{
+    EventKey, EventWait, Inbox, Late, ListenerId, LogPosition, SourceRow, StoredEvent, Timestamp, patterns_of,
+};
 use campanile_store::{StoreResult, View};
+
+/// The longest backlog that is searched for late events. A longer one is taken to have some.
+const SEARCHED_BACKLOG: u64 = 1000;
 
 /// The most events that are remembered.
 const MAX_EVENTS: usize = 1_000_000;
 
 /// What has been read of one namespace's events, so that a backlog of matches reads each event once.
 #[derive(Default)]
-pub struct Withdrawals(BTreeMap<ListenerId, Scanned>);
+pub struct Withdrawals {
+    by_listener: BTreeMap<ListenerId, Scanned>,
+    /// Whether each event is remembered, and not only the last of its key and source.
+    has_every_event: bool,
+}
+
+/// A key, the event's number if each event is remembered, and a source.
+type Slot = (u128, u64, Option<LogPosition>);
 
 #[derive(Default)]
 struct Scanned {
     numbers: Range<u64>,
     /// By key and source, the event that was sent last: when at the latest, its number, and whether that time is exact.
-    latest: BTreeMap<(u128, Option<LogPosition>), (Timestamp, u64, bool)>,
+    latest: BTreeMap<Slot, (Timestamp, u64, bool)>,
 }
 
 /// Describes the events that withdraw a match.
@@ -32,6 +44,8 @@ pub struct Wanted<'w> {
     pub own: (u64, Option<Late>),
     /// Only events below this number.
     pub before: u64,
+    /// Not these events.
+    pub taken: &'w [u64],
 }
 
 pub enum Found {
@@ -43,6 +57,11 @@ pub enum Found {
 }
 
 impl Withdrawals {
+    /// Creates the memory for steps, which take events one by one.
+    pub fn of_every_event() -> Self {
+        Self { has_every_event: true, ..Self::default() }
+    }
+
     /// `key_of` evaluates the wait's `match`.
     pub fn find(
         &mut self,
@@ -50,9 +69,10 @@ impl Withdrawals {
         wanted: &Wanted<'_>,
         mut key_of: impl FnMut(&StoredEvent) -> Option<EventKey>,
     ) -> StoreResult<Found> {
-        let (remembered, before) = (self.0.values().map(|scanned| scanned.latest.len()).sum::<usize>(), wanted.before);
+        let (remembered, before) =
+            (self.by_listener.values().map(|scanned| scanned.latest.len()).sum::<usize>(), wanted.before);
         let fresh = || Scanned { numbers: before..before, ..Scanned::default() };
-        let Scanned { numbers, latest } = self.0.entry(ListenerId::of(wanted.wait)).or_insert_with(fresh);
+        let Scanned { numbers, latest } = self.by_listener.entry(ListenerId::of(wanted.wait)).or_insert_with(fresh);
         let room = MAX_EVENTS.saturating_sub(remembered - latest.len());
         let mut add = |number, stored: &StoredEvent| {
             let is_selected = patterns_of(&stored.event.kind).any(|pattern| pattern == wanted.wait.kind);
@@ -60,7 +80,13 @@ impl Withdrawals {
                 let (earliest, sent_by) =
                     stored.late.map_or((stored.accepted_at, stored.accepted_at), |late| late.sent);
                 let found = (sent_by, number, earliest == sent_by);
-                let entry = latest.entry((key.0, stored.late.and_then(|late| late.source))).or_insert(found);
+                let entry = latest
+                    .entry((
+                        key.0,
+                        if self.has_every_event { number } else { 0 },
+                        stored.late.and_then(|late| late.source),
+                    ))
+                    .or_insert(found);
                 *entry = found.max(*entry);
             }
             latest.len() < room
@@ -87,13 +113,32 @@ impl Withdrawals {
                 Some(Late { sent: (earliest, latest), .. }) => is_exact && earliest == latest && sent_by > latest,
                 None => sent_by >= wanted.sent_from,
             };
-            is_later && number != own && number < before
+            is_later && number != own && number < before && !wanted.taken.contains(&number)
         };
-        let mut of_key = latest.range((wanted.key.0, None)..).take_while(|((key, _), _)| *key == wanted.key.0);
-        Ok(match of_key.find(|((_, source), found)| withdraws(*source, **found)) {
+        let mut of_key = latest.range((wanted.key.0, 0, None)..).take_while(|((key, ..), _)| *key == wanted.key.0);
+        Ok(match of_key.find(|((.., source), found)| withdraws(*source, **found)) {
             Some((_, (_, number, _))) => Found::Event(*number),
             None if has_room => Found::Nothing,
             None => Found::TooMany,
         })
     }
+}
+
+/// Returns whether a source is behind, or whether events that it read while it was may still be unmatched. A source
+/// reads faster than the leader matches.
+pub fn is_catching_up(view: &View, namespace: &str, inbox: Inbox, term: u64) -> StoreResult<bool> {
+    let sources: Vec<(_, _, SourceRow)> = view.all_named(Some(namespace))?;
+    if sources.is_empty() {
+        return Ok(false);
+    }
+    let is_behind = |source: &SourceRow| !source.spec.paused && source.details.caught_up_in != Some(term);
+    if sources.iter().any(|(.., source)| is_behind(source)) || inbox.backlog() > SEARCHED_BACKLOG {
+        return Ok(true);
+    }
+    for row in view.events(namespace, inbox.cursor.event..inbox.next, false) {
+        if row?.1.late.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

@@ -11,7 +11,9 @@ use std::task::Poll;
 use std::time::Instant;
 
 use campanile_model::api::RetryAsked;
-use campanile_model::{BackupTarget, Completion, ExecTarget, HandlerTarget, Json, PublishTarget, RunId, limits};
+use campanile_model::{
+    BackupTarget, Completion, ExecTarget, HandlerTarget, Json, PublishTarget, RunId, limits, unanswered,
+};
 use campanile_runner::{self as runner, End, Program, Rules, Stream};
 use campanile_seam::{Clock, Threads, panic_message, sometimes};
 use futures::FutureExt;
@@ -70,7 +72,7 @@ impl AttemptDeadline {
     /// Returns the completion to report for an attempt that ended because it was asked to stop.
     pub fn stop_completion(&self) -> Completion {
         if self.is_shutdown {
-            return failed("the node shut down before the attempt finished".to_owned(), RetryAsked::Auto);
+            return failed(unanswered::SHUT_DOWN.to_owned(), RetryAsked::Auto);
         }
         // The caller that cancelled the run is waiting for this release.
         Completion::Released
@@ -279,7 +281,7 @@ impl Backends {
             task: claimed.task.clone(),
             attempt: run.attempt,
             token: run.token,
-            occurrence: run.occurrence(),
+            occurrence: run.work_id(),
             scheduled_at: run.scheduled_for(),
             part: run.part(),
             workflow: run.step().map(Into::into),
@@ -372,7 +374,8 @@ async fn lease_expired(mut deadline: watch::Receiver<AttemptDeadline>, clock: Cl
 fn succeeded(output: Option<Json>) -> Completion {
     match output {
         Some(output) if output.len() > limits::OUTPUT_BYTES => {
-            let error = format!("the output has {} bytes, the limit is {}", output.len(), limits::OUTPUT_BYTES);
+            let error =
+                format!("{} {} bytes, the limit is {}", unanswered::LARGE_OUTPUT, output.len(), limits::OUTPUT_BYTES);
             failed(error, RetryAsked::Never)
         }
         output => Completion::Succeeded { output },

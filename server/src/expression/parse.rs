@@ -27,7 +27,7 @@ const TYPES: [&str; 13] = [
 ];
 /// Level 16 has the first three of each.
 const STEP_FIELDS: [&str; 4] = ["output", "state", "error", "items"];
-const RUN_FIELDS: [&str; 6] = ["id", "scheduled_at", "state", "date", "time_zone", "error"];
+const RUN_FIELDS: [&str; 7] = ["id", "scheduled_at", "state", "date", "time_zone", "error", "first_id"];
 /// Bytes of an expression, and of a library's message about it, that an error quotes.
 const QUOTED_BYTES: usize = 300;
 

@@ -63,10 +63,8 @@ impl Preparer {
             return Ok(());
         }
         let restored_until = restored.map_or(Timestamp::MIN, |restored| restored.since.min(time));
-        if !level.has(Rule::ExtendedExpressions)
-            && let Some(field) = crate::definition::field_with_extended_expression(&put.spec)
-        {
-            let message = format!("this expression needs feature level 17, and the cluster is at {level}");
+        if let Some((field, needed)) = crate::definition::field_with_extended_expression(&put.spec, level) {
+            let message = format!("this expression needs feature level {needed}, and the cluster is at {level}");
             return Err(Rejection::new(Code::LevelTooLow, message).with_field(field));
         }
         resolve_task_keys(put, level)?;

@@ -84,7 +84,9 @@ fn consequences(
 ) -> ServiceResult<Advice> {
     let mut advice = Advice::default();
     match change {
-        TaskChange::Updated => advice.warnings.extend(old_runs(view, task)?.into_iter().chain(unfired_warning(task))),
+        TaskChange::Updated => advice
+            .warnings
+            .extend(old_runs(view, task)?.into_iter().chain(unfired_warning(task)).chain(old_unless(view, task)?)),
         TaskChange::Paused => {
             advice.warnings.extend(still_triggered(view, task)?);
             if task.has_triggers() && view.level().has(Rule::KeptMatches) {
@@ -110,6 +112,12 @@ fn consequences(
             advice.fired = Some(task.tally.fired > 0);
             advice.live_runs = view.live_runs_of(task, limits::PAGE_ITEMS)?;
             advice.warnings.extend(still_needed(view, task)?);
+            if let Some((_, run)) = view.next_unsettled(&task.namespace, task.id)?.filter(|(id, _)| *id == task.id) {
+                let message = format!(
+                    "this discards runs that have work in doubt or owe an undo; `campanile run get {run}` shows the oldest"
+                );
+                advice.warnings.push(Warning::new("unsettled", message));
+            }
             let failed = view.task_counts(task)?.failed;
             if failed > 0 {
                 let message = format!(
@@ -226,4 +234,22 @@ fn still_needed(view: &View, deleted: &TaskState) -> ServiceResult<Vec<Warning>>
 
 pub(super) fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Warns if events wait under an `unless` that the task's new version has changed.
+fn old_unless(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>> {
+    let pending = task.details.matches.pending as usize;
+    let waits = |version| -> ServiceResult<Vec<_>> {
+        Ok(view.spec(task.id, version)?.into_iter().flat_map(|spec| spec.triggers).filter_map(|it| it.unless).collect())
+    };
+    if pending == 0 || waits(task.version)? == waits(task.version - 1)? {
+        return Ok(None);
+    }
+    let message = format!(
+        "the old `unless` still holds for {} that came before this change; pause the task until they are due, resume it, and \
+         `campanile event replay {}` then applies the new one",
+        pluralize(pending, "waiting event"),
+        task.display_name()
+    );
+    Ok(Some(Warning::new("old_unless", message)))
 }

@@ -1,7 +1,7 @@
 //! Lists the steps of a namespace that wait for a signal.
 
 use campanile_model::api::{ApprovalView, ParentRun};
-use campanile_model::{Code, Json, Rule, RunId, StepKey, WorkflowRun, limits};
+use campanile_model::{Code, Json, Phase, Rule, RunId, StepKey, WorkflowRun, limits};
 use campanile_seam::knob;
 use campanile_store::{StoreResult, View, approval_position};
 
@@ -61,7 +61,9 @@ fn page(view: &View, namespace: &str, query: &ApprovalQuery) -> ServiceResult<Li
         let parents = parents.collect::<StoreResult<Vec<_>>>()?;
         if query.task.as_ref().is_none_or(|task| parents.iter().chain([&run]).any(|run| run.context.name == *task)) {
             let approval = describe(view, (&run, &parents), step)?;
-            bytes += approval.data.as_ref().map_or(0, Json::len) + approval.prompt.as_ref().map_or(0, String::len);
+            let stale = approval.stale.iter().filter_map(|stale| stale.input.as_ref());
+            bytes += approval.data.iter().chain(stale).map(Json::len).sum::<usize>()
+                + approval.prompt.as_ref().map_or(0, String::len);
             items.push(approval);
         }
     }
@@ -80,9 +82,12 @@ fn describe(view: &View, (run, parents): (&WorkflowRun, &[WorkflowRun]), step: u
     approval.parents = parents.iter().map(|parent| ParentRun::new(parent.context.name.clone(), parent.id)).collect();
     for run in parents.iter().chain([run]) {
         approval.paused |= run.paused;
+        approval.failure =
+            (run.phase == Phase::Steps && run.outcome.is_some()).then(|| run.error.clone()).or(approval.failure);
         approval.not_by.extend(run.context.starters.iter().filter(|_| signal.not_by_starter).cloned());
         approval.rejected_before = earlier_rejection(view, run.id)?.or(approval.rejected_before);
     }
+    approval.stale = crate::workflows::stale::read_behind(view, run, step)?;
     approval.not_by.sort_unstable();
     approval.not_by.dedup();
     Ok(approval)

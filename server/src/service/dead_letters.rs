@@ -1,15 +1,15 @@
-//! Retries finished runs, and lists, replays and purges dead letters: runs that have failed permanently.
+//! Lists, replays and purges dead letters: runs that have failed permanently.
 
-use campanile_model::api::{DeadAnswer, DeadRequest, DeadRun, RunView, Triggered};
+use campanile_model::api::{DeadAnswer, DeadRequest, DeadRun, RunView};
 use campanile_model::{
-    Code, Command, HTTP_QUEUE, Idempotency, Json, Reply, RetryRun, Run, RunContext, RunId, RunSource, StartRun,
-    TaskName, limits, templates,
+    Code, Command, HTTP_QUEUE, Idempotency, Json, Plan, Rejection, Reply, RetryRun, Rule, Run, RunContext, RunId,
+    RunSource, StartRun, TaskName, WorkState, limits, templates,
 };
 use campanile_store::{DeadLetterQuery, Page, RunBlob, View};
 
 use super::admission::check_page_size;
 use super::runs::find_run;
-use super::tasks::{Listed, check_payload, triggered};
+use super::tasks::{Listed, check_payload};
 use super::workers::check_count;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
 use crate::error::unexpected_reply;
@@ -30,35 +30,6 @@ pub struct DeadLetterFilter {
 }
 
 impl Service {
-    /// Starts a finished run again, as a new run.
-    pub async fn retry_run(&self, by: &Principal, retry: RetryRun, force: bool) -> ServiceResult<Triggered> {
-        self.authorize(&op::RETRY_RUN, by, Some(&retry.namespace)).await?;
-        check_payload(retry.payload.as_ref())?;
-        let (namespace, run) = (retry.namespace.clone(), retry.run);
-        match self.write(by, self.retry_command(retry, force)).await {
-            Ok(reply) => triggered(reply, "a retry"),
-            Err(error) => Err(self.add_explanation(by, &namespace, run, error, |state| !state.is_finished()).await),
-        }
-    }
-
-    fn retry_command(&self, retry: RetryRun, force: bool) -> Command {
-        if retry.payload.is_none() && !force {
-            return Command::RetryRun(Box::new(retry));
-        }
-        // A new payload may produce different keys, which the leader must resolve.
-        let RetryRun { namespace, run, payload, idempotency } = retry;
-        let source = if force { RunSource::Forced(run) } else { RunSource::Again(run) };
-        let context = RunContext::default();
-        Command::StartRun(Box::new(StartRun {
-            namespace,
-            what: source,
-            payload,
-            carried: context,
-            idempotency,
-            options: None,
-        }))
-    }
-
     /// Builds the command that replays a dead letter. It starts nothing if another request replays or purges the letter
     /// first.
     fn replay_command(&self, retry: RetryRun) -> Command {
@@ -157,7 +128,10 @@ impl Service {
         for _ in 0..MAX_PAGES {
             let (found, next) =
                 self.dead_letter_page(page(max - processed, after.take()), Consistency::Linearizable).await?;
-            let runs = found.into_iter().map(|run| DeadRun { run: run.id, replayed_as: None, code: None }).collect();
+            let runs = found
+                .into_iter()
+                .map(|run| DeadRun { run: run.id, replayed_as: None, code: None, detail: None })
+                .collect();
             let runs = match self.replay_or_purge_page(by, namespace.clone(), runs, request.clone(), None, replay).await
             {
                 // Earlier pages have been committed, and the caller must be told.
@@ -220,7 +194,7 @@ impl Service {
             match reply {
                 Reply::Run(reply) => run.replayed_as = Some(reply.run),
                 Reply::Deduplicated(_) => run.code = Some(Code::Deduplicated.as_str().to_owned()),
-                Reply::Rejected(rejection) => run.code = Some(rejection.code.as_str().to_owned()),
+                Reply::Rejected(rejection) => refuse(run, rejection),
                 other => return Err(unexpected_reply(&other, "a retry")),
             }
         }
@@ -268,7 +242,7 @@ fn look_up_letters(view: &View, namespace: String, queue: String, mut runs: Vec<
     let mut items = Vec::with_capacity(runs.len());
     for run in runs {
         if view.is_dead_letter(&namespace, &queue, run)? {
-            items.push(DeadRun { run, replayed_as: None, code: None });
+            items.push(DeadRun { run, replayed_as: None, code: None, detail: None });
             continue;
         }
         let (code, replayed_as) = match find_run(view, &namespace, run) {
@@ -277,7 +251,7 @@ fn look_up_letters(view: &View, namespace: String, queue: String, mut runs: Vec<
             Err(ServiceError(rejection)) if rejection.code == Code::RunNotFound => (Code::RunNotFound, None),
             Err(error) => return Err(error),
         };
-        items.push(DeadRun { run, replayed_as, code: Some(code.as_str().to_owned()) });
+        items.push(DeadRun { run, replayed_as, code: Some(code.as_str().to_owned()), detail: None });
     }
     Ok(items)
 }
@@ -297,7 +271,7 @@ fn resolve_duplicates(view: &View, mut runs: Vec<DeadRun>, payload: Option<&Json
     Ok(runs)
 }
 
-/// Predicts a replay's rejections for a dry run: payloads from which the task's current version cannot build its keys.
+/// Predicts a replay's rejections for a dry run: by the plan, or because the task's keys do not fit the payload.
 fn dry_run_replay(view: &View, mut runs: Vec<DeadRun>, payload: Option<&Json>) -> ServiceResult<Vec<DeadRun>> {
     for item in runs.iter_mut().filter(|item| is_pending(item)) {
         let Some(run) = view.run(item.run)? else { continue };
@@ -306,7 +280,7 @@ fn dry_run_replay(view: &View, mut runs: Vec<DeadRun>, payload: Option<&Json>) -
         let own = if payload.is_none() && run.own_payload { view.run_blob(run.id, RunBlob::Payload)? } else { None };
         let name = TaskName { name: task.display_name(), namespace: task.namespace };
         let keys = templates::keys(&spec, &name, payload.or(own.as_ref()), view.level());
-        item.code = keys.err().map(|refused| refused.code.as_str().to_owned());
+        keys.err().into_iter().chain(replay_refusal(view, &run, payload)?).take(1).for_each(|why| refuse(item, why));
     }
     Ok(runs)
 }
@@ -322,4 +296,25 @@ pub fn check_queue(view: &View, namespace: &str, queue: &str) -> ServiceResult<(
         return Err(ServiceError::new(Code::QueueNotFound, format!("there is no queue {queue:?}")));
     }
     Ok(())
+}
+
+fn refuse(letter: &mut DeadRun, rejection: Rejection) {
+    letter.code = Some(rejection.code.as_str().to_owned());
+    letter.detail = (rejection.code == Code::RetryRefused).then_some(rejection.message);
+}
+
+/// Returns why the plan, or the run's chain, would refuse to replay a run.
+pub(super) fn replay_refusal(view: &View, run: &Run, payload: Option<&Json>) -> ServiceResult<Option<Rejection>> {
+    if !view.level().has(Rule::WorkRecords) {
+        return Ok(None);
+    }
+    let mut why = view.chains().objection(run, payload)?;
+    if let Some(task) = view.task(run.task)?.filter(|_| why.is_none() && run.work_state() == WorkState::InDoubt)
+        && let Some(spec) = view.spec(task.id, task.version)?
+        && let Plan::Stop(reason) =
+            view.chains().plan_run(run, &spec, payload.or(view.own_payload(run)?.as_ref()), false)?
+    {
+        why = Some(reason.describe(""));
+    }
+    Ok(why.map(|why| Rejection::new(Code::RetryRefused, why)))
 }

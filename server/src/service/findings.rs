@@ -57,6 +57,8 @@ impl Service {
 
     fn other_findings(&self, view: &View, namespace: &str) -> ServiceResult<Vec<Finding>> {
         let mut findings = stuck::unserved_queues(view, namespace, self.clock.now())?;
+        findings.extend(stuck::unsettled_runs(view, namespace)?);
+        findings.extend(super::permit_cycles::find(view, namespace)?);
         for task in view.backup_tasks()?.into_iter().filter(|task| task.namespace == namespace) {
             findings.extend(
                 stuck::backup_warning(view, &task, self.clock.now())?

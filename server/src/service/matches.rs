@@ -126,6 +126,7 @@ fn plan_replay(view: &View, query: &MatchQuery) -> ServiceResult<(EventAction, u
         let matched = match (matched, withdrawn) {
             (None, _) => Err("the task's triggers do not match it now".to_owned()),
             (Some(Match::Error(error)), _) => Err(text::shorten(error, limits::REASON_BYTES)),
+            (_, Some(Some(Match::Error(error)))) => Err(format!("{error}; force replays it all the same")),
             (_, Some(Some(_))) => {
                 Err("the event of its `unless` has come since; force replays it all the same".to_owned())
             }

@@ -182,6 +182,8 @@ operations! {
     CANCEL_RUNS = new("cancel_runs", "POST", "/v1/namespaces/{ns}/runs:cancel", Permission(Run)).class(Control);
     RETRY_RUNS = new("retry_runs", "POST", "/v1/namespaces/{ns}/runs:retry", Permission(Run));
     RETRY_RUN = new("retry_run", "POST", "/v1/namespaces/{ns}/runs/{id}/retry", Permission(Run));
+    PLAN_RETRY = new("plan_retry", "POST", "/v1/namespaces/{ns}/runs/{id}/retry-plan", Permission(Read));
+    SETTLE_RUN = new("settle_run", "POST", "/v1/namespaces/{ns}/runs/{id}/settle", Permission(Write));
     RETRY_RUN_NOW = new("retry_run_now", "POST", "/v1/namespaces/{ns}/runs/{id}/retry-now", Permission(Run));
     LIST_APPROVALS = new("list_approvals", "GET", "/v1/namespaces/{ns}/approvals", Permission(Read));
     LIST_STEPS = new("list_steps", "GET", "/v1/namespaces/{ns}/runs/{id}/steps", Permission(Read));

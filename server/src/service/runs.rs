@@ -166,7 +166,10 @@ pub fn run_view(view: &View, namespace: &str, id: RunId) -> ServiceResult<RunVie
     };
     let stack = text(run.details.has_stack, RunBlob::Stack)?;
     let output_tail = text(run.details.has_output_tail, RunBlob::OutputTail)?;
-    Ok(RunView { payload, stack, output_tail, ..with_output(view, run, task)? })
+    let left = if run.in_doubt() > 0 || run.owes_undo() { view.chains().workflow(id)? } else { None };
+    let unsettled =
+        left.map(|left| view.chains().unsettled(&left, limits::PAGE_ITEMS_DEFAULT)).transpose()?.unwrap_or_default();
+    Ok(RunView { payload, stack, output_tail, unsettled, ..with_output(view, run, task)? })
 }
 
 /// Returns a run of this namespace, and the name of its task.
@@ -197,7 +200,8 @@ pub(super) fn summary(view: &View, run: Run, task: String) -> ServiceResult<RunV
     let Some(workflow) = workflow else { return Ok(summary) };
     let ending = workflow.outcome.filter(|_| !summary.state.is_finished());
     let (paused, failed_undos) = (workflow.paused, workflow.failed_undos);
-    Ok(RunView { steps: Some(workflow.step_counts()), paused, ending, failed_undos, ..summary })
+    let error = (ending == Some(RunState::Failed)).then(|| workflow.error.clone()).or(summary.error.clone());
+    Ok(RunView { steps: Some(workflow.step_counts()), error, paused, ending, failed_undos, ..summary })
 }
 
 /// Reads a page of child runs. The page ends early if their outputs reach the size limit.

@@ -4,7 +4,8 @@
 
 use campanile_model::api::{RunSelection, SelectedRun};
 use campanile_model::{
-    Code, Command, Rejection, Reply, Run, RunContext, RunSource, RunState, StartRun, TaskName, limits,
+    Code, Command, Rejection, Reply, RetrySteps, Rule, Run, RunContext, RunSource, RunState, StartRun, TaskName,
+    WorkflowAction, limits,
 };
 use campanile_store::{RunFilter, View};
 
@@ -68,9 +69,7 @@ impl Service {
         let dry_run = selection.dry_run;
         let filter = filter_of(namespace.clone(), action, selection, after)?;
         self.barrier(Consistency::Linearizable).await?;
-        let (mut items, next) = self.read(&namespace, move |view| select(view, action, &filter)).await?;
-        let commands: Vec<_> =
-            items.iter().filter(|item| item.code.is_none()).map(|item| action.command(&namespace, item)).collect();
+        let ((mut items, next), commands) = self.read(&namespace, move |view| select(view, action, &filter)).await?;
         if dry_run || commands.is_empty() {
             return Ok((items, next));
         }
@@ -124,7 +123,8 @@ fn filter_of(
     })
 }
 
-fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<Listed<SelectedRun>> {
+/// Returns a page of runs, and a command for each that is not left as it is.
+fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<(Listed<SelectedRun>, Vec<Command>)> {
     check_run_filter(view, filter)?;
     // A misspelt name must not look like a task without such runs.
     if let Some(name) = filter.task.clone() {
@@ -142,15 +142,27 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<L
         let page = view.list_runs(filter)?;
         (page.items.into_iter().map(|(run, _)| run).collect(), page.next)
     };
-    let mut items = Vec::new();
+    let (mut items, mut commands) = (Vec::new(), Vec::new());
     for run in runs {
         if action == RunAction::Cancel || view.awaits_retry(&filter.namespace, &run)? {
             let mut item = SelectedRun::new(run.id);
-            refusal(action, &run).into_iter().for_each(|rejection| leave(&mut item, rejection));
+            let has_failed = run.is_workflow() && run.state == RunState::Failed && view.level().has(Rule::WorkRecords);
+            let was_cancelled = has_failed && view.workflow_run(run.id)?.is_some_and(|state| state.is_cancelled());
+            match refusal(view, action, &run)? {
+                Some(rejection) => leave(&mut item, rejection),
+                None if was_cancelled && filter.states.contains(&RunState::Cancelled) => {
+                    let retry = RetrySteps { latest: true, is_replay: true, ..RetrySteps::default() };
+                    commands.push(super::workflows::command(&filter.namespace, run.id, WorkflowAction::Retry(retry)));
+                }
+                None => {
+                    item.detail = was_cancelled.then(|| "it was cancelled, so only its undos run".to_owned());
+                    commands.push(action.command(&filter.namespace, &item));
+                }
+            }
             items.push(item);
         }
     }
-    Ok((items, next))
+    Ok(((items, next), commands))
 }
 
 /// Returns how many runs one request retries, if that is not all. Copying more payloads would outlast its timeout.
@@ -166,9 +178,13 @@ fn runs_within_bytes(view: &View, namespace: &str, runs: &[Run]) -> ServiceResul
 }
 
 /// Returns why a selected run is left as it is, if it is.
-fn refusal(action: RunAction, run: &Run) -> Option<Rejection> {
-    let message = "running it again would repeat its parts that succeeded; retry it by its id";
-    (action == RunAction::Retry && run.shards().is_some()).then(|| Rejection::new(Code::NoDeadLetter, message))
+fn refusal(view: &View, action: RunAction, run: &Run) -> ServiceResult<Option<Rejection>> {
+    let message = "running it again would repeat its parts that succeeded; retry it by its id, from `failed`";
+    match action {
+        RunAction::Cancel => Ok(None),
+        RunAction::Retry if run.shards().is_some() => Ok(Some(Rejection::new(Code::NoDeadLetter, message))),
+        RunAction::Retry => super::dead_letters::replay_refusal(view, run, None),
+    }
 }
 
 fn leave(item: &mut SelectedRun, rejection: Rejection) {

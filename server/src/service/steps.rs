@@ -3,7 +3,7 @@
 use campanile_model::api::StepView;
 use campanile_model::{
     ActionKind, Code, CompiledStep, Items, Json, Phase, Run, StepCounts, StepKey, StepPart, StepRow, StepStage,
-    StepState, WorkflowRun, limits,
+    StepState, WorkState, WorkflowRun, limits,
 };
 use campanile_seam::knob;
 use campanile_store::View;
@@ -114,13 +114,29 @@ impl<'a> StepReader<'a> {
         if may_have_undo && self.view.step_row(self.run.id, key.own_undo())? != StepRow::default() {
             view.undo = Some(Box::new(self.view(key.own_undo())?));
         }
+        let first_undo = Some(key.own_undo().first_undo()).filter(|_| may_have_undo && self.run.retry.is_some());
+        if let Some(undo) = first_undo
+            && self.view.step_row(self.run.id, undo)? != StepRow::default()
+        {
+            view.undone_first = Some(Box::new(self.view(undo)?));
+        }
         if row.output_size() <= limits::PAGE_BYTES as u64 {
             view.output = self.view.step_output(self.run.id, key, &row)?;
         }
         view.why = Some(self.why(key, &view, &definition, &row)?).filter(|why| !why.is_empty());
         (view.item, view.run, view.kept) = (key.item_index(), row.run, row.kept);
-        (view.started_at, view.finished_at, view.until) = (row.started_at, row.finished_at, row.until);
-        view.outcome_unknown = row.is_unknown && state.has_ended();
+        (view.started_at, view.finished_at, view.until) =
+            (row.started_at, row.finished_at.filter(|_| state.has_ended() || key.is_undo()), row.until);
+        (view.stale, view.work_id) = (row.history.is_stale && state == StepState::Succeeded, row.work.id);
+        if view.stale {
+            view.why = Some("it keeps a result that was made from another input".to_owned());
+        } else if row.history.is_settled && row.items.is_none() {
+            let not = if row.work.state == WorkState::Made { "" } else { "not " };
+            view.why = Some(
+                view.why.into_iter().fold(format!("it was settled as {not}made"), |text, why| format!("{why}; {text}")),
+            );
+        }
+        view.outcome_unknown = (row.is_unknown || row.work.is_in_doubt()) && state.has_ended();
         if view.outcome_unknown {
             view.why = Some(format!("{}; whether it had its effect is unknown", view.why.unwrap_or_default()));
         }
@@ -136,11 +152,13 @@ impl<'a> StepReader<'a> {
         let why = match (view.state, row.stage) {
             (_, StepStage::Ended(_)) if !row.detail.is_empty() => &row.detail,
             (_, StepStage::Waiting) if key.is_undo() => &row.detail,
+            (StepState::Blocked, _) if self.run.retry.is_some() && !self.run.graph.fail_fast => "the retry was stopped",
             (StepState::Blocked, _) => "another step failed, and the workflow has fail_fast",
             (StepState::Cancelled, _) if self.run.only_undoes() && !key.is_undo() => "this run only undoes results",
             (StepState::Cancelled, _) => "the workflow run was stopped",
             (_, StepStage::Ended(_)) => "",
             (_, StepStage::Waiting | StepStage::Evaluated) if self.is_paused => "the workflow run is paused",
+            (_, StepStage::Waiting) if self.run.recovery.undoes_first => "the undos of earlier results come first",
             (_, StepStage::Waiting) if self.run.token.is_none() => "the workflow run has not started",
             (_, StepStage::Evaluated | StepStage::Items) if self.run.held_back.contains(key.step) => NO_ROOM,
             (_, StepStage::Items)
@@ -160,6 +178,9 @@ impl<'a> StepReader<'a> {
             (_, StepStage::Evaluating | StepStage::Evaluated) => "its expressions are being evaluated",
             (_, StepStage::Sleeping) => "it sleeps",
             (_, StepStage::AwaitingSignal) => "it waits for a signal",
+            (_, StepStage::AwaitingEvent(_)) if row.finished_at.is_some() => {
+                "its time is up, and it waits for sources to catch up"
+            }
             (_, StepStage::AwaitingEvent(_)) => {
                 let kind = definition.event().map_or("", |event| &event.kind);
                 return Ok(format!("it waits for an event of type {kind}"));

@@ -3,8 +3,8 @@
 
 use campanile_model::api::{Finding, Warning};
 use campanile_model::{
-    Labels, Millis, NODE_LABEL, NodeId, NodeInfo, QueueStage, RunState, TaskState, TaskStatus, Timestamp, labels_match,
-    limits, node_labels, parse_private_queue,
+    Labels, Millis, NODE_LABEL, NodeId, NodeInfo, QueueStage, RunState, TaskId, TaskState, TaskStatus, Timestamp,
+    labels_match, limits, node_labels, parse_private_queue,
 };
 use campanile_store::View;
 
@@ -118,4 +118,24 @@ fn failed_backup(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>
     let Some((run, ..)) = last else { return Ok(None) };
     let error = view.run(run)?.and_then(|mut run| run.attempts.pop()).map(|attempt| attempt.error).unwrap_or_default();
     Ok(Some(Warning::new("backup_failed", format!("its latest backup, run {run}, failed: {error}"))))
+}
+
+/// Names the oldest run of each task that has work in doubt or owes an undo, for the first tasks that have one.
+pub(super) fn unsettled_runs(view: &View, namespace: &str) -> ServiceResult<Vec<Finding>> {
+    let (mut findings, mut from) = (Vec::new(), TaskId::default());
+    while let Some((task, run)) =
+        view.next_unsettled(namespace, from)?.filter(|_| findings.len() < limits::PAGE_ITEMS_DEFAULT)
+    {
+        from = TaskId(task.0 + 1);
+        if let Some((task, run)) =
+            view.task(task)?.filter(|task| task.status != TaskStatus::Deleted).zip(view.run(run)?)
+        {
+            findings.push(Finding::new(
+                "task",
+                task.display_name(),
+                Warning::new("unsettled", run.describe_unsettled()),
+            ));
+        }
+    }
+    Ok(findings)
 }

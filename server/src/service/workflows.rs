@@ -1,23 +1,15 @@
-//! Operations on workflow runs: list their steps, signal or reject a step, pause, resume, cancel by force, and retry from steps.
+//! Operations on workflow runs: list their steps, signal or reject a step, pause, resume, and cancel by force.
 
-use std::time::Duration;
-
-use campanile_model::api::{RetryFrom, RetryRequest, RetryVersion, RunView, SignalRequest, StepView, Triggered};
-use campanile_model::{
-    Code, Command, Idempotency, Json, Phase, RetryRun, RetrySteps, RunId, StepKey, WorkflowAction, WorkflowCommand,
-    limits, text,
-};
+use campanile_model::api::{RunView, SignalRequest, StepView};
+use campanile_model::{Code, Command, Json, RunId, StepKey, WorkflowAction, WorkflowCommand, limits, text};
 
 use super::admission::check_page_size;
 use super::runs::find_run;
 use super::steps::{StepQuery, StepReader};
-use super::tasks::{Listed, check_payload, triggered};
+use super::tasks::Listed;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 
-/// How long the response to a retry waits until the results that it keeps are counted.
-const KEEPING_TIMEOUT: Duration = Duration::from_secs(10);
-
-fn command(namespace: &str, run: RunId, action: WorkflowAction) -> Command {
+pub(super) fn command(namespace: &str, run: RunId, action: WorkflowAction) -> Command {
     Command::Workflow(Box::new(WorkflowCommand { namespace: namespace.to_owned(), run, action }))
 }
 
@@ -78,10 +70,7 @@ impl Service {
                 format!("the comment has {} bytes, the limit is {}", comment.len(), limits::APPROVAL_TEXT_BYTES);
             return Err(ServiceError::field(Code::LimitExceeded, "comment", message));
         }
-        if let Some(length) = output.as_ref().map(Json::len).filter(|length| *length > limits::OUTPUT_BYTES) {
-            let message = format!("the output has {length} bytes, the limit is {}", limits::OUTPUT_BYTES);
-            return Err(ServiceError::field(Code::LimitExceeded, "output", message));
-        }
+        check_output(output.as_ref())?;
         let action = if comment.is_empty() {
             WorkflowAction::Signal { step: step.clone(), output }
         } else {
@@ -142,62 +131,10 @@ impl Service {
         self.write(by, command(namespace, run, WorkflowAction::ForceCancel)).await?;
         self.cancelled_run(by, namespace, run).await
     }
+}
 
-    /// Retries a finished run: as a whole or, for a workflow run with `from`, keeping the results of the other steps.
-    pub async fn retry(
-        &self,
-        by: &Principal,
-        namespace: String,
-        run: RunId,
-        request: RetryRequest,
-        idempotency: Option<Idempotency>,
-    ) -> ServiceResult<Triggered> {
-        let RetryRequest { payload, from, version, force } = request;
-        let only_undoes = from == Some(RetryFrom::Undo);
-        if only_undoes && payload.is_some() {
-            return Err(ServiceError::field(
-                Code::InvalidField,
-                "payload",
-                "the undos of a run need the payload that it had",
-            ));
-        }
-        let from = match from {
-            None if version == Some(RetryVersion::Same) => {
-                let message = "version `same` needs `from`; without it, a retry runs the current version";
-                return Err(ServiceError::field(Code::InvalidField, "version", message));
-            }
-            None => return self.retry_run(by, RetryRun { namespace, run, payload, idempotency }, force).await,
-            Some(RetryFrom::Steps(steps)) => steps,
-            Some(_) => Vec::new(),
-        };
-        self.authorize(&op::RETRY_RUN, by, Some(&namespace)).await?;
-        check_payload(payload.as_ref())?;
-        super::workers::check_count("from", from.len(), limits::WORKFLOW_STEPS)?;
-        let retry = RetrySteps {
-            from,
-            latest: version == Some(RetryVersion::Latest),
-            payload,
-            idempotency,
-            force,
-            only_undoes,
-        };
-        let started =
-            triggered(self.write(by, command(&namespace, run, WorkflowAction::Retry(retry))).await?, "a retry")?;
-        let kept = campanile_seam::timeout(KEEPING_TIMEOUT, self.kept_steps(started.run)).await;
-        Ok(Triggered { kept: kept.flatten().filter(|_| !started.deduplicated), ..started })
-    }
-
-    /// Waits until a retry has copied the results that it keeps, which takes several log entries for a large workflow,
-    /// and returns their number.
-    async fn kept_steps(&self, run: RunId) -> Option<u32> {
-        self.barrier(Consistency::Linearizable).await.ok()?;
-        loop {
-            let view = self.view();
-            let workflow = view.workflow_run(run).ok()??;
-            if workflow.phase != Phase::Keeping {
-                return Some(workflow.kept);
-            }
-            self.replica.wait_applied(view.index() + 1, KEEPING_TIMEOUT).await.then_some(())?;
-        }
-    }
+pub(super) fn check_output(output: Option<&Json>) -> ServiceResult<()> {
+    let Some(length) = output.map(Json::len).filter(|length| *length > limits::OUTPUT_BYTES) else { return Ok(()) };
+    let message = format!("the output has {length} bytes, the limit is {}", limits::OUTPUT_BYTES);
+    Err(ServiceError::field(Code::LimitExceeded, "output", message))
 }

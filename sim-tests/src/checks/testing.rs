@@ -165,6 +165,11 @@ pub fn view(row: &RunRow) -> RunView {
     RunView {
         returns: 0,
         failed_undos: 0,
+        work_id: None,
+        in_doubt: 0,
+        undo_owed: false,
+        unsettled: Vec::new(),
+        settled_as_made: false,
         retried_as: None,
         delayed: false,
         labels: Default::default(),

@@ -114,7 +114,7 @@ fn accepted_request(command: &Command, reply: &Reply) -> Option<WorkflowEvent> {
             }
             (WorkflowAction::Retry(retry), Reply::Run(new)) => (new.run, RunRequest::Retry { from: retry.from }),
             (WorkflowAction::Reject { step, .. }, _) => (command.run, RunRequest::Reject { step }),
-            (WorkflowAction::Retry(_), _) => return None,
+            (WorkflowAction::Retry(_) | WorkflowAction::Settle(_), _) => return None,
         },
         _ => return None,
     };

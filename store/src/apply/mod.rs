@@ -122,9 +122,8 @@ impl CachedNamespace {
     }
 }
 
-impl PendingBatch {
-    fn load(database: Arc<Database>) -> StoreResult<Self> {
-        let (read, partition) = (database.engine(), database.partition);
+impl StateCache {
+    fn load(read: &dyn crate::engine::Read, partition: campanile_model::Partition) -> StoreResult<Self> {
         let globals = schema::globals(read, partition)?;
         let mut namespaces = BTreeMap::new();
         for (name, row) in schema::namespaces(read, &globals)? {
@@ -132,7 +131,7 @@ impl PendingBatch {
             let inbox = schema::inbox(read, InboxKey { partition, namespace: &name })?;
             namespaces.insert(name, CachedNamespace::new(row, false, run_keys, inbox));
         }
-        let cached = StateCache {
+        Ok(Self {
             globals,
             namespaces,
             shards: schema::shards(read, partition)?,
@@ -146,9 +145,23 @@ impl PendingBatch {
             audit_counts: schema::audit_counts(read, partition)?,
             changed_audit_buckets: BTreeSet::new(),
             keys_expired_until: Timestamp::MIN,
-        };
+        })
+    }
+}
+
+/// Returns the reply that a command would get as the next entry after a view. Changes nothing.
+pub fn dry_run(view: &crate::View, command: &campanile_model::Command) -> StoreResult<Reply> {
+    let state = (view.read(), view.partition());
+    let (mut cached, mut overlay) = (StateCache::load(state.0, state.1)?, Overlay::new(view.level()));
+    Apply::new(state, &mut overlay, &mut cached, &mut Vec::new(), view.index() + 1, view.time()).command(command)
+}
+
+impl PendingBatch {
+    fn load(database: Arc<Database>) -> StoreResult<Self> {
+        let (read, partition) = (database.engine(), database.partition);
+        let cached = StateCache::load(read, partition)?;
         let committed = schema::applied_position(read, partition)?.map(|position| position.index);
-        let (overlay, effects) = (Overlay::new(globals.level), Vec::new());
+        let (overlay, effects) = (Overlay::new(cached.globals.level), Vec::new());
         Ok(Self {
             recent: RecentRows::new(database.clone()),
             database,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    AttemptResult, Chain, Evaluation, Gap, Json, RetrySource, Run, RunId, RunState, StepKey, StepState, Timestamp,
-    Token,
+    AttemptResult, Chain, Evaluation, Gap, Json, Late, OccurrenceId, RetryOptions, RetrySource, Run, RunId, RunState,
+    StepKey, StepState, Timestamp, Token, WorkState,
 };
 
 use crate::engine::Read;
@@ -45,6 +45,8 @@ pub(crate) enum Notice {
         data: Json,
     },
     Evaluated(Evaluation),
+    /// A caller has retried a run below this one by itself, and that retry has ended.
+    RetriedAlone,
 }
 
 /// How a workflow run differs from a new root run.
@@ -59,6 +61,10 @@ pub(crate) struct WorkflowStart {
     pub events_taken: Vec<u64>,
     /// For a retry: what the caller decides. The rest follows from the retried run.
     pub chain: Chain,
+    /// See [`campanile_model::Recovery`].
+    pub options: RetryOptions,
+    pub newest_before: Option<RunId>,
+    pub late: Option<(u64, Late)>,
 }
 
 /// What a step takes from a finished run.
@@ -69,23 +75,32 @@ pub(crate) struct RunResult {
     pub detail: String,
     pub output: Option<Json>,
     pub is_workflow: bool,
-    /// See [`campanile_model::StepRow::is_unknown`].
+    /// What a workflow run from below level 18 takes for [`WorkState::InDoubt`].
     pub is_unknown: bool,
+    pub work_id: OccurrenceId,
+    pub work_state: WorkState,
+    pub has_made_parts: bool,
+    /// The status of the last attempt.
+    pub status: Option<i32>,
 }
 
 impl RunResult {
     pub fn of(read: &dyn Read, run: &Run) -> StoreResult<Self> {
-        let is_workflow = run.is_workflow();
+        let success = Self {
+            run: run.id,
+            state: StepState::Succeeded,
+            detail: String::new(),
+            output: None,
+            is_workflow: run.is_workflow(),
+            is_unknown: false,
+            work_id: run.work_id(),
+            work_state: run.work_state(),
+            has_made_parts: run.parts().is_some_and(|parts| parts.succeeded > 0),
+            status: run.attempts.last().and_then(|last| last.status),
+        };
         if run.state == RunState::Succeeded {
             let output = if run.may_have_output() { schema::run_blob(read, run.id, RunBlob::Output)? } else { None };
-            return Ok(Self {
-                run: run.id,
-                state: StepState::Succeeded,
-                detail: String::new(),
-                output,
-                is_workflow,
-                is_unknown: false,
-            });
+            return Ok(Self { output, ..success });
         }
         let is_cancelled = run.state == RunState::Cancelled;
         let detail = match (run.no_attempt_reason(), run.attempts.last()) {
@@ -98,14 +113,7 @@ impl RunResult {
             _ => "its run failed",
         };
         let state = if is_cancelled { StepState::Cancelled } else { StepState::Failed };
-        Ok(Self {
-            run: run.id,
-            state,
-            detail: detail.to_owned(),
-            output: None,
-            is_workflow,
-            is_unknown: is_unknown(run),
-        })
+        Ok(Self { state, detail: detail.to_owned(), is_unknown: is_unknown(run), ..success })
     }
 }
 

@@ -43,6 +43,7 @@ mod tests;
 mod timers;
 mod token_replacements;
 mod triggers;
+mod unsettled;
 mod wait_queues;
 mod waits;
 mod workers;
@@ -79,6 +80,7 @@ pub use tasks::*;
 pub use timers::*;
 pub use token_replacements::*;
 pub use triggers::*;
+pub use unsettled::*;
 pub use wait_queues::*;
 pub(crate) use waits::*;
 pub use workers::*;
@@ -86,7 +88,7 @@ pub use workers::*;
 use crate::engine::Family;
 
 /// Every family of the state database, in the order in which the digest reads them.
-pub const FAMILIES: [Family; 30] = [
+pub const FAMILIES: [Family; 31] = [
     META,
     NAMES,
     TASKS,
@@ -117,4 +119,5 @@ pub const FAMILIES: [Family; 30] = [
     RUN_LABELS,
     BACKUP_TASKS,
     APPROVALS,
+    UNSETTLED,
 ];

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `steps`: 0 | `WorkflowRun` |
 //! | `steps`: 1, step, part | `StepRow` |
-//! | `steps`: 2 or 3, step, part | see [`StepValue`] |
+//! | `steps`: 2, 3 or 8, step, part | see [`StepValue`] |
 //! | `steps`: 4, time, step, part | empty: a sleep ends or a wait times out |
 //! | `steps`: 5, workflow's `RunId`, step, part | empty: that step was deduplicated, and waits for this run |
 //! | `steps`: 6, hash of an item, step, part | empty: the carried item has this value (level 17) |
@@ -14,7 +14,7 @@
 
 use std::ops::Bound;
 
-use campanile_model::{EventKey, Json, RunId, StepKey, StepPart, StepRow, Timestamp, WorkflowRun};
+use campanile_model::{EventKey, Json, RunId, StepKey, StepPart, StepRow, StepState, Timestamp, WorkflowRun};
 
 use super::keys::{decode_instant, encode_instant};
 use super::rows::{bad_key, decode, get, get_json, put, put_json};
@@ -43,6 +43,8 @@ pub enum StepValue {
     /// The payload of a step or item that has not started yet, or that takes a signal. For a step with `for_each`, the
     /// list of its items, and for a carried item its value.
     Input = 3,
+    /// The input of work that is in doubt, unless it is a payload of the workflow (level 18).
+    Sent = 8,
 }
 
 fn encode_step(key: StepKey) -> [u8; 8] {
@@ -197,6 +199,8 @@ pub(crate) struct RemovableRow {
     pub owned_run: Option<RunId>,
     /// The child workflow's run that stays as long as the row does.
     pub held_run: Option<RunId>,
+    /// For a step or an item that has failed: the step, and the run of its task.
+    pub failed_run: Option<(u32, RunId)>,
 }
 
 /// Returns at most `max` of the rows of a workflow run's steps.
@@ -204,9 +208,12 @@ pub(crate) fn removable_step_rows(read: &dyn Read, run: RunId, max: usize) -> St
     let removable = |(key, value): (Vec<u8>, Vec<u8>)| {
         let row: Option<StepRow> = is_step_row_key(&key).then(|| decode(&value)).transpose()?;
         let held_run = row.as_ref().and_then(|row| row.record.latest.filter(|_| row.record.holds_latest));
-        Ok(RemovableRow { key, held_run, owned_run: row.and_then(|row| row.run.filter(|_| row.owns_run)) })
+        let failed = row.as_ref().filter(|row| row.stage.state() == StepState::Failed && !row.record.is_shared);
+        let step = key.last_chunk().map(|step| decode_step(*step).step);
+        let failed_run = step.zip(failed.and_then(|row| row.record.latest));
+        Ok(RemovableRow { key, held_run, failed_run, owned_run: row.and_then(|row| row.run.filter(|_| row.owns_run)) })
     };
-    scan(read, run, &key(run, ROW, &[]), PAYLOAD).take(max).map(|row| removable(row?)).collect()
+    scan(read, run, &key(run, ROW, &[]), StepValue::Sent as u8).take(max).map(|row| removable(row?)).collect()
 }
 
 /// Adds a run to `evaluations`, or removes it.

@@ -109,7 +109,7 @@ impl View {
             older_runs = older_runs.saturating_sub(is_fired.into());
             let is_live = run.as_ref().is_some_and(|run| !run.state.is_finished());
             let is_kept = run.as_ref().map_or(Ok(false), |run| self.is_kept_failure(run, task, now))?;
-            let is_held = run.as_ref().map_or(Ok(false), |run| self.is_held_child(run))?;
+            let is_held = run.as_ref().map_or(Ok(false), |run| self.is_held_workflow(run))?;
             let is_counted = match run.as_ref().filter(|run| run.details.is_counted) {
                 Some(run) => (is_live && run.counts_while_live()) || self.is_open_failure(run, task)?,
                 None => false,
@@ -136,9 +136,11 @@ impl View {
         dead_letters::is_kept(self.read(), (run, task), now, retention_of)
     }
 
-    /// Returns whether a run is a child workflow's that its parent may still undo or continue.
-    fn is_held_child(&self, run: &Run) -> StoreResult<bool> {
-        Ok(run.is_workflow() && self.workflow_run(run.id)?.is_some_and(|workflow| workflow.holders > 0))
+    /// Returns whether the parent or a retry of a workflow run may still undo or continue it.
+    fn is_held_workflow(&self, run: &Run) -> StoreResult<bool> {
+        Ok(run.is_workflow()
+            && (self.workflow_run(run.id)?.is_some_and(|workflow| workflow.holders > 0)
+                || self.chains().is_needed_for_undos(run)?))
     }
 
     fn is_open_failure(&self, run: &Run, task: &TaskState) -> StoreResult<bool> {

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use campanile_model::{
-    CompiledStep, DefinitionKey, Edges, Json, Run, RunId, StepKey, StepPart, StepRow, StepState, TaskSpec, TaskState,
-    WorkflowRun,
+    CompiledStep, DefinitionKey, Edges, GraphHeader, Json, Run, RunId, StepKey, StepPart, StepRow, StepState, TaskId,
+    TaskSpec, TaskState, WorkflowRun,
 };
 
 use super::View;
@@ -13,6 +13,29 @@ use crate::lookups;
 use crate::schema::{self, StepValue};
 
 impl View {
+    pub fn chains(&self) -> crate::Chains<'_> {
+        crate::Chains(self.read())
+    }
+
+    /// Returns the first task from `from` on that has a run with work in doubt or an owed undo, and the oldest such run.
+    pub fn next_unsettled(&self, namespace: &str, from: TaskId) -> StoreResult<Option<(TaskId, RunId)>> {
+        schema::next_unsettled(self.read(), (self.partition(), namespace), from)
+    }
+
+    pub fn graph_header(&self, task: TaskId, version: u32) -> StoreResult<GraphHeader> {
+        schema::graph_header(self.read(), (task, version))
+    }
+
+    /// Reads the copy that a run has of the payload of an earlier run of its chain.
+    pub fn earlier_payload(&self, run: RunId, earlier: RunId) -> StoreResult<Option<Json>> {
+        schema::earlier_payload(self.read(), run, earlier)
+    }
+
+    /// Reads the row of the first item with this value that a step has taken over from an earlier run.
+    pub fn carried_row(&self, run: RunId, step: u32, item: &Json) -> StoreResult<Option<StepRow>> {
+        schema::carried_item(self.read(), run, step, item)?.map(|key| self.step_row(run, key)).transpose()
+    }
+
     /// Reads the definition that a run is executed by: its task's version or, for a step, the step's.
     pub fn run_spec(&self, run: &Run) -> StoreResult<Option<TaskSpec>> {
         lookups::run_spec(self.read(), run.definition_key())

@@ -64,8 +64,8 @@ fn row(run: &RunView, clocks: &Clocks) -> Vec<String> {
     let clock = clocks.of(&task);
     vec![
         run.id.to_string(),
-        task,
-        if run.delayed { "pending (delayed)" } else { run.state.as_str() }.into(),
+        crate::commands::steps::task_with_parent(run),
+        if run.delayed { "pending (delayed)".into() } else { crate::commands::steps::state_with_doubt(run) },
         clock.local(run.scheduled_at),
         origin(run),
         run.attempt.to_string(),

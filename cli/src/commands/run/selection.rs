@@ -65,9 +65,9 @@ pub struct Selection {
     /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
-    /// List the runs and change nothing
-    #[arg(long, conflicts_with = "id")]
-    dry_run: bool,
+    /// List the runs, or print the plan for the retry of one run, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -39,6 +39,15 @@ impl Approvals {
         for approval in &approvals {
             let warning = |why| format!("warning: {} was rejected before: {why}", approval.run);
             approval.rejected_before.iter().for_each(|why| output.note(&warning(why)));
+            let run = approval.run;
+            approval
+                .failure
+                .iter()
+                .for_each(|why| output.note(&format!("warning: {run} fails whatever the answer is: {why}")));
+            for stale in &approval.stale {
+                let input = stale.input.as_ref().map_or("another input", |input| input.as_str());
+                output.note(&format!("warning: {run} uses the result that step {} made from {input}", stale.step));
+            }
         }
         let row = |approval: &ApprovalView| {
             vec![

@@ -73,7 +73,7 @@ pub struct RunView {
     /// The end of the log of the latest failed attempt that had one. Present only in responses for a single run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output_tail: Option<String>,
-    /// Why the run ended without an attempt. The errors of attempts are in `attempts`.
+    /// Why the run ended without an attempt, or why a live workflow run is going to fail. The errors of attempts are in `attempts`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The finished run that this run retries.
@@ -115,6 +115,21 @@ pub struct RunView {
     /// For a workflow run: how many undos have failed, also in its child workflows.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failed_undos: u32,
+    /// The id that the target receives, if it is not `occurrence_id`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub work_id: Option<OccurrenceId>,
+    /// For a finished run that has no retry: how many pieces of its work may have had their effect.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub in_doubt: u32,
+    /// For a finished workflow run that has no retry: an undo has failed, or never ran.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undo_owed: bool,
+    /// The first 100 of those pieces and undos of a workflow run. Present only in responses for a single run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsettled: Vec<super::recovery::UnsettledWork>,
+    /// The run did not succeed, but a person has settled its work as made.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub settled_as_made: bool,
     /// The workflow step that started the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workflow: Option<super::workflows::StepContext>,
@@ -168,6 +183,11 @@ impl RunView {
             paused: false,
             ending: None,
             failed_undos: 0,
+            work_id: run.details.work_id,
+            in_doubt: run.in_doubt(),
+            undo_owed: run.owes_undo(),
+            unsettled: Vec::new(),
+            settled_as_made: run.details.work_state == Some(crate::WorkState::Made),
             retried_as: run.details.retried_as,
             workflow: run.step().map(Into::into),
             event: run.event().cloned(),
@@ -300,6 +320,9 @@ pub struct Triggered {
     /// With `wait` and the `read` permission: why the run did not succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// For a retry: the results that it keeps from another input, or drops.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<super::tasks::Warning>,
 }
 
 impl Triggered {
@@ -313,6 +336,7 @@ impl Triggered {
             state: None,
             output: None,
             error: None,
+            warnings: Vec::new(),
         }
     }
 }

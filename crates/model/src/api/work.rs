@@ -448,7 +448,7 @@ pub struct RetryRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<Json>,
     /// For a workflow run: the steps that run again. Without it, a run that did not succeed continues in the current
-    /// version, and one that succeeded runs again as a whole.
+    /// version, and one that succeeded runs again as a whole. For a fan-out, `"failed"` runs only its failed parts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<super::workflows::RetryFrom>,
     /// With `from`: the version of the workflow to use. Default: `same`.
@@ -458,6 +458,13 @@ pub struct RetryRequest {
     /// a workflow again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// For a workflow run: the steps whose results are accepted although their input has changed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub keep: Vec<String>,
+    /// For a workflow run: sends work in doubt again even if it is `at_most_once`. With `from: "undo"`, sends the work
+    /// in doubt that has an undo again, and then undoes it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub resend: bool,
 }
 
 /// A [`super::JobRequest`] that has only a payload.
@@ -523,6 +530,9 @@ pub struct DeadRun {
     /// The error code, if the dead letter was not processed or, in a dry run, would not be.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
+    /// The message that goes with `retry_refused`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
 }
 
 /// A worker and its status.

@@ -107,6 +107,12 @@ pub struct StepView {
     /// The result was copied from the run that this run retries.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub kept: bool,
+    /// That result was made from another input than the step would get now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stale: bool,
+    /// The id that the step's target has received.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub work_id: Option<crate::OccurrenceId>,
     /// The step did not succeed, but an attempt gave no answer and may have had its effect.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outcome_unknown: bool,
@@ -117,6 +123,10 @@ pub struct StepView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(no_recursion))]
     pub undo: Option<Box<StepView>>,
+    /// The undo of its earlier result, which a retry has finished before its steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(no_recursion))]
+    pub undone_first: Option<Box<StepView>>,
 }
 
 impl StepView {
@@ -146,6 +156,9 @@ impl StepView {
             outcome_unknown: false,
             rounds: None,
             undo: None,
+            undone_first: None,
+            stale: false,
+            work_id: None,
         }
     }
 }
@@ -213,6 +226,12 @@ pub struct ApprovalView {
     /// The run or one above it retries a run that a person has rejected. This says which, who and why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejected_before: Option<String>,
+    /// Why the run, or one above it, is going to fail whatever the answer is. A rejection lets its undos begin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// The results from another input that the step, or one behind it, reads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stale: Vec<super::recovery::StaleResult>,
 }
 
 /// A workflow run that has started a child workflow.

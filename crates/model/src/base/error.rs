@@ -97,6 +97,8 @@ pub enum Code {
     DumpNotFound,
     PluginNotFound,
     AlreadyRetried,
+    /// The retry could double work, or keep a result that no longer holds.
+    RetryRefused,
 }
 
 impl Code {

@@ -400,6 +400,8 @@ pub const FIRST_REJECTS: u32 = 20;
 pub const REJECTS_IN_A_ROW: u32 = 100;
 /// How long a due match with `unless` waits for the sources to catch up.
 pub const SOURCE_CATCH_UP: Millis = Millis::from_mins(5);
+/// Up to this many events stay beyond their window while a source is behind, or a run that it fired late may need them.
+pub const EVENTS_KEPT_FOR_LATE: u64 = 100_000;
 /// How long an MQTT broker keeps the session of a source that no node reads.
 pub const SESSION_KEPT: Millis = Millis::from_days(30);
 

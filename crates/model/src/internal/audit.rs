@@ -101,6 +101,13 @@ impl Command {
                         ("signal_step", Run, namespace, format!("{run}/{step}"))
                     }
                     WorkflowAction::Reject { step, .. } => ("reject_step", Run, namespace, format!("{run}/{step}")),
+                    WorkflowAction::Settle(settle) => {
+                        let step = settle.step.as_ref().map(|step| format!("/{step}")).unwrap_or_default();
+                        let item = settle.item.map(|item| format!("[{item}]")).unwrap_or_default();
+                        let undo = if settle.undo { " undo" } else { "" };
+                        let not = if settle.made { "" } else { "not " };
+                        ("settle_run", Write, namespace, format!("{run}{step}{item}{undo} as {not}made"))
+                    }
                     WorkflowAction::Retry(_) => ("retry_run", Run, namespace, run.to_string()),
                 }
             }

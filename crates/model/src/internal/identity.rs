@@ -71,6 +71,16 @@ pub enum WorkCause<'a> {
         created_at: Timestamp,
         at: Timestamp,
     },
+    /// `of` is the id of the work that is undone.
+    Undo {
+        of: OccurrenceId,
+    },
+    /// See [`crate::StoredEvent::delivery`].
+    Delivery {
+        source: &'a str,
+        id: &'a str,
+        delivery: u128,
+    },
 }
 
 impl WorkCause<'_> {

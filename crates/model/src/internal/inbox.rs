@@ -46,6 +46,8 @@ pub struct Inbox {
     pub orphans_from: Option<(crate::api::MatchState, MatchId)>,
     /// The latest event for which the `match` of a wait raised an error.
     pub match_failed: Option<u64>,
+    /// The workflow runs that a late event has fired, and whose steps may still look for events before it.
+    pub late_runs: u64,
 }
 
 /// Counts rows that are ordered by a time.
@@ -69,7 +71,7 @@ impl TimedRows {
 
 extended_layout! {
     Inbox, [next, cursor, kept_from, sent, own, pending, next_due, indexed, indexed_own, revision, retired_from, dropped],
-    [restored_from, first_restored_from, waiting, unfired, hook_ids, orphans_from, match_failed]
+    [restored_from, first_restored_from, waiting, unfired, hook_ids, orphans_from, match_failed], [late_runs]
 }
 
 /// How far the numbers that readers see jump with each restore. The old cluster may have gone on after the backup.
@@ -133,6 +135,8 @@ pub struct StoredEvent {
     /// Whether its matches wait while the quota of runs is full. A source's do, because its message was taken.
     pub may_wait: bool,
     pub late: Option<Late>,
+    /// A hash that is the same whenever a stream or a hook delivers this event, and differs if its id is used again.
+    pub delivery: Option<u128>,
 }
 
 /// Describes an event that may have been sent long before it was accepted, because its source was catching up.
@@ -148,7 +152,7 @@ impl StoredEvent {
     /// Creates an event that came from outside.
     pub fn new(event: CloudEvent, accepted_at: Timestamp) -> Self {
         let (starters, chain) = Default::default();
-        Self { event, accepted_at, depth: 0, starters, about: None, chain, may_wait: false, late: None }
+        Self { event, accepted_at, depth: 0, starters, about: None, chain, may_wait: false, late: None, delivery: None }
     }
 
     /// Returns what makes the event's runs the same work as others. `window` is that of its namespace.
@@ -157,6 +161,7 @@ impl StoredEvent {
         match (self.about, attributes.get("time")) {
             (Some(about), _) => WorkCause::OwnEvent { kind, about },
             (None, Some(time)) => WorkCause::Event { source, id, time: time.as_str() },
+            (None, None) if let Some(delivery) = self.delivery => WorkCause::Delivery { source, id, delivery },
             (None, None) => {
                 let period = self.accepted_at.as_millis().unsigned_abs() / window.0.max(1);
                 WorkCause::UntimedEvent { source, id, window, period }
@@ -165,7 +170,7 @@ impl StoredEvent {
     }
 }
 
-extended_layout! { StoredEvent, [event, accepted_at, depth], [starters, about, chain, may_wait, late] }
+extended_layout! { StoredEvent, [event, accepted_at, depth], [starters, about, chain, may_wait, late], [delivery] }
 
 impl Versioned for StoredEvent {
     const NAME: &'static str = "event";

@@ -40,7 +40,7 @@ impl Due {
 }
 
 /// The fields that a [`Run`] has from level 17 on.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunDetails {
     /// Whether [`TaskCounts`] may count the run. It does not count a one-time task's scheduled run.
     pub is_counted: bool,
@@ -79,9 +79,46 @@ pub struct RunDetails {
     pub grace: Millis,
     /// The number of the last attempt that a worker has started and then released, and how often that has happened.
     pub restarts: Option<(u32, u32)>,
+    /// See [`Run::work_id`]. This and the fields after it need level 18.
+    pub work_id: Option<OccurrenceId>,
+    /// What the stored attempts do not show. See [`Run::work_state`].
+    pub work_state: Option<crate::WorkState>,
+    /// For a caller's retry of a step's run: the workflow run and the step.
+    pub for_step: Option<(RunId, crate::StepKey)>,
+    /// Its workflow run has succeeded without it, and retention has removed that run.
+    pub is_detached: bool,
+    /// For a workflow run: see [`Run::in_doubt`] and [`Run::owes_undo`].
+    pub in_doubt: u32,
+    pub owes_undo: bool,
+    pub parts: Option<Box<PartRecords>>,
+}
+
+super::codec::extended_layout! {
+    RunDetails,
+    [
+        is_counted, has_stack, priority, labels, submitted_at, turn, error, retried_as, starters, is_undone, sharers,
+        occurrence, retries, extension, may_delay, has_tagged_id, has_output_tail, grace, restarts,
+    ],
+    [work_id, work_state, for_step, is_detached, in_doubt, owes_undo, parts],
+}
+
+/// What a fan-out records about its parts for a retry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct PartRecords {
+    /// The first id and the count of each batch of the parts' tasks.
+    pub tasks: Vec<(TaskId, u32)>,
+    /// The indexes of the parts that are made, also by a replay or in an earlier run.
+    pub made: crate::StepSet,
+    /// The run keeps the parts that earlier runs have made.
+    pub keeps_made: bool,
 }
 
 impl RunDetails {
+    /// Makes a new run send a piece of work again, if that has an id. Any doubt about it stays.
+    pub fn resend(&mut self, work: &crate::WorkRecord) {
+        (self.work_id, self.work_state) = (work.id, work.is_in_doubt().then_some(work.state));
+    }
+
     /// Returns how often this attempt was started and released.
     pub fn restarts_of(&self, attempt: u32) -> u32 {
         self.restarts.filter(|(number, _)| *number == attempt).map_or(0, |(_, count)| count)

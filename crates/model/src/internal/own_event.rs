@@ -21,6 +21,8 @@ pub enum OwnEventType {
     AlertFiring,
     #[strum(serialize = "campanile.alert.resolved")]
     AlertResolved,
+    #[strum(serialize = "campanile.approval.waiting")]
+    ApprovalWaiting,
 }
 
 impl OwnEventType {
@@ -45,6 +47,7 @@ impl OwnEventType {
 #[serde(untagged)]
 pub enum OwnEventData<'a> {
     Run(EndedRun),
+    Approval(crate::api::ApprovalView),
     Alert(crate::api::AlertMessage),
     /// `count` occurrences from `scheduled_at` to `last`.
     Missed {

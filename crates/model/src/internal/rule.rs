@@ -152,6 +152,16 @@ rules! {
         ClockRepair,
         /// At a queue's limit of label sets, those without waiting runs make room.
         IdleLabelSetsMakeRoom,
+        /// A chain records the id, the input and the state of each piece of work, and plans its retries from that.
+        WorkRecords,
+        /// Events from streams, and from hooks with ids, give their runs ids that do not depend on the clock.
+        LastingEventIds,
+        /// Event steps allow for sources that are behind, and the leader can put off the removal of events.
+        StepsAwaitSources,
+        /// A step that begins to wait for a signal makes an event.
+        ApprovalEvents,
+        /// A resume reaches the child workflows below runs that are stopping.
+        ResumeWhileStopping,
     }
 }
 

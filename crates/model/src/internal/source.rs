@@ -51,7 +51,7 @@ impl Versioned for SourceRow {
 }
 
 /// The fields that a [`SourceRow`] has from level 17 on.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceDetails {
     /// The name under which the broker knows the source. It is stored, so that it survives a restore.
     pub client_id: Option<String>,
@@ -68,6 +68,12 @@ pub struct SourceDetails {
     pub gap_count: u64,
     pub gaps: Vec<SourceGap>,
     pub kept: KeptMessages,
+    /// How often a caller has moved the position, from level 18 on.
+    pub seek_count: u64,
+}
+
+super::codec::extended_layout! {
+    SourceDetails, [client_id, old_topics, seeks, caught_up_in, warning, streak, lost, gap_count, gaps, kept], [seek_count]
 }
 
 /// Tells whether a source rejects everything. A change of the source starts it anew.

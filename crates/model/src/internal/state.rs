@@ -92,9 +92,11 @@ pub struct TaskDetails {
     pub matches: crate::TaskMatches,
     /// The spans of coming occurrences that a wrong clock has fired already, with both ends. From level 18 on.
     pub fired_early: Vec<(Timestamp, Timestamp)>,
+    /// For a part that has not fired: the work that it sends again.
+    pub work: Option<Box<crate::WorkRecord>>,
 }
 
-codec::extended_layout! { TaskDetails, [occurrence, recent, covered, matches], [fired_early] }
+codec::extended_layout! { TaskDetails, [occurrence, recent, covered, matches], [fired_early, work] }
 
 /// The value of [`TaskState::route`] for a version 1 row, which lacks it.
 const NO_ROUTE: Option<QueueBinding> = None;

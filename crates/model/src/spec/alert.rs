@@ -46,7 +46,9 @@ impl AlertSpec {
             self.when,
             AlertCondition::UnfiredEvents(_) | AlertCondition::SourceFaults(_) | AlertCondition::HookRefusals(_)
         );
-        if matches!(self.when, AlertCondition::Problems(_)) {
+        if matches!(self.when, AlertCondition::Unsettled(_) | AlertCondition::ApprovalWaiting(_)) {
+            crate::Rule::WorkRecords.since()
+        } else if matches!(self.when, AlertCondition::Problems(_)) {
             crate::Rule::NodeHealth.since()
         } else if is_about_events || self.holds_for.is_some() || self.notify.as_ref().is_some_and(is_new) {
             Level::V17
@@ -118,6 +120,10 @@ pub enum AlertCondition {
     HookRefusals(Millis),
     /// `true`: `campanile doctor` would report a problem, a low disk, or a certificate or token that expires soon.
     Problems(bool),
+    /// `true`: a job or a workflow run has ended with work in doubt, or owes an undo.
+    Unsettled(bool),
+    /// A step has waited this long for a signal.
+    ApprovalWaiting(Millis),
 }
 
 impl AlertCondition {

@@ -195,8 +195,11 @@ impl TaskSpec {
 
     /// Returns the lowest feature level that supports everything in this definition.
     pub fn since(&self) -> Level {
-        let steps = self.target.workflow().into_iter().flat_map(Workflow::all_steps);
-        let mut limits = steps.filter_map(|(_, step)| step.concurrency.as_ref()).chain(&self.concurrency);
+        let steps = || self.target.workflow().into_iter().flat_map(Workflow::all_steps);
+        if steps().any(|(_, step)| step.repeatable || step.repeat.iter().any(|it| !it.while_status.is_empty())) {
+            return crate::Rule::WorkRecords.since();
+        }
+        let mut limits = steps().filter_map(|(_, step)| step.concurrency.as_ref()).chain(&self.concurrency);
         let is_new_webhook = |http: &HttpTarget| {
             http.templates || http.body != crate::BodyFormat::Json || http.oauth2.is_some() || http.capture_text
         };

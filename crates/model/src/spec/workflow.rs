@@ -220,6 +220,9 @@ pub struct Step {
     /// A failure counts as a success, for joins and for the run.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
+    /// The step is safe to repeat. A retry runs it again whenever a step before it has, or its input has changed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub repeatable: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undo: Option<Box<Undo>>,
     /// Orders ready steps, and the step's run in its queue. Default: the priority of the workflow's task.
@@ -244,6 +247,7 @@ extended_layout! {
     ],
     [event],
     [sleep_until, repeat],
+    [repeatable],
 }
 
 impl Step {
@@ -332,7 +336,7 @@ pub struct ForEach {
 extended_layout! { ForEach, [items, parallel], [max_failures] }
 
 /// Runs a step's `target` again and again, until its output meets a condition.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -346,11 +350,16 @@ pub struct Repeat {
     /// A CEL expression like `until`. The step fails if it is false for the round that meets `until`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fail_unless: Option<String>,
+    /// A webhook's statuses that mean "not yet", such as 404. A round that ends with one is followed by the next.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub while_status: Vec<u16>,
 }
+
+extended_layout! { Repeat, [until, every, max, fail_unless], [while_status] }
 
 impl Repeat {
     pub fn new(until: impl Into<String>, every: Millis, max: u32) -> Self {
-        Self { until: until.into(), every, max, fail_unless: None }
+        Self { until: until.into(), every, max, fail_unless: None, while_status: Vec::new() }
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use campanile_model::templates::parse_url;
-use campanile_model::{Delivery, HttpTarget, Millis, NetworkRules, Target, Timestamp};
+use campanile_model::{Delivery, HttpTarget, Millis, NetworkRules, Target, Timestamp, unanswered};
 use campanile_raft::Replica;
 use campanile_seam::{self as seam, Clock};
 use futures::future::BoxFuture;
@@ -410,9 +410,9 @@ fn describe(error: &hyper_util::client::legacy::Error) -> String {
     let reason = root_cause(error);
     match error.source().and_then(|source| source.downcast_ref::<hyper::Error>()) {
         _ if error.is_connect() => format!("the receiver cannot be reached: {reason}"),
-        Some(http) if http.is_incomplete_message() => "the receiver closed the connection before it answered".into(),
-        Some(http) if http.is_parse() => format!("cannot parse the receiver's response headers: {reason}"),
-        _ => format!("the connection to the receiver broke: {reason}"),
+        Some(http) if http.is_incomplete_message() => unanswered::CLOSED.into(),
+        Some(http) if http.is_parse() => format!("{}: {reason}", unanswered::UNREADABLE),
+        _ => format!("{}: {reason}", unanswered::BROKEN),
     }
 }
 

@@ -34,8 +34,8 @@ impl Publishers {
         let (run, cluster) = (&claimed.run, self.service.replica.cluster_id());
         // A run from below level 17 may have published under its plain id already.
         let id = match cluster.filter(|_| run.details.has_tagged_id) {
-            Some(cluster) => format!("{}_{}", run.occurrence(), cluster.tag()),
-            None => run.occurrence().to_string(),
+            Some(cluster) => format!("{}_{}", run.work_id(), cluster.tag()),
+            None => run.work_id().to_string(),
         };
         let (message, target) = (message_of(id, namespace, claimed, target), target.clone());
         Box::pin(async move {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use campanile_model::{Command, EventStep, Inbox, MatchId, Millis, Reply, Rule, SourceRow, Timestamp, limits};
+use campanile_model::{Command, EventStep, Inbox, MatchId, Millis, Reply, Rule, Timestamp, limits};
 use campanile_raft::{EffectEvent, Lane, Replica};
 use campanile_seam::{self as seam, Clock};
 use campanile_store::{Effect, StoreResult, View};
@@ -14,7 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::matcher::Matcher;
-use super::withdrawals::Withdrawals;
+use super::withdrawals::{Withdrawals, is_catching_up};
 use crate::expression::Engine;
 use crate::leader::leading::{wait_for_resume, while_leading};
 
@@ -25,8 +25,6 @@ const CONCURRENT_NAMESPACES: usize = 4;
 const RETRY_DELAY: Millis = Millis(50);
 /// How often to look whether a source has caught up, or whether a run has made room.
 const POLL_INTERVAL: Millis = Millis(100);
-/// The longest backlog that is searched for late events. A longer one is taken to have some.
-const SEARCHED_BACKLOG: u64 = 1000;
 /// How long the leader remembers what it has read in search of withdrawals.
 const WITHDRAWALS_KEPT: Millis = Millis::from_mins(1);
 /// Expired events are removed together, at most this often.
@@ -133,6 +131,8 @@ impl Worker {
         let inbox = view.inbox(namespace)?;
         let first_expiry = first_expiry(&view, namespace, inbox.kept_from..inbox.cursor.event)?;
         let first_expiry = [first_expiry, inbox.unfired.first, inbox.hook_ids.first].into_iter().flatten().min();
+        let is_put_off = first_expiry.is_some_and(|at| at <= now) && self.keeps_expired(&view, namespace, inbox)?;
+        let first_expiry = if is_put_off { Some(now.saturating_add(TIDY_INTERVAL)) } else { first_expiry };
         let fires = [self.delayed_step(&view, namespace, inbox, leads_since)?, waiting_step(&view, namespace, inbox)?];
         let tidy = if inbox.has_rows_to_tidy() { Some(now) } else { first_expiry }.map(|at| at.max(tidy_at));
         let mut steps = Vec::new();
@@ -150,7 +150,7 @@ impl Worker {
         }
         steps.extend(fires.into_iter().flatten());
         let is_tidying = tidy.is_some_and(|at| at <= now);
-        steps.extend(is_tidying.then_some(EventStep::Tidy));
+        steps.extend(is_tidying.then_some(if is_put_off { EventStep::TidyIndex } else { EventStep::Tidy }));
         if steps.is_empty() {
             let poll_at = now.saturating_add(POLL_INTERVAL);
             let due_at = inbox.next_due.map(|at| if at <= now { poll_at } else { at });
@@ -165,6 +165,24 @@ impl Worker {
         let is_tidy = is_tidying && replies.is_ok_and(|replies| replies.last() == Some(&Reply::Lines { done: 0 }));
         let tidy_at = if is_tidy { now.saturating_add(TIDY_INTERVAL) } else { tidy_at };
         Ok(Turn { at: Some(self.now().saturating_add(RETRY_DELAY)), tidy_at })
+    }
+
+    /// Returns whether expired events stay for now: because the clocks have jumped, or because an order that a source
+    /// reads late may have its payment among them. They never take more than half of a quota.
+    fn keeps_expired(&self, view: &View, namespace: &str, inbox: Inbox) -> StoreResult<bool> {
+        let quota = view.namespace(namespace)?.map(|row| row.quota()).unwrap_or_default();
+        let has_room = inbox.sent < quota.events.unwrap_or(limits::EVENTS_KEPT) / 2
+            && inbox.unfired.count < quota.pending_events.unwrap_or(limits::EVENTS_PENDING) / 2;
+        if !has_room || !view.level().has(Rule::StepsAwaitSources) {
+            return Ok(false);
+        }
+        let has_jumped = self.now().since(self.replica.retention_time()) > Millis::from_days(1);
+        let oldest = first_expiry(view, namespace, inbox.kept_from..inbox.cursor.event)?;
+        let is_recent = oldest.is_some_and(|at| self.now().since(at) < limits::EVENTS_KEPT_FOR_RETRY);
+        Ok(has_jumped
+            || (is_recent
+                && inbox.sent < limits::EVENTS_KEPT_FOR_LATE
+                && (inbox.late_runs > 0 || is_catching_up(view, namespace, inbox, self.replica.status().term)?)))
     }
 
     /// Returns the step that fires the delayed matches that are due. While a source is catching up, those with `unless`
@@ -188,25 +206,6 @@ impl Worker {
         let is_held = first.is_some_and(|(id, first)| id.at <= now && id.at > after && first.delay.unless.is_some());
         Ok((!is_held).then_some(EventStep::FireDelayedHolding { after }))
     }
-}
-
-/// Returns whether a source is behind, or whether events that it read while it was may still be unmatched. A source
-/// reads faster than the leader matches.
-fn is_catching_up(view: &View, namespace: &str, inbox: Inbox, term: u64) -> StoreResult<bool> {
-    let sources: Vec<(_, _, SourceRow)> = view.all_named(Some(namespace))?;
-    if sources.is_empty() {
-        return Ok(false);
-    }
-    let is_behind = |source: &SourceRow| !source.spec.paused && source.details.caught_up_in != Some(term);
-    if sources.iter().any(|(.., source)| is_behind(source)) || inbox.backlog() > SEARCHED_BACKLOG {
-        return Ok(true);
-    }
-    for row in view.events(namespace, inbox.cursor.event..inbox.next, false) {
-        if row?.1.late.is_some() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Returns the step that fires the matches that wait for room, if there is some.

@@ -1,6 +1,6 @@
 //! Turns a webhook's response body or a command's standard output into a run's output.
 
-use campanile_model::{Json, limits};
+use campanile_model::{Json, limits, unanswered};
 use campanile_runner::Stream;
 
 use crate::executor::output::Redactor;
@@ -45,7 +45,7 @@ impl Captured {
         let output = text.parse().ok().filter(|_| !self.is_text);
         let output = output.or_else(|| (self.is_text || !text.is_empty()).then(|| Json::from_value(&text.into())));
         if self.is_cut || output.as_ref().is_some_and(|output| output.len() > limits::OUTPUT_BYTES) {
-            return Err(format!("the captured output is too large: the limit is {} bytes", limits::OUTPUT_BYTES));
+            return Err(format!("{}: the limit is {} bytes", unanswered::LARGE_CAPTURE, limits::OUTPUT_BYTES));
         }
         Ok(output)
     }

@@ -2,12 +2,15 @@
 //! shows nothing.
 
 use campanile_model::{
-    AlertCondition, AlertRule, Anomaly, Author, FailureRate, Kind, Millis, Origin, QueueStage, Run, RunState,
-    TaskState, TaskStatus, Timestamp, limits, text,
+    AlertCondition, AlertRule, Anomaly, Author, FailureRate, Kind, Millis, Origin, QueueStage, Run, RunState, StepKey,
+    StepStage, TaskState, TaskStatus, Timestamp, limits, text,
 };
 use campanile_store::{LedgerQuery, RunQuery, StoreResult, View};
 
 use crate::definition::ANOMALY_MIN_RUNS;
+
+/// The oldest approvals of a namespace that are read for one task. Others are found among its old runs.
+const MAX_APPROVALS: usize = 200;
 
 /// An alert about a missed occurrence lasts this long after the next fire that is on time, so that the leader sees it
 /// even if the task fires very often.
@@ -63,6 +66,19 @@ impl Subject<'_> {
             AlertCondition::NoSuccessFor(span) => self.no_success(span, rule.spec.selector.task.is_some()),
             AlertCondition::Lateness(span) => self.lateness(span),
             AlertCondition::Anomaly(anomaly) => self.anomaly(anomaly),
+            AlertCondition::Unsettled(_) => {
+                let oldest = self
+                    .view
+                    .next_unsettled(&self.task.namespace, self.task.id)?
+                    .filter(|(task, _)| *task == self.task.id);
+                Ok(oldest
+                    .map(|(_, run)| self.view.run(run))
+                    .transpose()?
+                    .flatten()
+                    .map(|run| run.describe_unsettled())
+                    .into())
+            }
+            AlertCondition::ApprovalWaiting(span) => self.approval_waiting(span),
             AlertCondition::UnfiredEvents(span) => {
                 let failed_at = self.task.details.matches.failed_at.filter(|at| self.now.since(*at) < span);
                 let why = |at| format!("at {at}, a filter's error, a quota or a loop kept an event from firing it");
@@ -74,6 +90,32 @@ impl Subject<'_> {
             | AlertCondition::SourceFaults(_)
             | AlertCondition::HookRefusals(_) => Ok(Verdict::Clear),
         }
+    }
+
+    fn approval_waiting(&self, span: Millis) -> StoreResult<Verdict> {
+        if !self.task.flow.as_ref().is_some_and(|flow| flow.is_workflow) {
+            return Ok(Verdict::Clear);
+        }
+        let listed = self.view.approvals(&self.task.namespace, &[]).take(MAX_APPROVALS).map(|row| Ok(row?.0));
+        let listed = listed.collect::<StoreResult<Vec<_>>>()?;
+        for id in listed.iter().copied().chain(self.old_runs.iter().map(|run| run.id)) {
+            let Some(run) = self.view.workflow_run(id)?.filter(|run| run.context.task == self.task.id) else {
+                continue;
+            };
+            for step in run.active.iter() {
+                let row = self.view.step_row(id, StepKey::whole(step))?;
+                if let Some(since) =
+                    row.started_at.filter(|at| row.stage == StepStage::AwaitingSignal && self.now.since(*at) >= span)
+                {
+                    let name = self.view.compiled_step(&run, step)?.name;
+                    return Ok(Verdict::Holds(format!(
+                        "step {name:?} of run {id} has waited for a signal since {since}"
+                    )));
+                }
+            }
+        }
+        let is_known = listed.len() < MAX_APPROVALS || self.view.task_counts(self.task)?.live == 0;
+        Ok(if is_known { Verdict::Clear } else { Verdict::Unknown })
     }
 
     /// Reads the latest `count` of the task's runs that are wanted, newest first. Returns `None` if too many others are

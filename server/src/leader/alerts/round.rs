@@ -41,7 +41,9 @@ fn turn<T>(items: impl Iterator<Item = T>, size: usize, round: usize) -> Vec<T> 
 /// Returns the time after which a condition about live runs holds.
 fn run_span(rule: &AlertRule) -> Option<Millis> {
     match rule.spec.when {
-        AlertCondition::NotStartedWithin(span) | AlertCondition::NotFinishedWithin(span) => Some(span),
+        AlertCondition::NotStartedWithin(span)
+        | AlertCondition::NotFinishedWithin(span)
+        | AlertCondition::ApprovalWaiting(span) => Some(span),
         _ => None,
     }
 }

@@ -8,8 +8,10 @@ use campanile_model::{
 use campanile_seam::knob;
 use campanile_store::{StoreError, StoreResult, View};
 
-use super::variables::Variables;
+use super::waits::Waits;
 use crate::expression::{Engine, Scope, Template, Variable};
+use crate::workflows::stale;
+use crate::workflows::variables::{Variables, run_variable};
 
 /// The results of one proposal. One step may add as many items again.
 const MAX_RESULTS: usize = 500;
@@ -48,14 +50,15 @@ pub(super) struct Batch {
     engine: Engine,
     view: View,
     pub items: Vec<(RunId, Evaluation)>,
+    pub waits: Waits,
     results: usize,
     bytes: usize,
     cost: u64,
 }
 
 impl Batch {
-    pub fn new(engine: Engine, view: View) -> Self {
-        Self { engine, view, items: Vec::new(), results: 0, bytes: 0, cost: 0 }
+    pub fn new(engine: Engine, view: View, waits: Waits) -> Self {
+        Self { engine, view, waits, items: Vec::new(), results: 0, bytes: 0, cost: 0 }
     }
 
     pub fn is_full(&self) -> bool {
@@ -81,6 +84,12 @@ impl Batch {
                 }
                 (StepStage::CheckingRound, _) => {
                     Evaluation::Round { step, rounds: row.rounds, result: settle(self.check_round(&run, key, &row))? }
+                }
+                (StepStage::AwaitingEvent(value), _) => {
+                    match self.waits.check((&self.view, &self.engine), &run, (step, &row, value))? {
+                        Some(evaluation) => evaluation,
+                        None => continue,
+                    }
                 }
                 (StepStage::Items, Some(items)) => {
                     let list = self.view.step_input(id, step)?.unwrap_or_else(Json::null);
@@ -109,11 +118,23 @@ impl Batch {
         let (step, is_undo) = (self.view.compiled_step(run, key.step)?, key.is_undo());
         let action = step.action(is_undo);
         let with = action.with.as_ref();
-        if let Some(condition) = step.condition.as_deref().filter(|_| !is_undo)
-            && !self.with_scope(run, Some(key), "if", &Json::from_value(&condition.into()), Scope::is_true)?
-            && !(step.signal().is_some() && self.reads_stale_result(run, condition)?)
-        {
-            return Ok(StepStart::Skip);
+        let is_unneeded = run.recovery.options.may_be_stale && self.view.step_row(run.id, key)?.history.is_unneeded;
+        let condition = step.condition.as_deref().filter(|_| !is_undo && !is_unneeded);
+        let holds = condition
+            .map(|text| self.with_scope(run, Some(key), "if", &Json::from_value(&text.into()), Scope::is_true));
+        if is_unneeded || holds.transpose()? == Some(false) {
+            if stale::skips_approval(&self.view, run, (key.step, &step))? {
+                return Ok(StepStart::PassesApproval);
+            }
+            if step.signal().is_none() || !self.must_ask(run, key, condition.unwrap_or_default())? {
+                return Ok(StepStart::Skip);
+            }
+            // Its `with` was not written for this case, and must not keep a person from answering.
+            let shown = with.map(|with| settle(self.with_scope(run, Some(key), "with", with, Scope::evaluate)));
+            return Ok(StepStart::Run(match shown.transpose()? {
+                Some(Err(_)) => self.view.workflow_payload(run)?,
+                shown => shown.and_then(Result::ok),
+            }));
         }
         let Some(for_each) = step.for_each.as_ref().filter(|_| !is_undo) else {
             let field = match action.kind {
@@ -129,9 +150,17 @@ impl Batch {
         Ok(StepStart::Items { list, total, payloads })
     }
 
-    /// Returns whether a condition reads a result that may have been made for another payload. It must not skip an
-    /// approval.
-    fn reads_stale_result(&self, run: &WorkflowRun, condition: &str) -> StoreResult<bool> {
+    /// Returns whether an approval is asked for although its `if` or its join skips it.
+    fn must_ask(&self, run: &WorkflowRun, key: StepKey, condition: &str) -> StoreResult<bool> {
+        if !run.has_records() {
+            return self.reads_kept_result(run, condition);
+        }
+        Ok(self.view.step_row(run.id, key)?.history.was_rejected
+            || !stale::read_behind(&self.view, run, key.step)?.is_empty())
+    }
+
+    /// The rule below level 18: returns whether a condition reads a result that may have been made for another payload.
+    fn reads_kept_result(&self, run: &WorkflowRun, condition: &str) -> StoreResult<bool> {
         let template =
             Template::expression(condition).ok().filter(|_| run.chain.is_some_and(|chain| chain.had_other_payload));
         for name in template.into_iter().flat_map(|template| template.references().steps) {
@@ -155,11 +184,13 @@ impl Batch {
         let items = Text::from(list).items().unwrap_or_default();
         let items = items.into_iter().enumerate().skip(first as usize).take(knob!(EvaluationsPerEntry, MAX_RESULTS));
         let count = items.len();
+        let mut runs = self.run_variables(run, key, with, items.clone().map(|(_, item)| item))?.into_iter();
         let payloads = self.with_scope(run, Some(key), "with", with, |scope, template| {
             let (mut payloads, mut bytes) = (Vec::new(), 0);
             for (index, item) in items {
                 scope.set(Variable::Index, Json::from_value(&index.into()));
                 scope.set(Variable::Item, item.as_str().parse().unwrap_or_else(|_| Json::null()));
+                runs.next().into_iter().for_each(|run| scope.set(Variable::Run, run));
                 let payload = scope.evaluate(template).map_err(|error| format!("with: {error}"));
                 bytes += payload.as_ref().map_or_else(String::len, Json::len);
                 payloads.push(payload);
@@ -170,6 +201,29 @@ impl Batch {
             Ok(payloads)
         });
         Ok(settle(payloads)?.unwrap_or_else(|error| vec![Err(error); count]))
+    }
+
+    /// Returns the value of `run` for each item, if `with` reads it and earlier runs have made some of them.
+    fn run_variables<'t>(
+        &self,
+        run: &WorkflowRun,
+        key: StepKey,
+        with: &Json,
+        items: impl Iterator<Item = Text<'t>>,
+    ) -> StoreResult<Vec<Json>> {
+        let (view, references) =
+            (&self.view, run.retry.as_ref().and_then(|_| Some(Template::parse(with).ok()?.references())));
+        let Some(references) = references.filter(|it| it.variables.contains(&Variable::Run)) else {
+            return Ok(Vec::new());
+        };
+        let (step, whole) = (view.compiled_step(run, key.step)?, view.step_row(run.id, key)?);
+        let variable = |item: Text<'_>| {
+            let item = item.as_str().parse().unwrap_or_else(|_| Json::null());
+            let mut row = view.carried_row(run.id, key.step, &item)?.unwrap_or_default();
+            row.history.newest_before = whole.history.newest_before;
+            run_variable(view, run, run.input_run((key.step, &step), &row), &references)
+        };
+        items.map(variable).collect()
     }
 
     fn check_signal(&mut self, run: &WorkflowRun, key: StepKey, row: &StepRow) -> Result<(), Failure> {

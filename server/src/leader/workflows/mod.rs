@@ -4,7 +4,7 @@
 //! for it. Evaluation runs on a blocking thread, so that a costly expression delays no fire.
 
 mod evaluate;
-mod variables;
+mod waits;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,10 +17,13 @@ use futures::FutureExt;
 
 use crate::expression::Engine;
 use evaluate::Batch;
+use waits::Waits;
 
 const EFFECT_BUFFER: usize = 1024;
 /// The most runs that wait in memory. The others are found in the table.
 const MAX_PENDING: usize = 4096;
+/// How often timeouts that are held back for a source are checked.
+const HOLD_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Runs the evaluator whenever this node leads, until the node stops.
@@ -68,10 +71,18 @@ async fn evaluate_as_leader(replica: &Replica, clock: &Clock, engine: &mut Optio
     let is_relevant = |effect: &Effect| matches!(effect, Effect::EvaluationNeeded { .. });
     let mut effects = replica.subscribe("evaluator", EFFECT_BUFFER, is_relevant);
     let mut pending = Pending { runs: BTreeSet::new(), unread_from: Some(RunId(0)), next: RunId(0) };
+    let (mut waits, mut checked_at) = (Waits::default(), clock.instant());
     loop {
         if pending.runs.is_empty() && pending.unread_from.is_none() {
-            let Some(event) = effects.next().await else { return Ok(()) };
-            pending.add(event);
+            let next = effects.next();
+            match if waits.is_holding { seam::timeout(HOLD_INTERVAL, next).await } else { Some(next.await) } {
+                Some(Some(event)) => pending.add(event),
+                Some(None) => return Ok(()),
+                None => {}
+            }
+        }
+        if waits.is_holding && pending.unread_from.is_none() && clock.instant() >= checked_at + HOLD_INTERVAL {
+            (waits.is_holding, pending.unread_from, checked_at) = (false, Some(RunId(0)), clock.instant());
         }
         while let Some(event) = effects.next().now_or_never().flatten() {
             pending.add(event);
@@ -86,15 +97,16 @@ async fn evaluate_as_leader(replica: &Replica, clock: &Clock, engine: &mut Optio
             continue;
         }
         let engine = engine.get_or_insert_default().clone();
+        waits.begin_batch(replica.status().term, clock.now());
         let evaluated = seam::run_blocking(move || -> StoreResult<_> {
-            let mut batch = Batch::new(engine, view);
+            let mut batch = Batch::new(engine, view, waits);
             while let Some(run) = (!batch.is_full()).then(|| pending.pop()).flatten() {
                 batch.add_run(run)?;
             }
-            Ok((pending, batch.items))
+            Ok((pending, batch.items, batch.waits))
         });
         let items;
-        (pending, items) = evaluated.await??;
+        (pending, items, waits) = evaluated.await??;
         // A run that has more to evaluate emits its effect again when these results are applied.
         let runs: Vec<RunId> = items.iter().map(|(run, _)| *run).collect();
         if !items.is_empty()

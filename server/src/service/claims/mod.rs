@@ -495,7 +495,7 @@ pub(crate) fn described_run(run: &Run, task: &str, expires_in: Millis) -> Claime
         queue: run.work.as_ref().map(|work| work.route.queue.clone()).unwrap_or_default(),
         attempt: run.attempt,
         scheduled_at: run.scheduled_for(),
-        occurrence: run.occurrence(),
+        occurrence: run.work_id(),
         payload: None,
         checkpoint: None,
         expires_in,

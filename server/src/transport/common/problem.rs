@@ -92,6 +92,7 @@ pub fn status(code: Code) -> StatusCode {
         | Code::NotAWorkflow
         | Code::SignalRefused
         | Code::AlreadyRetried
+        | Code::RetryRefused
         | Code::CalendarInUse
         | Code::BrokerInUse
         | Code::BackfillRunning
@@ -172,6 +173,7 @@ fn title(code: Code) -> &'static str {
         Code::BrokerInUse => "A source still reads from the broker",
         Code::SourceNotFound => "The source does not exist",
         Code::AlreadyRetried => "The run has already been retried",
+        Code::RetryRefused => "The retry is not safe",
         Code::SignalRefused => "The step does not take this signal",
         Code::NoDeadLetter => "The run is not a dead letter",
         Code::Deduplicated => "Another run holds the dedup key",

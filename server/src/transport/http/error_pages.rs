@@ -86,6 +86,7 @@ pages! {
     NotAWorkflow => "not_a_workflow",
     StepNotFound => "step_not_found",
     AlreadyRetried => "already_retried",
+    RetryRefused => "retry_refused",
     SignalRefused => "signal_refused",
 }
 

@@ -114,6 +114,8 @@ handlers! {
         CANCEL_RUNS => jobs::cancel_runs,
         RETRY_RUNS => jobs::retry_runs,
         RETRY_RUN => work::retry,
+        PLAN_RETRY => workflows::plan_retry,
+        SETTLE_RUN => workflows::settle,
         RETRY_RUN_NOW => runs::retry_now,
         LIST_APPROVALS => workflows::approvals,
         LIST_STEPS => workflows::steps,

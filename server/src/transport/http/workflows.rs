@@ -1,9 +1,12 @@
-//! The routes of workflow runs: steps, approvals, signals, pause and resume.
+//! The routes of workflow runs: steps, approvals, signals, pause, resume and recovery.
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use campanile_model::api::{ApprovalView, Page, Problem, RejectRequest, RunView, SignalRequest, StepView};
+use campanile_model::api::{
+    ApprovalView, Page, Problem, RejectRequest, RetryPlan, RetryRequest, RunView, SettleRequest, SignalRequest,
+    StepView,
+};
 use campanile_model::limits;
 use serde::Deserialize;
 
@@ -151,4 +154,39 @@ pub async fn resume(
     _: NoBody,
 ) -> ServiceResult<Json<RunView>> {
     api.service.set_run_paused(&caller, &path.ns, path.run()?, false).await.map(Json)
+}
+
+/// Returns what the retry of a finished run would do with each step or part. Changes nothing.
+#[utoipa::path(post, path = op::PLAN_RETRY.route, operation_id = op::PLAN_RETRY.name, tag = "runs",
+    request_body = Option<RetryRequest>,
+    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
+    responses((status = 200, body = RetryPlan), (status = 404, body = Problem),
+        (status = 409, description = "The run has not finished, or has been retried", body = Problem)))]
+pub async fn plan_retry(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<RunPath>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<Json<RetryPlan>> {
+    let (bytes, run) = (body(request, limits::BODY_BYTES).await?, path.run()?);
+    let request = if bytes.is_empty() { RetryRequest::default() } else { read_json(&bytes, &[])? };
+    api.service.plan_retry(&caller, path.ns, run, request).await.map(Json)
+}
+
+/// Records whether the work of a finished run, of a step or of an undo had its effect.
+#[utoipa::path(post, path = op::SETTLE_RUN.route, operation_id = op::SETTLE_RUN.name, tag = "runs",
+    request_body = SettleRequest,
+    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
+    responses((status = 200, body = RunView), (status = 404, body = Problem),
+        (status = 409, description = "The run has not finished, or has been retried", body = Problem)))]
+pub async fn settle(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<RunPath>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<Json<RunView>> {
+    let request = read_json(&body(request, limits::BODY_BYTES).await?, &[])?;
+    api.service.settle_run(&caller, &path.ns, path.run()?, request).await.map(Json)
 }

@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 121] = [
+const UNPLANNED_ROUTES: [(&str, &str); 123] = [
     ("get /v1/namespaces/{ns}/plugins", "the simulated build has no sandbox"),
     ("get /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
     ("put /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
@@ -115,6 +115,8 @@ const UNPLANNED_ROUTES: [(&str, &str); 121] = [
     ("get /v1/namespaces/{ns}/approvals", "the integrity check compares its table with the steps"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "workflow workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/steps/{step}/signal", "workflow workload"),
+    ("post /v1/namespaces/{ns}/runs/{id}/settle", "recovery workload"),
+    ("post /v1/namespaces/{ns}/runs/{id}/retry-plan", "compared with every history of the receiver's books"),
     ("post /v1/namespaces/{ns}/runs/{id}/steps/{step}/reject", "workflow workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/pause", "workflow workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/resume", "workflow workload"),

@@ -89,7 +89,7 @@ fn targets() -> Value {
         "paid": {"event": {"type": "bank.*", "key": "payload.id", "match": "event.data.id"}},
         "poll": {"needs": ["then", "ask", "paid"], "target": {"http": {"url": "https://example.com/", "capture": true}},
                  "rate_limit": {"key": "polls", "rate": "5/s"},
-                 "repeat": {"until": "output.n >= 2", "every": "1s", "max": 3}},
+                 "repeat": {"until": "output.n >= 2", "every": "1s", "max": 3}, "repeatable": true},
     }});
     json!([
         {"http": {"url": "https://example.com/hook?a=1", "method": "PUT", "follow_redirects": true}},

@@ -69,7 +69,7 @@ fn add_actions(script: &mut Script, rng: &mut SmallRng) {
         let step = script.definition.steps.choose(rng).filter(|_| rng.random_bool(0.4));
         let from = step.map_or(RetryFrom::Failed, |(name, _)| RetryFrom::Steps(vec![name.clone()]));
         let version = if rng.random_bool(0.5) { RetryVersion::Latest } else { RetryVersion::Same };
-        RetryRequest { payload: None, from: Some(from), version: Some(version), force: false }
+        RetryRequest { from: Some(from), version: Some(version), ..RetryRequest::default() }
     });
 }
 

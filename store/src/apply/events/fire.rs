@@ -80,7 +80,7 @@ impl Apply<'_> {
         due_at: Timestamp,
         events_from: u64,
     ) -> ApplyResult<()> {
-        match self.fire_event(task, stored, due_at, events_from)? {
+        match self.fire_event(task, (number, stored), due_at, events_from)? {
             Some((Reason::Rejected, why)) => {
                 self.leave_unfired(task, (number, stored), (Reason::Rejected, &why), true)?
             }
@@ -95,7 +95,7 @@ impl Apply<'_> {
     pub(super) fn fire_event(
         &mut self,
         task: &mut TaskState,
-        stored: &StoredEvent,
+        (number, stored): (u64, &StoredEvent),
         due_at: Timestamp,
         events_from: u64,
     ) -> ApplyResult<Option<(Reason, String)>> {
@@ -104,7 +104,8 @@ impl Apply<'_> {
             Err(ApplyError::Rejected(rejection)) => return Ok(Some((Reason::Rejected, rejection.message))),
             Err(failed) => return Err(failed),
         };
-        input.workflow = WorkflowStart { events_from: Some(events_from), ..WorkflowStart::default() };
+        let late = stored.late.map(|late| (number, late));
+        input.workflow = WorkflowStart { events_from: Some(events_from), late, ..WorkflowStart::default() };
         input.details.starters.clone_from(&stored.starters);
         let window = self.cached.namespaces[&task.namespace].row.quota().window();
         input.details.occurrence = self.derived_id(task.id, stored.work_cause(window));

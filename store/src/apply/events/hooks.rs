@@ -1,7 +1,8 @@
 //! Stores hooks, accepts their events, and counts what became of their requests.
 
 use campanile_model::{
-    CloudEvent, Code, EVENT_TRIM_STEP, HookCounts, HookSpec, RejectedMessage, Reply, Rule, Stored, Timestamp, limits,
+    CloudEvent, Code, EVENT_TRIM_STEP, EventKey, HookCounts, HookSpec, RejectedMessage, Reply, Rule, Stored, Timestamp,
+    limits,
 };
 use campanile_seam::knob;
 
@@ -27,7 +28,8 @@ impl Apply<'_> {
 
     pub(super) fn receive(&mut self, namespace: &str, hook: &str, event: &CloudEvent, keeps_id: bool) -> ApplyResult {
         let sender = if keeps_id { Sender::HookWithIds } else { Sender::Caller };
-        let results = self.accept_events(namespace, std::iter::once((event, None)), sender)?;
+        let delivery = keeps_id.then(|| EventKey::of(event.data.as_ref()).0);
+        let results = self.accept_events(namespace, std::iter::once((event, None, delivery)), sender)?;
         if let Some(Ok(intake)) = results.first() {
             self.change_hook_counts(namespace, hook, |counts| {
                 *if intake.duplicate { &mut counts.duplicates } else { &mut counts.accepted } += 1;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use campanile_model::codec::Marked;
 use campanile_model::{
-    Candidate, CloudEvent, Code, Counts, FIRES_AT_INTAKE, IndexRow, Intake, Late, Match, Rejection, StoredEvent,
+    Candidate, CloudEvent, Code, Counts, FIRES_AT_INTAKE, IndexRow, Intake, Late, Match, Rejection, Rule, StoredEvent,
     TaskId, limits, triggers_for,
 };
 use campanile_seam::{knob, sometimes};
@@ -43,18 +43,18 @@ struct IndexCache<'e> {
 
 impl Apply<'_> {
     /// Accepts events in order. An event that can never be accepted is refused alone. If the namespace has no room for
-    /// the others, all are refused.
+    /// the others, all are refused. Each comes with its [`StoredEvent::late`] and [`StoredEvent::delivery`].
     pub(super) fn accept_events<'e>(
         &mut self,
         namespace: &str,
-        events: impl Iterator<Item = (&'e CloudEvent, Option<Late>)>,
+        events: impl Iterator<Item = (&'e CloudEvent, Option<Late>, Option<u128>)>,
         sender: Sender,
     ) -> ApplyResult<Vec<Result<Intake, Rejection>>> {
         self.check_namespace_open(namespace)?;
         let (key, quota) = (self.inbox_key(namespace), self.cached.namespaces[namespace].row.quota());
         let (mut results, mut new, mut identities) = (Vec::new(), Vec::new(), BTreeSet::new());
         let mut cache = IndexCache::default();
-        for (event, late) in events {
+        for (event, late, delivery) in events {
             if let Some(message) = quota.payload_error(namespace, event.data.as_ref()) {
                 results.push(Err(Rejection::new(Code::QuotaExceeded, message).with_field("data")));
                 continue;
@@ -72,14 +72,16 @@ impl Apply<'_> {
             }
             let matched = self.look_up(namespace, &event.kind, &mut cache)?.tasks;
             results.push(Ok(Intake { duplicate: false, matched }));
-            new.push((event, late, identity));
+            new.push((event, late, delivery, identity));
         }
         let may_wait = matches!(sender, Sender::Source);
         let matching = results.iter().flatten().filter(|intake| intake.matched > 0 && !may_wait).count();
         self.check_room(namespace, new.len() as u64, matching as u64)?;
-        for (event, late, identity) in new {
+        for (event, late, delivery, identity) in new {
             let starters = self.caller.iter().cloned().collect();
-            let stored = StoredEvent { starters, may_wait, late, ..StoredEvent::new(event.clone(), self.time) };
+            let delivery = delivery.filter(|_| self.level().has(Rule::LastingEventIds));
+            let stored =
+                StoredEvent { starters, may_wait, late, delivery, ..StoredEvent::new(event.clone(), self.time) };
             let is_next = self.inbox(namespace).backlog() == 0;
             let number = self.store_event(namespace, &stored);
             let kept_until = matches!(sender, Sender::HookWithIds).then(|| self.keep_hook_id(namespace, identity));

@@ -267,7 +267,7 @@ impl Apply<'_> {
                 if !self.has_room_for_run(namespace) {
                     break;
                 }
-                match self.fire_event(&mut task, &stored, self.time, id.event + 1)? {
+                match self.fire_event(&mut task, (id.event, &stored), self.time, id.event + 1)? {
                     Some((Reason::Deduplicated, _)) => {
                         self.record_unfired(&mut task, &stored, Reason::Deduplicated, "")
                     }

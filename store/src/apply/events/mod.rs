@@ -37,7 +37,7 @@ impl Apply<'_> {
     pub fn handle_event_action(&mut self, namespace: &str, action: &EventAction) -> ApplyResult {
         match action {
             EventAction::Send(events) => self
-                .accept_events(namespace, events.iter().map(|event| (event, None)), Sender::Caller)
+                .accept_events(namespace, events.iter().map(|event| (event, None, None)), Sender::Caller)
                 .map(Reply::Events),
             EventAction::SetHook { name, hook } => self.set_hook(namespace, name, hook.as_ref()),
             EventAction::SetSource { name, source } => self.set_source(namespace, name, source.as_ref()),
@@ -68,6 +68,7 @@ impl Apply<'_> {
             EventStep::HookRefused { hook, count, latest } => self.record_refusals(namespace, hook, *count, latest)?,
             EventStep::SessionEnded { source } => self.forget_session(*source),
             EventStep::Tidy => u32::from(self.tidy_inbox(namespace)?),
+            EventStep::TidyIndex => u32::from(self.remove_orphans(namespace)? | self.tidy_index(namespace)?),
             EventStep::Read(read) => return self.record_read(namespace, read),
             EventStep::Alerts { rule, findings } => self.record_findings(namespace, rule, findings)?,
             EventStep::DropAlerts { rule, subjects } => self.drop_alerts(namespace, rule, subjects)?,

@@ -75,14 +75,14 @@ impl Apply<'_> {
         Ok(())
     }
 
-    fn is_listened_for(&self, namespace: &str, kind: OwnEventType) -> StoreResult<bool> {
+    pub fn is_listened_for(&self, namespace: &str, kind: OwnEventType) -> StoreResult<bool> {
         let may_listen = |cached: &crate::apply::CachedNamespace| cached.inbox.indexed_own > 0 && !cached.row.closing;
         Ok(self.cached.namespaces.get(namespace).is_some_and(may_listen)
             && schema::type_index(&self.read(), self.inbox_key(namespace), kind.as_str())?.counts.rows > 0)
     }
 
     /// Adds an event to the inbox. The leader matches it, because firing here would re-enter the caller.
-    pub(super) fn announce(
+    pub fn announce(
         &mut self,
         namespace: &str,
         kind: OwnEventType,

@@ -57,8 +57,11 @@ impl Apply<'_> {
             (Some(row.id), self.time, read.sent_at.iter().copied().chain(std::iter::repeat(None)));
         let late =
             |at| (records_progress && is_late).then(|| Late { source, sent: sent_between(at, read.behind_since, now) });
-        let events =
-            read.messages.iter().zip(sent_at).filter_map(|(message, at)| Some((message.as_ref().ok()?, late(at))));
+        let events = read
+            .messages
+            .iter()
+            .zip(sent_at)
+            .filter_map(|(message, at)| Some((message.as_ref().ok()?, late(at), delivery_of(row, at))));
         let sender = if records_progress { Sender::Source } else { Sender::Caller };
         let mut results = self.accept_events(namespace, events, sender)?.into_iter();
         for number in &read.superseded {
@@ -150,7 +153,9 @@ impl Apply<'_> {
             source: None,
             sent: sent_between(kept.message.sent_at, kept.rejection.at, now),
         };
-        let events = found.iter().filter_map(|(kept, event)| Some((event.as_ref()?, Some(late(kept)))));
+        let events = found.iter().filter_map(|(kept, event)| {
+            Some((event.as_ref()?, Some(late(kept)), delivery_of(&row, kept.message.sent_at)))
+        });
         let (mut results, mut done) = (self.accept_events(namespace, events, Sender::Source)?.into_iter(), 0);
         for (kept, event) in &found {
             match event.as_ref().and_then(|_| results.next()) {
@@ -167,6 +172,13 @@ impl Apply<'_> {
         schema::set_named_row(self.overlay, self.partition, (namespace, source), Some(&row));
         Ok(Reply::Lines { done })
     }
+}
+
+/// Tells a stream's message from others with its id. Queues and MQTT store no time, and a seek asks for a repeat.
+fn delivery_of(source: &SourceRow, stored_at: Option<Timestamp>) -> Option<u128> {
+    let mut bytes = Vec::new();
+    campanile_model::codec::encode_body(&(source.id, source.details.seek_count, stored_at?), &mut bytes);
+    Some(xxhash_rust::xxh3::xxh3_128(&bytes))
 }
 
 /// Counts a rejected message as one that was read again.

@@ -161,6 +161,7 @@ impl Apply<'_> {
             return reject(Code::LimitExceeded, format!("{MAX_SEEKS} seeks already wait for the source to connect"));
         }
         details.seeks.push(seek);
+        details.seek_count += u64::from(self.level().has(Rule::LastingEventIds));
         (details.streak, details.caught_up_in) = (RejectStreak::default(), None);
         (row.revision, row.error) = (self.next_log_position(), None);
         schema::set_named_row(self.overlay, self.partition, (namespace, name), Some(&row));

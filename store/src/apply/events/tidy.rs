@@ -48,7 +48,7 @@ impl Apply<'_> {
         Ok(has_more)
     }
 
-    fn tidy_index(&mut self, namespace: &str) -> StoreResult<bool> {
+    pub(super) fn tidy_index(&mut self, namespace: &str) -> StoreResult<bool> {
         let (inbox_key, inbox) = (self.inbox_key(namespace), self.inbox(namespace));
         let Some(from) = inbox.retired_from else { return Ok(false) };
         let mut rows_left = knob!(EventStep, EVENT_STEP);

@@ -18,12 +18,13 @@ use crate::schema::{self, FailureRow, RunBlob, Subspace};
 use crate::{DumpPage, Loader, Store, StoreError, StoreResult};
 
 /// The tables that can lose rows, and what is lost with them.
-const SALVAGEABLE: [(Family, &str); 5] = [
+const SALVAGEABLE: [(Family, &str); 6] = [
     (schema::SPECS, "one-time tasks, parts and earlier versions of tasks"),
     (schema::RUNS, "payloads, results, checkpoints and finished runs"),
     (schema::IDEM, "idempotency and dedup keys"),
     (schema::RUN_INDEX, "counts of runs by minute"),
     (schema::RUN_LABELS, "entries of the index of runs by label"),
+    (schema::UNSETTLED, "entries of the list of runs with work in doubt"),
 ];
 /// How often the keys between two unreadable places are halved in the search for readable ones.
 const SEARCH_DEPTH: u32 = 8;

@@ -18,7 +18,15 @@ impl Apply<'_> {
         if let Some(key) = self.dead_letter_key(run, namespace) {
             self.overlay.put(schema::NAMES, key, Vec::new());
         }
+        self.list_unsettled(run, namespace, true);
         self.add_failure(run, namespace)
+    }
+
+    /// Adds a finished run to those that `doctor` and alerts report, or removes it, if it is such a run.
+    pub fn list_unsettled(&mut self, run: &Run, namespace: &str, is_listed: bool) {
+        if self.level().has(Rule::WorkRecords) && dead_letters::needs_person(run) {
+            schema::set_unsettled(self.overlay, namespace, run, is_listed);
+        }
     }
 
     /// Returns whether a replay may start from a finished run: it is a dead letter or a failed workflow run, or it was
@@ -77,6 +85,7 @@ impl Apply<'_> {
 
     /// Removes a finished run of this namespace from the dead letters. Returns whether the run had failed permanently.
     pub fn remove_dead_letter(&mut self, run: &Run, namespace: &str) -> StoreResult<bool> {
+        self.list_unsettled(run, namespace, false);
         self.remove_failure(run, namespace)?;
         let key = self.dead_letter_key(run, namespace);
         let has_failed = key.is_some();

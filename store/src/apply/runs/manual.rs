@@ -1,8 +1,8 @@
 //! Operators' commands on runs: trigger, start, stop, prioritize and cancel.
 
 use campanile_model::{
-    Code, Counts, Due, FanOut, JobOptions, Json, Millis, Origin, Reply, Rule, Run, RunContext, RunDetails, RunId,
-    RunReply, RunSource, RunState, StartRun, TaskName, TaskState, TriggerTask, templates,
+    Code, Counts, Due, FanOut, JobOptions, Json, Millis, Origin, Overlap, Reason, Reply, Rule, Run, RunContext,
+    RunDetails, RunId, RunReply, RunSource, RunState, StartRun, TaskName, TaskState, TriggerTask, templates,
 };
 
 use super::retries::RetryKind;
@@ -42,7 +42,19 @@ impl Apply<'_> {
         let needed = quota_for_run(&task);
         self.check_quota(&task.namespace, if input.has_quota { Counts { live_runs: 0, ..needed } } else { needed })?;
         let origin = Origin::Manual(task.triggers.wrapping_add(1));
-        let start = self.apply_overlap(&mut task, origin)?;
+        let start = match task.overlap {
+            // Undos cancel no other run, and wait for their turn.
+            Overlap::CancelOther | Overlap::BufferOne
+                if input.workflow.chain.only_undoes && !task.live.is_empty() && self.level().has(Rule::WorkRecords) =>
+            {
+                if self.buffer_is_full(&task)? {
+                    OverlapDecision::Skip(Reason::BufferFull)
+                } else {
+                    OverlapDecision::Buffer
+                }
+            }
+            _ => self.apply_overlap(&mut task, origin)?,
+        };
         if let OverlapDecision::Skip(_) = start {
             return reject(
                 Code::Overloaded,
@@ -282,7 +294,10 @@ mod tests {
         assert_eq!(m.view().run_blob(run.id, RunBlob::Payload).unwrap(), payload);
         let other = Some(Json::from_value(&"other".into()));
         assert_eq!(code(&retry(&mut m, "default", first.run, None)), Some(Code::AlreadyRetried));
-        m.outcome(second.run, Outcome::Failed);
+        m.outcome(second.run, Outcome::TimedOut);
+        assert_eq!(code(&retry(&mut m, "default", second.run, other.clone())), Some(Code::RetryRefused));
+        let action = WorkflowAction::Settle(api::SettleRequest::new(false));
+        m.run(Command::Workflow(Box::new(WorkflowCommand { namespace: "default".into(), run: second.run, action })));
         let Reply::Run(third) = retry(&mut m, "default", second.run, other.clone()) else { panic!("no retry") };
         assert_eq!(m.view().run_blob(third.run, RunBlob::Payload).unwrap(), other, "a new payload takes precedence");
         m.delete("a", true);

@@ -13,18 +13,20 @@ mod index;
 pub(crate) mod manual;
 mod on_end;
 mod outcomes;
+mod part_records;
 pub(crate) mod parts;
 mod retries;
 
 use super::notice::{Notice, WorkflowStart};
 pub use on_end::CALLBACK_LABEL;
+pub(crate) use retries::RetryKind;
 
 use campanile_model::codec::{Marked, Trailing};
 use campanile_model::{
     AttemptRecord, AttemptResult, Author, BACKUP_QUEUE, FINISHED_KEPT, FairnessBucket, FanOut, Json, Millis, NodeId,
     OnEndState, OnFinish, Origin, Overlap, Parts, QueueBinding, QueueStage, QueuedRun, Reason, Rule, Run, RunContext,
     RunDetails, RunId, RunPolicy, RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskName, TaskState,
-    TaskStatus, Timestamp, Token, WorkerName, limits,
+    TaskStatus, Timestamp, Token, WorkState, WorkerName, limits,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -212,7 +214,7 @@ impl Apply<'_> {
         };
         let may_delay = if is_buffered { self.backfill_delay(task)? } else { 0 };
         let RunDetails { turn, has_tagged_id, .. } = *run.details;
-        let details = Marked(RunDetails {
+        let mut details = Marked(RunDetails {
             is_counted,
             turn,
             starters,
@@ -221,6 +223,7 @@ impl Apply<'_> {
             has_tagged_id,
             ..input.details.clone()
         });
+        task.details.work.take().into_iter().for_each(|work| details.resend(&work));
         if task.route.as_ref().is_some_and(|route| route.queue == BACKUP_QUEUE) && task.status != TaskStatus::Deleted {
             // The task may be from before level 17.
             self.set_backup_task(task.id, true);
@@ -353,7 +356,10 @@ impl Apply<'_> {
         assert!(run.state == RunState::Running, "run {} has no attempt to record: it is {:?}", run.id, run.state);
         if run.attempts.len() >= knob!(AttemptHistory, limits::ATTEMPT_HISTORY) {
             sometimes!(AttemptForgotten);
-            run.attempts.remove(0);
+            let forgotten = run.attempts.remove(0);
+            if run.is_unanswered(&forgotten) {
+                self.set_work_state(run, WorkState::InDoubt);
+            }
         }
         let node = run.node().unwrap_or_default();
         run.attempts.push(AttemptRecord {
@@ -547,7 +553,10 @@ impl Apply<'_> {
             && self.level().has(Rule::ClockRepair);
         self.emit(Effect::TaskDisarmed { task: task.id });
         if self.may_expire(task) {
-            self.arm_expiry(task.id, if is_late { limits::DEAD_LETTER_AGE } else { knob!(FinishedKept, FINISHED_KEPT) });
+            self.arm_expiry(
+                task.id,
+                if is_late { limits::DEAD_LETTER_AGE } else { knob!(FinishedKept, FINISHED_KEPT) },
+            );
         }
     }
 

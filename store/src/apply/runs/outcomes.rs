@@ -1,7 +1,8 @@
 //! Applies `Outcomes`: the results of attempts, reported by the nodes that delivered them.
 
 use campanile_model::{
-    AttemptResult, Millis, Outcome, OutcomeItem, QueueStage, Reply, Run, RunId, RunState, TaskId, TaskState,
+    AttemptResult, Millis, Outcome, OutcomeItem, QueueStage, Reply, Rule, Run, RunId, RunState, TaskId, TaskState,
+    WorkState,
 };
 use campanile_seam::{planted, sometimes};
 
@@ -85,6 +86,15 @@ impl Apply<'_> {
         let run = self.end_run(run, state, &task.namespace)?;
         self.on_run_ended(task, &run, gone)?;
         Ok(state)
+    }
+
+    /// Records what a live run's attempts do not show of its work. No failure clears a doubt. The caller writes the run.
+    pub fn set_work_state(&self, run: &mut Run, state: WorkState) {
+        if self.level().has(Rule::WorkRecords)
+            && (state == WorkState::InDoubt || run.work_state() != WorkState::InDoubt)
+        {
+            run.details.work_state = Some(state);
+        }
     }
 
     /// Makes a run that has left its queue wait in `state` until its next attempt is due.

@@ -15,6 +15,7 @@ use campanile_seam::{knob, sometimes};
 use super::RunInput;
 use crate::apply::context::{Apply, ApplyResult};
 use crate::attempt_error::AttemptError;
+use crate::chains::part_name;
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::lookups;
@@ -116,10 +117,21 @@ impl Apply<'_> {
             at_once = at_once.min(campanile_model::limits::COPIED_BYTES.div_ceil(part_bytes.max(1)) as u32);
         }
         let batch = created..total.min(created + at_once);
-        let count = batch.len() as u32;
-        let mut first = None;
+        let (visited, earlier) = (batch.len() as u32, self.earlier_parts(&run)?);
+        if created == 0 && self.level().has(Rule::WorkRecords) {
+            run.details.parts.get_or_insert_default();
+        }
+        let (mut first, mut count) = (None, 0);
         for index in batch {
             let for_worker = workers.as_ref().and_then(|workers| workers.get(index as usize));
+            let earlier = earlier.get(&part_name(for_worker, index, total));
+            if let Some(records) = run.details.parts.as_mut().filter(|records| records.keeps_made)
+                && earlier.is_some_and(|earlier| earlier.is_made)
+            {
+                records.made.insert(index);
+                continue;
+            }
+            let parent_spec = &spec;
             let part = Part { of: run.id, index, total };
             let mut spec = part_spec(part, &run, spec.clone(), own_payload.clone(), self.time);
             if self.level().has(Rule::Inheritance) {
@@ -144,18 +156,22 @@ impl Apply<'_> {
             let cause =
                 for_worker.map_or(WorkCause::Shard { of, index, total }, |worker| WorkCause::Broadcast { of, worker });
             let part_task = self.make_one_shot(&task.namespace, spec, of.task, cause);
-            first = first.or(Some(part_task));
+            if let Some(earlier) = earlier.and_then(|earlier| earlier.run.as_ref()) {
+                self.continue_part(part_task, earlier, (parent_spec, own_payload.as_ref()))?;
+            }
+            (first, count) = (first.or(Some(part_task)), count + 1);
         }
         if let Some(parts) = run.flow.as_mut().and_then(|flow| flow.parts.as_mut()) {
-            parts.made += count;
+            (parts.made, parts.succeeded) = (parts.made + visited, parts.succeeded + visited - count);
             parts.tasks.extend(first.map(|first| (first, count)));
         }
+        run.details.parts.iter_mut().for_each(|records| records.tasks.extend(first.map(|first| (first, count))));
         sometimes!(ChildRunsCreatedInSteps, created > 0);
         schema::put_live_run(self.overlay, &run);
         if run.has_pending_parts() {
             self.arm_parts_timer(&run, self.time);
         }
-        Ok(())
+        if count < visited { self.join_parts(run) } else { Ok(()) }
     }
 
     /// Returns the task name and scheduled time that a run's parts and replays inherit. `None` below level 16.
@@ -250,7 +266,11 @@ impl Apply<'_> {
             let workers = schema::run_blob(&self.read(), run.id, RunBlob::Workers)?.map(|names| names.names());
             return Ok(check_quota(self, remaining, 0).map(|()| workers));
         };
-        let workers = self.broadcast_workers(&task.namespace, spec)?.and_then(|workers| {
+        // A retry of the failed parts is for the same workers, whoever is there now.
+        let keeps_made = run.details.parts.as_ref().is_some_and(|records| records.keeps_made);
+        let earlier = if keeps_made { Vec::from_iter(self.earlier_parts(run)?.into_keys()) } else { Vec::new() };
+        let workers = if earlier.is_empty() { self.broadcast_workers(&task.namespace, spec)? } else { Ok(earlier) };
+        let workers = workers.and_then(|workers| {
             let parts = workers.len() as u32;
             // The trigger's quota check counted one run, because the number of parts was not known then.
             check_quota(self, parts, if run.origin == Origin::Schedule { 0 } else { parts }).map(|()| workers)
@@ -346,14 +366,21 @@ impl Apply<'_> {
 
     /// If the ended run is a part, counts its result in the parent. The last part ends the parent.
     pub fn record_part_result(&mut self, ended: &Run) -> ApplyResult<()> {
+        self.record_part_work(ended)?;
         // Running a part again by hand does not change the parent's counts.
         let is_original = ended.origin == Origin::Schedule;
         let Some(part) = ended.part().filter(|_| is_original) else { return Ok(()) };
         let Some(mut parent) = schema::live_run(&self.read(), part.of)? else { return Ok(()) };
-        let (total, needed) = parent.shards().unwrap_or_default();
         let Some(parts) = parent.flow.as_mut().and_then(|flow| flow.parts.as_mut()) else { return Ok(()) };
         let has_succeeded = ended.state == RunState::Succeeded;
         *(if has_succeeded { &mut parts.succeeded } else { &mut parts.failed }) += 1;
+        self.join_parts(parent)
+    }
+
+    /// Writes a live parent, or ends it if all its parts have ended.
+    fn join_parts(&mut self, mut parent: Run) -> ApplyResult<()> {
+        let (total, needed) = parent.shards().unwrap_or_default();
+        let Some(parts) = parent.flow.as_mut().and_then(|flow| flow.parts.as_mut()) else { return Ok(()) };
         let (succeeded, failed) = (parts.succeeded, parts.failed);
         if succeeded + failed < total {
             schema::put_live_run(self.overlay, &parent);
@@ -385,12 +412,14 @@ impl Apply<'_> {
 
     /// Passes the parent's cancel deadline on to the next batch of parts.
     fn notify_next_parts(&mut self, mut run: Run, deadline: Timestamp) -> ApplyResult<()> {
+        let (total, _) = run.shards().unwrap_or_default();
         let Some(parts) = run.flow.as_mut().and_then(|flow| flow.parts.as_mut()) else { return Ok(()) };
         let task_ids = |(first, count): &(TaskId, u32)| first.0..first.0 + u64::from(*count);
         let batch_size = knob!(ChildRunsPerEntry, PARTS_AT_ONCE) as usize;
         let batch: Vec<u64> =
             parts.tasks.iter().flat_map(task_ids).skip(parts.made as usize).take(batch_size).collect();
-        parts.made += batch.len() as u32;
+        // A part that was kept has no task.
+        parts.made = if batch.len() < batch_size { total } else { parts.made + batch.len() as u32 };
         schema::put_live_run(self.overlay, &run);
         if run.has_pending_parts() {
             self.arm_parts_timer(&run, self.time);

@@ -2,22 +2,20 @@
 //! the newest can be retried, unless the caller forces it, or the work is no workflow and has not succeeded yet.
 
 use campanile_model::{
-    Code, Due, Json, OccurrenceId, Reply, RetryRun, RetrySteps, Rule, Run, RunDetails, RunId, RunState, StepLink,
-    TaskState, TaskStatus, WorkCause,
+    Code, Due, Json, OccurrenceId, PartRecords, Plan, Reply, RetryRun, RetrySteps, Rule, Run, RunDetails, RunId,
+    RunState, StepLink, TaskState, TaskStatus, WorkCause, WorkState,
 };
 
 use super::RunInput;
 use crate::apply::context::{Apply, ApplyResult, reject};
+use crate::chains::Chains;
 use crate::error::StoreResult;
 use crate::lookups;
 use crate::schema::{self, RunBlob};
 
-/// The most retries that are followed to find the newest run of a chain.
-const MAX_RETRIES_FOLLOWED: usize = 256;
-
 /// See [`campanile_model::RunSource`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum RetryKind {
+pub(crate) enum RetryKind {
     Plain,
     Replay,
     Forced,
@@ -54,12 +52,21 @@ impl Apply<'_> {
                 format!("run {id} is not a dead letter; it may have been replayed or purged"),
             );
         }
-        let newest = if kind == RetryKind::Plain { self.unsuccessful_retry(&run)? } else { None };
+        let has_records = self.level().has(Rule::WorkRecords);
+        let newest = if kind == RetryKind::Plain || (kind == RetryKind::Forced && has_records) {
+            self.unsuccessful_retry(&run)?
+        } else {
+            None
+        };
         if kind != RetryKind::Forced {
             self.check_not_retried(newest.as_ref().unwrap_or(&run))?;
         }
+        let details = RunDetails { parts: input.details.parts.take(), ..self.inherited_details(&run) };
+        (input.retry_of, input.details) = (Some(id), details);
+        if has_records {
+            self.plan_retry((&run, newest.as_ref()), &task, &mut input, kind)?;
+        }
         let task = self.refresh_part(task)?;
-        (input.retry_of, input.details) = (Some(id), self.inherited_details(&run));
         if input.payload.is_none() && run.own_payload {
             input.payload = schema::run_blob(&self.read(), id, RunBlob::Payload)?;
             input.carried = Some(self.resolve_run_keys(&task, input.payload.as_ref())?);
@@ -79,12 +86,10 @@ impl Apply<'_> {
         let is_early = run.details.submitted_at.is_some() && run.due_at > self.time;
         let has_steps = run.is_workflow() && task.flow.as_ref().is_some_and(|flow| flow.is_workflow) && !is_early;
         if has_steps
-            && run.state != RunState::Succeeded
-            && kind != RetryKind::Forced
             && self.level().has(Rule::RetryChains)
+            && let Some(reply) = self.retry_workflow(namespace, &run, input.payload.clone(), kind)?
         {
-            let retry = RetrySteps { latest: true, payload: input.payload, ..RetrySteps::default() };
-            return self.retry_steps(namespace, id, &retry);
+            return Ok(reply);
         }
         let reply = if is_early {
             self.submit_job(task, &input, Due::At(run.due_at))
@@ -93,12 +98,94 @@ impl Apply<'_> {
         }?;
         let (Reply::Run(started) | Reply::Delayed(started, _)) = &reply else { return Ok(reply) };
         // If the dedup key was taken, the reply may name another run.
-        if is_early || schema::required_live_run(&self.read(), started.run)?.retry_of == Some(id) {
+        if is_early || schema::required_live_run(&self.read(), started.run)?.retry_of == input.retry_of {
             for retried in newest.into_iter().chain([run]) {
                 self.record_retry(retried, started.run, namespace)?;
             }
         }
         Ok(reply)
+    }
+
+    /// Asks the plan about the retry of a run, and gives the new run the work id that it keeps. `newest` is the last of
+    /// the run's retries, if none has succeeded.
+    fn plan_retry(
+        &self,
+        (run, newest): (&Run, Option<&Run>),
+        task: &TaskState,
+        input: &mut RunInput,
+        kind: RetryKind,
+    ) -> ApplyResult<()> {
+        let (read, is_forced) = (self.read(), kind == RetryKind::Forced);
+        let (chains, last) = (Chains(&read), newest.unwrap_or(run));
+        if let Some(why) = chains.objection(last, input.payload.as_ref())?.filter(|_| !is_forced) {
+            return Self::refuse_alone(&why);
+        }
+        if last.details.work_state == Some(WorkState::Made) && !is_forced {
+            return reject(
+                Code::RetryRefused,
+                format!("run {} was settled as made; use force to repeat the work", last.id),
+            );
+        }
+        // Force repeats what a retry has made, or is making, unless that is still in doubt.
+        let (newest_id, end) = chains.newest(last.id)?;
+        let last = if newest_id == last.id {
+            Some(last)
+        } else {
+            end.as_ref().filter(|end| end.work_state() == WorkState::InDoubt)
+        };
+        if let Some(end) = end.as_ref().filter(|end| end.in_doubt() > 0 || end.owes_undo())
+            && !chains.can_continue(Some(end), Some(task))?
+        {
+            return reject(
+                Code::RetryRefused,
+                format!("the task is of another kind now, and {}", end.describe_unsettled()),
+            );
+        }
+        let Some(last) = last.filter(|last| !last.is_workflow()) else { return Ok(()) };
+        let spec = schema::required_spec(&read, task.id, task.version)?;
+        let payload = if input.payload.is_some() { input.payload.clone() } else { lookups::own_payload(&read, run)? };
+        let pieces = match last.shards() {
+            Some(_) => chains.parts(last.id)?.into_values().filter_map(|part| part.run).collect(),
+            None => vec![last.clone()],
+        };
+        for piece in pieces {
+            if piece.id != last.id && !piece.state.is_finished() {
+                return reject(Code::RunLive, format!("run {}, a part of run {}, has not ended", piece.id, last.id));
+            }
+            match chains.plan_run(&piece, &spec, payload.as_ref(), is_forced)? {
+                Plan::Stop(reason) => {
+                    return reject(
+                        Code::RetryRefused,
+                        format!("run {} cannot be retried: {}", piece.id, reason.describe("")),
+                    );
+                }
+                Plan::Resend if piece.id == last.id => input.details.resend(&piece.work_record()),
+                _ => {}
+            }
+        }
+        if last.shards().is_some() {
+            input.retry_of = Some(last.id);
+        }
+        Ok(())
+    }
+
+    /// Rejects the retry of a run that belongs to another.
+    pub fn refuse_alone(why: &str) -> ApplyResult<()> {
+        reject(Code::RetryRefused, format!("{why}; retry that run, or use force to repeat this one by itself"))
+    }
+
+    /// Retries a fan-out, and keeps the parts that are made.
+    pub fn retry_failed_parts(&mut self, task: &TaskState, run: &Run, retry: &RetrySteps) -> ApplyResult {
+        self.check_payload(&task.namespace, retry.payload.as_ref())?;
+        let carried = retry.payload.as_ref().map(|payload| self.resolve_run_keys(task, Some(payload))).transpose()?;
+        let mut input = RunInput { payload: retry.payload.clone(), carried, ..RunInput::default() };
+        input.details.parts = Some(Box::new(PartRecords { keeps_made: true, ..PartRecords::default() }));
+        self.start_retry_run(
+            &task.namespace,
+            run.id,
+            input,
+            if retry.force { RetryKind::Forced } else { RetryKind::Plain },
+        )
     }
 
     /// Returns the id of a run's next retry. Repeating a run that has succeeded is new work, whose id is not derived.
@@ -116,7 +203,7 @@ impl Apply<'_> {
         }
         let is_open = |next: &Run| next.state != RunState::Succeeded && !next.is_workflow();
         let mut newest = run.clone();
-        for _ in 0..MAX_RETRIES_FOLLOWED {
+        for _ in 0..Chains::MAX_RETRIES {
             let Some(id) = lookups::retried_as(&self.read(), &newest)? else {
                 return Ok(Some(newest).filter(|newest| newest.id != run.id));
             };
@@ -190,22 +277,16 @@ impl Apply<'_> {
         }
     }
 
-    /// Returns the id of the newest run of a chain, and that run unless retention has removed it.
-    pub fn newest_retry(&self, mut id: RunId) -> StoreResult<(RunId, Option<Run>)> {
-        for _ in 0..MAX_RETRIES_FOLLOWED {
-            let Some(run) = lookups::run_or_delayed(&self.read(), id)? else { break };
-            match lookups::retried_as(&self.read(), &run)? {
-                Some(retry) => id = retry,
-                None => return Ok((id, Some(run))),
-            }
-        }
-        Ok((id, None))
+    /// See [`Chains::newest`].
+    pub fn newest_retry(&self, id: RunId) -> StoreResult<(RunId, Option<Run>)> {
+        Chains(&self.read()).newest(id)
     }
 
     /// Returns what a retry takes over from the trigger of the run that it retries.
     pub fn inherited_details(&self, run: &Run) -> RunDetails {
         let RunDetails { priority, labels, starters, .. } = run.details.0.clone();
-        RunDetails { priority, labels, starters, ..RunDetails::default() }
+        let for_step = run.for_step().filter(|_| self.level().has(Rule::WorkRecords));
+        RunDetails { priority, labels, starters, for_step, ..RunDetails::default() }
     }
 
     /// Returns a finished run and its task, or rejects a retry of the run.

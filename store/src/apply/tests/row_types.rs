@@ -134,9 +134,12 @@ fn row_type(family: Family, key: &[u8]) -> Option<RowType> {
         schema::STEPS if key[8] == 0 => of::<WorkflowRun>(),
         schema::STEPS if key[8] == 1 => of::<StepRow>(),
         schema::CALENDARS | schema::RUN_INDEX | schema::DELAYED | schema::FAILURES | schema::STEPS => None,
-        schema::IDEM_EXPIRY | schema::EVALUATIONS | schema::RUN_LABELS | schema::BACKUP_TASKS | schema::APPROVALS => {
-            None
-        }
+        schema::IDEM_EXPIRY
+        | schema::EVALUATIONS
+        | schema::RUN_LABELS
+        | schema::BACKUP_TASKS
+        | schema::APPROVALS
+        | schema::UNSETTLED => None,
         _ => panic!("no decoder for column family {}", family.name),
     }
 }

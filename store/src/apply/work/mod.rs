@@ -11,8 +11,8 @@ use campanile_model::codec::Trailing;
 use campanile_model::{
     Beat, Claim, ClaimReply, ClaimRow, Code, Complete, CompleteItem, CompleteReply, Completion, Delivery,
     HeartbeatItem, HeartbeatReply, Json, Lease, LeasedRun, Millis, NodeId, Outcome, QueueBinding, QueueStage, Reply,
-    Rule, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp, Token, WorkerName, limits,
-    parse_private_queue,
+    Rule, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp, Token, WorkState, WorkerName,
+    limits, parse_private_queue,
 };
 use campanile_seam::{knob, planted, sometimes};
 
@@ -303,6 +303,7 @@ impl Apply<'_> {
                 run.state
             }
             Completion::Released | Completion::Postponed(_) if self.is_started_at_most_once(&run)? => {
+                self.set_work_state(&mut run, WorkState::InDoubt);
                 let error = self.error_text(AttemptError::ReleasedAfterStart);
                 self.finish_attempt(run, task, Outcome::Failed, None, error)?
             }
@@ -338,6 +339,9 @@ impl Apply<'_> {
                     (store(RunBlob::Stack, &item.stack), store(RunBlob::OutputTail, &item.output_tail));
                 run.details.has_stack |= has_stack;
                 run.details.has_output_tail |= has_output_tail;
+                if *retry == RetryAsked::Never {
+                    self.set_work_state(&mut run, WorkState::Refused);
+                }
                 let not_reassigned =
                     if *retry == RetryAsked::Elsewhere { self.reassign_unrunnable(run)? } else { Some(run) };
                 match not_reassigned {

@@ -1,7 +1,9 @@
-//! Adds the steps that began to wait for a signal below level 17 to the list of approvals.
+//! Makes the steps that wait for a signal known: by an event, and in the list of approvals if they began below level 17.
 
-use campanile_model::{Reply, RunId, StepKey, StepStage};
+use campanile_model::api::ApprovalView;
+use campanile_model::{OwnEventData, OwnEventType, Reply, Rule, RunId, StepKey, StepRow, StepStage, limits};
 
+use super::driver::Driver;
 use crate::apply::context::{Apply, ApplyResult};
 use crate::effect::Effect;
 use crate::error::StoreResult;
@@ -36,5 +38,31 @@ impl Apply<'_> {
         }
         schema::set_approvals_cursor(self.overlay, self.partition, last.filter(|_| rows >= max_rows));
         Ok(Reply::Lines { done })
+    }
+}
+
+impl Driver<'_, '_> {
+    /// Makes the event of a step that has begun to wait for its signal.
+    pub fn announce_approval(&mut self, step: u32, row: &StepRow) -> StoreResult<()> {
+        let kind = OwnEventType::ApprovalWaiting;
+        if !self.has(Rule::ApprovalEvents) || !self.apply.is_listened_for(&self.run.context.namespace, kind)? {
+            return Ok(());
+        }
+        let (definition, id, mut approval) = (self.definition(step)?, self.run.id, ApprovalView::default());
+        (approval.task, approval.run, approval.step) = (self.run.context.name.clone(), id, definition.name.clone());
+        (approval.since, approval.until) = (self.apply.time, row.until);
+        approval.prompt = definition.signal().and_then(|signal| signal.prompt.clone());
+        let data = schema::step_value(&self.apply.read(), id, StepKey::whole(step), schema::StepValue::Input)?;
+        approval.data = self.or_workflow_payload(data)?.filter(|data| data.len() <= limits::OUTPUT_BYTES);
+        let about = self.step_id(self.run.context.task, StepKey::whole(step), 0, None)?;
+        let (run, context) = (schema::live_run(&self.apply.read(), id)?, &self.run.context);
+        self.apply.announce(
+            &context.namespace,
+            kind,
+            (&context.name, run.as_ref()),
+            about,
+            &OwnEventData::Approval(approval),
+        );
+        Ok(())
     }
 }

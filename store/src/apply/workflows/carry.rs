@@ -1,21 +1,20 @@
-//! Takes the record of a chain over from the run that is retried, and gives steps the results that stand in it.
+//! Takes the records of a chain over from the run that is retried.
 //!
-//! A result stands until it is undone, or until the caller names its step, or an ancestor, in `from`. The whole record
-//! is copied before the run starts a step or ends, also if it is cancelled meanwhile, so no later retry can lose any of
-//! it. The result of a step goes into the step's own row. That of an item goes into a row of its own, where an item with
-//! an equal value finds it.
+//! All of them are copied before the run starts a step or ends, also if it is cancelled meanwhile, so no later retry can
+//! lose any. The record of a step goes into the step's own row. That of an item goes into a row of its own, where an item
+//! with an equal value finds it.
 
 use campanile_model::{
-    Action, ActionKind, Carrying, Chain, CompiledStep, EventKey, Json, RunId, RunState, StepKey, StepRecord, StepRow,
-    StepState, TaskName, WorkflowRun,
+    Carrying, Chain, CompiledStep, EventKey, InputChange, Json, Plan, Rule, RunId, StepKey, StepRecord, StepRow,
+    StepState, StopReason, WorkState, WorkflowRun,
 };
-use campanile_seam::sometimes;
 
 use super::children::is_same;
 use super::driver::Driver;
 use super::events::add_events;
 use crate::apply::context::Apply;
-use crate::apply::notice::RunResult;
+use crate::apply::notice::WorkflowStart;
+use crate::chains::{Chains, Recorded};
 use crate::error::StoreResult;
 use crate::lookups;
 use crate::schema::{self, StepValue};
@@ -25,9 +24,10 @@ impl Apply<'_> {
     pub(super) fn join_chain(
         &self,
         run: &mut WorkflowRun,
-        mut chain: Chain,
+        start: &WorkflowStart,
         retried: Option<&WorkflowRun>,
     ) -> StoreResult<()> {
+        let mut chain: Chain = start.chain;
         let root = run.ancestors.first().map(|root| schema::workflow_run(&self.read(), *root)).transpose()?.flatten();
         let earlier = retried.and_then(|retried| retried.chain?.root);
         chain.root = root.map(|root| root.chain.and_then(|chain| chain.root).unwrap_or(root.version())).or(earlier);
@@ -39,6 +39,14 @@ impl Apply<'_> {
             run.carrying = Some(Carrying { repeated: source.from.clone(), ..Carrying::default() });
         }
         run.chain = Some(chain);
+        if self.level().has(Rule::WorkRecords) {
+            let payload = lookups::workflow_payload(&self.read(), run.id, run.version())?;
+            let own = &mut run.recovery;
+            (own.first, own.payload, own.options) =
+                (Some(run.id), EventKey::of(payload.as_ref()), start.options.clone());
+            (own.newest_before, own.late) = (start.newest_before, start.late.filter(|_| run.events.first.is_some()));
+            retried.map_or(Ok(()), |retried| Chains(&self.read()).continue_chain(run, retried))?;
+        }
         Ok(())
     }
 }
@@ -59,7 +67,11 @@ impl Driver<'_, '_> {
             return Ok(());
         } else {
             let (is_repeated, source) = (source.from.contains(carrying.step), (source.run, source.version));
-            let next = if is_repeated { None } else { self.carry_step(source, carrying.step, carrying.position)? };
+            let next = match self.run.has_records() {
+                true => self.carry_step(carrying.step, carrying.position)?,
+                false if is_repeated => None,
+                false => self.legacy_carry_step(source, carrying.step, carrying.position)?,
+            };
             (carrying.step, carrying.position) = next.map_or((carrying.step + 1, 0), |next| (carrying.step, next));
         }
         self.run.carrying = Some(carrying);
@@ -77,141 +89,120 @@ impl Driver<'_, '_> {
     }
 
     /// Copies the record of a step, or of its first item from `position` on. Returns the position of the next item.
-    fn carry_step(&mut self, (run, version): (RunId, u32), step: u32, position: u32) -> StoreResult<Option<u32>> {
-        let (definition, graph) = (self.definition(step)?, (self.run.context.task, version));
-        let Some(earlier) = schema::step_number(&self.apply.read(), graph, &definition.name)? else { return Ok(None) };
-        let whole = schema::step_row(&self.apply.read(), run, StepKey::whole(earlier))?;
+    fn carry_step(&mut self, step: u32, position: u32) -> StoreResult<Option<u32>> {
+        let (key, mut row) = (StepKey::whole(step), self.row(StepKey::whole(step))?);
+        let is_copied = row.kept && row.stage.state() != StepState::Skipped;
+        if is_copied && row.items.is_none() {
+            return Ok(None);
+        }
+        let Some((source, earlier, old)) = self.earlier_step(step)? else { return Ok(None) };
+        let whole = schema::step_row(&self.apply.read(), source.id, StepKey::whole(earlier))?;
         if whole == StepRow::default() {
             return Ok(None);
         }
-        let old = schema::compiled_step(&self.apply.read(), graph, earlier)?;
-        let (key, mut row) = (StepKey::whole(step), self.row(StepKey::whole(step))?);
-        let is_copied = row.kept && row.stage.state() != StepState::Skipped;
-        if !definition.accepts_result_of(&old) {
-            return Ok(None);
-        }
-        if old.for_each.is_none() {
-            // An approval holds only for what was approved, so it is kept with all that it followed, or not at all.
-            // A time may follow from the payload too.
-            if !is_copied && !matches!(old.action.kind, ActionKind::Signal(_) | ActionKind::SleepUntil) {
-                let from = StepKey::whole(earlier);
-                let record = self.record_after_undo(run, &old, (from, &whole), step)?;
-                row.record = self.take_over_retried(run, (from, &whole), key, record)?;
-                self.run.kept += u32::from(row.record.stands);
-                add_events(&mut row.events, if row.record.stands { &whole.events } else { &[] });
-                self.put_row(key, &row);
-            }
-            return Ok(None);
-        }
-        if position == 0 && self.run.only_undoes() {
-            let undo = schema::step_row(&self.apply.read(), run, StepKey::undo(earlier))?;
-            row.record.undo_run = undo.record.latest.or(whole.record.undo_run);
-            self.put_row(key, &row);
-        }
+        let input = self.expected_input((step, &row), &old)?;
         let position = position.max(whole.items.filter(|_| is_copied).map_or(0, |items| items.started));
-        if position >= whole.item_rows() {
-            return Ok(None);
-        }
-        let from = whole.item_key(earlier, position);
-        let item = schema::step_row(&self.apply.read(), run, from)?;
-        let record = self.record_after_undo(run, &old, (from, &item), step)?;
-        if record.stands || record.latest.is_some() {
-            let to = StepKey::item(step, StepKey::FIRST_CARRIED + row.carried_items);
-            let (value, record) =
-                (self.item_value(run, from)?, self.take_over_retried(run, (from, &item), to, record)?);
+        let from = match old.for_each {
+            None => StepKey::whole(earlier),
+            Some(_) if position < whole.item_rows() => whole.item_key(earlier, position),
+            Some(_) => return self.carry_undo_of_items((&source, earlier), (step, row), &whole).map(|()| None),
+        };
+        let read = self.apply.read();
+        let mut found = Chains(&read).recorded(&source, &old, from, &schema::step_row(&read, source.id, from)?)?;
+        let definition = self.definition(step)?;
+        let planned = found.carry_into(&self.run, (step, &definition), input);
+        self.release_undone(&mut found)?;
+        if old.for_each.is_none() {
+            // A signal that has come early is stored where the output would go.
+            if definition.signal().is_some() && (row.signalled_by.is_some() || !found.row.stands()) {
+                found.row.record.output_bytes = 0;
+            }
+            self.adopt((source.id, from), found, (key, &mut row))?;
+            self.run.kept += u32::from(row.record.stands && !row.history.undoes_first);
+        } else if found.row.stands() || found.row.record.latest.is_some() || found.row.work.may_be_resent() {
+            let (to, mut item) = (StepKey::item(step, StepKey::FIRST_CARRIED + row.carried_items), StepRow::default());
+            let value = self.item_value(source.id, from)?;
             schema::put_carried_item(self.apply.overlay, self.run.id, to, &value);
-            let events = if record.stands { item.events } else { Vec::new() };
-            self.put_row(to, &StepRow { record, events, ..StepRow::default() });
+            self.adopt((source.id, from), found, (to, &mut item))?;
+            self.put_row(to, &item);
             row.carried_items += 1;
-            self.put_row(key, &row);
         }
-        Ok(Some(position + 1))
+        self.put_row(key, &row);
+        if planned == Plan::Stop(StopReason::DoubtDropped) && !self.run.only_undoes() {
+            self.stop_retry(step, planned)?;
+        }
+        Ok(old.for_each.as_ref().map(|_| position + 1))
     }
 
-    /// Returns the record of a step or an item of the retried run, as it was before any undo.
-    pub fn record_of(&self, step: u32, row: &StepRow) -> StoreResult<StepRecord> {
-        let has_task = schema::compiled_step(&self.apply.read(), self.run.version(), step)?.task().is_some();
-        Ok(StepRecord {
-            stands: row.stands(),
-            output_bytes: if row.stage.state() == StepState::Succeeded {
-                row.output_bytes
-            } else {
-                row.record.output_bytes
-            },
-            run: row.run.filter(|_| row.stage.state() == StepState::Succeeded).or(row.record.run),
-            is_sealed: row.record.is_sealed || self.run.chain.is_some_and(|chain| chain.seals),
-            // A row from below level 17 has no record, and a step that was stopped has not seen the end of its run.
-            latest: row.run.filter(|_| has_task && !row.owns_run && row.record.latest.is_none()).or(row.record.latest),
-            holds_latest: false,
-            ..row.record.clone()
-        })
+    /// Returns what can be said of a step's input before any step has started. `old` is its earlier definition.
+    fn expected_input(&mut self, (step, row): (u32, &StepRow), old: &CompiledStep) -> StoreResult<InputChange> {
+        if matches!(row.stage.state(), StepState::Skipped | StepState::Succeeded) && !row.has_lost {
+            return Ok(InputChange::Dropped);
+        }
+        let needs = schema::step_edges(&self.apply.read(), self.run.version(), step)?.needs.len() as u32;
+        Ok(self.definition(step)?.expected_input(old, row.needs.ended() == needs))
     }
 
-    /// Like [`Self::record_of`], with what the undos of the retried run have changed.
-    fn record_after_undo(
-        &self,
-        run: RunId,
-        definition: &CompiledStep,
-        (key, row): (StepKey, &StepRow),
-        step: u32,
-    ) -> StoreResult<StepRecord> {
-        let record = self.record_of(step, row)?;
-        let nothing = StepRecord { output_bytes: record.output_bytes, ..StepRecord::default() };
-        let undo_row = |key| schema::step_row(&self.apply.read(), run, key);
-        if record.is_shared {
-            let holder = record.latest.map(|run| schema::finished_run(&self.apply.read(), run)).transpose()?.flatten();
-            return Ok(if holder.is_some_and(|holder| holder.details.is_undone) { nothing } else { record });
-        }
-        if definition.undo.is_some() && record.stands {
-            let undo =
-                undo_row(if definition.undoes_items_at_once() { StepKey::undo(key.step) } else { key.own_undo() })?;
-            // A person may have retried the run of an undo's task.
-            let retried =
-                undo.record.latest.map(|run| self.apply.newest_retry(run)).transpose()?.and_then(|(_, run)| run);
-            let is_undone = undo.stage.state() == StepState::Succeeded
-                || retried.is_some_and(|run| run.state == RunState::Succeeded || !run.state.is_finished());
-            let undo_run = undo.record.latest.filter(|_| !definition.undoes_items_at_once()).or(record.undo_run);
-            return Ok(if is_undone && row.record.is_own() { nothing } else { StepRecord { undo_run, ..record } });
-        }
-        Ok(match undo_row(key.own_undo())?.record.latest {
-            // The child has begun to undo its results, so only its own chain knows which of them stand.
-            Some(latest) => StepRecord { stands: false, latest: Some(latest), ..record },
-            None => record,
-        })
-    }
-
-    /// Like [`Self::take_over`]. If a person has retried the run of the step's task, and that has succeeded, its result
-    /// stands for the step.
-    fn take_over_retried(
+    /// Copies what the row of a step with `for_each` knows for all its items.
+    fn carry_undo_of_items(
         &mut self,
-        run: RunId,
-        from: (StepKey, &StepRow),
-        to: StepKey,
-        record: StepRecord,
-    ) -> StoreResult<StepRecord> {
-        let newest = record.latest.filter(|_| !record.stands).map(|run| self.apply.newest_retry(run)).transpose()?;
-        let retry =
-            newest.and_then(|(_, run)| run).filter(|run| run.state == RunState::Succeeded && run.step().is_none());
-        let Some(retry) = retry else { return self.take_over(run, from, to, record) };
-        let output = RunResult::of(&self.apply.read(), &retry)?.output;
-        let (id, output_bytes) = (Some(retry.id), output.as_ref().map_or(0, |output| output.len() as u32));
-        let record =
-            self.take_over(run, from, to, StepRecord { stands: true, output_bytes, run: id, latest: id, ..record })?;
-        output.iter().for_each(|output| self.put_value(to, StepValue::Output, output));
-        Ok(record)
+        (source, earlier): (&WorkflowRun, u32),
+        (step, mut row): (u32, StepRow),
+        whole: &StepRow,
+    ) -> StoreResult<()> {
+        let (undo, task_run, sent) = Chains(&self.apply.read()).undo_of(source, StepKey::whole(earlier))?;
+        if undo.state != WorkState::Made && self.run.chain.is_none_or(|chain| !chain.seals) {
+            (row.history.undo, row.record.undo_run) = (undo, task_run);
+            sent.iter().for_each(|sent| self.put_value(StepKey::undo(step), StepValue::Sent, sent));
+        }
+        row.work.run = whole.work.run;
+        self.put_row(StepKey::whole(step), &row);
+        Ok(())
     }
 
-    /// Makes the record of a step of `run` that of the step `to`: copies its output, and holds its child workflow.
-    pub fn take_over(
+    /// Frees the `dedup` key of a result that is gone, and keeps other steps from taking its events.
+    fn release_undone(&mut self, found: &mut Recorded) -> StoreResult<()> {
+        let own = found.row.history.event.filter(|_| found.row.work.state == WorkState::Undone);
+        self.spend_events(own.into_iter().chain(found.spent_events.drain(..)));
+        found
+            .freed_key
+            .as_ref()
+            .map_or(Ok(()), |(run, key)| self.apply.free_key_of(*run, &self.run.context.namespace, key))
+    }
+
+    /// Gives a row the record of the step or item `from`, with copies of its values. The caller writes the row.
+    pub fn adopt(
         &mut self,
-        run: RunId,
-        from: (StepKey, &StepRow),
-        to: StepKey,
-        mut record: StepRecord,
-    ) -> StoreResult<StepRecord> {
-        self.copy_output(run, from, to)?;
-        record.made_by = if record.stands { self.keep_payload(run, record.made_by)? } else { None };
-        self.run.has_undos |= record.stands && record.is_own() && self.definition(to.step)?.undo.is_some();
+        (source, from): (RunId, StepKey),
+        found: Recorded,
+        (to, row): (StepKey, &mut StepRow),
+    ) -> StoreResult<()> {
+        match &found.output {
+            Some(output) => self.put_value(to, StepValue::Output, output),
+            None => self.copy_output(source, (from, &found.row), to)?,
+        }
+        for (key, sent) in [(to, &found.sent), (to.own_undo(), &found.undo_sent)] {
+            sent.iter().for_each(|sent| self.put_value(key, StepValue::Sent, sent));
+        }
+        let StepRow { mut record, work, mut history, events, .. } = found.row;
+        if record.made_by.is_some() {
+            self.keep_payload(source, record.made_by)?;
+        }
+        self.hold_record(to.step, &mut record)?;
+        let child_doubts = found.child.map_or(Ok(0), |child| Chains(&self.apply.read()).doubts(&child))?;
+        if work.is_in_doubt() || history.undo.is_in_doubt() || child_doubts > 0 {
+            self.run.recovery.doubtful.insert(to.step);
+        }
+        self.run.recovery.undoes_first |= history.undoes_first;
+        add_events(&mut row.events, if record.stands { &events } else { &[] });
+        (history.newest_before, history.is_unneeded) = (row.history.newest_before, row.history.is_unneeded);
+        (row.record, row.work, row.history) = (record, work, history);
+        Ok(())
+    }
+
+    /// Holds the child workflow of a record, and notes whether there is anything to undo.
+    pub fn hold_record(&mut self, step: u32, record: &mut StepRecord) -> StoreResult<()> {
+        self.run.has_undos |= record.stands && record.is_own() && self.definition(step)?.undo.is_some();
         if let Some(latest) = record.latest {
             let (newest, found) = self.apply.newest_retry(latest)?;
             let is_finished = found.is_some_and(|run| run.state.is_finished());
@@ -220,16 +211,16 @@ impl Driver<'_, '_> {
             let newest = if newest == latest { child } else { schema::workflow_run(&self.apply.read(), newest)? };
             self.run.has_undos |= record.is_own() && newest.is_some_and(|child| child.has_undos || !is_finished);
         }
-        Ok(record)
+        Ok(())
     }
 
     /// Copies the payload with which a result of `run` was made, unless it is this run's. Returns its run.
-    fn keep_payload(&mut self, run: RunId, made_by: Option<RunId>) -> StoreResult<Option<RunId>> {
+    pub fn keep_payload(&mut self, run: RunId, made_by: Option<RunId>) -> StoreResult<Option<RunId>> {
         let has_new_payload = self.run.chain.is_some_and(|chain| chain.has_new_payload);
         let Some(earlier) = made_by.or(has_new_payload.then_some(run)) else { return Ok(None) };
         let read = self.apply.read();
         if schema::earlier_payload(&read, self.run.id, earlier)?.is_none() {
-            let payload = match self.run.retry.as_ref().filter(|_| made_by.is_none()) {
+            let payload = match self.run.retry.as_ref().filter(|_| earlier == run) {
                 Some(source) => lookups::workflow_payload(&read, run, (self.run.context.task, source.version))?,
                 None => schema::earlier_payload(&read, run, earlier)?,
             };
@@ -246,47 +237,12 @@ impl Driver<'_, '_> {
         self.copy_output(id, (from, &carried), key)?;
         schema::delete_carried_item(self.apply.overlay, id, from, &value);
         add_events(&mut item.events, &carried.events);
-        item.record = carried.record;
-        Ok(())
-    }
-
-    /// Returns whether a step that is about to start has a result that stands for it.
-    pub fn takes_earlier_result(
-        &mut self,
-        (key, row): (StepKey, &mut StepRow),
-        action: &Action,
-        payload: Option<&Json>,
-    ) -> StoreResult<bool> {
-        if let Some(holder) = row.record.latest.filter(|_| row.record.stands && row.record.is_shared)
-            && !self.share_result(key, holder)?
+        if carried.work.is_in_doubt()
+            && let Some(sent) = schema::step_value(&self.apply.read(), id, from, StepValue::Sent)?
         {
-            self.release_child(row.record.holds_latest.then_some(holder))?;
-            row.record = StepRecord::default();
+            self.put_value(key, StepValue::Sent, &sent);
         }
-        if !row.record.stands || row.rounds > 0 {
-            return Ok(false);
-        }
-        match (&action.kind, row.record.latest) {
-            (ActionKind::Event(_), _) => Ok(row.record.event_key.is_none_or(|key| key == EventKey::of(payload))),
-            // A child workflow that gets another payload evaluates its conditions, and asks for its signals, again.
-            (ActionKind::Task(name), Some(latest)) if row.record.holds_latest && !row.record.is_shared => {
-                let (read, namespace) = (self.apply.read(), self.run.context.namespace.clone());
-                let task = schema::find_task(&read, self.apply.partition, &TaskName { namespace, name: name.clone() })?;
-                let child =
-                    schema::finished_run(&read, latest)?.filter(|run| task.is_some_and(|task| task.id == run.task));
-                let payload = self.or_workflow_payload(payload.cloned())?;
-                Ok(!child.map_or(Ok(false), |child| self.has_other_payload(&child, payload.as_ref()))?)
-            }
-            _ => Ok(true),
-        }
-    }
-
-    pub fn end_with_earlier_result(&mut self, key: StepKey, mut row: StepRow) -> StoreResult<()> {
-        sometimes!(StepKept);
-        self.mark_undone(&row, false)?;
-        (row.kept, row.run, row.output_bytes) = (true, row.record.run, row.record.output_bytes);
-        schema::delete_step_value(self.apply.overlay, self.run.id, key, StepValue::Input);
-        add_events(&mut self.run.events.taken, &row.events);
-        self.end(key, row, StepState::Succeeded, "")
+        (item.record, item.work, item.history) = (carried.record, carried.work, carried.history);
+        Ok(())
     }
 }

@@ -2,16 +2,17 @@
 //! has retried them.
 
 use campanile_model::{
-    Chain, Code, Json, Millis, Phase, Reply, RetrySource, Rule, Run, RunId, RunState, StepKey, StepRow, StepSet,
-    StepStage, StepState, TaskName, TaskState, TaskStatus, WorkflowRun, limits,
+    Chain, Code, Json, Millis, PartRecords, Phase, Reply, RetryOptions, RetrySource, Rule, Run, RunId, RunState,
+    StepKey, StepRow, StepSet, StepStage, StepState, TaskName, TaskState, TaskStatus, WorkflowRun, limits,
 };
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
 use super::events::{MAX_TAKEN, add_events};
-use crate::apply::context::{ApplyResult, reject};
+use crate::apply::context::{ApplyError, ApplyResult, reject};
 use crate::apply::notice::{RunResult, WorkflowStart};
 use crate::apply::runs::RunInput;
+use crate::chains::Chains;
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob};
@@ -35,10 +36,24 @@ impl Driver<'_, '_> {
             None => self.earlier_run(key, row)?,
         };
         let earlier = earlier.filter(|earlier| earlier.task == task.id);
+        // The plan has decided that a child workflow judges its steps again.
+        let goes_on = |run: &Run| {
+            self.run.has_records()
+                && run.is_workflow()
+                && (Some(run.id) == row.record.latest || row.history.is_repeated)
+        };
         if let Some(earlier) = earlier.as_ref().filter(|_| row.record.latest.is_some())
             && (!earlier.state.is_finished()
-                || (earlier.state == RunState::Succeeded && !self.has_other_payload(earlier, payload.as_ref())?))
+                || (earlier.state == RunState::Succeeded
+                    && !goes_on(earlier)
+                    && !self.has_other_payload(earlier, payload.as_ref())?))
         {
+            if self.run.has_records()
+                && earlier.step().is_none()
+                && (row.history.is_repeated || self.has_other_payload(earlier, payload.as_ref())?)
+            {
+                return reject(Code::Overloaded, format!("run {} of its child workflow has to end first", earlier.id));
+            }
             // A person has retried the step's run, or else a step of another workflow run.
             row.record.is_shared |= Some(earlier.id) != row.record.latest && earlier.step().is_some();
             return Ok((StepStage::Deduplicated, earlier.id));
@@ -60,7 +75,7 @@ impl Driver<'_, '_> {
                     // A result that stands is undone by the step's own undo, or else by the child that continues it.
                     row.record.stands &= self.definition(key.step)?.undo.is_some();
                     row.record.is_sealed &= row.record.stands;
-                    row.record.made_by.take_if(|_| !row.record.stands && !key.is_undo());
+                    row.record.made_by.take_if(|_| !row.record.stands && !key.is_undo() && !row.history.is_resent);
                     (row.record.is_shared, row.record.dedup) = (false, policy.dedup.map(|dedup| dedup.key));
                     earlier.map_or(Ok(()), |earlier| self.apply.record_retry(earlier, started.run, &name.namespace))?;
                 }
@@ -127,16 +142,49 @@ impl Driver<'_, '_> {
                 return reject(Code::LimitExceeded, message);
             }
             let retry = match earlier {
-                Some(earlier) if row.record.latest.is_some() => self.source_to_continue(earlier.id, task.version)?,
+                Some(earlier) if row.record.latest.is_some() => {
+                    self.source_to_continue(earlier.id, task.version, row.history.is_repeated)?
+                }
                 earlier => self.legacy_retry_source(earlier, payload.as_ref())?,
             };
             let has_own_undo = row.record.stands && self.definition(key.step)?.undo.is_some();
             let chain = Chain { seals: row.record.is_sealed || has_own_undo, ..Chain::default() };
             input.workflow = WorkflowStart { retry, chain, ..self.child_start(&row.events) };
+            if self.run.has_records() && !key.is_undo() {
+                self.pass_request((key.step, row), task, &mut input.workflow)?;
+            }
             sometimes!(ChildWorkflowStarted);
+        } else {
+            input.details.resend(&row.work);
+            if row.work.id.is_some() && earlier.is_some_and(|earlier| earlier.shards().is_some()) {
+                input.details.parts = Some(Box::new(PartRecords { keeps_made: true, ..PartRecords::default() }));
+            }
         }
         input.payload = payload;
         Ok(input)
+    }
+
+    /// Passes on to the run of a child workflow what the caller of this run has asked for.
+    fn pass_request(
+        &self,
+        (step, row): (u32, &StepRow),
+        task: &TaskState,
+        start: &mut WorkflowStart,
+    ) -> ApplyResult<()> {
+        start.newest_before = row.history.newest_before.max(self.run.recovery.newest_before);
+        let Some(source) = &mut start.retry else { return Ok(()) };
+        let request = Chains(&self.apply.read()).child_request(
+            (&self.run, step),
+            (task.id, task.version),
+            row.history.is_repeated,
+        )?;
+        (source.from, start.options) = request.map_err(ApplyError::Rejected)?;
+        // A person asks for one repeat, and not for one in each run of the step's `retry`.
+        if row.rounds > 0 {
+            (source.from, start.options.child_from, start.options.resends, start.options.is_forced) =
+                Default::default();
+        }
+        Ok(())
     }
 
     /// Counts the steps of a child workflow against the limit of the root run, and returns their number.
@@ -152,24 +200,28 @@ impl Driver<'_, '_> {
     pub fn child_start(&self, events: &[u64]) -> WorkflowStart {
         let mut events_taken = self.run.events.taken_before.clone();
         add_events(&mut events_taken, events);
+        add_events(&mut events_taken, &self.run.recovery.spent_events);
+        let RetryOptions { resends, uses_latest, may_be_stale, .. } = self.run.recovery.options;
         WorkflowStart {
             ancestors: self.run.ancestors.iter().copied().chain([self.run.id]).collect(),
             starters: self.run.context.starters.clone(),
             // A full list may lack events that were taken, so the child must not look back.
             events_from: self.run.events.first.filter(|_| events_taken.len() < MAX_TAKEN),
             events_taken,
+            options: RetryOptions { resends, uses_latest, may_be_stale, ..RetryOptions::default() },
+            late: self.run.recovery.late,
             ..WorkflowStart::default()
         }
     }
 
     /// Returns the source from which a child's new run of this version takes its results, if that is a workflow run.
-    pub fn source_to_continue(&self, run: RunId, version: u32) -> ApplyResult<Option<RetrySource>> {
+    pub fn source_to_continue(&self, run: RunId, version: u32, repeats: bool) -> ApplyResult<Option<RetrySource>> {
         match schema::workflow_run(&self.apply.read(), run)? {
             Some(earlier) if earlier.phase < Phase::Done => {
                 reject(Code::Overloaded, format!("the steps of run {run} are still being cancelled"))
             }
             Some(earlier) if earlier.phase == Phase::Done => {
-                self.apply.check_results_fit(&earlier, version)?;
+                self.apply.check_results_fit(&earlier, version, repeats)?;
                 let version = earlier.context.version;
                 Ok(Some(RetrySource { run, version, from: StepSet::default(), repeats_optional: false }))
             }
@@ -190,7 +242,12 @@ impl Driver<'_, '_> {
         let Some(child) = child else { return Ok(None) };
         add_events(&mut row.events, &child.events.taken);
         add_events(&mut self.run.events.taken, &child.events.taken);
-        if key.is_undo() && child.only_undoes() && !child.forced && !child.has_undos {
+        if key.is_undo()
+            && child.only_undoes()
+            && !child.forced
+            && !child.has_undos
+            && !(child.has_records() && child.failed_undos > 0)
+        {
             (result.state, result.detail) = (StepState::Succeeded, String::new());
         }
         Ok(Some(child))

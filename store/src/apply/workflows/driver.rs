@@ -23,6 +23,9 @@ const MAX_POSITIONS: u32 = LogPosition::POSITIONS_PER_ENTRY - 64;
 /// How often a run that waits for a limit looks again.
 pub(super) const LIMIT_POLL: Millis = Millis::from_secs(1);
 
+/// The retried run, and the number and the definition that a step has there.
+type EarlierStep = (Rc<WorkflowRun>, u32, Rc<CompiledStep>);
+
 /// Holds a workflow run's row while it changes.
 pub(super) struct Driver<'d, 'a> {
     pub apply: &'d mut Apply<'a>,
@@ -33,11 +36,13 @@ pub(super) struct Driver<'d, 'a> {
     definition: Option<(u32, Rc<CompiledStep>)>,
     /// The list of a `for_each` that was read last, after its run and its step.
     list: Option<((RunId, u32), Vec<Json>)>,
+    /// The run that this one retries, once it has been read.
+    source: Option<Rc<WorkflowRun>>,
 }
 
 impl<'d, 'a> Driver<'d, 'a> {
     pub fn new(apply: &'d mut Apply<'a>, run: WorkflowRun) -> Self {
-        Self { apply, run, is_paused: false, definition: None, list: None }
+        Self { apply, run, is_paused: false, definition: None, list: None, source: None }
     }
 
     pub fn has(&self, rule: Rule) -> bool {
@@ -77,10 +82,13 @@ impl<'d, 'a> Driver<'d, 'a> {
     fn handle(&mut self, notice: Notice) -> StoreResult<()> {
         match notice {
             _ if self.run.phase >= Phase::Done => {}
-            Notice::Wake => {}
+            Notice::Wake | Notice::RetriedAlone => {}
             // A timer that was armed under the earlier token is stale.
             Notice::Started(token) => (self.run.token, self.run.wake_at) = (Some(token), None),
-            Notice::Cancel { stop_by } => self.cancel(stop_by, "the run was cancelled"),
+            Notice::Cancel { stop_by } => {
+                self.run.recovery.is_cancelled = self.run.has_records();
+                self.cancel(stop_by, WorkflowRun::CANCELLED);
+            }
             Notice::Resumed => self.run.sweep = Some((0, 0)),
             Notice::Restored { gap, fired_at } => self.extend_waits(gap, fired_at)?,
             Notice::Ended => self.force(),
@@ -98,7 +106,10 @@ impl<'d, 'a> Driver<'d, 'a> {
     fn work_once(&mut self) -> StoreResult<bool> {
         let now = self.apply.time;
         let has_permit = self.run.graph.parallel.is_none_or(|max| self.run.permits < max);
-        let may_start = self.run.token.is_some() && self.run.phase != Phase::Keeping && !self.is_paused;
+        let may_start = self.run.token.is_some()
+            && self.run.phase != Phase::Keeping
+            && !self.run.recovery.undoes_first
+            && !self.is_paused;
         let has_room = self.has_room_for_run();
         let is_due = |at: &Timestamp| *at <= now && !self.apply.is_in_gap();
         if self.deadline().as_ref().is_some_and(is_due) {
@@ -187,6 +198,21 @@ impl<'d, 'a> Driver<'d, 'a> {
         let definition = Rc::new(schema::compiled_step(&self.apply.read(), self.run.version(), step)?);
         self.definition = Some((step, definition.clone()));
         Ok(definition)
+    }
+
+    /// Finds a step in the retried run, if its results there fit it.
+    pub fn earlier_step(&mut self, step: u32) -> StoreResult<Option<EarlierStep>> {
+        if let Some(retry) = self.run.retry.as_ref().filter(|_| self.source.is_none()) {
+            self.source = schema::workflow_run(&self.apply.read(), retry.run)?.map(Rc::new);
+        }
+        let (Some(source), definition) = (self.source.clone(), self.definition(step)?) else { return Ok(None) };
+        if source.version() == self.run.version() {
+            return Ok(Some((source, step, definition)));
+        }
+        let read = self.apply.read();
+        let Some(earlier) = schema::step_number(&read, source.version(), &definition.name)? else { return Ok(None) };
+        let old = schema::compiled_step(&read, source.version(), earlier)?;
+        Ok(definition.accepts_result_of(&old).then(|| (source, earlier, Rc::new(old))))
     }
 
     /// Returns the value of an item of this run or an earlier one. Below level 17, a kept step has no list.

@@ -1,7 +1,9 @@
 //! Records the results of expressions. The leader evaluates from a state that may be old, so each result counts only
 //! if its step still waits for it.
 
-use campanile_model::{Evaluation, Phase, Reply, RunId, RunState, StepKey, StepStage, StepStart, StepState};
+use campanile_model::{
+    Evaluation, Phase, Plan, Reply, RunId, RunState, StepKey, StepStage, StepStart, StepState, StopReason,
+};
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
@@ -46,6 +48,7 @@ impl Driver<'_, '_> {
                 self.begin_undo();
             }
             Evaluation::Output(_) => {}
+            Evaluation::Wait { step, event, is_last } => return self.on_wait_checked(step, event, is_last),
             Evaluation::Round { step, rounds, result } => return self.on_round_checked(step, rounds, result),
         }
         Ok(())
@@ -59,6 +62,10 @@ impl Driver<'_, '_> {
         sometimes!(StepEvaluated);
         match result {
             Err(error) => self.end(key, row, StepState::Failed, error),
+            Ok(StepStart::PassesApproval) => self.end_as_stopped(key, row, Plan::Stop(StopReason::PassesApproval)),
+            Ok(StepStart::Skip) if row.history.is_unneeded => {
+                self.end(key, row, StepState::Skipped, "a step that it needs was skipped")
+            }
             Ok(StepStart::Skip) => self.end(key, row, StepState::Skipped, "if was false"),
             Ok(StepStart::Items { list, total, payloads }) => self.start_items(key.step, row, &list, total, payloads),
             Ok(StepStart::Run(payload)) => {

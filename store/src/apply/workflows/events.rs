@@ -6,8 +6,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use campanile_model::{
-    EventKey, EventPosition, EventWait, GraphHeader, Json, ListenerId, Rule, Run, RunState, StepKey, StepRow,
-    StepStage, StepState, TaskName, TaskState, WorkflowRun, limits,
+    EventKey, EventPosition, EventWait, GraphHeader, Json, ListenerId, Rule, Run, RunState, SourceRow, StepKey,
+    StepRow, StepStage, StepState, TaskName, TaskState, WorkflowRun, limits,
 };
 use campanile_seam::sometimes;
 
@@ -102,6 +102,10 @@ impl Apply<'_> {
 
     /// Has events kept for the steps of a run and of its child workflows, or ends that.
     pub fn set_interests(&mut self, run: &WorkflowRun, is_interested: bool) -> StoreResult<()> {
+        if run.recovery.late.is_some() && self.cached.namespaces.contains_key(&run.context.namespace) {
+            let count = &mut self.inbox_mut(&run.context.namespace).late_runs;
+            *count = count.saturating_add_signed(if is_interested { 1 } else { -1 });
+        }
         let mut waits = Vec::new();
         for step in &run.graph.event_steps {
             let definition = schema::compiled_step(&self.read(), run.version(), *step)?;
@@ -145,12 +149,15 @@ impl Driver<'_, '_> {
         let definition = self.definition(step)?;
         let Some(event) = definition.event() else { return Ok(()) };
         let (namespace, listener) = (&self.run.context.namespace, ListenerId::of(event));
-        let taken = [&row.events[..], &self.run.events.taken_before].concat();
+        let taken = [&row.events[..], &self.run.events.taken_before, &self.run.recovery.spent_events].concat();
         let kept = self.apply.kept_event(namespace, (listener, key), (self.run.context.events_from, &taken))?;
         if kept.is_none() {
             self.apply.add_wait(namespace, event, wait_of(&self.run, step, Some(key)))?;
+            if self.run.recovery.late.is_some() {
+                self.run.evaluating.insert(step);
+            }
         }
-        // If the step is undone, a retry needs its event again.
+        // If the step is undone, a retry needs another event.
         if self.run.chain.is_none() || definition.undo.is_none() {
             self.apply.remove_wait(namespace, listener, wait_of(&self.run, step, None))?;
         }
@@ -171,8 +178,49 @@ impl Driver<'_, '_> {
             add_events(&mut row.events, &[number]);
             add_events(&mut self.run.events.taken, &[number]);
         }
+        row.history.event = self.run.has_records().then_some(number);
         self.put_output(key, &mut row, Some(data));
         self.end(key, row, StepState::Succeeded, "")
+    }
+
+    /// Fails a step whose event has not come in time. If it may be in a source, the leader has the last word.
+    pub fn time_out_wait(&mut self, key: StepKey, mut row: StepRow, why: String) -> StoreResult<()> {
+        let namespace = Some(self.run.context.namespace.as_str());
+        let may_be_late = self.has(Rule::StepsAwaitSources)
+            && (self.run.evaluating.contains(key.step)
+                || !schema::named_rows::<SourceRow>(&self.apply.read(), self.apply.partition, namespace)?.is_empty());
+        if !may_be_late {
+            return self.end(key, row, StepState::Failed, why);
+        }
+        (row.detail, row.finished_at) = (why, Some(self.apply.time));
+        self.set_timer(key, &mut row, self.run.cleanup_by);
+        self.put_row(key, &row);
+        self.run.evaluating.insert(key.step);
+        Ok(())
+    }
+
+    /// See [`campanile_model::Evaluation::Wait`].
+    pub fn on_wait_checked(&mut self, step: u32, event: Option<(u64, Json)>, is_last: bool) -> StoreResult<()> {
+        let mut row = self.row(StepKey::whole(step))?;
+        match event {
+            _ if !matches!(row.stage, StepStage::AwaitingEvent(_)) => {}
+            Some((number, data)) => self.on_event(step, number, &data)?,
+            None if row.detail.is_empty() => self.run.evaluating.remove(step),
+            None if is_last => {
+                let why = std::mem::take(&mut row.detail);
+                self.end(StepKey::whole(step), row, StepState::Failed, why)?;
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Keeps the steps of this chain from taking these events again.
+    pub fn spend_events(&mut self, numbers: impl IntoIterator<Item = u64>) {
+        let spent = &mut self.run.recovery.spent_events;
+        for number in numbers {
+            spent.extend((!spent.contains(&number)).then_some(number));
+        }
     }
 
     /// Ends the wait of a step that is about to end, if it waits for an event.

@@ -57,6 +57,15 @@ impl Driver<'_, '_> {
         if row.is_rejected && matches!(state, StepState::Skipped | StepState::Blocked) {
             return self.end_as_rejected(key, row);
         }
+        if state == StepState::Skipped
+            && !row.has_lost
+            && let Some(planned) = self.plan_dropped(key.step, &row, None)?
+        {
+            return self.end_as_stopped(key, row, planned);
+        }
+        if self.run.has_records() && !key.is_undo() {
+            self.record_state(key, &mut row, state)?;
+        }
         self.stop_awaiting_event(key.step, &row)?;
         self.set_timer(key, &mut row, None);
         (row.finished_at, row.detail) = (Some(self.apply.time), text::shorten(detail.into(), limits::ERROR_BYTES));
@@ -65,14 +74,16 @@ impl Driver<'_, '_> {
         if self.has(Rule::RetryChains) {
             self.record_end(key, &row)?;
         }
-        if let StepPart::Item(item) = key.part {
+        if let StepPart::Item(item) = key.part
+            && !row.history.is_resent
+        {
             return self.on_item_ended(step, item, &row);
         }
         self.run.permits -= u32::from(self.run.active.contains(step));
         [&mut self.run.active, &mut self.run.evaluating, &mut self.run.changed, &mut self.run.held_back]
             .into_iter()
             .for_each(|set| set.remove(step));
-        if key.part == StepPart::Whole && !self.run.is_stopping() {
+        if key.part == StepPart::Whole && !self.run.is_stopping() && !row.history.is_resent {
             let priority = self.definition(step)?.priority;
             self.run.ready.remove(step, priority);
             self.run.ended.insert(step);
@@ -90,6 +101,9 @@ impl Driver<'_, '_> {
 
     /// Notes what the end of a step, an item or an undo means for the run's undos.
     fn record_end(&mut self, key: StepKey, row: &StepRow) -> StoreResult<()> {
+        if row.history.is_resent {
+            return self.on_resent(key, row);
+        }
         let definition = self.definition(key.step)?;
         let action = definition.action(key.is_undo());
         let holds_list = key.part == StepPart::Whole && definition.for_each.is_some();
@@ -151,6 +165,8 @@ impl Driver<'_, '_> {
             {
                 StepState::Succeeded
             }
+            // An approval that its join had skipped opens no branch.
+            StepState::Succeeded if row.history.is_unneeded => StepState::Skipped,
             state => state,
         };
         // A long list is decoded a bounded number of times.
@@ -158,7 +174,7 @@ impl Driver<'_, '_> {
         let end = successors.len().min((first + count) as usize);
         self.run.counting = (end < successors.len()).then_some((step, end as u32));
         successors[first as usize..end].iter().try_for_each(|successor| {
-            if self.run.is_stopping() { Ok(()) } else { self.count_need(successor, (step, state), &row.events) }
+            if self.run.is_stopping() { Ok(()) } else { self.count_need(successor, (step, state), &row) }
         })
     }
 
@@ -166,7 +182,7 @@ impl Driver<'_, '_> {
         &mut self,
         successor: &Successor,
         (need, state): (u32, StepState),
-        events: &[u64],
+        ended: &StepRow,
     ) -> StoreResult<()> {
         let Successor { step, needs, join, priority } = *successor;
         let key = StepKey::whole(step);
@@ -175,7 +191,11 @@ impl Driver<'_, '_> {
         if row.stage != StepStage::Waiting || row.winner.is_some() {
             return Ok(());
         }
-        add_events(&mut row.events, events);
+        add_events(&mut row.events, &ended.events);
+        if self.run.retry.is_some() {
+            let since = ended.work.since.filter(|_| ended.stands() || ended.items.is_some());
+            row.history.newest_before = row.history.newest_before.max(ended.history.newest_before).max(since);
+        }
         match state {
             StepState::Succeeded => row.needs.succeeded += 1,
             StepState::Skipped => row.needs.skipped += 1,
@@ -197,6 +217,12 @@ impl Driver<'_, '_> {
                 return self.end(key, row, StepState::Failed, why);
             }
             Verdict::Fail(_) => return self.end(key, row, StepState::Blocked, TOO_FEW),
+            Verdict::Skip(_)
+                if self.run.recovery.options.may_be_stale && self.definition(step)?.may_have_approval() =>
+            {
+                row.history.is_unneeded = true;
+                self.run.ready.insert(step, priority);
+            }
             Verdict::Skip(why) => {
                 (row.kept, self.run.kept) = (is_keeping, self.run.kept + u32::from(is_keeping));
                 return self.end(key, row, StepState::Skipped, why);

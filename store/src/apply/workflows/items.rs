@@ -25,6 +25,9 @@ impl Driver<'_, '_> {
         payloads: Vec<Result<Json, String>>,
     ) -> StoreResult<()> {
         let key = StepKey::whole(step);
+        if let Some(planned) = self.plan_dropped(step, &row, Some(list))? {
+            return self.end_as_stopped(key, row, planned);
+        }
         match self.add_to_size(total) {
             Ok(()) => {}
             Err(ApplyError::Rejected(rejection)) => return self.end(key, row, StepState::Failed, rejection.message),
@@ -122,6 +125,7 @@ impl Driver<'_, '_> {
         if row.carried_items > 0 {
             self.find_carried_item(key, &mut item)?;
         }
+        item.history.newest_before = row.history.newest_before;
         if self.keep_item(key, &item)? {
             return Ok(());
         }
@@ -143,6 +147,12 @@ impl Driver<'_, '_> {
         let fails_step = state == StepState::Failed && items.counts.failed > tolerated;
         row.record.is_shared |= ended.record.is_shared;
         row.is_rejected |= ended.is_rejected;
+        row.history.accepted = row.history.accepted.or(ended.history.accepted);
+        row.history.is_stale |= ended.history.is_stale;
+        row.history.is_dependent |= ended.history.is_dependent;
+        if state == StepState::Succeeded && ended.work.since >= row.work.since {
+            (row.work.since, row.work.run) = (ended.work.since, ended.work.run);
+        }
         add_events(&mut row.events, &ended.events);
         if state == StepState::Failed && row.detail.is_empty() {
             row.detail = format!("item {item} failed: {}", ended.detail);

@@ -3,100 +3,81 @@
 //! Before any step starts, results are copied from the roots down. A step is considered only when all its needs are
 //! kept. What this leaves out goes into the chain's record: see [`super::carry`].
 
-use campanile_model::{ActionKind, CompiledStep, Items, RunId, StepKey, StepRecord, StepRow, StepStage, StepState};
+use campanile_model::{CompiledStep, Items, RunId, StepKey, StepRow, StepStage, StepState, WorkflowRun};
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
+use crate::chains::Chains;
 use crate::error::StoreResult;
 use crate::schema::{self, StepValue};
 
 impl Driver<'_, '_> {
     /// Keeps the result of a step whose needs are all kept, if it can. Copies at most one item at a time.
     pub fn keep_step(&mut self, step: u32) -> StoreResult<()> {
-        let Some(source) = self.run.retry.as_ref().filter(|source| !source.from.contains(step)) else { return Ok(()) };
-        let (run, version, repeats_optional) = (source.run, source.version, source.repeats_optional);
-        let definition = self.definition(step)?;
-        let read = self.apply.read();
-        let Some(earlier) = schema::step_number(&read, (self.run.context.task, version), &definition.name)? else {
-            return Ok(());
-        };
-        let undo = schema::step_row(&read, run, StepKey::undo(earlier))?;
-        if undo.stage.state() == StepState::Succeeded {
-            return Ok(());
+        if !self.run.has_records() {
+            return self.legacy_keep_step(step);
         }
-        let (key, result) = (StepKey::whole(step), schema::step_row(&read, run, StepKey::whole(earlier))?);
-        let mut row = self.row(key)?;
-        if row.is_rejected {
-            return Ok(());
-        }
-        let is_kept = match result.stage.state() {
-            StepState::Succeeded => !(repeats_optional && result.items.is_some_and(|items| items.counts.failed > 0)),
-            StepState::Skipped => true,
-            StepState::Failed => definition.optional && !definition.races && !repeats_optional && !result.is_rejected,
-            _ => false,
-        };
-        if self.run.chain.is_some()
-            && !(is_kept
-                && undo == StepRow::default()
-                && self.would_end_alike(&definition, (version, earlier), &result)?)
-        {
+        let Some((source, earlier, old)) = self.earlier_step(step)? else { return Ok(()) };
+        let (key, from) = (StepKey::whole(step), StepKey::whole(earlier));
+        let (mut row, result) = (self.row(key)?, schema::step_row(&self.apply.read(), source.id, from)?);
+        let has_undone_items = old.for_each.is_some()
+            && schema::step_row(&self.apply.read(), source.id, from.own_undo())? != StepRow::default();
+        if row.is_rejected || has_undone_items || !self.ends_alike(step, (&source, &old), &result)? {
             return Ok(());
         }
         let copied = row.items.map_or(0, |items| items.started);
-        if !is_kept {
-            row.resumes = Some(earlier);
-        } else if result.items.is_some_and(|items| copied < items.started) {
-            let item = self.copy(run, StepKey::item(earlier, copied), StepKey::item(step, copied))?;
-            self.put_row(StepKey::item(step, copied), &item);
+        if result.items.is_some_and(|items| copied < items.started) {
+            let (from, to) = (StepKey::item(earlier, copied), StepKey::item(step, copied));
+            let item = schema::step_row(&self.apply.read(), source.id, from)?;
+            let item = self.copy_row((&source, &old), (from, item), to)?.unwrap_or_default();
+            self.put_row(to, &item);
             row.items = Some(Items { started: copied + 1, ..Items::default() });
             self.run.changed.insert(step);
+            self.put_row(key, &row);
+            return Ok(());
+        }
+        let Some(mut copy) = self.copy_row((&source, &old), (from, result), key)? else { return Ok(()) };
+        sometimes!(StepKept);
+        (self.run.kept, copy.history.newest_before) = (self.run.kept + 1, row.history.newest_before);
+        if (copy.items.is_some() || old.signal().is_some())
+            && let Some(input) = schema::step_value(&self.apply.read(), source.id, from, StepValue::Input)?
+        {
+            self.put_value(key, StepValue::Input, &input);
+        }
+        self.end_as_kept(key, copy)
+    }
+
+    fn ends_alike(&mut self, step: u32, earlier: (&WorkflowRun, &CompiledStep), result: &StepRow) -> StoreResult<bool> {
+        let definition = self.definition(step)?;
+        Ok(self.run.ends_alike((step, &definition), earlier, result))
+    }
+
+    /// Returns the row for a copy of an ended step or item, or `None` if the step's result has not stayed as it was.
+    fn copy_row(
+        &mut self,
+        (source, old): (&WorkflowRun, &CompiledStep),
+        (from, row): (StepKey, StepRow),
+        to: StepKey,
+    ) -> StoreResult<Option<StepRow>> {
+        let mut copy = StepRow { kept: true, owns_run: false, resumes: None, carried_items: 0, ..row.clone() };
+        if row.stage.state() == StepState::Skipped {
+            (copy.record, copy.work, copy.history) = Default::default();
+        } else if row.items.is_some() {
+            copy.record = row.carried_record(old);
+            copy.record.is_sealed |= self.run.chain.is_some_and(|chain| chain.seals);
         } else {
-            sometimes!(StepKept);
-            self.run.kept += 1;
-            let copy = self.copy(run, StepKey::whole(earlier), key)?;
-            if self.run.chain.is_some()
-                && (copy.items.is_some() || definition.signal().is_some())
-                && let Some(input) =
-                    schema::step_value(&self.apply.read(), run, StepKey::whole(earlier), StepValue::Input)?
-            {
-                self.put_value(key, StepValue::Input, &input);
+            let mut found = Chains(&self.apply.read()).recorded(source, old, from, &row)?;
+            if !found.keep_in(&self.run, row.stage.state()) && from.item_index().is_none() {
+                return Ok(None);
             }
-            return self.end_as_kept(key, copy);
+            if !row.stands() {
+                // A signal or a round that has failed `fail_unless` has an output too.
+                self.copy_output(source.id, (from, &row), to)?;
+            }
+            self.mark_undone(&found.row, false)?;
+            self.adopt((source.id, from), found, (to, &mut copy))?;
         }
-        self.put_row(key, &row);
-        Ok(())
-    }
-
-    /// Returns whether nothing that decided a step's result has changed, given that its needs are kept.
-    fn would_end_alike(
-        &self,
-        step: &CompiledStep,
-        (version, earlier): (u32, u32),
-        result: &StepRow,
-    ) -> StoreResult<bool> {
-        let decides = step.condition.is_some()
-            || step.for_each.is_some()
-            || !matches!(step.action.kind, ActionKind::Target(_) | ActionKind::Sleep(_));
-        let holds_anyway = result.stage.state() == StepState::Succeeded && !decides;
-        let is_alike = if version == self.run.context.version {
-            holds_anyway || self.run.chain.is_none_or(|chain| !chain.has_new_payload)
-        } else {
-            let graph = (self.run.context.task, version);
-            holds_anyway && step.accepts_result_of(&schema::compiled_step(&self.apply.read(), graph, earlier)?)
-        };
-        Ok(is_alike && !result.has_lost && !result.record.is_shared)
-    }
-
-    /// Copies the output of `from` in `run` to `to`, and returns the row for it.
-    pub fn copy(&mut self, run: RunId, from: StepKey, to: StepKey) -> StoreResult<StepRow> {
-        let mut row = schema::step_row(&self.apply.read(), run, from)?;
-        if self.run.chain.is_some() && row.stage.state() != StepState::Skipped {
-            row.record = self.take_over(run, (from, &row), to, self.record_of(to.step, &row)?)?;
-        } else {
-            row.record = StepRecord::default();
-            self.copy_output(run, (from, &row), to)?;
-        }
-        Ok(StepRow { kept: true, owns_run: false, resumes: None, carried_items: 0, ..row })
+        Ok(Some(copy))
     }
 
     /// Copies the output of a step of `run`, if it has one.

@@ -22,12 +22,15 @@ mod legacy;
 mod phases;
 mod removal;
 mod results;
+mod retry;
+mod settle;
 mod sharing;
 mod start;
 mod stop;
 #[cfg(test)]
 mod tests;
 mod undo;
+mod work;
 
 use campanile_model::{
     AttemptItem, Phase, Rule, Run, RunContext, RunId, StepCounts, TaskState, WorkflowContext, WorkflowRun,
@@ -36,6 +39,7 @@ use campanile_seam::knob;
 
 use super::context::Apply;
 use super::notice::{Notice, RunResult, WorkflowStart};
+use crate::chains::Chains;
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::schema;
@@ -45,6 +49,8 @@ use driver::Driver;
 const WORK_PER_ENTRY: u32 = 2000;
 /// The least work that a run gets when many share an entry, as long as the entry has work left.
 const MIN_WORK_PER_RUN: u32 = 16;
+/// A larger run shows what a retry of one step has settled only after a retry of its own.
+const MAX_RECOUNTED_SIZE: u32 = 1000;
 /// The deduplicated steps that one follow-up of a run ends.
 const WAITERS_PER_FOLLOW_UP: usize = 32;
 
@@ -61,7 +67,12 @@ impl Apply<'_> {
         while let Some((id, notices)) = self.notices.pop_last() {
             let Some(run) = schema::workflow_run(&self.read(), id)? else { continue };
             let share = (work_left / (self.notices.len() as u32 + 1)).max(MIN_WORK_PER_RUN).min(work_left);
+            let recounts =
+                run.size <= MAX_RECOUNTED_SIZE && notices.iter().any(|it| matches!(it, Notice::RetriedAlone));
             let spent = Driver::new(self, run).advance(notices, share)?;
+            if recounts {
+                self.recount(id)?;
+            }
             work_left = work_left.saturating_sub(spent);
         }
         Ok(())
@@ -108,7 +119,7 @@ impl Apply<'_> {
             self.notify(run.id, Notice::Wake);
         }
         if self.level().has(Rule::RetryChains) {
-            self.join_chain(&mut workflow, start.chain, retried.as_ref())?;
+            self.join_chain(&mut workflow, start, retried.as_ref())?;
         }
         schema::put_workflow_run(self.overlay, &workflow);
         self.set_interests(&workflow, true)?;
@@ -124,6 +135,9 @@ impl Apply<'_> {
     pub fn notify_run_ended(&mut self, run: &Run) -> StoreResult<()> {
         if run.is_workflow() {
             self.notify(run.id, Notice::Ended);
+        }
+        if run.details.for_step.is_some() {
+            self.notify(Chains(&self.read()).top(run)?, Notice::RetriedAlone);
         }
         if let Some(link) = run.step().filter(|_| run.part().is_none()) {
             let result = RunResult::of(&self.read(), run)?;

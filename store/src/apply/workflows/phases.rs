@@ -1,6 +1,6 @@
 //! Moves a workflow run through its phases, and ends it.
 
-use campanile_model::{AttemptResult, Phase, Rule, RunState, limits, text};
+use campanile_model::{AttemptResult, Phase, Rule, RunState, StepState, WorkflowRun, limits, text};
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
@@ -17,8 +17,17 @@ impl Driver<'_, '_> {
         match self.run.phase {
             _ if let Some(carrying) = self.run.carrying.take() => self.carry(carrying)?,
             Phase::Keeping if self.run.only_undoes() && !self.run.is_stopping() => self.cancel(None, ONLY_UNDOES),
+            Phase::Keeping if self.run.recovery.undoes_first && !self.run.is_stopping() => {
+                if self.run.token.is_none() {
+                    return Ok(false);
+                }
+                self.run.phase = Phase::Undo(self.run.graph.first_undo);
+                self.limit_cleanup();
+            }
             Phase::Keeping => self.run.phase = Phase::Steps,
-            _ if !self.run.active.is_empty() || !self.run.ready.is_empty() => return Ok(false),
+            _ if !self.run.active.is_empty() || !(self.run.ready.is_empty() || self.run.recovery.undoes_first) => {
+                return Ok(false);
+            }
             _ if self.run.forced => self.finish()?,
             _ if self.run.token.is_none() => return Ok(false),
             Phase::Steps if self.run.outcome.is_none() && self.run.graph.has_output => self.run.phase = Phase::Output,
@@ -26,6 +35,7 @@ impl Driver<'_, '_> {
             Phase::Undo(_) if self.is_paused && self.run.undoing.is_some() => return Ok(false),
             Phase::Undo(_) if let Some(undoing) = self.run.undoing => self.undo_next_item(undoing)?,
             Phase::Undo(Some(step)) if !self.is_paused => self.undo_step(step)?,
+            Phase::Undo(None) if self.run.recovery.undoes_first => self.end_first_undos(),
             Phase::Undo(None) if self.run.only_undoes() => self.finish()?,
             Phase::Undo(None) => {
                 (self.run.phase, self.run.ready) = (Phase::Finally, self.run.graph.finally_roots.clone());
@@ -37,10 +47,22 @@ impl Driver<'_, '_> {
         Ok(true)
     }
 
+    /// Lets the steps start, if the undos that had to come first have succeeded.
+    fn end_first_undos(&mut self) {
+        (self.run.phase, self.run.cleanup_by, self.run.recovery.undoes_first) = (Phase::Steps, None, false);
+        if self.run.recovery.is_cancelled {
+            self.cancel(None, WorkflowRun::CANCELLED);
+        } else if self.run.failed_undos > 0 {
+            self.fail("an undo had to succeed before the steps could start".to_owned());
+            self.stop(StepState::Blocked);
+        }
+    }
+
     /// Decides the outcome of the steps, and lists the undos unless they have succeeded.
     pub fn begin_undo(&mut self) {
         let has_succeeded = *self.run.outcome.get_or_insert(RunState::Succeeded) == RunState::Succeeded;
         (self.run.phase, self.run.stop_by) = (Phase::Undo(self.run.graph.first_undo.filter(|_| !has_succeeded)), None);
+        self.run.recovery.undoes_first = false;
         self.run.has_undos &= has_succeeded || self.run.failed_undos > 0;
         self.limit_cleanup();
     }
@@ -67,8 +89,14 @@ impl Driver<'_, '_> {
             };
             self.run.outcome = Some(RunState::Failed);
         }
-        let Some(mut run) = schema::live_run(&self.apply.read(), self.run.id)? else { return Ok(()) };
         let state = self.run.outcome.unwrap_or(RunState::Succeeded);
+        self.apply.count_doubts(&mut self.run)?;
+        let owes_undo =
+            self.run.has_records() && self.run.has_undos && (self.run.failed_undos > 0 || state != RunState::Succeeded);
+        let Some(mut run) = schema::live_run(&self.apply.read(), self.run.id)? else {
+            return self.apply.show_unsettled(&self.run, owes_undo);
+        };
+        (run.details.in_doubt, run.details.owes_undo) = (self.run.recovery.in_doubt, owes_undo);
         let result = match state {
             RunState::Succeeded => AttemptResult::Succeeded,
             RunState::Cancelled => AttemptResult::Cancelled,

@@ -54,6 +54,9 @@ impl Driver<'_, '_> {
             if self.run.is_stopping() {
                 return self.end(key, row, StepState::Cancelled, "");
             }
+            if self.run.has_records() {
+                self.drop_result(&mut row)?;
+            }
             let why = format!("run {} holds its dedup key, and is being undone", result.run);
             return self.delay(key, row, LIMIT_POLL, why);
         }
@@ -72,13 +75,18 @@ impl Driver<'_, '_> {
         // An undo that is a workflow may have done a part of its work.
         let has_begun = child.as_ref().is_some_and(|child| !child.only_undoes() && child.counts.succeeded > 0);
         row.is_unknown |= key.is_undo() && result.state != StepState::Succeeded && (is_in_doubt || has_begun);
+        let may_retry = if self.run.has_records() {
+            self.record_result((key, &mut row), &result, child.as_ref())?
+        } else {
+            !is_in_doubt
+        };
         let was_rejected = child.as_ref().is_some_and(|child| !child.rejection.is_empty());
         row.is_rejected = was_rejected && result.state == StepState::Failed && !key.is_undo();
         row.has_lost &= !row.is_rejected;
         let definition = self.definition(key.step)?;
         let action = definition.action(key.is_undo());
         let may_go_on =
-            !self.run.is_stopping() && !row.has_lost && !self.is_out_of_time() && !is_in_doubt && !row.is_rejected;
+            !self.run.is_stopping() && !row.has_lost && !self.is_out_of_time() && may_retry && !row.is_rejected;
         let retry =
             action.retry.filter(|_| !(key.is_undo() && child.as_ref().is_some_and(|child| child.only_undoes())));
         match (result.state, retry) {
@@ -90,6 +98,17 @@ impl Driver<'_, '_> {
                 return Ok(());
             }
             (StepState::Succeeded, _) if action.repeat.is_some() => result.state = StepState::Cancelled,
+            (StepState::Failed, _)
+                if let Some(repeat) = action.repeat.as_ref().filter(|_| may_go_on)
+                    && repeat.while_status.iter().any(|status| result.status == Some((*status).into())) =>
+            {
+                row.rounds += 1;
+                row.work.id.take_if(|_| !row.is_unknown);
+                if row.rounds < repeat.max {
+                    return self.delay(key, row, repeat.every, result.detail);
+                }
+                result.detail = format!("after {} rounds, still {}", row.rounds, result.detail);
+            }
             (StepState::Failed, Some(retry)) if may_go_on && row.rounds + 1 < retry.max_attempts => {
                 row.rounds += 1;
                 let (delay, why) = (back_off(retry, row.rounds), format!("its run failed: {}", result.detail));
@@ -191,7 +210,7 @@ impl Driver<'_, '_> {
                     self.put_row(key, &row);
                     return Ok(());
                 }
-                self.end(key, row, StepState::Failed, format!("timed out: no event arrived within {timeout}"))
+                self.time_out_wait(key, row, format!("timed out: no event arrived within {timeout}"))
             }
             _ => self.end(key, row, StepState::Failed, detail),
         }

@@ -2,9 +2,9 @@
 
 use campanile_model::{
     Action, ActionKind, Code, Concurrency, Counts, EventKey, FairnessBucket, Inherited, Json, Millis, OccurrenceId,
-    Phase, QueueBinding, Rejection, Rule, RunContext, RunId, RunPolicy, RunPolicyState, StepKey, StepLink, StepPart,
-    StepRecord, StepRow, StepStage, StepState, TaskId, TaskName, TaskSpec, Timestamp, Token, WorkCause, limits,
-    templates, text,
+    Phase, Plan, QueueBinding, Rejection, Rule, RunContext, RunId, RunPolicy, RunPolicyState, StepKey, StepLink,
+    StepPart, StepRecord, StepRow, StepStage, StepState, TaskId, TaskName, TaskSpec, Timestamp, Token, WorkCause,
+    limits, templates, text,
 };
 
 use super::driver::{Driver, LIMIT_POLL};
@@ -17,6 +17,11 @@ use crate::schema::{self, StepValue};
 /// Returns whether a limit has refused a run that it will accept once others have ended or keys have expired.
 fn is_temporary(rejection: &Rejection) -> bool {
     rejection.code == Code::Overloaded || (rejection.code == Code::QuotaExceeded && rejection.field.is_none())
+}
+
+/// Returns whether work in doubt is sent again while its run undoes, so that nothing is evaluated for it.
+fn sends_stored_input(key: StepKey, row: &StepRow) -> bool {
+    row.work.is_in_doubt() && (key.is_undo() || row.history.is_resent)
 }
 
 impl Driver<'_, '_> {
@@ -33,8 +38,9 @@ impl Driver<'_, '_> {
         self.run.active.insert(key.step);
         self.run.permits += 1;
         let (definition, is_undo) = (self.definition(key.step)?, key.is_undo());
-        let decides = !is_undo && (definition.condition.is_some() || definition.for_each.is_some());
-        if !decides && definition.action(is_undo).with.is_none() {
+        let decides =
+            !is_undo && (definition.condition.is_some() || definition.for_each.is_some() || row.history.is_unneeded);
+        if sends_stored_input(key, &row) || (!decides && definition.action(is_undo).with.is_none()) {
             return self.start(key, row);
         }
         self.set_stage(key, &mut row, StepStage::Evaluating);
@@ -66,18 +72,20 @@ impl Driver<'_, '_> {
     pub fn start(&mut self, key: StepKey, mut row: StepRow) -> StoreResult<()> {
         let definition = self.definition(key.step)?;
         let action = definition.action(key.is_undo());
-        let input =
-            action.with.as_ref().map(|_| schema::step_value(&self.apply.read(), self.run.id, key, StepValue::Input));
-        let payload = match row.record.made_by.filter(|_| key.is_undo() && input.is_none()) {
-            Some(earlier) => schema::earlier_payload(&self.apply.read(), self.run.id, earlier)?,
-            None => input.transpose()?.flatten(),
-        };
+        let payload = self.payload_of(key, &row, action)?;
         let starts_run = definition.does_work();
         if self.is_out_of_time() {
             return self.end(key, row, StepState::Failed, self.out_of_time());
         }
-        if self.takes_earlier_result((key, &mut row), action, payload.as_ref())? {
-            return self.end_with_earlier_result(key, row);
+        let (planned, started) = match self.run.has_records() {
+            true => self.plan_start((key, &mut row), &definition, payload.as_ref())?,
+            false if self.takes_earlier_result((key, &mut row), action, payload.as_ref())? => (Plan::Keep, row.work),
+            false => (Plan::Run, row.work),
+        };
+        match planned {
+            Plan::Keep | Plan::KeepStale => return self.end_with_earlier_result(key, row),
+            Plan::UndoFirst | Plan::Stop(_) => return self.end_as_stopped(key, row, planned),
+            Plan::Run | Plan::Resend => {}
         }
         if starts_run && key.part == StepPart::Whole && row.stage != StepStage::Delayed && !self.has_room_for_run() {
             self.set_stage(key, &mut row, StepStage::Evaluated);
@@ -90,18 +98,35 @@ impl Driver<'_, '_> {
                 return self.delay(key, row, LIMIT_POLL, rejection.message);
             }
             Err(ApplyError::Rejected(rejection)) => {
-                self.release_payload(key, action);
+                self.release_payload(key, &row, action);
                 return self.end(key, row, StepState::Failed, rejection.message);
             }
             Err(ApplyError::Failed(error)) => return Err(error),
         };
-        self.release_payload(key, action);
+        self.release_payload(key, &row, action);
         if row.stage == StepStage::Delayed {
             (row.detail, row.output_bytes) = (String::new(), 0);
             self.remove_owned_run(row.run.filter(|_| row.owns_run))?;
         }
         (row.run, row.owns_run) = (run, action.spec().is_some());
+        (row.work, row.history.is_repeated) = (started, false);
+        if self.run.has_records() && !(key.is_undo() || row.history.is_resent || row.record.stands) {
+            row.record.made_by = None;
+        }
         self.enter(key, row, stage, wait)
+    }
+
+    /// Returns the payload of a step, an item or an undo, unless it is this run's.
+    fn payload_of(&self, key: StepKey, row: &StepRow, action: &Action) -> StoreResult<Option<Json>> {
+        let (read, id, is_stored) = (self.apply.read(), self.run.id, sends_stored_input(key, row));
+        if is_stored && let Some(sent) = schema::step_value(&read, id, key, StepValue::Sent)? {
+            return Ok(Some(sent));
+        }
+        match row.record.made_by.filter(|_| key.is_undo() || is_stored) {
+            _ if action.with.is_some() && !is_stored => schema::step_value(&read, id, key, StepValue::Input),
+            Some(earlier) => schema::earlier_payload(&read, id, earlier),
+            None => Ok(None),
+        }
     }
 
     /// Moves a step to the stage in which it waits, for at most `wait`.
@@ -111,6 +136,7 @@ impl Driver<'_, '_> {
         self.set_stage(key, &mut row, stage);
         self.run.live_runs += u32::from(stage == StepStage::Started && self.has(Rule::StepLimits));
         match (stage, row.run) {
+            (StepStage::AwaitingSignal, _) if row.signalled_by.is_none() => self.announce_approval(key.step, &row),
             (StepStage::AwaitingSignal, _) => self.accept_signal(key.step),
             (StepStage::AwaitingEvent(value), _) => self.await_event(key.step, &row, value),
             (StepStage::Deduplicated, Some(holder)) => self.wait_for_holder(key, row, holder),
@@ -146,7 +172,7 @@ impl Driver<'_, '_> {
             }
             ActionKind::Target(spec) => {
                 row.record.is_sealed = false;
-                (StepStage::Started, Some(self.start_owned_run(key, row.rounds, spec, payload)?), None)
+                (StepStage::Started, Some(self.start_owned_run(key, row, spec, payload)?), None)
             }
             ActionKind::Task(name) => {
                 let (stage, run) = self.trigger_task(key, row, name, payload)?;
@@ -166,8 +192,8 @@ impl Driver<'_, '_> {
     }
 
     /// Deletes the payload of a step that has started, unless it is still needed.
-    fn release_payload(&mut self, key: StepKey, action: &Action) {
-        if action.with.is_some() && !(action.keeps_payload() && self.has(Rule::Approvals)) {
+    fn release_payload(&mut self, key: StepKey, row: &StepRow, action: &Action) {
+        if action.with.is_some() && !row.history.is_resent && !(action.keeps_payload() && self.has(Rule::Approvals)) {
             schema::delete_step_value(self.apply.overlay, self.run.id, key, StepValue::Input);
         }
     }
@@ -202,6 +228,8 @@ impl Driver<'_, '_> {
     ) -> StoreResult<Option<OccurrenceId>> {
         let Some(of) = self.run.context.occurrence else { return Ok(None) };
         let name = &self.definition(key.step)?.name;
+        // The same undo may run before the steps and after them.
+        let key = if self.run.recovery.undoes_first { key.first_undo() } else { key };
         let takes_input = self.run.graph.has_signals || !self.run.graph.event_steps.is_empty();
         let payload = payload.filter(|_| takes_input || matches!(key.part, StepPart::Item(_) | StepPart::ItemUndo(_)));
         Ok(Some(WorkCause::Step { of, name, part: key.part, round, payload }.id(task)))
@@ -211,7 +239,7 @@ impl Driver<'_, '_> {
     fn start_owned_run(
         &mut self,
         key: StepKey,
-        round: u32,
+        row: &StepRow,
         spec: &TaskSpec,
         payload: Option<Json>,
     ) -> ApplyResult<RunId> {
@@ -250,7 +278,8 @@ impl Driver<'_, '_> {
             payload: payload.as_ref(),
             flow: Some(RunPolicyState { flow: policy, namespace: namespace.clone(), ..RunPolicyState::default() }),
         });
-        run.details.occurrence = self.step_id(task, key, round, payload.as_ref())?;
+        run.details.occurrence = self.step_id(task, key, row.rounds, payload.as_ref())?;
+        run.details.resend(&row.work);
         let id = run.id;
         self.apply.update_counts(namespace, |counts| counts.live_runs += 1);
         self.apply.start_attempt(run, Token::at(id.place()))?;

@@ -75,7 +75,13 @@ impl Driver<'_, '_> {
         let mut row = self.row(key)?;
         match (row.stage, row.run) {
             (StepStage::Waiting | StepStage::Ended(_), _) => {}
-            (StepStage::Started, Some(run)) if self.run.is_stopping() => self.stop_run(key, row, run)?,
+            (StepStage::Started, Some(run)) if self.run.is_stopping() => {
+                // A child that is stopping already ignores a cancel, and a pause may have held its own children.
+                if !row.owns_run && self.has(Rule::ResumeWhileStopping) {
+                    self.apply.notify(run, Notice::Resumed);
+                }
+                self.stop_run(key, row, run)?;
+            }
             (StepStage::Started, Some(run)) if !row.owns_run => self.apply.notify(run, Notice::Resumed),
             (StepStage::Delayed, _) if row.until.is_none() && !self.run.is_stopping() => {
                 self.set_timer(key, &mut row, Some(self.apply.time));

@@ -1,11 +1,13 @@
-//! Undoes the results that stand when a run has failed or was cancelled: one at a time, in reverse graph order.
+//! Undoes the results that stand when a run has failed or was cancelled: one at a time, in reverse graph order. A retry
+//! makes the same pass before its steps, for the undos that its plan puts first.
 //!
 //! A step's own undo stands for all that the step did. Without one, a child workflow undoes its results itself, in a
 //! further run of its chain that starts no step.
 
 use campanile_model::{
-    Chain, Code, Items, Origin, Phase, Rule, RunContext, RunId, RunPolicy, StepKey, StepPart, StepRecord, StepRow,
-    StepStage, StepState, Undoing, WorkflowRun, limits, text,
+    Chain, Code, CompiledStep, Items, Origin, Phase, Rule, RunContext, RunId, RunPolicy, StepHistory, StepKey,
+    StepPart, StepRecord, StepRow, StepStage, StepState, TaskStatus, Undoing, WorkCause, WorkRecord, WorkflowRun,
+    limits, text,
 };
 use campanile_seam::sometimes;
 
@@ -13,6 +15,7 @@ use super::driver::Driver;
 use crate::apply::context::{ApplyError, ApplyResult, reject};
 use crate::apply::notice::WorkflowStart;
 use crate::apply::runs::RunInput;
+use crate::chains::Chains;
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob};
 
@@ -22,10 +25,18 @@ impl Driver<'_, '_> {
         let (definition, row) = (self.definition(step)?, self.row(StepKey::whole(step))?);
         self.run.phase = Phase::Undo(definition.next_undo);
         if definition.for_each.is_none() || !self.has(Rule::CompleteUndos) {
+            if self.resends(&definition, &row) {
+                // The step has its turn again afterwards.
+                self.run.phase = Phase::Undo(Some(step));
+                return self.resend(StepKey::whole(step), row, Undoing { step, ..Undoing::default() });
+            }
             return self.undo_result(StepKey::whole(step), &row);
         }
         // A step that has succeeded over an empty list has a result all the same.
-        let has_results = definition.undoes_items_at_once() && row.item_rows() == 0 && row.is_undoable();
+        let has_results = definition.undoes_items_at_once()
+            && row.item_rows() == 0
+            && row.is_undoable()
+            && self.has_turn(StepKey::undo(step), &row)?;
         self.run.undoing = Some(Undoing { step, items_left: row.item_rows(), has_results, ..Undoing::default() });
         Ok(())
     }
@@ -36,21 +47,49 @@ impl Driver<'_, '_> {
         let Some(position) = undoing.items_left.checked_sub(1) else {
             self.run.undoing = None;
             sometimes!(StepUndone, undoing.has_results);
-            let record = StepRecord { made_by: undoing.made_by, ..self.row(StepKey::whole(step))?.record };
-            return if undoing.has_results { self.begin_own_undo(StepKey::undo(step), &record) } else { Ok(()) };
+            let mut all = self.row(StepKey::whole(step))?;
+            all.record.made_by = undoing.made_by;
+            return if undoing.has_results { self.begin_own_undo(StepKey::undo(step), &all) } else { Ok(()) };
         };
-        let key = self.row(StepKey::whole(step))?.item_key(step, position);
+        let all = self.row(StepKey::whole(step))?;
+        let key = all.item_key(step, position);
         let item = self.row(key)?;
+        if self.resends(&definition, &item) {
+            return self.resend(key, item, undoing);
+        }
         let is_in_one_undo = definition.undoes_items_at_once() && item.stands();
+        // An undo in doubt is sent as it was, so an item that was made since needs another.
+        let is_covered = all.history.undo.covers(&item.work);
+        if is_in_one_undo && item.is_undoable() && !(is_covered || undoing.frees_keys || self.run.recovery.undoes_first)
+        {
+            self.run.has_undos = true;
+            self.add_failed_undos(
+                1,
+                &format!("an item of step {:?} needs another undo; retry from `undo`", definition.name),
+            );
+        }
+        if !is_covered && is_in_one_undo && item.history.undoes_first {
+            self.put_row(
+                key,
+                &StepRow { history: StepHistory { undoes_first: false, ..item.history }, ..item.clone() },
+            );
+        }
         (undoing.items_left, undoing.current) = (position, Some(key.own_undo()));
-        if is_in_one_undo && item.is_undoable() && !undoing.frees_keys && !self.hand_over(key, &item)? {
+        if is_in_one_undo
+            && is_covered
+            && item.is_undoable()
+            && !undoing.frees_keys
+            && self.has_turn(StepKey::undo(step), &item)?
+            && !self.hand_over(key, &item)?
+        {
             self.mark_undone(&item, true)?;
             undoing.made_by = item.record.made_by.filter(|run| !undoing.has_results || undoing.made_by == Some(*run));
             undoing.has_results = true;
         }
         self.run.undoing = Some(undoing);
         match (undoing.frees_keys, is_in_one_undo) {
-            (true, true) => self.free_key(&item),
+            (true, true) if self.run.recovery.undoes_first => self.drop_undone(key),
+            (true, true) if is_covered => self.free_key(&item),
             (false, false) => self.undo_result(key, &item),
             _ => Ok(()),
         }
@@ -59,18 +98,19 @@ impl Driver<'_, '_> {
     /// Starts the undo of a step or an item, or else that of its child workflow, if there is anything to undo.
     fn undo_result(&mut self, key: StepKey, row: &StepRow) -> StoreResult<()> {
         let (undo, has_own_undo) = (key.own_undo(), self.definition(key.step)?.undo.is_some());
-        if !row.record.is_own() || (row.stands() && self.hand_over(key, row)?) {
+        if !row.record.is_own() || !self.has_turn(undo, row)? || (row.stands() && self.hand_over(key, row)?) {
             return Ok(());
         }
         if has_own_undo && row.stands() {
             sometimes!(StepUndone);
             self.count_item_undo(undo, None)?;
             self.mark_undone(row, true)?;
-            return self.begin_own_undo(undo, &row.record);
+            return self.begin_own_undo(undo, row);
         }
         let Some(child) = self.child_to_undo(row)? else { return Ok(()) };
         self.mark_undone(row, true)?;
         self.count_item_undo(undo, None)?;
+        self.run.recovery.has_undone |= self.run.has_records() && !self.run.recovery.undoes_first;
         self.run.active.insert(key.step);
         self.run.permits += 1;
         let mut row = StepRow { started_at: Some(self.apply.time), ..StepRow::default() };
@@ -84,21 +124,75 @@ impl Driver<'_, '_> {
         }
     }
 
-    /// Starts the undo that a step defines, for a result with this record.
-    fn begin_own_undo(&mut self, key: StepKey, result: &StepRecord) -> StoreResult<()> {
-        let record = StepRecord { made_by: result.made_by, latest: result.undo_run, ..StepRecord::default() };
-        self.activate(key, StepRow { record, ..StepRow::default() })
+    /// Starts the undo that a step defines, for the result in this row.
+    fn begin_own_undo(&mut self, key: StepKey, result: &StepRow) -> StoreResult<()> {
+        let StepRecord { made_by, undo_run, .. } = result.record;
+        let mut work = result.history.undo;
+        if work == WorkRecord::default() {
+            work.id = result.work.id.map(|of| WorkCause::Undo { of }.id(of.task));
+        }
+        self.run.recovery.has_undone |= self.run.has_records() && !self.run.recovery.undoes_first;
+        let record = StepRecord { made_by, latest: undo_run, ..StepRecord::default() };
+        self.activate(key, StepRow { record, work, ..StepRow::default() })
+    }
+
+    /// Returns whether this pass runs the undo of a result. One that has failed before the steps is not tried again.
+    fn has_turn(&self, undo: StepKey, result: &StepRow) -> StoreResult<bool> {
+        if self.run.recovery.undoes_first {
+            return Ok(result.history.undoes_first);
+        }
+        Ok(!self.run.has_records() || self.run.failed_undos == 0 || self.row(undo)?.stage == StepStage::Waiting)
+    }
+
+    /// Returns whether work in doubt is to be sent again, so that it can be undone.
+    fn resends(&self, definition: &CompiledStep, row: &StepRow) -> bool {
+        let is_asked_for = self.run.recovery.options.resends && self.run.only_undoes() && !row.history.is_resent;
+        is_asked_for && definition.undo.is_some() && row.work.is_in_doubt() && !row.record.holds_latest
+    }
+
+    fn resend(&mut self, key: StepKey, mut row: StepRow, undoing: Undoing) -> StoreResult<()> {
+        (row.history.is_resent, row.kept, row.rounds, row.detail) = (true, false, 0, String::new());
+        self.set_stage(key, &mut row, StepStage::Waiting);
+        self.run.undoing = Some(Undoing { current: Some(key), ..undoing });
+        self.activate(key, row)
+    }
+
+    pub fn on_resent(&mut self, key: StepKey, row: &StepRow) -> StoreResult<()> {
+        if row.work.is_in_doubt() {
+            let name = &self.definition(key.step)?.name;
+            self.add_failed_undos(1, &format!("step {name:?} is still in doubt, so it was not undone: {}", row.detail));
+        }
+        Ok(())
+    }
+
+    /// Gives up a result that was undone before the steps, so that its step runs again.
+    fn drop_undone(&mut self, key: StepKey) -> StoreResult<()> {
+        let mut row = self.row(key)?;
+        if !row.history.undoes_first || !row.record.is_own() {
+            return Ok(());
+        }
+        self.free_key(&row)?;
+        if row.stands() && self.definition(key.step)?.undo.is_some() {
+            let child =
+                row.record.latest.map(|run| schema::workflow_run(&self.apply.read(), run)).transpose()?.flatten();
+            self.spend_events(child.into_iter().flat_map(|child| child.events.taken).chain(row.history.event));
+            self.drop_result(&mut row)?;
+        }
+        (row.record.stands, row.history.undoes_first) = (false, false);
+        self.put_row(key, &row);
+        Ok(())
     }
 
     /// Returns the newest run of a step's child workflow, if it has results to undo.
-    fn child_to_undo(&mut self, row: &StepRow) -> StoreResult<Option<WorkflowRun>> {
+    pub fn child_to_undo(&mut self, row: &StepRow) -> StoreResult<Option<WorkflowRun>> {
         let Some(latest) = row.record.latest.filter(|_| row.record.holds_latest) else { return Ok(None) };
         let (newest, _) = self.apply.newest_retry(latest)?;
         let is_of_this_run = row.run == Some(newest) && !row.kept;
         // Undos that have just failed, or that a person has forced it to skip, wait for a retry.
         let has_given_up = |child: &WorkflowRun| is_of_this_run && (child.failed_undos > 0 || child.forced);
         let child = schema::workflow_run(&self.apply.read(), newest)?;
-        let child = child.filter(|child| child.has_undos || child.phase < Phase::Done);
+        let resends = self.run.recovery.options.resends && self.run.only_undoes() && row.work.is_in_doubt();
+        let child = child.filter(|child| child.has_undos || child.phase < Phase::Done || resends);
         self.run.has_undos |= child.as_ref().is_some_and(has_given_up);
         Ok(child.filter(|child| !has_given_up(child)))
     }
@@ -111,22 +205,31 @@ impl Driver<'_, '_> {
             return reject(Code::LimitExceeded, self.out_of_time());
         }
         let earlier = schema::finished_run(&self.apply.read(), child.id)?;
-        let Some((earlier, source)) = earlier.zip(self.source_to_continue(child.id, child.context.version)?) else {
+        let Some((earlier, source)) = earlier.zip(self.source_to_continue(child.id, child.context.version, false)?)
+        else {
             return reject(
                 Code::RunLive,
                 format!("run {} of the child workflow is live, or is being removed", child.id),
             );
         };
         let mut task = schema::required_task(&self.apply.read(), earlier.task)?;
+        // A caller may have corrected an undo that an earlier run has left.
+        let uses_latest = self.run.recovery.options.uses_latest
+            && child.id < self.run.id
+            && task.status != TaskStatus::Deleted
+            && task.flow.as_ref().is_some_and(|flow| flow.is_workflow)
+            && Chains(&self.apply.read()).dropped_steps(child, task.version)?.is_empty();
+        let version = if uses_latest { task.version } else { earlier.version };
         let chain = Chain { only_undoes: true, ..Chain::default() };
         let mut input = RunInput {
             payload: schema::run_blob(&self.apply.read(), child.id, RunBlob::Payload)?,
             carried: Some(self.run_context(key, child.context.name.clone(), RunContext::default(), false)?),
             retry_of: Some(child.id),
-            version: Some((earlier.version, Box::new(RunPolicy { is_workflow: true, ..RunPolicy::default() }))),
+            version: Some((version, Box::new(RunPolicy { is_workflow: true, ..RunPolicy::default() }))),
             workflow: WorkflowStart { retry: Some(source), chain, ..self.child_start(&[]) },
             ..RunInput::default()
         };
+        input.workflow.options.resends &= self.run.only_undoes();
         input.details.occurrence = self.step_id(task.id, key, 0, input.payload.as_ref())?;
         task.triggers = task.triggers.wrapping_add(1);
         let (now, origin) = (self.apply.time, Origin::Manual(task.triggers));
@@ -138,7 +241,10 @@ impl Driver<'_, '_> {
 
     /// Counts the start of an item's undo, or its end, in the row of its step's undo.
     fn count_item_undo(&mut self, key: StepKey, ended: Option<&StepRow>) -> StoreResult<()> {
-        if !matches!(key.part, StepPart::ItemUndo(_)) || self.definition(key.step)?.undoes_items_at_once() {
+        if !matches!(key.part, StepPart::ItemUndo(_))
+            || self.run.recovery.undoes_first
+            || self.definition(key.step)?.undoes_items_at_once()
+        {
             return Ok(());
         }
         let mut all = self.row(StepKey::undo(key.step))?;
@@ -167,8 +273,16 @@ impl Driver<'_, '_> {
             self.add_failed_undos(1, &format!("the undo of {item}step {:?} failed: {why}", definition.name));
             return Ok(());
         }
-        let undone = self.row(key.undone())?;
-        if key.part == StepPart::Undo && definition.for_each.is_some() && definition.task().is_some() {
+        let (mut undone, is_first) = (self.row(key.undone())?, self.run.recovery.undoes_first);
+        if is_first {
+            undone.history.undo = WorkRecord::default();
+            undone.record.undo_run = None;
+            self.put_row(key.undone(), &undone);
+            self.put_row(key.first_undo(), row);
+            self.put_row(key, &StepRow::default());
+            self.drop_undone(key.undone())?;
+        }
+        if key.part == StepPart::Undo && definition.for_each.is_some() && (is_first || definition.task().is_some()) {
             let items_left = undone.item_rows();
             self.run.undoing = Some(Undoing { step: key.step, items_left, frees_keys: true, ..Undoing::default() });
         }

@@ -155,11 +155,14 @@ pub enum EventStep {
     HookRefused { hook: String, count: u64, latest: Vec<RejectedMessage> },
     /// Removes the abandoned session of the source with this id.
     SessionEnded { source: LogPosition },
+    /// Like `Tidy`, but removes nothing for its age.
+    TidyIndex,
 }
 
 impl EventStep {
     pub(super) fn since(&self) -> Level {
         match self {
+            Self::TidyIndex => crate::Rule::StepsAwaitSources.since(),
             Self::Read(read) if read.client_id.is_some() => Level::V17,
             Self::Match { .. }
             | Self::FireDelayed
@@ -181,7 +184,7 @@ impl EventStep {
                 EVENT_STEP + events.iter().map(|event| 1 + event.matches.len() * FIRE_WEIGHT).sum::<usize>()
             }
             Self::FireDelayed | Self::FireDelayedHolding { .. } | Self::FireWaiting => EVENT_STEP * FIRE_WEIGHT,
-            Self::Tidy => EVENT_STEP + EVENT_TRIM_STEP,
+            Self::Tidy | Self::TidyIndex => EVENT_STEP + EVENT_TRIM_STEP,
             Self::Read(read) => intake_weight(read.messages.len()),
             Self::Alerts { findings, .. } => findings.len(),
             Self::DropAlerts { subjects, .. } => subjects.len(),

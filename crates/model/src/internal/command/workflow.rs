@@ -34,6 +34,8 @@ pub enum WorkflowAction {
         output: Option<Json>,
         comment: String,
     },
+    /// Records whether work was made. The run need not be a workflow's.
+    Settle(crate::api::SettleRequest),
 }
 
 /// Starts a new run that keeps the results of a finished one.
@@ -50,13 +52,26 @@ pub struct RetrySteps {
     pub force: bool,
     /// See [`crate::Chain::only_undoes`].
     pub only_undoes: bool,
+    /// See [`crate::api::RetryRequest`].
+    pub keep: Vec<String>,
+    pub resend: bool,
+    /// Every step runs again.
+    pub repeats_all: bool,
+    /// It is one of many, and must cancel no other run.
+    pub is_replay: bool,
 }
 
-extended_layout! { RetrySteps, [from, latest, payload, idempotency], [force, only_undoes] }
+extended_layout! {
+    RetrySteps, [from, latest, payload, idempotency], [force, only_undoes], [keep, resend, repeats_all, is_replay]
+}
 
 impl WorkflowAction {
     pub fn since(&self) -> Level {
         match self {
+            Self::Settle(_) => Level::V18,
+            Self::Retry(retry) if !retry.keep.is_empty() || retry.resend || retry.repeats_all || retry.is_replay => {
+                Level::V18
+            }
             Self::Reject { .. } | Self::SignalWithComment { .. } => Level::V17,
             Self::Retry(retry) if retry.force || retry.only_undoes => Level::V17,
             _ => Level::V16,

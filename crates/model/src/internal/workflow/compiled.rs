@@ -59,10 +59,13 @@ pub struct CompiledStep {
     pub undoes_per_item: bool,
     /// Whether a step with [`Join::First`] needs it, so that its failure does not fail the run.
     pub races: bool,
+    /// See [`Step::repeatable`].
+    pub is_repeatable: bool,
 }
 
 extended_layout! {
-    CompiledStep, [name, priority, optional, condition, for_each, action, undo, next_undo], [undoes_per_item, races]
+    CompiledStep, [name, priority, optional, condition, for_each, action, undo, next_undo], [undoes_per_item, races],
+    [is_repeatable]
 }
 
 impl CompiledStep {
@@ -80,6 +83,19 @@ impl CompiledStep {
     pub fn accepts_result_of(&self, other: &Self) -> bool {
         let is_same_kind = std::mem::discriminant(&self.action.kind) == std::mem::discriminant(&other.action.kind);
         (is_same_kind || (self.does_work() && other.does_work())) && self.for_each.is_some() == other.for_each.is_some()
+    }
+
+    /// Returns whether the step waits for a signal, or may start a child workflow that does.
+    pub fn may_have_approval(&self) -> bool {
+        self.signal().is_some() || self.task().is_some()
+    }
+
+    /// Returns whether its expressions may read other steps. `apply` parses none, so this errs towards yes.
+    pub fn may_read_steps(&self) -> bool {
+        let templates = self.action.with.iter().chain(self.for_each.as_ref().map(|for_each| &for_each.items));
+        let texts = templates.map(Json::as_str).chain(self.condition.as_deref());
+        let mut words = texts.flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_'));
+        words.any(|word| word == "steps" || word == "first")
     }
 
     /// Returns the name of the task that the step triggers, if any.
@@ -282,6 +298,7 @@ fn compile(name: &str, step: &Step, workflow: &Workflow, task: &TaskSpec) -> (Co
         next_undo: None,
         undoes_per_item: step.undo.as_ref().is_some_and(|undo| undo.per_item),
         races: false,
+        is_repeatable: step.repeatable,
     };
     (compiled, Edges { needs: step.needs.clone(), successors: Vec::new() })
 }

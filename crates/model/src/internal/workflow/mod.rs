@@ -2,12 +2,16 @@
 
 mod chain;
 mod compiled;
+mod plan;
+mod record;
 mod state;
 mod step;
 mod step_set;
 
 pub use chain::*;
 pub use compiled::*;
+pub use plan::*;
+pub use record::*;
 pub use state::*;
 pub use step::*;
 pub use step_set::*;

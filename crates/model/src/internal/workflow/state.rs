@@ -4,6 +4,7 @@ use bincode::{Decode, Encode};
 
 use super::chain::{Carrying, Chain, Undoing};
 use super::compiled::GraphHeader;
+use super::record::Recovery;
 use super::step::{StepCounts, StepKey, StepRow, StepState};
 use super::step_set::{ReadySteps, StepSet};
 use crate::internal::codec::{Versioned, extended_layout};
@@ -102,6 +103,7 @@ pub struct WorkflowRun {
     pub events: EventPosition,
     /// Which step a person has rejected, here or in a child workflow, and why. Empty if none.
     pub rejection: String,
+    pub recovery: Recovery,
 }
 
 extended_layout! {
@@ -116,6 +118,7 @@ extended_layout! {
         held_back, events,
     ],
     [rejection],
+    [recovery],
 }
 
 /// What a workflow run shares about events with its child workflows and its retries.
@@ -173,6 +176,9 @@ pub struct RetrySource {
 }
 
 impl WorkflowRun {
+    /// The error of a cancelled run.
+    pub const CANCELLED: &str = "the run was cancelled";
+
     /// Creates the state of a run that has no ready step yet.
     pub fn new(id: RunId, context: WorkflowContext, graph: GraphHeader) -> Self {
         Self {
@@ -217,6 +223,7 @@ impl WorkflowRun {
             held_back: StepSet::default(),
             events: EventPosition::default(),
             rejection: String::new(),
+            recovery: Recovery::default(),
         }
     }
 
@@ -241,6 +248,21 @@ impl WorkflowRun {
             Phase::Undo(_) => self.undoing.and_then(|undoing| undoing.current).unwrap_or(StepKey::undo(step)),
             _ => StepKey::whole(step),
         }
+    }
+
+    /// Returns whether the run follows [`crate::Rule::WorkRecords`]. One that began below that level does not.
+    pub fn has_records(&self) -> bool {
+        self.recovery.first.is_some()
+    }
+
+    /// Returns whether a caller has cancelled the run, also if it has failed since, or has asked only for its undos.
+    pub fn is_cancelled(&self) -> bool {
+        self.recovery.is_cancelled || self.only_undoes() || self.forced || self.error.starts_with(Self::CANCELLED)
+    }
+
+    /// Returns whether results may stand that have an undo. A run from below level 17 does not say.
+    pub fn may_have_undos(&self) -> bool {
+        self.has_undos || (self.chain.is_none() && self.graph.first_undo.is_some())
     }
 
     /// Returns whether the run only undoes the results of its chain.
@@ -277,6 +299,9 @@ pub enum Evaluation {
     Output(Result<Json, String>),
     /// The result of `repeat.until`, for a step in [`crate::StepStage::CheckingRound`] after this many rounds.
     Round { step: u32, rounds: u32, result: Result<bool, String> },
+    /// For a step in [`crate::StepStage::AwaitingEvent`]: its event, if that was accepted before the one that fired the
+    /// run. With `is_last`, its time is up, and no source is behind.
+    Wait { step: u32, event: Option<(u64, Json)>, is_last: bool },
 }
 
 /// What the expressions of a step decide.
@@ -288,6 +313,8 @@ pub enum StepStart {
     Run(Option<Json>),
     /// It runs once for each of the `total` items of `list`. If it has a `with`, `payloads` has the first results.
     Items { list: Json, total: u32, payloads: Vec<Result<Json, String>> },
+    /// It would be skipped, and that would let a stale result past an approval in its child workflow.
+    PassesApproval,
 }
 
 impl Evaluation {
@@ -301,6 +328,7 @@ impl Evaluation {
             Self::Items { payloads, .. } => (payloads.len(), payloads.iter().map(length).sum()),
             Self::Start { result: Ok(StepStart::Run(Some(json))), .. } | Self::Output(Ok(json)) => (1, json.len()),
             Self::Start { result: Err(error), .. } | Self::Signal { result: Err(error), .. } => (1, error.len()),
+            Self::Wait { event, .. } => (1, event.as_ref().map_or(0, |(_, data)| data.len())),
             Self::Round { result: Err(error), .. } => (1, error.len()),
             Self::Start { .. } | Self::Signal { .. } | Self::Round { .. } | Self::Output(Err(_)) => (1, 0),
         }

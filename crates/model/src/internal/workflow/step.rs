@@ -3,6 +3,7 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
+use super::record::{StepHistory, WorkRecord, WorkState};
 use crate::internal::codec::{Versioned, extended_layout};
 use crate::{EventKey, RunId, Timestamp};
 
@@ -53,6 +54,12 @@ impl StepKey {
             StepPart::ItemUndo(item) => Self::item(self.step, item),
             _ => Self::whole(self.step),
         }
+    }
+
+    /// Returns where the row of this undo is kept if it ran before the steps, so that it can run again after them.
+    pub fn first_undo(self) -> Self {
+        let position = if let StepPart::ItemUndo(item) = self.part { 1 + item } else { 0 };
+        Self { part: StepPart::ItemUndo(2 * Self::FIRST_CARRIED + position), ..self }
     }
 
     pub fn is_undo(self) -> bool {
@@ -223,6 +230,7 @@ pub struct StepRow {
     /// Whether `run` is removed with this row. See [`StepLink::is_owned`].
     pub owns_run: bool,
     pub started_at: Option<Timestamp>,
+    /// Before an event step has ended: when its time was up.
     pub finished_at: Option<Timestamp>,
     /// When the sleep ends or the wait times out.
     pub until: Option<Timestamp>,
@@ -254,6 +262,8 @@ pub struct StepRow {
     pub events: Vec<u64>,
     /// What the sender of the signal has said about it.
     pub comment: String,
+    pub work: WorkRecord,
+    pub history: StepHistory,
 }
 
 extended_layout! {
@@ -261,6 +271,7 @@ extended_layout! {
     [stage, needs, run, owns_run, started_at, finished_at, until, detail, items, output_bytes, signalled_by, kept, resumes],
     [record, carried_items, rounds, is_unknown, is_rejected, winner, has_lost, events],
     [comment],
+    [work, history],
 }
 
 impl StepRow {
@@ -283,6 +294,28 @@ impl StepRow {
     /// Returns whether it has a result that a failure of the run undoes.
     pub fn is_undoable(&self) -> bool {
         self.stands() && self.record.is_own()
+    }
+
+    /// Returns the record that a retry takes over from this row of `step`, as it was before any undo.
+    pub fn carried_record(&self, step: &crate::CompiledStep) -> StepRecord {
+        let (record, has_succeeded) = (&self.record, self.stage.state() == StepState::Succeeded);
+        StepRecord {
+            stands: self.stands(),
+            output_bytes: if has_succeeded { self.output_bytes } else { record.output_bytes },
+            run: self.run.filter(|_| has_succeeded).or(record.run),
+            // A row from below level 17 has no record, and a step that was stopped has not seen the end of its run.
+            latest: record.latest.or(self.run.filter(|_| step.task().is_some() && !self.owns_run)),
+            holds_latest: false,
+            ..record.clone()
+        }
+    }
+
+    /// Gives up the result. Its output stays for the undos of other steps. The caller releases a child workflow.
+    pub fn drop_result(&mut self) {
+        self.record = StepRecord { output_bytes: self.record.output_bytes, ..StepRecord::default() };
+        self.work = WorkRecord { state: WorkState::Undone, id: None, ..self.work };
+        let StepHistory { newest_before, event, item, is_unneeded, .. } = self.history;
+        self.history = StepHistory { newest_before, event, item, is_unneeded, ..StepHistory::default() };
     }
 
     /// Returns how many items of a `for_each` may have a result: those that have started, and the carried ones.

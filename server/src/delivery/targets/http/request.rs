@@ -45,7 +45,7 @@ impl Http {
         let run = &attempt.run;
         let payload = attempt.spec.payload.as_ref();
         let cluster = self.replica.cluster_id().ok_or("this node is not in a cluster yet")?;
-        let id = cluster.webhook_id(run.occurrence());
+        let id = cluster.webhook_id(run.work_id());
         let (body, content_type) = if target.format == EventFormat::Cloudevents {
             let event = cloudevents::of_run(run, (&attempt.namespace, &attempt.task_name), &id, payload);
             (Bytes::from(event), Some(cloudevents::STRUCTURED))
@@ -89,7 +89,7 @@ impl Http {
         set(headers, "webhook-id", &id);
         set(headers, "webhook-timestamp", &timestamp);
         set(headers, "campanile-cluster-id", &cluster.to_string());
-        set(headers, "campanile-occurrence-id", &run.occurrence().to_string());
+        set(headers, "campanile-occurrence-id", &run.work_id().to_string());
         set(headers, "campanile-run-id", &run.id.to_string());
         set(headers, "campanile-task", run.task_name(&attempt.task_name));
         set(headers, "campanile-task-id", &run.task.to_string());

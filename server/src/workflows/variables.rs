@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::{Json, Phase, RunState, StepKey, StepPart, StepRow, StepState, WorkflowRun, limits};
+use campanile_model::{Json, Phase, RunId, RunState, StepKey, StepPart, StepRow, StepState, WorkflowRun, limits};
 use campanile_store::{StoreResult, View};
 use serde::Serialize;
 use serde_json::json;
@@ -12,7 +12,7 @@ use crate::expression::{Engine, References, Scope, Variable};
 /// What an item adds to the input, besides its value, its output and its error.
 const ITEM_BYTES: u64 = 64;
 
-pub(super) struct Variables<'a> {
+pub struct Variables<'a> {
     pub view: &'a View,
     pub run: &'a WorkflowRun,
     /// The step, or the undo, that the expressions belong to.
@@ -55,7 +55,17 @@ impl Variables<'_> {
         let mut steps = BTreeMap::new();
         for name in &references.steps {
             let Some(step) = self.view.step_number(self.run, name)? else { continue };
-            let Some(value) = self.step(step, references.items.contains(name))? else {
+            let with_items = references.items.contains(name);
+            let value = match self.earlier_source(name)? {
+                Some((run, step)) => {
+                    let mut earlier = Variables { run: &run, key: None, view: self.view, bytes: self.bytes };
+                    let value = earlier.step(step, with_items)?;
+                    self.bytes = earlier.bytes;
+                    value
+                }
+                None => self.step(step, with_items)?,
+            };
+            let Some(value) = value else {
                 let max = limits::EXPRESSION_INPUT_BYTES;
                 return Ok(Err(format!(
                     "with the output of step {name:?} it reads too much: the limit is {max} bytes"
@@ -66,7 +76,7 @@ impl Variables<'_> {
         let mut scope = Scope::new(engine, steps);
         scope.set(Variable::Payload, payload.unwrap_or_else(Json::null));
         if reads(Variable::Run) {
-            scope.set(Variable::Run, self.run_variable(references)?);
+            scope.set(Variable::Run, run_variable(self.view, self.run, self.input_run()?, references)?);
         }
         if let Some(key) = self.key.filter(|_| reads(Variable::First)) {
             scope.set(Variable::First, self.winner(key.step)?);
@@ -79,6 +89,33 @@ impl Variables<'_> {
             scope.set(Variable::Index, to_json(&key.item_index()));
         }
         Ok(Ok(scope))
+    }
+
+    /// Returns the value of `run.id`.
+    fn input_run(&self) -> StoreResult<RunId> {
+        let (run, view) = (self.run, self.view);
+        Ok(match self.key.filter(|_| run.retry.is_some()) {
+            Some(key) if key.is_undo() => view.step_row(run.id, key.undone())?.work.run.unwrap_or(run.id),
+            Some(key) => run.input_run((key.step, &view.compiled_step(run, key.step)?), &view.step_row(run.id, key)?),
+            None => run.id,
+        })
+    }
+
+    /// For the undo of a result from an earlier run: returns that run and the number of a step in it, if the step had
+    /// succeeded before the result was made. It may have run again since.
+    fn earlier_source(&self, name: &str) -> StoreResult<Option<(WorkflowRun, u32)>> {
+        let (run, view) = (self.run, self.view);
+        let Some(key) = self.key.filter(|key| key.is_undo() && run.retry.is_some()) else { return Ok(None) };
+        let (own, result) = (view.compiled_step(run, key.step)?, view.step_row(run.id, key.undone())?);
+        let maker = if result.record.holds_latest || own.is_repeatable { result.work.since } else { result.work.run };
+        let maker = maker.filter(|id| *id != run.id && own.name != name).map(|id| view.chains().workflow(id));
+        let Some(maker) = maker.transpose()?.flatten() else { return Ok(None) };
+        let Some((step, own)) = view.step_number(&maker, name)?.zip(view.step_number(&maker, &own.name)?) else {
+            return Ok(None);
+        };
+        let (row, own) =
+            (view.step_row(maker.id, StepKey::whole(step))?, view.step_row(maker.id, StepKey::whole(own))?);
+        Ok((row.stage.state() == StepState::Succeeded && row.finished_at <= own.started_at).then_some((maker, step)))
     }
 
     /// Counts input, and returns whether it is still within the limit.
@@ -120,7 +157,12 @@ impl Variables<'_> {
         for key in keys {
             let row = self.view.step_row(id, key)?;
             let state = match (undo, row.stage.state()) {
-                (Some(undo), _) if undo.step == step && !row.is_undoable() => continue,
+                (Some(undo), _)
+                    if undo.step == step
+                        && (!row.is_undoable() || (self.run.recovery.undoes_first && !row.history.undoes_first)) =>
+                {
+                    continue;
+                }
                 (Some(_), _) if row.stands() => StepState::Succeeded,
                 (_, StepState::Waiting) if key.item_index().is_none() => continue,
                 (_, StepState::Waiting) => StepState::Cancelled,
@@ -168,28 +210,32 @@ impl Variables<'_> {
         let output = self.view.step_output(self.run.id, key, &self.view.step_row(self.run.id, key)?)?;
         Ok(to_json(&First { step: self.view.compiled_step(self.run, winner)?.name, output }))
     }
+}
 
-    /// Returns the value of `run`. It has the fields of level 17 only if they are named.
-    fn run_variable(&self, references: &References) -> StoreResult<Json> {
-        let (run, is_named) = (self.run, |field: &str| references.run_fields.contains(field));
-        let state = run.outcome.filter(|_| run.phase > Phase::Output).unwrap_or(RunState::Running);
-        let mut value = json!({"id": run.id, "scheduled_at": run.context.scheduled_at, "state": state});
-        if is_named("error") {
-            value["error"] =
-                Some(run.error.as_str()).filter(|error| !error.is_empty() && state != RunState::Running).into();
-        }
-        if is_named("date") || is_named("time_zone") {
-            let (task, version) = run.chain.and_then(|chain| chain.root).unwrap_or(run.version());
-            let schedules = self.view.spec(task, version)?.map(|spec| spec.schedules).unwrap_or_default();
-            let mut zones = schedules.iter().map(campanile_timer::zone_of);
-            let zone = zones.find(|zone| *zone != jiff::tz::TimeZone::UTC).unwrap_or(jiff::tz::TimeZone::UTC);
-            let at = run.context.scheduled_at.to_jiff().unwrap_or_default();
-            value["date"] = zone.to_datetime(at).date().to_string().into();
-            value["time_zone"] = zone
-                .iana_name()
-                .map_or_else(|| at.to_zoned(zone.clone()).strftime("%:z").to_string(), str::to_owned)
-                .into();
-        }
-        Ok(Json::from_value(&value))
+/// Returns the value of `run`. `id` is the run that made the result in question. Later levels' fields must be named.
+pub fn run_variable(view: &View, run: &WorkflowRun, id: RunId, references: &References) -> StoreResult<Json> {
+    let is_named = |field: &str| references.run_fields.contains(field);
+    let state = run.outcome.filter(|_| run.phase > Phase::Output).unwrap_or(RunState::Running);
+    let state = if run.recovery.undoes_first { RunState::Failed } else { state };
+    let mut value = json!({"id": id, "scheduled_at": run.context.scheduled_at, "state": state});
+    if is_named("first_id") {
+        value["first_id"] = json!(run.recovery.first.unwrap_or(run.id));
     }
+    if is_named("error") {
+        value["error"] =
+            Some(run.error.as_str()).filter(|error| !error.is_empty() && state != RunState::Running).into();
+    }
+    if is_named("date") || is_named("time_zone") {
+        let (task, version) = run.chain.and_then(|chain| chain.root).unwrap_or(run.version());
+        let schedules = view.spec(task, version)?.map(|spec| spec.schedules).unwrap_or_default();
+        let mut zones = schedules.iter().map(campanile_timer::zone_of);
+        let zone = zones.find(|zone| *zone != jiff::tz::TimeZone::UTC).unwrap_or(jiff::tz::TimeZone::UTC);
+        let at = run.context.scheduled_at.to_jiff().unwrap_or_default();
+        value["date"] = zone.to_datetime(at).date().to_string().into();
+        value["time_zone"] = zone
+            .iana_name()
+            .map_or_else(|| at.to_zoned(zone.clone()).strftime("%:z").to_string(), str::to_owned)
+            .into();
+    }
+    Ok(Json::from_value(&value))
 }

@@ -3,7 +3,7 @@
 
 use campanile_model::{Json, Phase, RetrySource, Run, StepKey, StepRow, StepSet, StepState};
 
-use super::driver::Driver;
+use crate::apply::workflows::driver::Driver;
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob};
 

@@ -1,0 +1,83 @@
+//! Judges from a run's attempts whether its work was done, was not done, or is in doubt.
+
+use crate::{AttemptRecord, AttemptResult, OccurrenceId, Run, RunState, WorkState};
+
+/// How the errors of failed attempts begin that may have had their effect. Every level has stored these texts, and
+/// `apply` reads them, so they must not change.
+pub mod unanswered {
+    pub const CLOSED: &str = "the receiver closed the connection before it answered";
+    pub const BROKEN: &str = "the connection to the receiver broke";
+    pub const UNREADABLE: &str = "cannot parse the receiver's response headers";
+    pub const SHUT_DOWN: &str = "the node shut down before the attempt finished";
+    pub const LARGE_CAPTURE: &str = "the captured output is too large";
+    pub const LARGE_OUTPUT: &str = "the output has";
+
+    pub(super) const ALL: [&str; 6] = [CLOSED, BROKEN, UNREADABLE, SHUT_DOWN, LARGE_CAPTURE, LARGE_OUTPUT];
+}
+
+impl Run {
+    /// Returns the id that the run's target receives. A retry keeps it if it is the same piece of work.
+    pub fn work_id(&self) -> OccurrenceId {
+        self.details.work_id.unwrap_or_else(|| self.occurrence())
+    }
+
+    /// Returns the workflow run and the step that the run works for, also if a caller has retried it by itself.
+    pub fn for_step(&self) -> Option<(crate::RunId, crate::StepKey)> {
+        self.step().map(|link| (link.run, link.key)).or(self.details.for_step).filter(|_| !self.details.is_detached)
+    }
+
+    /// Returns the id and the state of the run's work.
+    pub fn work_record(&self) -> crate::WorkRecord {
+        crate::WorkRecord { state: self.work_state(), id: Some(self.work_id()), ..Default::default() }
+    }
+
+    /// Returns what is known of the work of a run that is no workflow.
+    pub fn work_state(&self) -> WorkState {
+        let is_refusal = |status: i32| (400..500).contains(&status) && ![408, 409, 425, 429].contains(&status);
+        match self.details.work_state {
+            _ if self.state == RunState::Succeeded => WorkState::Made,
+            None | Some(WorkState::Refused) if self.attempts.iter().any(|it| self.is_unanswered(it)) => {
+                WorkState::InDoubt
+            }
+            Some(state) => state,
+            None if self.attempts.last().and_then(|last| last.status).is_some_and(is_refusal) => WorkState::Refused,
+            None => WorkState::NotMade,
+        }
+    }
+
+    /// Returns whether an attempt that did not succeed may have had its effect.
+    pub fn is_unanswered(&self, attempt: &AttemptRecord) -> bool {
+        match attempt.result {
+            _ if self.is_workflow() => false,
+            AttemptResult::Succeeded => false,
+            AttemptResult::OutcomeUnknown | AttemptResult::TimedOut => true,
+            AttemptResult::Cancelled => {
+                self.flow.as_ref().is_none_or(|flow| flow.cancelled_by <= Some(attempt.ended_at))
+            }
+            AttemptResult::Failed => {
+                matches!(attempt.status, Some(200..300 | 502 | 504))
+                    || unanswered::ALL.iter().any(|text| attempt.error.starts_with(text))
+            }
+        }
+    }
+
+    /// Returns how many pieces of a finished run's work are in doubt. A retry takes them over.
+    pub fn in_doubt(&self) -> u32 {
+        match self.details.retried_as {
+            None if self.is_workflow() => self.details.in_doubt,
+            None => u32::from(self.state.is_finished() && self.work_state() == WorkState::InDoubt),
+            Some(_) => 0,
+        }
+    }
+
+    /// Says what a run has left that is [in doubt](Self::in_doubt) or [owes an undo](Self::owes_undo).
+    pub fn describe_unsettled(&self) -> String {
+        let left = if self.in_doubt() > 0 { "has work in doubt" } else { "owes an undo" };
+        format!("run {0} {left}; `campanile run get {0}` shows it, and a retry or `run settle` ends that", self.id)
+    }
+
+    /// Returns whether a finished workflow run has left an undo that no retry has taken over.
+    pub fn owes_undo(&self) -> bool {
+        self.details.owes_undo && self.details.retried_as.is_none()
+    }
+}

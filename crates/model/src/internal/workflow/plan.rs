@@ -1,0 +1,225 @@
+//! Decides what a retry does with one piece of work. Every way of repeating work asks [`plan`], and so does a dry run.
+
+use super::compiled::{ActionKind, CompiledStep};
+use super::record::WorkState;
+use super::state::WorkflowRun;
+use super::step::{StepRow, StepState};
+use crate::{EventKey, RunId};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WorkKind {
+    #[default]
+    Call,
+    /// A sleep, an event step or a poll, which has no effect of its own.
+    Wait,
+    Approval,
+    /// A child workflow, which judges its own steps.
+    Child,
+}
+
+/// How the input that the work would get now compares with the recorded one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum InputChange {
+    #[default]
+    Same,
+    Changed,
+    /// The work has left the plan: its step is skipped, or its item is not in the list.
+    Dropped,
+}
+
+/// The facts about one piece of work, and what the request says of it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WorkFacts {
+    pub kind: WorkKind,
+    pub state: WorkState,
+    /// The state of its undo, if one is owed.
+    pub undo: Option<WorkState>,
+    pub input: InputChange,
+    /// It has no `with`, or its input was not recorded.
+    pub holds_for_any_input: bool,
+    /// It depends on all that stands before it, and some of that is newer.
+    pub is_outdated: bool,
+    pub is_repeatable: bool,
+    /// It is `at_most_once`, and nobody has asked to send it again.
+    pub waits_for_person: bool,
+    /// `from` names it or an ancestor.
+    pub is_repeated: bool,
+    /// `keep` names it.
+    pub is_accepted: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Plan {
+    Keep,
+    /// Keep the result, although it was made from another input.
+    KeepStale,
+    /// Run it under a new id.
+    Run,
+    /// Run it under the id that it has.
+    Resend,
+    UndoFirst,
+    Stop(StopReason),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StopReason {
+    InputChanged,
+    DoubtChanged,
+    DoubtDropped,
+    AtMostOnce,
+    /// Work in doubt would go to a task that cannot send it under its id.
+    DoubtMoved,
+    ChildReplaced,
+    PassesApproval,
+}
+
+/// Returns what a retry does with a piece of work. For work that has left the plan, [`Plan::Keep`] means nothing.
+pub fn plan(work: WorkFacts) -> Plan {
+    use InputChange::{Changed, Dropped, Same};
+
+    let is_child = work.kind == WorkKind::Child;
+    let is_replaced = (work.is_repeated || work.input == Changed) && !work.is_accepted;
+    let runs_again = is_replaced || (work.is_outdated && !work.is_accepted) || work.kind == WorkKind::Approval;
+    let needs_undo = work.input == Dropped || if is_child { is_replaced } else { runs_again };
+    match (work.state, work.input) {
+        (WorkState::InDoubt, Dropped) => Plan::Stop(StopReason::DoubtDropped),
+        _ if work.undo.is_some_and(|undo| undo == WorkState::InDoubt || needs_undo) => Plan::UndoFirst,
+        (_, Dropped) => Plan::Keep,
+        (WorkState::Made, Same) if is_child && !work.is_repeated && !work.is_outdated => Plan::Keep,
+        _ if is_child => Plan::Run,
+        (WorkState::InDoubt, Changed) => Plan::Stop(StopReason::DoubtChanged),
+        (WorkState::InDoubt, Same) if work.waits_for_person => Plan::Stop(StopReason::AtMostOnce),
+        (WorkState::InDoubt | WorkState::NotMade, Same) => Plan::Resend,
+        (WorkState::NotMade | WorkState::Refused | WorkState::Undone, _) => Plan::Run,
+        (WorkState::Made, Same) if !runs_again => Plan::Keep,
+        (WorkState::Made, Changed) if !runs_again => Plan::KeepStale,
+        (WorkState::Made, _) if work.is_repeated || work.is_repeatable || work.kind != WorkKind::Call => Plan::Run,
+        (WorkState::Made, _) if work.holds_for_any_input => Plan::KeepStale,
+        (WorkState::Made, _) => Plan::Stop(StopReason::InputChanged),
+    }
+}
+
+impl StopReason {
+    /// Says what is wrong and what to do. `name` is how `from` and `keep` name the step, and is empty for a plain run.
+    pub fn describe(self, name: &str) -> String {
+        let settle = "check its receiver, and settle it";
+        let (resend, undo) = if name.is_empty() {
+            ("force", "")
+        } else {
+            ("resend", "; an undo with `resend` takes back work that has an undo")
+        };
+        match self {
+            Self::InputChanged => format!(
+                "its result was made from another input; name {name:?} in `from` to repeat it, or in `keep` to accept it"
+            ),
+            Self::DoubtChanged => {
+                format!("it is in doubt, and its input would change; {settle}, or retry with the same input{undo}")
+            }
+            Self::DoubtDropped => {
+                format!("it has work in doubt that this retry would leave out; {settle}, or retry as it was{undo}")
+            }
+            Self::DoubtMoved => format!("it is in doubt, and its task has been replaced or is of another kind now; {settle}"),
+            Self::ChildReplaced => format!("its child workflow has results, and another task has taken its place; name {name:?} in `from` to do all of its work again"),
+            Self::PassesApproval => "it has an approval, and would be skipped while a result from another input is used; name the stale step in `from`, or retry with the earlier payload".to_owned(),
+            Self::AtMostOnce => {
+                format!("it is in doubt, and is at_most_once; {settle}, or send it again with `{resend}`")
+            }
+        }
+    }
+}
+
+impl WorkFacts {
+    /// Describes a step or an item that would now get the input with this hash. `None` means that it leaves the plan.
+    pub fn of(run: &WorkflowRun, (number, step): (u32, &CompiledStep), row: &StepRow, input: Option<EventKey>) -> Self {
+        let (StepRow { record, work, history, .. }, options) = (row, &run.recovery.options);
+        let kind = match step.action.kind {
+            ActionKind::Signal(_) => WorkKind::Approval,
+            ActionKind::Task(_) if record.holds_latest && !(record.is_shared && record.stands) => WorkKind::Child,
+            _ if step.does_work() && step.action.repeat.is_none() => WorkKind::Call,
+            _ => WorkKind::Wait,
+        };
+        let is_older = work.since < history.newest_before.max(run.recovery.newest_before);
+        let is_changed = match work.input {
+            Some(recorded) => input != Some(recorded),
+            None if step.action.with.is_some() => record.stands && is_older,
+            None => record.stands && record.made_by.is_some() && step.does_work(),
+        };
+        let is_dependent = step.is_repeatable || (kind == WorkKind::Child && history.is_dependent);
+        Self {
+            kind,
+            state: match work.state {
+                _ if record.stands => WorkState::Made,
+                // An earlier round, or a result that was given up.
+                WorkState::Made => WorkState::Undone,
+                state => state,
+            },
+            undo: (record.stands && record.is_own() && step.undo.is_some()).then_some(history.undo.state),
+            input: match input {
+                None => InputChange::Dropped,
+                Some(_) if is_changed => InputChange::Changed,
+                Some(_) => InputChange::Same,
+            },
+            holds_for_any_input: step.action.with.is_none() || work.input.is_none(),
+            is_outdated: (is_dependent && is_older) || options.child_from.iter().any(|(step, _)| *step == number),
+            is_repeatable: step.is_repeatable,
+            waits_for_person: false,
+            is_repeated: history.is_repeated,
+            is_accepted: options.keep.contains(number)
+                || (kind != WorkKind::Child && input.is_some() && history.accepted == input),
+        }
+    }
+}
+
+impl CompiledStep {
+    /// Returns whether the step may get another input for the same payload. `old` is its definition in the retried run.
+    pub fn expected_input(&self, old: &Self, are_needs_kept: bool) -> InputChange {
+        let expressions = |step: &Self| (step.action.with.clone(), step.condition.clone(), step.for_each.clone());
+        let follows_change = !are_needs_kept && (self.is_repeatable || self.may_read_steps());
+        if follows_change || expressions(self) != expressions(old) { InputChange::Changed } else { InputChange::Same }
+    }
+}
+
+impl WorkflowRun {
+    /// Returns whether a step whose needs are all kept would end as it did in the retried run, with this `result`. Its
+    /// expressions then need no evaluation. Only this keeps an approval, a skip, or the failure of an optional step.
+    pub fn ends_alike(
+        &self,
+        (number, step): (u32, &CompiledStep),
+        (source, old): (&Self, &CompiledStep),
+        result: &StepRow,
+    ) -> bool {
+        let Some(retry) = self.retry.as_ref().filter(|retry| !retry.from.contains(number)) else { return false };
+        let state = result.stage.state();
+        let is_kept = match state {
+            StepState::Succeeded => !(retry.repeats_optional && result.items.is_some_and(|it| it.counts.failed > 0)),
+            StepState::Skipped => true,
+            StepState::Failed => {
+                step.optional
+                    && !(step.races || retry.repeats_optional || result.is_rejected || source.recovery.is_stopped)
+            }
+            _ => false,
+        };
+        let is_plain = state == StepState::Succeeded
+            && matches!(step.action.kind, ActionKind::Target(_) | ActionKind::Sleep(_))
+            && (&step.condition, &step.for_each, &step.action.with) == (&None, &None, &old.action.with);
+        let is_alike =
+            self.chain.is_none_or(|chain| !chain.has_new_payload) && (is_plain || self.version() == source.version());
+        let has_child = result.history.is_dependent || (step.task().is_some() && !source.has_records());
+        let since = result.work.since.filter(|_| state == StepState::Succeeded).or(Some(source.id));
+        let is_outdated =
+            (step.signal().is_some() || step.is_repeatable || has_child) && since < self.recovery.newest_before;
+        let is_named = self.recovery.options.child_from.iter().any(|(step, _)| *step == number);
+        let is_changed = result.history.is_settled || result.history.undo.is_in_doubt() || result.record.is_shared;
+        is_kept && is_alike && !(is_outdated || is_named || is_changed || result.has_lost)
+    }
+
+    /// Returns the run whose `run` variables a step or an item sees: the one that made what it may keep or continue.
+    pub fn input_run(&self, step: (u32, &CompiledStep), row: &StepRow) -> RunId {
+        let work = WorkFacts::of(self, step, row, Some(row.work.input.unwrap_or_default()));
+        let goes_on = match work.kind {
+            WorkKind::Child => !work.is_repeated,
+            _ => matches!(plan(work), Plan::Keep | Plan::KeepStale),
+        };
+        row.work.run.filter(|_| goes_on || row.work.is_in_doubt()).unwrap_or(self.id)
+    }
+}

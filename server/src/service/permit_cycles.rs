@@ -1,0 +1,70 @@
+//! Finds workflow runs that hold concurrency permits, and whose steps wait for each other's.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use campanile_model::api::{Finding, Warning};
+use campanile_model::{Admission, Run, RunId, limits};
+use campanile_store::{StoreResult, View};
+
+/// The live runs that are searched, oldest first. Runs that wait for ever become the oldest.
+const MAX_SCANNED: usize = 20_000;
+
+/// Names one cycle, if there is any.
+pub(super) fn find(view: &View, namespace: &str) -> StoreResult<Option<Finding>> {
+    let (mut holders, mut waits) = (BTreeMap::<String, Vec<RunId>>::new(), BTreeMap::<RunId, BTreeSet<String>>::new());
+    let mut after = None;
+    for _ in 0..MAX_SCANNED / limits::PAGE_ITEMS {
+        let page = view.live_runs(after, limits::PAGE_ITEMS)?;
+        for (run, key, holds) in page.iter().filter_map(|run| permit_of(run, namespace)) {
+            if holds {
+                holders.entry(key.clone()).or_default().push(run.id);
+            } else if let Some(parent) = run.step().map(|link| view.workflow_run(link.run)).transpose()?.flatten() {
+                parent
+                    .ancestors
+                    .iter()
+                    .chain([&parent.id])
+                    .for_each(|id| _ = waits.entry(*id).or_default().insert(key.clone()));
+            }
+        }
+        let Some(last) = page.get(limits::PAGE_ITEMS - 1) else { break };
+        after = Some(last.id);
+    }
+    // A key is stuck if each of its holders waits for a key that is stuck.
+    let mut stuck = BTreeSet::new();
+    for (key, runs) in holders.iter().filter(|(_, runs)| runs.iter().all(|run| waits.contains_key(run))) {
+        stuck.extend((view.concurrency_wait_queue(namespace, key)?.under_way == runs.len() as u64).then_some(key));
+    }
+    let awaited = |stuck: &BTreeSet<&String>, run: &RunId| waits[run].iter().find(|key| stuck.contains(key));
+    while let Some(free) =
+        stuck.iter().copied().find(|key| holders[*key].iter().any(|run| awaited(&stuck, run).is_none()))
+    {
+        stuck.remove(free);
+    }
+    let (mut path, mut next) = (Vec::new(), stuck.first().copied());
+    while let Some(key) = next.filter(|key| !path.contains(key)) {
+        path.push(key);
+        next = awaited(&stuck, &holders[key][0]);
+    }
+    Ok(next.map(|first| {
+        let links = path
+            .iter()
+            .skip_while(|key| **key != first)
+            .map(|key| format!("{key:?}, which run {} holds", holders[*key][0]));
+        let links = links.collect::<Vec<_>>().join(" while it waits for ");
+        let message = format!(
+            "runs wait in a cycle: for {links} while it waits for {first:?}; cancel one, and take keys in one order"
+        );
+        Finding::new("concurrency", first, Warning::new("permit_cycle", message))
+    }))
+}
+
+/// Returns the key of a run that holds a permit or waits for one, and whether it holds it.
+fn permit_of<'r>(run: &'r Run, namespace: &str) -> Option<(&'r Run, &'r String, bool)> {
+    let flow = run.flow.as_deref().filter(|flow| flow.namespace == namespace)?;
+    let holds = matches!(flow.gate, Admission::Through | Admission::Slowed { .. });
+    (holds || (run.waits_for_limit() && !run.waits_for_rate())).then_some((
+        run,
+        &flow.flow.concurrency.as_ref()?.key,
+        holds,
+    ))
+}

@@ -1,0 +1,5 @@
+//! What the expressions of workflows see and decide, for the leader and for the service. Nothing here writes.
+
+pub(crate) mod retry_plan;
+pub(crate) mod stale;
+pub(crate) mod variables;

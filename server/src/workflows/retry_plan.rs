@@ -1,0 +1,444 @@
+//! Works out what the retry of a workflow run would do, by asking the same plan that its steps will ask.
+//!
+//! An expression that reads a step which has yet to run has no value here. What depends on it is never a refusal.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use campanile_model::api::{PlannedStep, RetryPlan, Warning};
+use campanile_model::{
+    Chain, CompiledStep, EventKey, Join, Json, Plan, RetryOptions, RetrySource, RetrySteps, RunId, RunState, StepKey,
+    StepRow, StepSet, StepState, WorkFacts, WorkKind, WorkState, WorkflowContext, WorkflowRun, limits, plan,
+};
+use campanile_store::{Recorded, StoreResult, View};
+
+use super::variables::run_variable;
+use crate::expression::{Engine, Scope, Template, Variable};
+
+/// Stands for the id of the retry, which is later than any other.
+const RETRY: RunId = RunId(u64::MAX - 1);
+/// Beyond this cost, expressions have no value.
+const MAX_COST: u64 = 10 * limits::EXPRESSION_COST;
+/// The most steps that a warning names.
+const MAX_NAMED: usize = 20;
+
+/// Plans the retry of `source` in a version, with the payload that it would have.
+pub fn plan_steps(
+    view: &View,
+    source: &WorkflowRun,
+    (version, payload): (u32, Option<Json>),
+    retry: &RetrySteps,
+) -> StoreResult<RetryPlan> {
+    let mut planner =
+        Planner { view, engine: Engine::default(), plan: RetryPlan::default(), stale: Vec::new(), cost: 0 };
+    let Ok(request) = view.chains().request((source.context.task, version), retry)? else { return Ok(planner.plan) };
+    let has_succeeded = source.outcome == Some(RunState::Succeeded);
+    let mut walk = Walk::new(view, source, (version, payload), request, has_succeeded)?;
+    walk.run.retry.iter_mut().for_each(|it| it.repeats_optional = has_succeeded && retry.from.is_empty());
+    planner.walk(walk, true)?;
+    let dropped = view.chains().dropped_steps(source, version)?.into_iter().map(|(name, _)| name).collect();
+    let warnings = [
+        (
+            "stale_results",
+            "these steps keep results that may be from another input; `from` repeats them",
+            planner.stale,
+        ),
+        ("results_dropped", "the results of these steps are dropped, and will never be undone", dropped),
+    ];
+    for (code, text, mut names) in warnings.into_iter().filter(|(.., names)| !names.is_empty()) {
+        names.dedup();
+        let more = if names.len() > MAX_NAMED {
+            format!(" and {} more", names.split_off(MAX_NAMED).len())
+        } else {
+            String::new()
+        };
+        planner.plan.warnings.push(Warning::new(code, format!("{text}: {}{more}", names.join(", "))));
+    }
+    Ok(planner.plan)
+}
+
+pub fn planned_step(step: String, action: &str, why: impl Into<String>) -> PlannedStep {
+    let mut planned = PlannedStep::default();
+    (planned.step, planned.action, planned.why) = (step, action.to_owned(), why.into());
+    planned
+}
+
+/// Describes the plan for work in this state. `name` is how `from` and `keep` name it.
+pub fn describe(name: &str, planned: Plan, state: WorkState) -> PlannedStep {
+    let (action, why) = match (planned, state) {
+        (Plan::Stop(reason), _) => return planned_step(name.to_owned(), "stop", reason.describe(name)),
+        (Plan::Keep, _) => ("keep", ""),
+        (Plan::KeepStale, _) => ("keep", "its result was made from another input"),
+        (Plan::UndoFirst, _) => ("undo_first", "its undo is owed; after that it runs again, if it is still needed"),
+        (Plan::Resend, WorkState::InDoubt) => ("resend", "it is in doubt, so it keeps its id and its input"),
+        (Plan::Run, WorkState::Made) => ("run", "it was made, and is repeated"),
+        (Plan::Run, WorkState::Undone) => ("run", "it was undone, or is repeated"),
+        (Plan::Resend | Plan::Run, _) => ("run", ""),
+    };
+    planned_step(name.to_owned(), action, why)
+}
+
+/// What is known of a step before the retry runs.
+#[derive(Clone, Default)]
+struct Outlook {
+    /// Its state and its output, unless it has to run for them.
+    result: Option<(StepState, Option<Json>)>,
+    /// It ends alike, and so do all steps before it.
+    is_copied: bool,
+    /// No condition that has no value yet can change whether it is skipped.
+    is_certain: bool,
+    /// See [`campanile_model::StepHistory::newest_before`]. This includes the step itself.
+    newest: Option<RunId>,
+}
+
+/// One workflow run of the retry: the top-level one, or a child's.
+struct Walk<'s> {
+    source: &'s WorkflowRun,
+    run: WorkflowRun,
+    payload: Option<Json>,
+    /// What precedes the names of its steps.
+    prefix: String,
+    steps: BTreeMap<String, Outlook>,
+}
+
+impl<'s> Walk<'s> {
+    fn new(
+        view: &View,
+        source: &'s WorkflowRun,
+        (version, payload): (u32, Option<Json>),
+        (from, options): (StepSet, RetryOptions),
+        seals: bool,
+    ) -> StoreResult<Self> {
+        let context = WorkflowContext { version, ..source.context.clone() };
+        let mut run = WorkflowRun::new(RETRY, context, view.graph_header(source.context.task, version)?);
+        let payload = if payload.is_some() { payload } else { view.workflow_payload(&run)? };
+        (run.recovery.payload, run.recovery.options) = (EventKey::of(payload.as_ref()), options);
+        let has_new_payload = run.recovery.payload != EventKey::of(view.workflow_payload(source)?.as_ref());
+        run.chain = Some(Chain { has_new_payload, seals, only_undoes: false, ..source.chain.unwrap_or_default() });
+        run.retry =
+            Some(RetrySource { run: source.id, version: source.context.version, from, repeats_optional: false });
+        view.chains().continue_chain(&mut run, source)?;
+        Ok(Self { source, run, payload, prefix: String::new(), steps: BTreeMap::new() })
+    }
+}
+
+/// Whether a step or an item is in the retry's plan.
+enum Place {
+    /// It is, with its index and its value if it is an item.
+    In(Option<(usize, Json)>),
+    Dropped,
+    /// Its step's list has no value yet.
+    Unknown,
+}
+
+/// A step or an item, with its key in the retried run and its record, if it has one.
+type Piece = (Place, Option<(StepKey, Recorded)>);
+
+struct Planner<'v> {
+    view: &'v View,
+    engine: Engine,
+    plan: RetryPlan,
+    stale: Vec<String>,
+    cost: u64,
+}
+
+impl Planner<'_> {
+    /// Plans the steps of a run, each after its needs.
+    fn walk(&mut self, mut walk: Walk<'_>, is_certain: bool) -> StoreResult<()> {
+        let mut ready: VecDeque<_> = walk.run.graph.roots.iter().map(|step| (step, Join::All)).collect();
+        let mut ended_needs = BTreeMap::<u32, u32>::new();
+        while let Some((number, join)) = ready.pop_front() {
+            let (step, edges) = (self.view.compiled_step(&walk.run, number)?, self.view.step_edges(&walk.run, number)?);
+            let needs: Vec<&Outlook> = edges.needs.iter().filter_map(|need| walk.steps.get(need)).collect();
+            let skipped = needs.iter().filter(|need| matches!(need.result, Some((StepState::Skipped, _)))).count();
+            let is_skipped = skipped > 0 && (join == Join::Strict || (join == Join::All && skipped == needs.len()));
+            let before = Outlook {
+                result: is_skipped.then_some((StepState::Skipped, None)),
+                is_copied: needs.iter().all(|need| need.is_copied),
+                is_certain: is_certain && !step.races && needs.iter().all(|need| need.is_certain),
+                newest: needs.iter().filter_map(|need| need.newest).max(),
+            };
+            let outlook = self.step(&walk, (number, &step), before)?;
+            walk.steps.insert(step.name, outlook);
+            for next in edges.successors {
+                walk.run
+                    .retry
+                    .iter_mut()
+                    .filter(|it| it.from.contains(number))
+                    .for_each(|it| it.from.insert(next.step));
+                let ended = ended_needs.entry(next.step).or_default();
+                *ended += 1;
+                ready.extend((*ended == next.needs).then_some((next.step, next.join)));
+            }
+        }
+        for number in walk.run.graph.steps..walk.run.graph.all_steps {
+            let name = walk.prefix.clone() + &self.view.compiled_step(&walk.run, number)?.name;
+            self.plan.steps.push(planned_step(name, "run", "it runs last in every retry"));
+        }
+        Ok(())
+    }
+
+    /// Plans a step. `outlook` has what its needs decide.
+    fn step(&mut self, walk: &Walk<'_>, step: (u32, &CompiledStep), mut outlook: Outlook) -> StoreResult<Outlook> {
+        let (view, source, name) = (self.view, walk.source, walk.prefix.clone() + &step.1.name);
+        let mut records = Vec::new();
+        if let Some(number) = view.step_number(source, &step.1.name)?
+            && let Some(old) = Some(view.compiled_step(source, number)?).filter(|old| step.1.accepts_result_of(old))
+        {
+            if outlook.is_copied && self.copy(walk, step, (number, &old), &mut outlook)? {
+                return Ok(outlook);
+            }
+            records = view.chains().records(source, (number, &old))?;
+            for (_, found) in &mut records {
+                found.carry_into(&walk.run, step, step.1.expected_input(&old, outlook.is_copied));
+                found.row.history.newest_before = outlook.newest;
+            }
+        }
+        outlook.is_copied = false;
+        let pieces = self.pieces(walk, step.1, records, &mut outlook)?;
+        let (at, mut lines, mut outputs) = (self.plan.steps.len(), Vec::<PlannedStep>::new(), Some(Vec::new()));
+        for piece in pieces {
+            let is_dropped = matches!(piece.0, Place::Dropped);
+            let (mut line, output) = self.piece(walk, step, piece, &mut outlook)?;
+            if !is_dropped {
+                outputs = outputs.zip(output).map(|(mut all, output)| {
+                    all.push(output);
+                    all
+                });
+            }
+            line.items = step.1.for_each.as_ref().map(|_| 1);
+            match lines.iter_mut().find(|other| (&other.action, &other.why) == (&line.action, &line.why)) {
+                _ if is_dropped && line.action == "keep" => {}
+                Some(other) => other.items = other.items.map(|count| count + 1),
+                None => lines.push(line),
+            }
+        }
+        if lines.is_empty() {
+            lines.push(planned_step(
+                name,
+                if outlook.result.is_some() { "skip" } else { "run" },
+                if step.1.may_have_approval() && !self.stale.is_empty() {
+                    "unless that lets a stale result past an approval"
+                } else {
+                    ""
+                },
+            ));
+        }
+        self.plan.steps.splice(at..at, lines);
+        if let Some(mut outputs) = outputs.filter(|_| outlook.result.is_none() && outlook.is_certain) {
+            let list = step.1.for_each.as_ref().map(|_| Json::list(outputs.iter().map(Option::as_ref)));
+            outlook.result = Some((StepState::Succeeded, list.or_else(|| outputs.pop().flatten())));
+        }
+        Ok(outlook)
+    }
+
+    /// Keeps a step whose needs are all kept, if it ends alike. Returns whether it does.
+    fn copy(
+        &mut self,
+        walk: &Walk<'_>,
+        step: (u32, &CompiledStep),
+        (number, old): (u32, &CompiledStep),
+        outlook: &mut Outlook,
+    ) -> StoreResult<bool> {
+        let (view, source, key) = (self.view, walk.source, StepKey::whole(number));
+        let row = view.step_row(source.id, key)?;
+        let state = row.stage.state();
+        let is_unchanged = match old.for_each {
+            Some(_) => view.step_row(source.id, key.own_undo())? == StepRow::default(),
+            None => {
+                state == StepState::Skipped || view.chains().recorded(source, old, key, &row)?.keep_in(&walk.run, state)
+            }
+        };
+        if !is_unchanged || !walk.run.ends_alike(step, (source, old), &row) {
+            return Ok(false);
+        }
+        let name = walk.prefix.clone() + &old.name;
+        self.stale.extend(row.history.is_stale.then(|| name.clone()));
+        self.plan.steps.push(match state {
+            StepState::Succeeded => {
+                describe(&name, if row.history.is_stale { Plan::KeepStale } else { Plan::Keep }, WorkState::Made)
+            }
+            StepState::Skipped => planned_step(name, "skip", ""),
+            _ => planned_step(name, "keep", "it has failed, and is optional"),
+        });
+        if state != StepState::Failed && self.can_read(row.output_size()) {
+            outlook.result = Some((state, view.step_output(source.id, key, &row)?));
+        }
+        outlook.newest = outlook.newest.max(row.work.since);
+        Ok(true)
+    }
+
+    /// Evaluates a step's `if` and its list, and gives each record its place.
+    fn pieces(
+        &mut self,
+        walk: &Walk<'_>,
+        step: &CompiledStep,
+        mut records: Vec<(StepKey, Recorded)>,
+        outlook: &mut Outlook,
+    ) -> StoreResult<Vec<Piece>> {
+        let was_rejected = records.iter().any(|(_, found)| found.row.history.was_rejected);
+        if let Some(condition) = step.condition.as_deref().filter(|_| outlook.result.is_none() && !was_rejected) {
+            match self.evaluate(walk, &Json::from_value(&condition.into()), RETRY, None)?.as_ref().map(Json::as_str) {
+                Some("true") => {}
+                Some("false") if step.signal().is_none() || self.stale.is_empty() => {
+                    outlook.result = Some((StepState::Skipped, None))
+                }
+                _ => outlook.is_certain = false,
+            }
+        }
+        if outlook.result.is_some() {
+            return Ok(records.into_iter().map(|record| (Place::Dropped, Some(record))).collect());
+        }
+        let Some(for_each) = &step.for_each else { return Ok(vec![(Place::In(None), records.pop())]) };
+        let Some(list) =
+            self.evaluate(walk, &for_each.items, RETRY, None)?.filter(|list| list.as_str().starts_with('['))
+        else {
+            outlook.is_certain = false;
+            return Ok(records.into_iter().map(|record| (Place::Unknown, Some(record))).collect());
+        };
+        let earlier = records.first().map(|(key, _)| self.view.step_input(walk.source.id, key.step)).transpose()?;
+        let (earlier, mut by_value) = (earlier.flatten().map(|list| list.items()).unwrap_or_default(), BTreeMap::new());
+        for (key, found) in records {
+            let value = match key.item_index() {
+                Some(index) => earlier.get(index as usize).cloned(),
+                None => self.view.carried_item(walk.source.id, key)?,
+            };
+            by_value.entry(EventKey::of(value.as_ref()).0).or_insert_with(VecDeque::new).push_back((key, found));
+        }
+        let mut pieces = Vec::new();
+        for (index, item) in list.items().into_iter().enumerate() {
+            let record = by_value.get_mut(&EventKey::of(Some(&item)).0).and_then(VecDeque::pop_front);
+            pieces.push((Place::In(Some((index, item))), record));
+        }
+        pieces.extend(by_value.into_values().flatten().map(|record| (Place::Dropped, Some(record))));
+        Ok(pieces)
+    }
+
+    /// Plans a step or an item. Also returns its output, if it is certain to be kept.
+    fn piece(
+        &mut self,
+        walk: &Walk<'_>,
+        step: (u32, &CompiledStep),
+        (place, record): Piece,
+        outlook: &mut Outlook,
+    ) -> StoreResult<(PlannedStep, Option<Option<Json>>)> {
+        let (view, run, name) = (self.view, &walk.run, walk.prefix.clone() + &step.1.name);
+        let (key, Recorded { row, child, output, .. }) = record.unwrap_or((StepKey::whole(0), Recorded::default()));
+        let input = match (&place, &step.1.action.with) {
+            (Place::In(item), Some(with)) => {
+                self.evaluate(walk, with, run.input_run(step, &row), item.as_ref())?.map(Some)
+            }
+            (_, Some(_)) => None,
+            (_, None) => Some(walk.payload.clone().filter(|_| step.1.does_work())),
+        };
+        let recorded = row.work.input.unwrap_or_default();
+        let hash = input.as_ref().map_or(recorded, |input| EventKey::of(input.as_ref()));
+        let is_asked_for = run.recovery.options.resends || run.recovery.options.is_forced;
+        let waits_for_person =
+            row.work.is_in_doubt() && !is_asked_for && view.chains().is_at_most_once(run, &step.1.action)?;
+        let facts = |hash| WorkFacts { waits_for_person, ..WorkFacts::of(run, step, &row, hash) };
+        let work = facts((!matches!(place, Place::Dropped)).then_some(hash));
+        let moved = view.chains().plan_moved(run, &step.1.action, &row)?.filter(|_| !matches!(place, Place::Dropped));
+        let planned = if row.history.undoes_first { Plan::UndoFirst } else { moved.unwrap_or_else(|| plan(work)) };
+        let mut line = describe(&name, planned, work.state);
+        match planned {
+            Plan::Stop(_) if outlook.is_certain => {
+                _ = self.plan.refusal.get_or_insert(format!("step {name:?}: {}", line.why))
+            }
+            _ if matches!(place, Place::Dropped) => {}
+            Plan::Keep | Plan::KeepStale | Plan::Resend if input.is_none() && work.state != WorkState::NotMade => {
+                self.stale.extend((planned == Plan::KeepStale).then(|| name.clone()));
+                let otherwise = describe(&name, plan(facts(Some(EventKey(!recorded.0)))), work.state);
+                line.why = format!("if its input stays the same; otherwise {}: {}", otherwise.action, otherwise.why);
+            }
+            Plan::Keep | Plan::KeepStale => {
+                self.stale.extend((planned == Plan::KeepStale).then_some(name));
+                outlook.newest = outlook.newest.max(row.work.since);
+                let stored = || view.output_to_undo(walk.source.id, key, &row);
+                let output = self
+                    .can_read(row.record.output_bytes.into())
+                    .then(|| output.map_or_else(stored, |it| Ok(Some(it))));
+                return Ok((line, output.transpose()?));
+            }
+            _ => outlook.newest = Some(RETRY),
+        }
+        if step.1.races && matches!(planned, Plan::Run | Plan::Resend) {
+            "unless another step is first".clone_into(&mut line.why);
+        }
+        if let Some(child) = child.filter(|_| planned == Plan::Run && work.kind == WorkKind::Child) {
+            "its child workflow goes on".clone_into(&mut line.why);
+            input.map_or(Ok(()), |payload| self.child(walk, (step, &row), (&child, payload), outlook.is_certain))?;
+        }
+        Ok((line, None))
+    }
+
+    fn child(
+        &mut self,
+        parent: &Walk<'_>,
+        ((number, step), row): ((u32, &CompiledStep), &StepRow),
+        (child, payload): (&WorkflowRun, Option<Json>),
+        is_certain: bool,
+    ) -> StoreResult<()> {
+        let (chains, run) = (self.view.chains(), &parent.run);
+        let task = chains.task_of(run.version(), &run.context.namespace, &step.action)?;
+        let Some(task) = task.filter(|it| it.id == child.context.task && it.flow.iter().any(|it| it.is_workflow))
+        else {
+            return Ok(());
+        };
+        let Ok(request) = chains.child_request((run, number), (task.id, task.version), row.history.is_repeated)? else {
+            return Ok(());
+        };
+        let seals = row.record.is_sealed || (row.stands() && step.undo.is_some());
+        let mut walk = Walk::new(self.view, child, (task.version, payload), request, seals)?;
+        let newest = &mut walk.run.recovery.newest_before;
+        *newest = (*newest).max(row.history.newest_before).max(run.recovery.newest_before);
+        walk.prefix = format!("{}{}/", parent.prefix, step.name);
+        let first = self.plan.steps.len();
+        self.walk(walk, is_certain)?;
+        if step.for_each.is_some() {
+            self.plan.steps.truncate(first);
+        }
+        Ok(())
+    }
+
+    /// Counts the cost of keeping an output in memory, and returns whether that is within the bound.
+    fn can_read(&mut self, bytes: u64) -> bool {
+        self.cost += bytes / 8;
+        self.cost <= MAX_COST
+    }
+
+    /// Returns the value of a template, if all that it reads is known and it has no error. `id` is its `run.id`.
+    fn evaluate(
+        &mut self,
+        walk: &Walk<'_>,
+        template: &Json,
+        id: RunId,
+        item: Option<&(usize, Json)>,
+    ) -> StoreResult<Option<Json>> {
+        #[derive(serde::Serialize)]
+        struct Step<'o> {
+            state: StepState,
+            output: &'o Option<Json>,
+            error: (),
+        }
+
+        let Some(template) = Template::parse(template).ok().filter(|_| self.cost <= MAX_COST) else { return Ok(None) };
+        let references = template.references();
+        let known = |name: &String| {
+            let (state, output) = walk.steps.get(name)?.result.as_ref().filter(|_| !references.items.contains(name))?;
+            Some((name.clone(), Json::of(&Step { state: *state, output, error: () }).ok()?))
+        };
+        let steps: Option<BTreeMap<_, _>> = references.steps.iter().map(known).collect();
+        let Some(steps) = steps.filter(|_| !references.variables.contains(&Variable::First)) else { return Ok(None) };
+        self.can_read(steps.values().chain(&walk.payload).map(|value| value.len() as u64).sum());
+        let mut scope = Scope::new(&self.engine, steps);
+        scope.set(Variable::Payload, walk.payload.clone().unwrap_or_else(Json::null));
+        scope.set(Variable::Run, run_variable(self.view, &walk.run, id, &references)?);
+        if let Some((index, item)) = item {
+            scope.set(Variable::Index, Json::from_value(&(*index).into()));
+            scope.set(Variable::Item, item.clone());
+        }
+        let value = scope.evaluate(&template).ok();
+        self.cost += scope.cost;
+        Ok(value)
+    }
+}

@@ -1,0 +1,236 @@
+//! Checks the request to retry a workflow run, and starts the next run of its chain.
+
+use campanile_model::{
+    Chain, Code, Json, Phase, Rejection, Reply, RetryOptions, RetrySource, RetrySteps, Rule, Run, RunContext, RunId,
+    RunPolicy, RunState, StepKey, StepSet, TaskName, WorkflowRun, templates,
+};
+
+use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
+use crate::apply::notice::WorkflowStart;
+use crate::apply::runs::{RetryKind, RunInput};
+use crate::chains::Chains;
+use crate::lookups;
+use crate::schema::{self, GraphId, RunBlob};
+
+fn invalid<T>(field: &str, message: String) -> ApplyResult<T> {
+    Err(ApplyError::Rejected(Rejection::new(Code::InvalidField, message).with_field(field)))
+}
+
+impl Apply<'_> {
+    /// Starts a run that keeps the results of the finished run `id`.
+    pub fn retry_steps(&mut self, namespace: &str, id: RunId, retry: &RetrySteps) -> ApplyResult {
+        let (run, task) = self.retryable_run(namespace, id)?;
+        let has_records = self.level().has(Rule::WorkRecords);
+        if has_records
+            && run.shards().is_some()
+            && retry.from.is_empty()
+            && retry.keep.is_empty()
+            && !retry.only_undoes
+            && !retry.resend
+        {
+            return self.retry_failed_parts(&task, &run, retry);
+        }
+        if !retry.force || retry.only_undoes {
+            self.check_not_retried(&run)?;
+        }
+        let earlier = self.existing_workflow(&run)?;
+        self.check_results_stand(&run, &earlier)?;
+        self.check_retry_state(&run, &earlier, retry)?;
+        self.check_payload(namespace, retry.payload.as_ref())?;
+        let version = if retry.latest { task.version } else { run.version };
+        let spec = schema::required_spec(&self.read(), task.id, version)?;
+        let Some(mut policy) = RunPolicy::of(&spec).filter(|policy| policy.is_workflow) else {
+            return reject(Code::NotAWorkflow, format!("version {version} of the task is not a workflow"));
+        };
+        self.check_results_fit(&earlier, version, retry.force || retry.repeats_all)?;
+        if earlier.has_unknown_undo && !(has_records || retry.force || retry.only_undoes) {
+            let message = format!(
+                "an undo of run {id} may have had its effect ({}); retry from `undo` to finish it, or use force to keep \
+                 the result or to run its step again",
+                earlier.undo_error
+            );
+            return invalid("from", message);
+        }
+        if retry.only_undoes {
+            (policy.dedup, policy.deadline, policy.start_by) = (None, None, None);
+        }
+        let (from, mut options) = self.resolve_request((task.id, version), retry)?;
+        options.is_fork = run.details.retried_as.is_some();
+        // The only failed steps of a run that succeeded are optional ones.
+        let repeats_optional = run.state == RunState::Succeeded && retry.from.is_empty() && !retry.repeats_all;
+        if repeats_optional && version == run.version && !self.has_failures(&earlier)? {
+            let message = format!("no step of run {id} has failed; name the steps that should run again");
+            return invalid("from", message);
+        }
+        let payload = match &retry.payload {
+            Some(payload) => Some(payload.clone()),
+            None => schema::run_blob(&self.read(), id, RunBlob::Payload)?,
+        };
+        let name = TaskName { namespace: namespace.to_owned(), name: task.display_name() };
+        let keys = templates::keys(&spec, &name, payload.as_ref(), self.level()).map_err(ApplyError::Rejected)?;
+        let RunContext { trace, cause, .. } = run.passed_on();
+        let context = RunContext { trace, cause, inherited: self.inheritance(&run, &task), ..keys };
+        let source = RetrySource { run: id, version: run.version, from, repeats_optional };
+        // A forced retry shares its results with a run that has succeeded.
+        let seals = run.state == RunState::Succeeded || lookups::retried_as(&self.read(), &run)?.is_some();
+        let chain = Chain { seals, only_undoes: retry.only_undoes, ..Chain::default() };
+        let mut details = self.inherited_details(&run);
+        // Steps that a person names run again on purpose.
+        if !retry.force && retry.from.is_empty() && !retry.only_undoes {
+            details.occurrence = self.retry_id(&run, payload.as_ref());
+        }
+        let input = RunInput {
+            payload,
+            carried: Some(context),
+            retry_of: Some(id),
+            version: Some((version, policy)),
+            workflow: WorkflowStart { retry: Some(source), chain, options, ..WorkflowStart::default() },
+            details,
+            ..RunInput::default()
+        };
+        if retry.is_replay
+            && let Some(holder) = self.check_replay(&task, &input)?
+        {
+            return Ok(Reply::Deduplicated(holder));
+        }
+        let reply = self.start_manual_run(task, &input)?;
+        if let Reply::Run(started) = &reply {
+            self.record_retry(run, started.run, namespace)?;
+        }
+        Ok(reply)
+    }
+
+    /// Returns whether a step or an item of a run has failed.
+    fn has_failures(&self, run: &WorkflowRun) -> ApplyResult<bool> {
+        for step in (0..run.graph.steps).take_while(|_| run.counts.failed == 0) {
+            let row = schema::step_row(&self.read(), run.id, StepKey::whole(step))?;
+            if row.items.is_some_and(|items| items.counts.failed > 0) {
+                return Ok(true);
+            }
+        }
+        Ok(run.counts.failed > 0)
+    }
+
+    /// Rejects even the forced retry of a run if its first retry may have undone results that the new run would keep.
+    fn check_results_stand(&self, run: &Run, state: &WorkflowRun) -> ApplyResult<()> {
+        let is_undoable =
+            self.level().has(Rule::RetryChains) && run.state != RunState::Succeeded && state.may_have_undos();
+        let Some(retry) = lookups::retried_as(&self.read(), run)?.filter(|_| is_undoable) else { return Ok(()) };
+        if schema::finished_run(&self.read(), retry)?.is_some_and(|retry| retry.state == RunState::Succeeded) {
+            return Ok(());
+        }
+        let (id, newest) = (run.id, self.newest_retry(retry)?.0);
+        let message = format!(
+            "the retries of run {id} may have undone its results; retry run {newest}, or use force without `from` to run \
+             every step again"
+        );
+        reject(Code::AlreadyRetried, message)
+    }
+
+    /// Rejects the retry of a run in a state that the request does not fit.
+    fn check_retry_state(&self, run: &Run, state: &WorkflowRun, retry: &RetrySteps) -> ApplyResult<()> {
+        let (id, read) = (run.id, self.read());
+        let chains = Some(Chains(&read)).filter(|_| self.level().has(Rule::WorkRecords));
+        if retry.only_undoes && (run.state == RunState::Succeeded || !state.may_have_undos()) {
+            let left = chains.filter(|_| run.state != RunState::Succeeded).map(|it| it.unsettled(state, usize::MAX));
+            let left = left.transpose()?.unwrap_or_default();
+            let message = match left.first() {
+                _ if left.iter().any(|piece| piece.undo || retry.resend) => None,
+                Some(piece) => Some(format!(
+                    "run {id} owes no undo, but step {:?} is in doubt; add `resend` to send it again and undo it, or settle it",
+                    piece.step
+                )),
+                None if state.failed_undos > 0 && (run.state == RunState::Succeeded || chains.is_none()) => {
+                    Some(format!("run {id} has succeeded; retry the undos of its child workflow: {}", state.undo_error))
+                }
+                None => Some(format!(
+                    "run {id} has nothing left to undo, and what a run that succeeded did is never undone"
+                )),
+            };
+            message.map_or(Ok(()), |message| invalid("from", message))?;
+        }
+        if state.phase < Phase::Done {
+            return reject(Code::RunLive, format!("the steps of run {id} are still being cancelled"));
+        }
+        let Some(chains) = chains else { return Ok(()) };
+        if let Some(newest) = self.unsettled_end(run)?.filter(|newest| *newest != id) {
+            let message = format!("run {id} was retried as run {newest}, whose work is not settled; retry that one");
+            return reject(Code::AlreadyRetried, message);
+        }
+        match chains.objection(run, retry.payload.as_ref())?.filter(|_| !retry.force && !retry.only_undoes) {
+            Some(why) => Self::refuse_alone(&why),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the newest run of a chain that has been retried or is to be repeated, if it knows what a new chain would
+    /// forget: work in doubt, an owed undo or a rejection.
+    fn unsettled_end(&self, run: &Run) -> ApplyResult<Option<RunId>> {
+        let read = self.read();
+        let (chains, (id, _)) = (Chains(&read), self.newest_retry(run.id)?);
+        let Some(newest) = chains.workflow(id)? else { return Ok(None) };
+        let has_doubts =
+            if newest.phase < Phase::Done { !newest.recovery.doubtful.is_empty() } else { chains.doubts(&newest)? > 0 };
+        let has_failed = newest.outcome.is_some_and(|outcome| outcome != RunState::Succeeded);
+        let is_open = newest.has_undos || newest.recovery.was_rejected || !newest.rejection.is_empty();
+        Ok((has_doubts || newest.recovery.undoes_first || (has_failed && is_open)).then_some(id))
+    }
+
+    /// Retries a workflow run without `from`. Returns `None` if a new chain is to run every step instead.
+    pub fn retry_workflow(
+        &mut self,
+        namespace: &str,
+        run: &Run,
+        payload: Option<Json>,
+        kind: RetryKind,
+    ) -> ApplyResult<Option<Reply>> {
+        let has_records = self.level().has(Rule::WorkRecords);
+        let retry = RetrySteps { latest: true, payload, ..RetrySteps::default() };
+        if run.state == RunState::Succeeded || kind == RetryKind::Forced {
+            let Some(newest) = self.unsettled_end(run)?.filter(|_| has_records) else { return Ok(None) };
+            let retry = RetrySteps { repeats_all: true, force: kind == RetryKind::Forced, ..retry };
+            return self.retry_steps(namespace, newest, &retry).map(Some);
+        }
+        // Only a filter that asks for cancelled runs selects one in that state.
+        let only_undoes = has_records
+            && kind == RetryKind::Replay
+            && run.state != RunState::Cancelled
+            && self.existing_workflow(run)?.is_cancelled();
+        self.retry_steps(namespace, run.id, &RetrySteps { only_undoes, ..retry }).map(Some)
+    }
+
+    /// Returns the steps that a retry in this version repeats, and what else it asks for.
+    fn resolve_request(&self, graph: GraphId, retry: &RetrySteps) -> ApplyResult<(StepSet, RetryOptions)> {
+        if !self.level().has(Rule::WorkRecords) {
+            let from = retry.from.iter().map(|name| self.existing_step(graph, name));
+            return Ok((from.collect::<ApplyResult<_>>()?, RetryOptions::default()));
+        }
+        Chains(&self.read()).request(graph, retry)?.map_err(ApplyError::Rejected)
+    }
+
+    /// Rejects a retry in another version that has no step for a record. A step that was renamed would run twice, and one
+    /// that was removed would never be undone. `drops_results` allows that, except for work in doubt.
+    pub(super) fn check_results_fit(&self, run: &WorkflowRun, version: u32, drops_results: bool) -> ApplyResult<()> {
+        if !self.level().has(Rule::WorkRecords) {
+            return if drops_results { Ok(()) } else { self.legacy_check_results_fit(run, version) };
+        }
+        let dropped = Chains(&self.read()).dropped_steps(run, version)?;
+        let Some((name, is_in_doubt)) = dropped.into_iter().find(|(_, is_in_doubt)| *is_in_doubt || !drops_results)
+        else {
+            return Ok(());
+        };
+        let (has, or) = if is_in_doubt {
+            ("work in doubt", "settle it")
+        } else {
+            ("a result", "add `latest` and force to drop the result")
+        };
+        invalid(
+            "version",
+            format!(
+                "step {name:?} of run {} has {has}, but version {version} lacks the step or its undo, or has another kind; retry \
+             that run with `from` in its own version, or {or}",
+                run.id
+            ),
+        )
+    }
+}

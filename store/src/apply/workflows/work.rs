@@ -1,0 +1,206 @@
+//! Asks the plan about each step, item and undo that is about to start, and keeps its record.
+
+use std::collections::BTreeMap;
+
+use campanile_model::{
+    CompiledStep, EventKey, InputChange, Json, Phase, Plan, StepKey, StepPart, StepRow, StepState, StopReason,
+    WorkFacts, WorkKind, WorkRecord, WorkState, WorkflowRun, plan,
+};
+use campanile_seam::sometimes;
+
+use super::driver::Driver;
+use super::events::add_events;
+use crate::apply::notice::RunResult;
+use crate::chains::Chains;
+use crate::error::StoreResult;
+use crate::schema::{self, RunBlob, StepValue};
+
+impl Driver<'_, '_> {
+    /// Decides about work that would start with this payload. Also returns the record that it has once it has started.
+    pub fn plan_start(
+        &mut self,
+        (key, row): (StepKey, &mut StepRow),
+        step: &CompiledStep,
+        payload: Option<&Json>,
+    ) -> StoreResult<(Plan, WorkRecord)> {
+        let uses_payload = payload.is_none() && (step.does_work() || key.is_undo());
+        let input = if uses_payload { self.run.recovery.payload } else { EventKey::of(payload) };
+        if let Some(holder) = row.record.latest.filter(|_| row.record.stands && row.record.is_shared)
+            && !self.share_result(key, holder)?
+        {
+            self.drop_result(row)?;
+        }
+        let run = if row.rounds > 0 { row.work.run } else { Some(self.run.input_run((key.step, step), row)) };
+        let work = self.describe_work((key, row), step, input)?;
+        let is_child = work.kind == WorkKind::Child;
+        let moved = Chains(&self.apply.read()).plan_moved(&self.run, step.action(key.is_undo()), row)?;
+        let planned = moved.unwrap_or_else(|| if is_child && row.rounds > 0 { Plan::Run } else { plan(work) });
+        match planned {
+            Plan::Keep if !is_child => row.history.is_stale = false,
+            Plan::KeepStale => (row.history.is_stale, row.history.accepted) = (true, work.is_accepted.then_some(input)),
+            Plan::Run if row.stands() && !is_child => self.drop_result(row)?,
+            Plan::Run => row.work.id = None,
+            _ => {}
+        }
+        if row.work.is_in_doubt() && !is_child {
+            return Ok((planned, row.work));
+        }
+        let since = if key.is_undo() { Some(self.run.id) } else { row.work.since };
+        Ok((planned, WorkRecord { state: WorkState::NotMade, id: row.work.id, input: Some(input), run, since }))
+    }
+
+    fn describe_work(
+        &self,
+        (key, row): (StepKey, &StepRow),
+        step: &CompiledStep,
+        input: EventKey,
+    ) -> StoreResult<WorkFacts> {
+        let (read, action) = (self.apply.read(), step.action(key.is_undo()));
+        let mut work = if key.is_undo() || row.history.is_resent {
+            let is_same = row.work.is_in_doubt() || row.work.input.is_none_or(|recorded| recorded == input);
+            let input = if is_same { InputChange::Same } else { InputChange::Changed };
+            WorkFacts { state: row.work.state, input, ..WorkFacts::default() }
+        } else {
+            WorkFacts::of(&self.run, (key.step, step), row, Some(input))
+        };
+        if let Some(latest) = row.record.latest.filter(|_| row.record.holds_latest && !key.is_undo()) {
+            let task = Chains(&read).task_of(self.run.version(), &self.run.context.namespace, action)?;
+            if schema::workflow_run(&read, latest)?.map(|child| child.context.task) != task.map(|task| task.id) {
+                // The step triggers another task now, which knows nothing of the child's work.
+                (work.kind, work.is_outdated) = (WorkKind::Call, false);
+            }
+        }
+        let options = &self.run.recovery.options;
+        let is_asked_for = (options.resends || options.is_forced) && row.rounds == 0;
+        work.waits_for_person =
+            row.work.is_in_doubt() && !is_asked_for && Chains(&read).is_at_most_once(&self.run, action)?;
+        Ok(work)
+    }
+
+    /// Gives up the result of a step or an item. The caller writes the row.
+    pub fn drop_result(&mut self, row: &mut StepRow) -> StoreResult<()> {
+        self.release_child(row.record.latest.filter(|_| row.record.holds_latest))?;
+        row.drop_result();
+        Ok(())
+    }
+
+    pub fn end_with_earlier_result(&mut self, key: StepKey, mut row: StepRow) -> StoreResult<()> {
+        sometimes!(StepKept);
+        self.mark_undone(&row, false)?;
+        (row.kept, row.run, row.output_bytes) = (true, row.record.run, row.record.output_bytes);
+        schema::delete_step_value(self.apply.overlay, self.run.id, key, StepValue::Input);
+        add_events(&mut self.run.events.taken, &row.events);
+        self.end(key, row, StepState::Succeeded, "")
+    }
+
+    /// Fails work that its plan does not let go on.
+    pub fn end_as_stopped(&mut self, key: StepKey, row: StepRow, planned: Plan) -> StoreResult<()> {
+        let why = self.stop_retry(key.step, planned)?;
+        self.end(key, row, StepState::Failed, why)
+    }
+
+    /// Stops the steps, whatever `optional` and the joins say, and returns why.
+    pub fn stop_retry(&mut self, step: u32, planned: Plan) -> StoreResult<String> {
+        let name = self.definition(step)?.name.clone();
+        let path = Chains(&self.apply.read()).path(&self.run, name.clone())?;
+        let why = match planned {
+            Plan::Stop(reason) => reason.describe(&path),
+            _ => "its earlier result no longer holds, and has to be undone first; retry again after that".to_owned(),
+        };
+        if self.run.phase <= Phase::Steps && !self.run.is_stopping() {
+            self.run.recovery.is_stopped = true;
+            self.fail(format!("step {name:?} stopped the retry: {why}"));
+            self.stop(StepState::Blocked);
+        }
+        Ok(why)
+    }
+
+    /// Returns the plan that forbids leaving out a step, or those of its earlier items that `list` lacks.
+    pub fn plan_dropped(&mut self, step: u32, row: &StepRow, list: Option<&Json>) -> StoreResult<Option<Plan>> {
+        let may_be_open = self.run.has_undos || self.run.recovery.doubtful.contains(step);
+        if !self.run.has_records() || self.run.retry.is_none() || !may_be_open {
+            return Ok(None);
+        }
+        let mut listed = BTreeMap::<u128, u32>::new();
+        for item in list.map(Json::items).unwrap_or_default() {
+            *listed.entry(EventKey::of(Some(&item)).0).or_default() += 1;
+        }
+        let definition = self.definition(step)?;
+        let mut dropped = Vec::from_iter(definition.for_each.is_none().then(|| row.clone()));
+        for key in (0..row.carried_items).map(|item| StepKey::item(step, StepKey::FIRST_CARRIED + item)) {
+            match listed.get_mut(&EventKey::of(Some(&self.item_value(self.run.id, key)?)).0) {
+                Some(count @ 1..) => *count -= 1,
+                _ => dropped.push(self.row(key)?),
+            }
+        }
+        let mut worst = Plan::Keep;
+        for row in &dropped {
+            let mut work = WorkFacts::of(&self.run, (step, &definition), row, None);
+            let child_owes = row.record.is_own() && self.child_to_undo(row)?.is_some();
+            work.undo = work.undo.or(child_owes.then_some(WorkState::NotMade));
+            worst = worst.max(plan(work));
+        }
+        Ok(matches!(worst, Plan::UndoFirst | Plan::Stop(StopReason::DoubtDropped)).then_some(worst))
+    }
+
+    /// Records how the run of a step, an item or an undo has ended. Returns whether a step's `retry` may repeat it.
+    pub fn record_result(
+        &mut self,
+        (key, row): (StepKey, &mut StepRow),
+        result: &RunResult,
+        child: Option<&WorkflowRun>,
+    ) -> StoreResult<bool> {
+        let (id, definition, was_in_doubt) = (self.run.id, self.definition(key.step)?, row.work.is_in_doubt());
+        let action = definition.action(key.is_undo());
+        let child_doubts = child.map_or(Ok(0), |child| Chains(&self.apply.read()).doubts(child))?;
+        row.work.state = match child {
+            _ if result.state == StepState::Succeeded => WorkState::Made,
+            _ if was_in_doubt => WorkState::InDoubt,
+            // An undo that is a workflow may have done a part of its work.
+            Some(child) if key.is_undo() && !child.only_undoes() && (row.is_unknown || child_doubts > 0) => {
+                WorkState::InDoubt
+            }
+            // An undo is for the whole step, so some of its parts cannot be taken back.
+            _ if result.has_made_parts && definition.undo.is_some() => WorkState::InDoubt,
+            _ if result.work_state == WorkState::Made => WorkState::NotMade,
+            _ => result.work_state,
+        };
+        if !was_in_doubt {
+            row.work.id = (!result.is_workflow).then_some(result.work_id);
+        }
+        row.is_unknown = row.work.is_in_doubt();
+        if row.is_unknown && !was_in_doubt && action.with.is_some() {
+            let sent = schema::run_blob(&self.apply.read(), result.run, RunBlob::Payload)?;
+            sent.iter().for_each(|sent| self.put_value(key, StepValue::Sent, sent));
+        } else if was_in_doubt && !row.is_unknown {
+            schema::delete_step_value(self.apply.overlay, id, key, StepValue::Sent);
+        }
+        if (row.is_unknown || child_doubts > 0) && key.step < self.run.graph.steps {
+            self.run.recovery.doubtful.insert(key.step);
+        }
+        if let Some(child) = child.filter(|_| !key.is_undo()) {
+            row.history.is_stale = child.recovery.has_stale;
+            let options = &child.recovery.options;
+            if !options.keep.is_empty() || !options.child_keep.is_empty() {
+                row.history.accepted = row.work.input;
+            }
+            row.history.is_dependent = child.recovery.is_dependent || child.graph.has_signals;
+            self.run.recovery.is_stopped |= child.recovery.is_stopped;
+        }
+        let needs_person = row.is_unknown && Chains(&self.apply.read()).is_at_most_once(&self.run, action)?;
+        Ok(!needs_person && child.is_none_or(|child| !child.recovery.is_stopped))
+    }
+
+    /// Completes the record of a step or an item that is about to end in this state.
+    pub fn record_state(&mut self, key: StepKey, row: &mut StepRow, state: StepState) -> StoreResult<()> {
+        let definition = self.definition(key.step)?;
+        let has_items = key.part == StepPart::Whole && definition.for_each.is_some();
+        if state == StepState::Succeeded && !row.kept && !has_items {
+            (row.work.state, row.work.since, row.history.was_rejected) = (WorkState::Made, Some(self.run.id), false);
+        }
+        let recovery = &mut self.run.recovery;
+        recovery.has_stale |= row.history.is_stale;
+        recovery.is_dependent |= row.history.is_dependent || definition.is_repeatable;
+        Ok(())
+    }
+}

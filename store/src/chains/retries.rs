@@ -1,0 +1,261 @@
+//! What the retry of a workflow run takes over before its steps start, and what it decides then.
+
+use campanile_model::{
+    Action, ActionKind, Code, CompiledStep, Delivery, InputChange, Plan, Rejection, RetryOptions, RetrySteps, Run,
+    RunId, RunState, StepRow, StepSet, StepState, StopReason, TaskName, TaskState, WorkFacts, WorkKind, WorkRecord,
+    WorkState, WorkflowRun, plan,
+};
+
+use super::reader::Chains;
+use super::records::Recorded;
+use crate::error::StoreResult;
+use crate::schema::{self, GraphId};
+
+impl Chains<'_> {
+    /// Returns the steps that a retry in this version repeats, and what else it asks for.
+    pub fn request(
+        self,
+        graph: GraphId,
+        retry: &RetrySteps,
+    ) -> StoreResult<Result<(StepSet, RetryOptions), Rejection>> {
+        let steps = schema::graph_header(self.0, graph)?.steps;
+        Ok(self.name_steps(graph, &retry.from, &retry.keep)?.map(|(from, named)| {
+            let options =
+                RetryOptions { resends: retry.resend, is_forced: retry.force, uses_latest: retry.latest, ..named };
+            (if retry.repeats_all { (0..steps).collect() } else { from }, options)
+        }))
+    }
+
+    /// Resolves the names in a retry's `from` and `keep`. `STEP/NAME` is a step of that step's child workflow.
+    fn name_steps(
+        self,
+        graph: GraphId,
+        from: &[String],
+        keep: &[String],
+    ) -> StoreResult<Result<(StepSet, RetryOptions), Rejection>> {
+        let (mut repeated, mut options) = (StepSet::default(), RetryOptions::default());
+        for (name, is_kept) in from.iter().map(|name| (name, false)).chain(keep.iter().map(|name| (name, true))) {
+            let invalid =
+                |problem| Rejection::new(Code::InvalidField, format!("step {name:?} {problem}")).with_field("keep");
+            let Some((number, rest, step)) = self.find_step(graph, name)? else {
+                let message = format!("version {} of the workflow has no step {name:?}", graph.1);
+                return Ok(Err(Rejection::new(Code::StepNotFound, message)));
+            };
+            if is_kept && step.signal().is_some() {
+                return Ok(Err(invalid("takes a signal, which cannot be kept")));
+            }
+            if is_kept && rest.map_or(repeated.contains(number), |_| from.contains(name)) {
+                return Ok(Err(invalid("is in both `from` and `keep`")));
+            }
+            match (rest, is_kept) {
+                (None, false) => repeated.insert(number),
+                (None, true) => options.keep.insert(number),
+                (Some(rest), false) => options.child_from.push((number, rest.to_owned())),
+                (Some(rest), true) => options.child_keep.push((number, rest.to_owned())),
+            }
+        }
+        Ok(Ok((repeated, options)))
+    }
+
+    /// Returns the number of the step that a name begins with, the rest of the name, and the step that it ends with.
+    fn find_step(self, graph: GraphId, name: &str) -> StoreResult<Option<(u32, Option<&str>, CompiledStep)>> {
+        if let Some(number) = schema::step_number(self.0, graph, name)? {
+            return Ok(Some((number, None, schema::compiled_step(self.0, graph, number)?)));
+        }
+        for (at, _) in name.match_indices('/').take(campanile_model::limits::WORKFLOW_DEPTH) {
+            let Some(number) = schema::step_number(self.0, graph, &name[..at])? else { continue };
+            let namespace = schema::required_task(self.0, graph.0)?.namespace;
+            if let Some(task) =
+                self.task_of(graph, &namespace, &schema::compiled_step(self.0, graph, number)?.action)?
+                && let Some((.., step)) = self.find_step((task.id, task.version), &name[at + 1..])?
+            {
+                return Ok(Some((number, Some(&name[at + 1..]), step)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the task that an action of a workflow triggers.
+    pub fn task_of(self, graph: GraphId, namespace: &str, action: &Action) -> StoreResult<Option<TaskState>> {
+        let ActionKind::Task(name) = &action.kind else { return Ok(None) };
+        let name = TaskName { namespace: namespace.to_owned(), name: name.clone() };
+        schema::find_task(self.0, graph.0.place().partition(), &name)
+    }
+
+    /// Returns whether an action's work is `at_most_once`. That of a child workflow is judged by its steps.
+    pub fn is_at_most_once(self, run: &WorkflowRun, action: &Action) -> StoreResult<bool> {
+        let task = self.task_of(run.version(), &run.context.namespace, action)?;
+        let spec = task.map(|task| schema::required_spec(self.0, task.id, task.version)).transpose()?;
+        let spec = spec.as_ref().or(action.spec()).filter(|spec| spec.target.workflow().is_none());
+        Ok(spec.is_some_and(|spec| spec.delivery == Delivery::AtMostOnce))
+    }
+
+    /// Returns what must happen instead of running an action whose task cannot continue the work in this row.
+    pub fn plan_moved(self, run: &WorkflowRun, action: &Action, row: &StepRow) -> StoreResult<Option<Plan>> {
+        if row.stands() || !(row.work.is_in_doubt() || row.record.holds_latest) {
+            return Ok(None);
+        }
+        let task = self.task_of(run.version(), &run.context.namespace, action)?;
+        let earlier = row.record.latest.map(|id| self.newest(id)).transpose()?.and_then(|(_, run)| run);
+        if (task.is_none() && action.spec().is_none()) || self.can_continue(earlier.as_ref(), task.as_ref())? {
+            return Ok(None);
+        }
+        Ok(match earlier.map(|earlier| self.workflow(earlier.id)).transpose()?.flatten() {
+            _ if row.work.is_in_doubt() => Some(Plan::Stop(StopReason::DoubtMoved)),
+            Some(child) if child.has_undos && row.record.is_own() => Some(Plan::UndoFirst),
+            Some(child) if !row.history.is_repeated && self.has_results(&child)? => {
+                Some(Plan::Stop(StopReason::ChildReplaced))
+            }
+            _ => None,
+        })
+    }
+
+    /// Returns whether a run of `task` can take over the ids of `earlier`. `None` stands for a step's own target.
+    pub(crate) fn can_continue(self, earlier: Option<&Run>, task: Option<&TaskState>) -> StoreResult<bool> {
+        let structure = |(task, version)| -> StoreResult<_> {
+            let spec = schema::required_spec(self.0, task, version)?;
+            let structure = (spec.target.workflow().is_some(), spec.shards, spec.broadcast.is_some());
+            Ok((structure != Default::default()).then_some((task, structure)))
+        };
+        let before = earlier.map(|run| structure((run.task, run.version))).transpose()?.flatten();
+        Ok(before == task.map(|task| structure((task.id, task.version))).transpose()?.flatten())
+    }
+
+    /// Returns whether work of a run, or of its child workflows, stands.
+    pub(crate) fn has_results(self, run: &WorkflowRun) -> StoreResult<bool> {
+        for number in 0..run.graph.steps {
+            let step = schema::compiled_step(self.0, run.version(), number)?;
+            for (_, Recorded { row, child, .. }) in self.records(run, (number, &step))? {
+                if child.map_or(Ok(row.stands() && step.does_work()), |child| self.has_results(&child))? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns what a step of `parent` asks of the retry of its child workflow. `repeats` is for all of its steps.
+    pub fn child_request(
+        self,
+        (parent, step): (&WorkflowRun, u32),
+        child: GraphId,
+        repeats: bool,
+    ) -> StoreResult<Result<(StepSet, RetryOptions), Rejection>> {
+        let own = &parent.recovery.options;
+        let names = |all: &[(u32, String)]| -> Vec<String> {
+            all.iter().filter(|(of, _)| *of == step).map(|(_, name)| name.clone()).collect()
+        };
+        let all: StepSet = (0..schema::graph_header(self.0, child)?.steps).collect();
+        Ok(self.name_steps(child, &names(&own.child_from), &names(&own.child_keep))?.map(|(from, mut options)| {
+            if own.keep.contains(step) {
+                options.keep = all.iter().filter(|step| !from.contains(*step)).collect();
+            }
+            let RetryOptions { resends, is_forced, uses_latest, may_be_stale, .. } = *own;
+            (
+                if repeats { all } else { from },
+                RetryOptions { resends, is_forced, uses_latest, may_be_stale, ..options },
+            )
+        }))
+    }
+
+    /// Lists the steps whose records another version has no place for, each with whether it has work in doubt.
+    pub fn dropped_steps(self, run: &WorkflowRun, version: u32) -> StoreResult<Vec<(String, bool)>> {
+        let (graph, mut dropped) = ((run.context.task, version), Vec::new());
+        for number in (0..run.graph.steps).take_while(|_| graph != run.version()) {
+            let old = schema::compiled_step(self.0, run.version(), number)?;
+            let new =
+                schema::step_number(self.0, graph, &old.name)?.map(|new| schema::compiled_step(self.0, graph, new));
+            let new = new.transpose()?.filter(|new| new.accepts_result_of(&old));
+            let undo_kind = |step: &CompiledStep| (step.undo.is_some(), step.undoes_per_item);
+            if new.as_ref().is_some_and(|new| old.undo.is_none() || undo_kind(new) == undo_kind(&old)) {
+                continue;
+            }
+            let records = self.records(run, (number, &old))?;
+            let mut has_result = false;
+            for (_, Recorded { row, child, .. }) in &records {
+                has_result |= row.stands() && (old.does_work() || (old.undo.is_some() && row.is_undoable()));
+                has_result |= child.as_ref().map_or(Ok(false), |child| self.has_results(child))?;
+            }
+            let is_in_doubt = match new {
+                Some(_) => records.iter().any(|(_, found)| found.row.history.undo.is_in_doubt()),
+                None => self.doubts_of(run, number)? > 0,
+            };
+            if is_in_doubt || (new.is_none() && has_result) {
+                dropped.push((old.name, is_in_doubt));
+            }
+        }
+        Ok(dropped)
+    }
+
+    /// Makes `run`, which has its payload's hash, the next in the chain of `retried`.
+    pub fn continue_chain(self, run: &mut WorkflowRun, retried: &WorkflowRun) -> StoreResult<()> {
+        let mut first = retried.recovery.first.unwrap_or(retried.id);
+        for _ in (0..Self::MAX_RETRIES).take_while(|_| !retried.has_records()) {
+            let Some(source) = self.workflow(first)?.and_then(|earlier| earlier.retry) else { break };
+            first = source.run;
+        }
+        let is_changed = run.version() != retried.version() || run.chain.is_some_and(|chain| chain.has_new_payload);
+        let (own, earlier) = (&mut run.recovery, &retried.recovery);
+        (own.first, own.late, own.is_dependent) = (Some(first), own.late.or(earlier.late), earlier.is_dependent);
+        own.newest_before = own.newest_before.max(earlier.newest_before).max(is_changed.then_some(run.id));
+        own.was_rejected =
+            retried.outcome != Some(RunState::Succeeded) && (earlier.was_rejected || !retried.rejection.is_empty());
+        let keeps = !own.options.keep.is_empty() || !own.options.child_keep.is_empty();
+        own.options.may_be_stale |=
+            is_changed || keeps || earlier.options.may_be_stale || retried.chain.is_some_and(|it| it.had_other_payload);
+        own.spent_events.clone_from(&earlier.spent_events);
+        Ok(())
+    }
+}
+
+impl Recorded {
+    /// Makes the record one of the retry `run`. Returns the run whose payload the work had, if that was another.
+    fn take_over(&mut self, run: &WorkflowRun) -> Option<RunId> {
+        let (chain, row) = (run.chain.unwrap_or_default(), &mut self.row);
+        if run.recovery.options.is_fork && !row.stands() && row.record.latest.is_none() {
+            (row.work, self.sent) = Default::default();
+        }
+        if chain.seals {
+            row.record.is_sealed |= row.stands() || self.child.is_some();
+            (row.history.undo, self.undo_sent) = (WorkRecord::default(), None);
+        }
+        let made_by = row.record.made_by.or(run.retry.as_ref().filter(|_| chain.has_new_payload).map(|it| it.run));
+        row.record.made_by = made_by.filter(|_| row.stands() || row.work.is_in_doubt());
+        row.work.since = row.work.since.min(Some(run.id));
+        made_by
+    }
+
+    /// Makes the record that of a step that has ended in `state`, and [ends alike](WorkflowRun::ends_alike) in the retry
+    /// `run`. Returns false if its result has changed since, or has to be undone first.
+    pub fn keep_in(&mut self, run: &WorkflowRun, state: StepState) -> bool {
+        self.take_over(run);
+        self.row.stands() == (state == StepState::Succeeded) && !self.row.history.undo.is_in_doubt()
+    }
+
+    /// Makes the record that of a step of the retry `run`, and decides what must happen before any step starts. `input`
+    /// is [`InputChange::Changed`] if the step may get another input for the same payload.
+    pub fn carry_into(&mut self, run: &WorkflowRun, step: (u32, &CompiledStep), input: InputChange) -> Plan {
+        let (chain, row) = (run.chain.unwrap_or_default(), &mut self.row);
+        let is_accepted = run.recovery.options.keep.contains(step.0);
+        if is_accepted && row.work.state == WorkState::Undone && row.history.event.is_some() {
+            (row.record.stands, row.work.state) = (true, WorkState::Made);
+        }
+        let made_by = self.take_over(run);
+        let row = &mut self.row;
+        let mut work = WorkFacts::of(run, step, row, Some(row.work.input.unwrap_or_default()));
+        work.is_repeated |= run.retry.as_ref().is_some_and(|source| source.from.contains(step.0));
+        work.input = if input == InputChange::Same && made_by.is_some() { InputChange::Changed } else { input };
+        let child_owes = row.record.is_own() && self.child.as_ref().is_some_and(|child| child.has_undos);
+        work.undo = work.undo.or(child_owes.then_some(WorkState::NotMade));
+        let planned = plan(work);
+        row.history.undoes_first = planned == Plan::UndoFirst && !chain.only_undoes;
+        let is_repeated = work.is_repeated && !is_accepted;
+        if work.kind == WorkKind::Child {
+            row.history.is_repeated = is_repeated;
+            row.record.stands &= !is_repeated || work.undo.is_some();
+        } else if row.stands() && work.undo.is_none() && (is_repeated || work.kind == WorkKind::Approval) {
+            self.drop_result();
+        }
+        planned
+    }
+}
