@@ -39,7 +39,7 @@ keep-binary = [ "$(TARGET)" = target ] || install -D "$(TARGET)/$(PROFILE)/campa
 .PHONY: build install docs package demo check check-sim test test-long lint lint-sim test-build unit doc-tests pytest usage \
 	jobs brokers brokers-long operations openapi sdks grpc plugins console console-test generate compat kubernetes sim sim-build sim-unit stories scenarios \
 	regressions sweep sim-usage cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup \
-	dev-binary release-binary format pytest-short sim-short-build sim-short properties month bench-rough
+	dev-binary release-binary format pytest-short sim-short-build sim-short properties month books bench-rough
 
 build: tools
 	@$(call announce,$(if $(filter dist,$(PROFILE)),48,24))
@@ -97,7 +97,7 @@ else
 endif
 
 test-long: tools
-	@SEEDS=300 $(VENV)/python scripts/stages.py test-build properties compat kubernetes brokers-long month --beside sim-build hunt sweep
+	@SEEDS=300 $(VENV)/python scripts/stages.py test-build properties compat kubernetes brokers-long month books --beside sim-build hunt sweep
 
 properties: test-build
 	scripts/properties.sh $(SEED)
@@ -178,6 +178,11 @@ brokers-long: test-build
 
 month: test-build
 	$(VENV)/pytest tests/long/test_month.py
+
+# The receiver's books: every history of four faults and actions, and 1,000 orders on real nodes.
+books: test-build
+	cargo test --workspace --locked --lib -- --ignored all_histories_of_four
+	$(VENV)/pytest tests/long/test_orders.py
 
 # The Helm chart in a real Kubernetes API server.
 kubernetes: test-build

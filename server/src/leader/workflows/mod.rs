@@ -4,6 +4,8 @@
 //! for it. Evaluation runs on a blocking thread, so that a costly expression delays no fire.
 
 mod evaluate;
+#[cfg(test)]
+mod tests;
 mod waits;
 
 use std::collections::BTreeSet;

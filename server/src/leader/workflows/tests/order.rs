@@ -1,0 +1,245 @@
+//! One history of an order: the faults that it meets, what people do about them, and the checks of the books.
+
+use campanile_model::api::{SettleRequest, UnsettledWork};
+use campanile_model::*;
+use serde_json::{Value, json};
+
+use super::books::{Books, Verdict, require};
+use super::cluster::Cluster;
+use crate::workflows::retry_plan::plan_steps;
+use crate::workflows::stale;
+
+pub struct Graph {
+    /// The last is the order's.
+    pub tasks: Vec<(&'static str, TaskSpec)>,
+    /// The steps that have effects, in their order, each with whether it has an undo.
+    pub effects: Vec<(&'static str, bool)>,
+}
+
+/// Picks one of so many options. The first is no fault and no action.
+pub type Choose<'c> = &'c mut dyn FnMut(usize) -> usize;
+
+pub struct Order<'o> {
+    graph: &'o Graph,
+    pub cluster: Cluster,
+    pub books: Books,
+    pub story: Vec<String>,
+    run: RunId,
+    payload: Value,
+    /// How often a person has asked to repeat steps, and whether results of other inputs may be kept.
+    repeats: usize,
+    pub may_be_stale: bool,
+    /// The latest failed run of a `task` step.
+    dead_letter: Option<RunId>,
+    /// The steps that the plan of this run has promised to keep.
+    promised: Vec<String>,
+}
+
+impl<'o> Order<'o> {
+    pub fn place(graph: &'o Graph, mut cluster: Cluster) -> Self {
+        let payload = json!({"total": 9000, "items": [1, 2], "is_large": true});
+        let Reply::Run(RunReply { run, .. }) = cluster.start(RunSource::Task("order".into()), Some(&payload)) else {
+            panic!()
+        };
+        let (books, story, promised) = Default::default();
+        Self {
+            graph,
+            cluster,
+            books,
+            story,
+            run,
+            payload,
+            repeats: 0,
+            may_be_stale: false,
+            dead_letter: None,
+            promised,
+        }
+    }
+
+    fn read(&self) -> (Run, WorkflowRun) {
+        let view = self.cluster.view();
+        (view.run(self.run).unwrap().unwrap(), view.workflow_run(self.run).unwrap().unwrap())
+    }
+
+    pub fn has_succeeded(&self) -> bool {
+        self.read().0.state == RunState::Succeeded
+    }
+
+    fn unsettled(&self) -> Vec<UnsettledWork> {
+        self.cluster.view().chains().unsettled(&self.read().1, usize::MAX).unwrap()
+    }
+
+    /// Answers calls and waits until no run is live, and checks the books.
+    pub fn work(&mut self, choose: Choose<'_>) -> Verdict {
+        for _ in 0..100 {
+            let Some(run) = self.cluster.view().live_runs(None, 9).unwrap().pop() else { return self.check() };
+            if run.is_workflow() { self.answer_wait(&run, choose) } else { self.answer_call(&run, choose)? }
+        }
+        Err("the run does not end".to_owned())
+    }
+
+    fn answer_call(&mut self, run: &Run, choose: Choose<'_>) -> Verdict {
+        let input = self.cluster.view().own_payload(run).unwrap().unwrap();
+        let (id, input) = (run.work_id(), serde_json::from_str::<Value>(input.as_str()).unwrap());
+        let name = if input.get("undo").is_some() { "undo" } else { run.step().map_or("charge", |link| &link.step) };
+        let fault = ["", "refused", "answer lost", "request lost", "cancelled by force"][choose(5)];
+        self.story.push(format!("{name} {input} {fault}"));
+        require(!self.promised.iter().any(|kept| kept == name), || format!("the plan said that {name} is kept"))?;
+        self.books.receive(id, name, &input)?;
+        match fault {
+            "refused" => _ = self.books.answers.entry(id).or_default(),
+            "request lost" => {}
+            _ => self.books.commit(id, name, &input)?,
+        }
+        let (result, status, error, receipt) = match (fault, self.books.answers.get(&id)) {
+            ("cancelled by force", _) => {
+                self.cluster.act(if run.step().is_some() { self.run } else { run.id }, WorkflowAction::ForceCancel);
+                return Ok(());
+            }
+            ("answer lost", _) => (Outcome::Failed, None, unanswered::CLOSED, None),
+            ("request lost", _) => (Outcome::TimedOut, None, "no answer", None),
+            ("", Some(Some(receipt))) => (Outcome::Succeeded, Some(200), "", Some(*receipt)),
+            _ => (Outcome::Failed, Some(402), "refused", None),
+        };
+        if receipt.is_none() && run.owned_step().is_none() {
+            self.dead_letter = Some(run.id);
+        }
+        let output = receipt.map(|receipt| Json::from_value(&receipt.into()));
+        let item = OutcomeItem { run: run.id, token: run.token, result, status, error: error.into(), output };
+        self.cluster.run(Command::Outcomes { lines: vec![item] });
+        Ok(())
+    }
+
+    fn answer_wait(&mut self, run: &Run, choose: Choose<'_>) {
+        let view = self.cluster.view();
+        let state = view.workflow_run(run.id).unwrap().unwrap();
+        let number = state.active.first_from(0).unwrap_or_default();
+        match view.step_row(run.id, state.active_key(number)).unwrap().stage {
+            StepStage::AwaitingSignal => {
+                let (step, answer) = ("approve".to_owned(), ["approved", "rejected", "cancelled"][choose(3)]);
+                self.story.push(answer.to_owned());
+                if answer == "cancelled" {
+                    self.cluster.run(Command::CancelRun { namespace: DEFAULT_NAMESPACE.into(), run: self.run });
+                } else if answer == "rejected" {
+                    self.cluster.act(run.id, WorkflowAction::Reject { step, reason: String::new() });
+                } else {
+                    let stale = stale::read_behind(&view, &state, number).unwrap().pop().and_then(|stale| stale.input);
+                    let shown =
+                        stale.map_or(self.payload.clone(), |input| serde_json::from_str(input.as_str()).unwrap());
+                    self.books.approvals.push((shown["total"].clone(), self.books.newest("draft")));
+                    self.cluster.act(run.id, WorkflowAction::Signal { step, output: None });
+                }
+            }
+            StepStage::AwaitingEvent(_) => {
+                self.story.push("paid".to_owned());
+                self.cluster.send_payment(self.books.add("paid", &Value::Null));
+            }
+            _ => {
+                let item = AttemptItem { run: run.id, expected: run.token, action: AttemptAction::Steps };
+                self.cluster.run(Command::Attempts { lines: vec![item] });
+            }
+        }
+    }
+
+    /// Does one of the things that a person can do about a run that has not succeeded. Returns false for nothing.
+    pub fn act(&mut self, choose: Choose<'_>) -> bool {
+        let other = match self.payload["is_large"] == true {
+            true => json!({"total": 900, "items": [1, 3], "is_large": false}),
+            false => json!({"total": 9000, "items": [1, 2], "is_large": true}),
+        };
+        let (first, payload) = (vec![self.graph.effects[0].0.to_owned()], Some(Json::from_value(&other)));
+        let (left, plain) = (self.unsettled(), RetrySteps::default());
+        let mut actions = vec!["nothing", "retry", "other payload", "from", "force"];
+        actions.extend(self.graph.effects.contains(&("draft", false)).then_some("keep"));
+        actions.extend(left.iter().any(|piece| piece.undo).then_some("undo"));
+        actions.extend(left.iter().any(|piece| piece.in_doubt).then_some(["resend", "settle"]).into_iter().flatten());
+        actions.extend(self.dead_letter.map(|_| "replay"));
+        let action = actions[choose(actions.len())];
+        self.story.push(format!("-- {action}"));
+        self.promised.clear();
+        match action {
+            "retry" => self.retry(plain),
+            "other payload" => self.retry(RetrySteps { payload, ..plain }),
+            "keep" => self.retry(RetrySteps { payload, keep: first, ..plain }),
+            "from" => self.retry(RetrySteps { from: first, ..plain }),
+            "undo" | "resend" => self.retry(RetrySteps { only_undoes: true, resend: action == "resend", ..plain }),
+            "force" => {
+                let Reply::Run(started) = self.cluster.start(RunSource::Forced(self.run), None) else { panic!() };
+                (self.run, self.repeats) = (started.run, self.repeats + 1);
+            }
+            "settle" => self.settle(left.iter().find(|piece| piece.in_doubt).unwrap()),
+            "replay" => _ = self.cluster.start(RunSource::Letter(self.dead_letter.take().unwrap()), None),
+            _ => return false,
+        }
+        true
+    }
+
+    /// Sends the request even if its plan has a refusal, because the steps must be safe without that.
+    fn retry(&mut self, retry: RetrySteps) {
+        let payload = retry.payload.clone().unwrap_or_else(|| Json::from_value(&self.payload));
+        self.promised.clear();
+        if !retry.only_undoes && self.cluster.view().level().has(Rule::WorkRecords) {
+            let plan = plan_steps(&self.cluster.view(), &self.read().1, (1, Some(payload.clone())), &retry).unwrap();
+            let kept =
+                plan.steps.into_iter().filter(|it| it.action == "keep" && it.why.is_empty() && it.items.is_none());
+            self.promised.extend(kept.map(|planned| planned.step));
+        }
+        if let Reply::Run(started) = self.cluster.act(self.run, WorkflowAction::Retry(retry.clone())) {
+            (self.run, self.payload) = (started.run, serde_json::from_str(payload.as_str()).unwrap());
+            self.repeats += usize::from(!retry.from.is_empty());
+            self.may_be_stale |= !retry.keep.is_empty();
+        }
+    }
+
+    /// Looks a piece of work up in the books, and says what they show.
+    fn settle(&mut self, piece: &UnsettledWork) {
+        let receipt = self.books.answers.get(&piece.work_id.unwrap()).copied().flatten();
+        let mut request = SettleRequest::new(receipt.is_some());
+        request.output = receipt.filter(|_| !piece.undo).map(|receipt| Json::from_value(&receipt.into()));
+        (request.step, request.item, request.undo) = (Some(piece.step.clone()), piece.item, piece.undo);
+        request.work_id = piece.work_id;
+        let reply = self.cluster.act(piece.run, WorkflowAction::Settle(request));
+        self.story.push(format!("settled {piece:?}: {reply:?}"));
+    }
+
+    /// Finishes the order, or undoes it, by what its errors advise. Nothing fails any more.
+    pub fn finish(&mut self, undoes: bool) -> Verdict {
+        for round in 0..6 {
+            let left = self.unsettled();
+            if self.has_succeeded() || (undoes && left.is_empty()) {
+                return Ok(());
+            }
+            self.story.push(format!("-- finish, undoes: {undoes}"));
+            left.iter().filter(|piece| piece.in_doubt && round > 0).for_each(|piece| self.settle(piece));
+            let error = self.read().1.error;
+            let named = error.split("name \"").nth(1).and_then(|rest| rest.split('"').next()).filter(|_| !undoes);
+            let from = Vec::from_iter(named.map(str::to_owned));
+            self.retry(RetrySteps { only_undoes: undoes, resend: undoes, from, ..RetrySteps::default() });
+            self.work(&mut |_| 0)?;
+        }
+        Err("no advice leads to an end".to_owned())
+    }
+
+    fn check(&mut self) -> Verdict {
+        let ((run, state), left, books) = (self.read(), self.unsettled(), &self.books);
+        self.story.push(format!("{:?} {}", run.state, state.error));
+        let is_shown = left.iter().all(|piece| if piece.in_doubt { run.in_doubt() > 0 } else { run.owes_undo() });
+        require(is_shown || !state.has_records(), || format!("the run does not show {left:?}"))?;
+        for &(name, has_undo) in &self.graph.effects {
+            let standing: Vec<_> = books.standing().map(|(_, effect)| effect).filter(|it| it.name == name).collect();
+            let is_right = if run.state != RunState::Succeeded {
+                !has_undo || standing.is_empty() || left.iter().any(|piece| piece.step == name)
+            } else if name == "book" {
+                let mut items: Vec<_> = standing.iter().map(|effect| effect.input["item"].as_u64()).collect();
+                items.sort_unstable();
+                json!(items) == self.payload["items"]
+            } else {
+                let is_current =
+                    standing.last().is_some_and(|last| self.may_be_stale || books.is_current(last, &self.payload));
+                is_current && standing.len() <= if has_undo { 1 } else { 1 + self.repeats }
+            };
+            require(is_right, || format!("the books have {standing:?} for {name}"))?;
+        }
+        require(run.state != RunState::Succeeded || left.is_empty(), || format!("a success has left {left:?}"))
+    }
+}
