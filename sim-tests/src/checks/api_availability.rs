@@ -19,7 +19,6 @@ const CAPACITY_CODES: [&str; 2] = ["quota_exceeded", "overloaded"];
 pub fn check(facts: &Facts) -> Finding {
     let Some(final_phase) = facts.final_phase else { return Finding::NotApplicable { needs: "a final phase" } };
     let mut report = Report::new(NAME);
-    let timeout = RESPONSE_TIMEOUT + facts.commits(12);
     let end = facts.history.end();
     let remaining_nodes = facts.history.events.iter().find_map(|timed| match &timed.event {
         Event::Healed { nodes } => Some(nodes),
@@ -29,6 +28,9 @@ pub fn check(facts: &Facts) -> Finding {
     for operation in
         facts.operations.iter().filter(|operation| operation.invoked >= final_phase && is_remaining(operation.node))
     {
+        // Such a delete first shortens the task's ledger, in writes of its own.
+        let is_stepwise = matches!(operation.action, crate::history::Action::Delete { cancel_runs: true, .. });
+        let timeout = RESPONSE_TIMEOUT + facts.commits(if is_stepwise { 24 } else { 12 });
         let deadline = operation.invoked + timeout;
         let subject = || operation.action.task_name().unwrap_or("a run or a batch").to_owned();
         let answered = operation.returned.map(|(t, _)| t);

@@ -1,8 +1,8 @@
 //! Checks the recovery of workflows from outside (P20). It knows no rule of workflows, and only counts at the receiver.
 //!
 //! Whenever a run of an order's chain has ended, each piece of its work was done as often as it was undone, or once more.
-//! It is once more after a success, and not after a failure whose undos have all succeeded. An answer that the cluster
-//! never accepted may count or not, as the step's unknown outcome says.
+//! It is once more after a success, and not after a failure whose undos have all succeeded. Below level 18, an answer
+//! that the cluster never accepted may count or not, as the step's unknown outcome says.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -24,19 +24,24 @@ pub fn check(facts: &Facts) -> Finding {
     let confirmed =
         events().filter_map(|(_, event)| if let OrderEvent::Confirmed { run } = event { Some(*run) } else { None });
     let confirmed: BTreeSet<_> = confirmed.collect();
+    let exact = events().filter_map(|(_, event)| {
+        if let OrderEvent::Ended { order, is_exact: true, .. } = event { Some(*order) } else { None }
+    });
+    let exact: BTreeSet<_> = exact.collect();
     // For each order and piece: the least and the most that effects minus undos can be.
     let mut orders: BTreeMap<u64, BTreeMap<&str, (i32, i32)>> = BTreeMap::new();
     for (t, event) in events() {
         match event {
             OrderEvent::Applied { order, pieces, is_undo, run } => {
-                let (change, is_certain) = (if *is_undo { -1 } else { 1 }, confirmed.contains(run));
+                let (change, is_certain) =
+                    (if *is_undo { -1 } else { 1 }, confirmed.contains(run) || exact.contains(order));
                 for piece in pieces {
                     let (least, most) = orders.entry(*order).or_default().entry(piece).or_default();
                     *least += if is_certain || *is_undo { change } else { 0 };
                     *most += if is_certain || !*is_undo { change } else { 0 };
                 }
             }
-            OrderEvent::Ended { order, run, done, undone } => {
+            OrderEvent::Ended { order, run, done, undone, .. } => {
                 let pieces = orders.entry(*order).or_default();
                 done.iter().for_each(|piece| _ = pieces.entry(piece).or_default());
                 for (piece, (least, most)) in pieces {
@@ -63,7 +68,7 @@ mod tests {
     use crate::checks::testing::{Script, accepts, refuses};
 
     /// Builds the history of one piece. `+` is an effect and `-` an undo, and `?` an effect whose answer was lost. `S`
-    /// is a success, `F` a failure that was undone, and `X` any other end.
+    /// is a success, `F` a failure that was undone, and `X` any other end. `E` is one of a chain with records.
     fn history(marks: &str) -> Script {
         let piece = |is_listed: bool| Vec::from_iter(is_listed.then(|| "charge".to_owned()));
         marks.chars().zip(1..).fold(Script::new(), |script, (mark, run)| {
@@ -73,6 +78,7 @@ mod tests {
                     order: 1,
                     run,
                     done: piece(mark == 'S'),
+                    is_exact: mark == 'E',
                     undone: piece(mark == 'F'),
                 }));
             }
@@ -88,14 +94,14 @@ mod tests {
 
     #[test]
     fn work_that_is_done_once_passes() {
-        for marks in ["+S", "+-F+S", "+X-F", "?F+S", "+XS"] {
+        for marks in ["+S", "+-F+S", "+X-F", "?F+S", "+XS", "?ES"] {
             accepts("recovery", history(marks));
         }
     }
 
     #[test]
     fn doubled_lost_and_destroyed_work_is_found() {
-        for marks in ["+S+S", "+F", "+-FS", "+S-S", "+-F-X"] {
+        for marks in ["+S+S", "+F", "+-FS", "+S-S", "+-F-X", "?E+S", "?EF"] {
             refuses("recovery", history(marks));
         }
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum OrderEvent {
-    /// The receiver did, or undid, these pieces of an order's work. It does so once for each run.
+    /// The receiver did, or undid, these pieces of an order's work. It does so once for each work id.
     Applied {
         order: u64,
         pieces: Vec<String>,
@@ -23,6 +23,9 @@ pub enum OrderEvent {
         run: RunId,
         done: Vec<String>,
         undone: Vec<String>,
+        /// The chain records its work, so that an effect counts even if its answer was lost.
+        #[serde(default)]
+        is_exact: bool,
     },
     /// From the log, for the checkers of stored rows and idle entries: the finished run of a step was stored, or removed.
     StepEnded {

@@ -35,7 +35,8 @@ fn run_cause(step: &Step, code: Code) -> Option<bool> {
         (Code::RunLive, Command::PrioritizeRun { .. }) => {
             live.is_some_and(|run| run.state == RunState::Running && run.work.is_none())
         }
-        (Code::RunLive, _) => live.is_some() || is_delayed,
+        // A part may be live.
+        (Code::RunLive, _) => live.is_some() || is_delayed || ended.is_some_and(|run| run.shards().is_some()),
         (Code::AlreadyRetried, _) => ended.is_some_and(|run| {
             run.details.retried_as.or(run.retry_of).is_some()
                 || step.old_rows().run_blob(run.id, RunBlob::Replay).is_some()

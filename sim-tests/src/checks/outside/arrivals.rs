@@ -26,8 +26,10 @@ pub fn check(account: &Account) -> Finding {
         for arrival in arrivals {
             let (key, first) = (&arrival.key, &arrivals[0].key);
             report.check(key == first, arrival.t, || format!("{} arrived with the ids {first} and {key}", name()));
-            let owner = *keys.entry(key).or_insert(*id);
-            report.check(owner == *id, arrival.t, || format!("{} arrived with the id {key} of run {owner}", name()));
+            let owner = keys.insert(key, *id).unwrap_or(*id);
+            report.check(owner == *id || account.sends_again(*id, owner), arrival.t, || {
+                format!("{} arrived with the id {key} of run {owner}", name())
+            });
         }
         let is_once = account.task_of(*id).is_some_and(|task| task.created.spec.delivery == Delivery::AtMostOnce)
             && run.started.version == 1

@@ -85,7 +85,12 @@ fn check_followers(account: &Account, report: &mut Report) {
         let (Some((t, state, _)), Some(task)) = (run.end, account.task_of(*id)) else { continue };
         let (spec, name) = (&task.created.spec, || account.describe(*id));
         if let Some(shards) = spec.shards.filter(|_| state == RunState::Succeeded && spec.success_ratio.is_none()) {
-            let done = parts.get(id).copied().unwrap_or_default();
+            // A step's retry keeps the parts that earlier runs have made.
+            let chain = std::iter::successors(Some(*id), |id| account.runs.get(id)?.started.retry_of);
+            let mut done = 0;
+            for id in chain.take(if run.started.cause.step().is_some() { usize::MAX } else { 1 }) {
+                done += parts.get(&id).copied().filter(|_| done < shards).unwrap_or_default();
+            }
             report.check(done == shards, t, || format!("{} succeeded with {done} of its {shards} parts", name()));
         }
         // The run that undoes a child workflow has no followers.

@@ -49,6 +49,18 @@ impl Account<'_> {
         follow(self, &mut Report::new(NAME))
     }
 
+    /// Returns whether a run is a retry's run for the same step of the same job as an earlier one that did not succeed.
+    pub fn sends_again(&self, run: RunId, earlier: RunId) -> bool {
+        let place = |run| {
+            let steps = self.with_ancestors(run).filter_map(|run| run.started.cause.step());
+            let top = self.with_ancestors(run).last().map(|top| self.first_of_chain(top.started.run));
+            (top, Vec::from_iter(steps.map(|step| (&step.step, step.item, step.undo))))
+        };
+        let state = self.runs.get(&earlier).and_then(|earlier| earlier.state());
+        let is_same = self.first_of_chain(run) == self.first_of_chain(earlier) || place(run) == place(earlier);
+        is_same && state.is_some_and(|state| state != RunState::Succeeded)
+    }
+
     fn first_of_chain(&self, run: RunId) -> RunId {
         std::iter::successors(Some(run), |run| self.runs.get(run)?.started.retry_of).last().unwrap_or(run)
     }
@@ -76,7 +88,7 @@ impl Account<'_> {
             // Other runs may share a deduplicated result, and then it must stand.
             let is_shared = self.task_of(ancestor.started.run)?.created.spec.dedup.is_some() && step.task.is_some();
             work.has_undo = (work.has_undo || step.undo.is_some()) && !is_shared;
-            work.may_repeat |= step.repeat.is_some();
+            work.may_repeat |= step.repeat.is_some() || step.repeatable;
             work.path.insert(0, (step_label(&context.task, &context.step), context.item));
         }
         Some(work)

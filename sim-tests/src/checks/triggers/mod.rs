@@ -288,13 +288,19 @@ impl<'h> Model<'h> {
         let is_order = |(at, event, _): &(Timestamp, &Sample, bool)| {
             *at <= fired_at && (event.id.as_str(), &*event.kind) == (id, ORDER)
         };
-        let mut later = self.accepted.iter().skip(self.accepted.iter().rposition(is_order).unwrap_or(usize::MAX));
+        let order = self.accepted.iter().rposition(is_order);
+        let mut later = self.accepted.iter().skip(order.unwrap_or(usize::MAX));
         let key = later.next().map(|(_, order, _)| order.key);
         let mut payments = later.filter(|(_, event, _)| event.kind == PAYMENT && Some(event.key) == key);
+        let was_overtaken = order.filter(|_| self.has(Rule::StepsAwaitSources)).is_some_and(|order| {
+            self.accepted[..order].iter().zip(&self.arrivals).any(|((at, event, _), arrival)| {
+                event.kind == PAYMENT && Some(event.key) == key && self.arrivals[order].was_overtaken_by(*arrival, *at)
+            })
+        });
         match has_succeeded {
-            true => {
-                require(payments.next().is_some(), || format!("the workflow of order {id} ended without a payment"))
-            }
+            true => require(was_overtaken || payments.next().is_some(), || {
+                format!("the workflow of order {id} ended without a payment")
+            }),
             // A step may time out while the inbox holds a payment that is not matched yet.
             false => require(!payments.any(|(_, _, is_matched)| *is_matched), || {
                 format!("the workflow of order {id} missed its payment")

@@ -86,7 +86,31 @@ impl<'l> Finished<'l> {
     /// Returns a step's state as joins and the run count it.
     fn counted(&self, view: &StepView) -> StepState {
         let is_optional = self.definition(&view.step).is_some_and(|step| step.optional);
-        if view.state == Failed && is_optional && !self.is_veto(view) { Succeeded } else { view.state }
+        if view.state == Failed && is_optional && !self.is_veto(view) && !self.has_stopped_retry(view) {
+            Succeeded
+        } else {
+            view.state
+        }
+    }
+
+    /// Like [`Self::counted`], but an approval that was asked for against its join opens no branch.
+    fn joined(&self, view: &StepView) -> StepState {
+        let Some(step) = self.definition(&view.step).filter(|step| step.signal.is_some() && view.state == Succeeded)
+        else {
+            return self.counted(view);
+        };
+        let skipped =
+            step.needs.iter().filter_map(|need| self.step(need)).filter(|need| self.joined(need) == Skipped).count();
+        let is_unneeded = step.join == Join::Strict || (step.join == Join::All && skipped == step.needs.len());
+        if skipped > 0 && is_unneeded { Skipped } else { Succeeded }
+    }
+
+    /// Returns whether an earlier run of the chain has refused the step's signal, or is unknown.
+    fn was_rejected_before(&self, step: &Step, view: &StepView) -> bool {
+        let was_refused = |run: Self| {
+            run.step(&view.step).is_some_and(|earlier| earlier.state == Failed) || run.was_rejected_before(step, view)
+        };
+        step.signal.is_some() && self.view.retry_of.is_some() && self.retried().is_none_or(was_refused)
     }
 
     /// Returns whether a step has failed by a rejection, its own or one in a child workflow.
@@ -98,14 +122,49 @@ impl<'l> Finished<'l> {
                 || children.any(|child| child.views.iter().any(|step| child.is_veto(step))))
     }
 
+    /// Returns whether a step says that it has stopped a retry, and an earlier run had begun it.
+    fn has_stopped_retry(&self, view: &StepView) -> bool {
+        let says_so = |part: &StepView| {
+            let why = part.why.as_deref().filter(|_| part.state == Failed && part.run.is_none()).unwrap_or_default();
+            [
+                "its result was made from another",
+                "it is in doubt",
+                "it has work in doubt",
+                "its earlier result no longer",
+            ]
+            .iter()
+            .any(|text| why.starts_with(text))
+        };
+        let had_begun =
+            |run: Self| run.view.retry_of.is_some() || run.step(&view.step).is_some_and(|it| it.started_at.is_some());
+        (says_so(view) || self.items(&view.step).into_iter().any(says_so))
+            && self.view.retry_of.is_some()
+            && self.retried().is_none_or(had_begun)
+    }
+
+    /// Checks that a result is kept only for the input that made it, and that a retry stops only for another.
+    fn check_input(&self, step: &Step, view: &StepView) -> Verdict {
+        let retried =
+            self.retried().filter(|run| run.facts.level.has(Rule::WorkRecords) && run.view.retry_of.is_none());
+        let earlier = retried.and_then(|run| self.log.runs.get(&run.step(&view.step)?.run?)?.data.as_ref());
+        let now = step.with.as_ref().and_then(|with| expression::template(&value(Some(with)), &self.scope).ok());
+        let Some(((before, _), now)) = earlier.zip(now) else { return Ok(()) };
+        let blames_input = view.why.as_ref().is_some_and(|why| why.contains("input"));
+        let holds = if view.kept { *before == now } else { *before != now || !blames_input };
+        require(holds, &format!("its input was {before}, and is {now}"))
+    }
+
     fn is_forced(&self) -> bool {
         let mut requests = self.log.ancestry(self.view.id).flat_map(|run| self.log.requests(run));
         self.view.state == RunState::Cancelled && requests.any(|request| *request == RunRequest::ForceCancel)
     }
 
     fn has_failed_fast(&self) -> bool {
-        self.main_steps()
-            .any(|view| self.is_veto(view) || (self.facts.definition.fail_fast && self.counted(view) == Failed))
+        self.main_steps().any(|view| {
+            self.is_veto(view)
+                || self.has_stopped_retry(view)
+                || (self.facts.definition.fail_fast && self.counted(view) == Failed)
+        })
     }
 
     /// Returns whether the run may have failed after it was stopped: by its deadline, or by a cancel whose undos or
@@ -114,8 +173,13 @@ impl<'l> Finished<'l> {
         let has_failed_cleanup =
             self.view.failed_undos > 0 || self.views.iter().any(|view| view.finally && self.counted(view) == Failed);
         let is_child = self.log.runs.get(&self.view.id).is_some_and(|run| run.step.is_some());
+        let has_failed_first_undo = self.view.failed_undos > 0
+            && self.view.retry_of.is_some()
+            && self.main_steps().all(|view| view.kept || view.started_at.is_none());
         self.view.state == RunState::Failed
-            && (self.facts.has_deadline || (has_failed_cleanup && (is_child || self.log.is_cancelled(self.view.id))))
+            && (self.facts.has_deadline
+                || has_failed_first_undo
+                || (has_failed_cleanup && (is_child || self.log.is_cancelled(self.view.id))))
     }
 
     /// Returns whether a step may have been stopped. Only force stops an undo or a `finally` step.
@@ -149,7 +213,10 @@ impl<'l> Finished<'l> {
             let was_stopped = view.state == Cancelled && self.may_be_stopped(view, false);
             return require(view.state == Failed || was_stopped, "it was rejected");
         }
-        let count = |states: &[StepState]| needs.iter().filter(|need| states.contains(&self.counted(need))).count();
+        if self.has_stopped_retry(view) {
+            return self.check_input(step, view);
+        }
+        let count = |states: &[StepState]| needs.iter().filter(|need| states.contains(&self.joined(need))).count();
         let (succeeded, skipped) = (count(&[Succeeded]), count(&[Skipped]));
         let decided = match step.join {
             // If a need has failed too, the order of their ends decides.
@@ -163,11 +230,12 @@ impl<'l> Finished<'l> {
             Join::Strict if skipped > 0 => Some(Skipped),
             _ => (skipped > 0 && succeeded == 0).then_some(Skipped),
         };
-        if let Some(state) = decided {
+        let is_asked_again = has_started && self.was_rejected_before(step, view);
+        if let Some(state) = decided.filter(|state| *state != Skipped || !is_asked_again) {
             return require(view.state == state && !has_started, &format!("its join makes it {}", state.as_str()));
         }
         if view.kept {
-            return self.check_kept(view);
+            return self.check_kept(view).and(self.check_input(step, view));
         }
         require(
             !self.must_keep(step, view) || self.runs(&view.step, false).is_empty(),
@@ -176,6 +244,7 @@ impl<'l> Finished<'l> {
         self.check_order(step, view, &needs)?;
         match step.condition.as_ref().map_or(Ok(true), |condition| expression::condition(condition, &self.scope)) {
             Ok(true) => {}
+            _ if is_asked_again => {}
             Ok(false) => return require(view.state == Skipped && !has_started, "its condition is false"),
             Err(NoValue::Fails) => return require(view.state == Failed && !has_started, "its condition fails"),
             Err(NoValue::Unknown) if !has_started => return require(view.state != Succeeded, "it never started"),
@@ -231,6 +300,7 @@ impl<'l> Finished<'l> {
             && self.retried_from().is_some()
             && !self.is_repeated(&view.step)
             && !view.finally
+            && view.undone_first.is_none()
             && (self.facts.level.has(Rule::RetryChains) || step.needs.iter().all(is_kept))
     }
 

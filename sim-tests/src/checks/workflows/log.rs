@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use campanile_model::api::{RunView, StepContext, StepView};
-use campanile_model::{Level, RunId, RunState, Step, Workflow};
+use campanile_model::{Level, Rule, RunId, RunState, Step, Workflow};
 use serde_json::Value;
 
 use super::value;
@@ -38,6 +38,8 @@ pub(super) struct WorkflowFacts<'h> {
     pub only_undoes: bool,
     /// The runs that its steps, items and undos started, by label.
     pub runs: BTreeMap<String, RunId>,
+    /// The runs of undos that began before any step had a run. A retry may finish those first, and need them again.
+    first_undos: Vec<RunId>,
     /// Whether a cancel was accepted while one of the `steps` had a live run.
     pub was_interrupted: bool,
     /// Whether the run of one of the `steps` has failed that is not optional.
@@ -90,6 +92,7 @@ impl<'h> Log<'h> {
                         was_interrupted,
                         has_failure,
                         has_rejection: false,
+                        first_undos: Vec::new(),
                         read: None,
                     };
                     log.workflows.insert(*run, facts);
@@ -106,6 +109,8 @@ impl<'h> Log<'h> {
                 WorkflowEvent::Read { run, steps } => {
                     if let Some((workflow, facts)) = log.workflows.get_mut(&run.id).zip(log.runs.get_mut(&run.id)) {
                         workflow.read.get_or_insert((t, run, steps));
+                        let first: Vec<_> = steps.iter().filter_map(|step| step.undone_first.as_ref()?.run).collect();
+                        workflow.runs.retain(|_, run| !(first.contains(run) && workflow.first_undos.contains(run)));
                         facts.data = Some((value(run.payload.as_ref()), value(run.output.as_ref())));
                     }
                 }
@@ -163,7 +168,7 @@ impl<'h> Log<'h> {
         let items = live.iter().filter(|other| other.step == context.step).count();
         for (holds, problem) in [
             (step.is_some(), "although the run's version has no such step"),
-            (!workflow.runs.contains_key(&name), "twice"),
+            (workflow.runs.get(&name).is_none_or(|earlier| workflow.first_undos.contains(earlier)), "twice"),
             (self.runs.get(&id).is_some_and(|run| run.end.is_none()), "after the run has ended"),
             (!self.ancestry(id).any(|run| self.is_paused(run)), "during a pause"),
             (!is_main || !self.is_cancelled(id), "after a cancel"),
@@ -175,7 +180,13 @@ impl<'h> Log<'h> {
         ] {
             report.check(holds, t, || format!("{name} of run {id} starts {problem}"));
         }
-        self.workflows.entry(id).and_modify(|workflow| _ = workflow.runs.insert(name, run));
+        self.workflows.entry(id).and_modify(|workflow| {
+            let is_first = context.undo
+                && workflow.level.has(Rule::WorkRecords)
+                && workflow.runs.len() == workflow.first_undos.len();
+            let is_new = workflow.runs.insert(name, run).is_none();
+            workflow.first_undos.extend((is_first && is_new).then_some(run));
+        });
     }
 
     fn end(&mut self, position: usize, run: RunId, state: RunState) {
@@ -191,7 +202,7 @@ impl<'h> Log<'h> {
         self.requests.entry(run).or_default().push(request);
         if let (RunRequest::Reject { step }, Some(workflow)) = (request, self.workflows.get_mut(&run)) {
             let is_main = workflow.definition.steps.iter().any(|(name, _)| name == step);
-            workflow.has_rejection |= is_main && !workflow.runs.is_empty();
+            workflow.has_rejection |= is_main && workflow.runs.len() > workflow.first_undos.len();
         }
         let is_busy =
             |workflow| self.live(workflow).iter().any(|step| WorkflowFacts::main_step(workflow, step).is_some());

@@ -56,7 +56,9 @@ struct Driver {
 impl Driver {
     async fn run(mut self, jobs: &[Job], stop: &AtomicBool) -> Result<(), Error> {
         let start = Instant::now();
-        if !self.nodes.wait_for(Rule::Jobs, stop).await? {
+        let needs_records =
+            self.stand_ins.setup.definitions.tasks.values().any(|spec| spec.since() > Rule::Jobs.since());
+        if !self.nodes.wait_for(if needs_records { Rule::WorkRecords } else { Rule::Jobs }, stop).await? {
             return Ok(());
         }
         self.create().await?;
@@ -142,8 +144,11 @@ impl Driver {
         let state = self.finish(run, Some((job, trouble))).await?;
         if job.retry && state.is_some_and(|state| state != RunState::Succeeded) {
             let request = &RetryRequest::default();
-            let retry = |client: Client| async move { client.retry_run(run, request, Some(key)).await };
-            if let Some(retry) = self.ask(|| format!("the retry of run {run}"), retry).await {
+            // Work in doubt that is `at_most_once` waits for a person.
+            let retry = |client: Client| async move {
+                unless("retry_refused", client.retry_run(run, request, Some(key)).await)
+            };
+            if let Some(retry) = self.ask(|| format!("the retry of run {run}"), retry).await.flatten() {
                 self.finish(retry.run, None).await?;
             }
         }

@@ -8,12 +8,12 @@ mod definitions;
 mod receiver;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use campanile_client::{Client, Condition, Error, SubmitOptions};
-use campanile_model::api::{JobRequest, PutNamespace, RetryFrom, RetryRequest, RunView};
+use campanile_model::api::{JobRequest, PutNamespace, RetryFrom, RetryRequest, RunView, SettleRequest};
 use campanile_model::{Json, Millis, NodeId, Quota, Rule, RunId, RunState, StepState, limits};
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -21,7 +21,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use tokio::time::sleep;
 
-use self::receiver::Receiver;
+use self::receiver::{Books, Receiver};
 use super::nodes::{Nodes, unless};
 use super::recorder::Recorder;
 use crate::history::{Event, OrderEvent};
@@ -32,7 +32,8 @@ const MAX_RUNS: usize = 6;
 
 /// Runs until `stop` is set and the last run has ended.
 pub async fn run(nodes: Vec<String>, rng: SmallRng, recorder: Recorder, stop: Arc<AtomicBool>) {
-    let driver = Driver { nodes: Nodes::new(nodes, NAMESPACE), rng, recorder: recorder.clone() };
+    let driver =
+        Driver { nodes: Nodes::new(nodes, NAMESPACE), rng, recorder: recorder.clone(), books: Books::default() };
     if let Err(error) = driver.run(&stop).await {
         let (what, error) = ("the result of the recovery workload".to_owned(), error.to_string());
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
@@ -43,6 +44,7 @@ struct Driver {
     nodes: Nodes,
     rng: SmallRng,
     recorder: Recorder,
+    books: Books,
 }
 
 impl Driver {
@@ -58,7 +60,9 @@ impl Driver {
             self.nodes.call_with_retry(put).await?;
         }
         let (rng, recorder) = (SmallRng::from_rng(&mut self.rng), self.recorder.clone());
-        campanile_seam::spawn(Receiver { rng, recorder, applied: BTreeSet::new() }.run(self.nodes.clone()));
+        campanile_seam::spawn(
+            Receiver { rng, recorder, books: self.books.clone(), unanswered: BTreeSet::new() }.run(self.nodes.clone()),
+        );
         for order in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
             // Retention may remove a run, and the runs of the last order may still fill a quota.
             match self.follow(order, stop).await {
@@ -80,6 +84,7 @@ impl Driver {
         (job.payload, job.key, options.idempotency_ttl) =
             (payload(&seats), Some(order.to_string()), Some(limits::IDEMPOTENCY_TTL_MAX));
         let (job, options) = (&job, &options);
+        let is_exact = self.nodes.has(Rule::WorkRecords).await?;
         let first = self.nodes.call_with_retry(|client| async move { client.submit_job(task, job, options).await });
         let (mut chain, mut done) = (vec![first.await?.run], None);
         loop {
@@ -90,13 +95,14 @@ impl Driver {
             }
             // A run that ends at once, by force or before it has started, has an attempt without an error, or none.
             let has_undone = run.attempts.last().is_some_and(|last| !last.error.is_empty()) && run.failed_undos == 0;
-            let is_undone = has_undone && done.is_none();
+            let is_undone = has_undone && run.in_doubt == 0 && !run.undo_owed && done.is_none();
             let undone = if is_undone { definitions::pieces(&[1, 2, 3, 4]).0 } else { Vec::new() };
             self.recorder.record(Event::Order(OrderEvent::Ended {
                 order,
                 run: run.id,
                 done: done.clone().unwrap_or_default(),
                 undone,
+                is_exact,
             }));
             if chain.len() == MAX_RUNS || stop.load(Ordering::Relaxed) {
                 return Ok(());
@@ -107,7 +113,9 @@ impl Driver {
             };
             match self.rng.random_range(0..5) {
                 _ if done.is_some() => request.from = Some(RetryFrom::Steps(vec!["mail".to_owned()])),
-                0..=2 if run.failed_undos > 0 => request.from = Some(RetryFrom::Undo),
+                0 if run.in_doubt > 0 => (request.from, request.resend) = (Some(RetryFrom::Undo), true),
+                4 if run.in_doubt > 0 => self.settle(&run).await?,
+                0..=1 if run.failed_undos > 0 => request.from = Some(RetryFrom::Undo),
                 2 => {
                     seats = vec![1, 2, 3, 4];
                     seats.shuffle(&mut self.rng);
@@ -137,10 +145,29 @@ impl Driver {
             Ok(started) => Ok(Some(started.run)),
             // The response to the same request may have been lost.
             Err(error) if error.code() == Some("already_retried") => Ok(self.read(run).await?.retried_as),
-            // Nothing is left to undo, an undo has an unknown outcome, or steps are still being stopped.
-            Err(error) if matches!(error.code(), Some("invalid_field" | "run_live")) => Ok(None),
+            // Nothing is left to undo, the retry is not safe, or steps are still being stopped.
+            Err(error) if matches!(error.code(), Some("invalid_field" | "retry_refused" | "run_live")) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Settles the work in doubt that the receiver's books show as made.
+    async fn settle(&mut self, run: &RunView) -> Result<(), Error> {
+        for piece in self.read(run.id).await?.unsettled.into_iter().filter(|piece| piece.in_doubt) {
+            let made = piece
+                .work_id
+                .and_then(|id| self.books.lock().unwrap_or_else(PoisonError::into_inner).get(&id).cloned());
+            let Some(output) = made else { continue };
+            let mut request = SettleRequest::new(true);
+            (request.step, request.item, request.undo) = (Some(piece.step), piece.item, piece.undo);
+            (request.work_id, request.output) = (piece.work_id, (!piece.undo).then_some(output));
+            let (run, request) = (piece.run, &request);
+            // The answer to the same request may have been lost.
+            let settled =
+                self.nodes.call_with_retry(|client| async move { client.settle_run(run, request).await }).await;
+            unless("run_live", unless("invalid_field", settled))?;
+        }
+        Ok(())
     }
 
     /// Retries the failed run of a `task` step, if there is one, and waits for its end.

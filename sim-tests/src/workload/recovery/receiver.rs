@@ -1,10 +1,13 @@
-//! The receiver of the recovery workload: a worker that fails at random, and drops repeated attempts of a run.
+//! The receiver of the recovery workload: a worker that fails at random, loses answers, and drops repeats by id.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use campanile_model::api::{ClaimRequest, ClaimedRun, CompleteRun, RunReport, WorkResult};
-use campanile_model::{Json, Millis, RunId};
+use campanile_model::api::{
+    BeatRequest, BeatRun, ClaimRequest, ClaimedRun, CompleteRun, RetryAsked, RunReport, WorkResult,
+};
+use campanile_model::{Json, Millis, OccurrenceId, RunId};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use serde::Deserialize;
@@ -18,6 +21,11 @@ use crate::workload::recorder::Recorder;
 const NAME: &str = "receiver";
 /// The share of attempts that fail.
 const FAILURES: f64 = 0.25;
+/// The share of runs that have their effect, and of which every attempt times out.
+const LOST_ANSWERS: f64 = 0.06;
+
+/// The output of each piece of work that was done.
+pub type Books = Arc<Mutex<BTreeMap<OccurrenceId, Json>>>;
 
 #[derive(Deserialize)]
 struct Work {
@@ -28,7 +36,8 @@ struct Work {
 pub struct Receiver {
     pub rng: SmallRng,
     pub recorder: Recorder,
-    pub applied: BTreeSet<RunId>,
+    pub books: Books,
+    pub unanswered: BTreeSet<RunId>,
 }
 
 impl Receiver {
@@ -40,7 +49,17 @@ impl Receiver {
                 sleep(RETRY_DELAY).await;
                 continue;
             };
-            let reports = &claimed.runs.iter().filter_map(|run| self.work(run)).collect::<Vec<_>>();
+            if claimed.runs.is_empty() {
+                continue;
+            }
+            // Work begins only once the cluster knows that it may have.
+            let beat = |run: &ClaimedRun| BeatRun { run: run.run, token: run.token, progress: None, checkpoint: None };
+            let beat = &BeatRequest { worker: NAME.to_owned(), runs: claimed.runs.iter().map(beat).collect() };
+            let Ok(held) = nodes.call_once(|client| async move { client.heartbeat(beat).await }).await else {
+                continue;
+            };
+            let held = claimed.runs.iter().zip(held.runs).filter(|(_, held)| held.code.is_none());
+            let reports = &held.filter_map(|(run, _)| self.work(run)).collect::<Vec<_>>();
             if reports.is_empty() {
                 continue;
             }
@@ -58,13 +77,16 @@ impl Receiver {
         let Work { order, pieces } = serde_json::from_str(claimed.payload.as_ref()?.as_str()).ok()?;
         let (run, token, is_undo) =
             (claimed.run, claimed.token, claimed.workflow.as_ref().is_some_and(|step| step.undo));
-        let succeeds = self.applied.contains(&run) || !self.rng.random_bool(FAILURES);
-        let status = if self.rng.random_bool(0.5) { "ready" } else { "busy" };
-        let output = succeeds.then(|| Json::from_value(&pieces.first().map_or(status, String::as_str).into()));
-        if succeeds && self.applied.insert(run) {
+        let mut books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
+        if !books.contains_key(&claimed.occurrence) && !self.rng.random_bool(FAILURES) {
+            let status = if self.rng.random_bool(0.5) { "ready" } else { "busy" };
+            books.insert(claimed.occurrence, Json::from_value(&pieces.first().map_or(status, String::as_str).into()));
+            self.unanswered.extend(self.rng.random_bool(LOST_ANSWERS).then_some(run));
             self.recorder.record(Event::Order(OrderEvent::Applied { order, pieces, is_undo, run }));
         }
-        let result = if succeeds { WorkResult::Succeed } else { WorkResult::Fail };
-        Some(CompleteRun { run, token, result, output, error: None, retry: None }.into())
+        let retry = self.unanswered.contains(&run).then_some(RetryAsked::TimedOut);
+        let output = books.get(&claimed.occurrence).filter(|_| retry.is_none()).cloned();
+        let result = if output.is_some() { WorkResult::Succeed } else { WorkResult::Fail };
+        Some(CompleteRun { run, token, result, output, error: None, retry }.into())
     }
 }

@@ -121,7 +121,7 @@ impl Driver {
             let retry = |client: Client| async move { client.retry_run(run, request, None).await };
             // The request is invalid if nothing has failed.
             let retried = unless("invalid_field", self.nodes.call_with_retry(retry).await);
-            unless("already_retried", unless("run_not_found", retried))?;
+            unless("already_retried", unless("run_not_found", unless("retry_refused", retried)))?;
             self.finished_runs(name, script).await?;
         }
         Ok(())
