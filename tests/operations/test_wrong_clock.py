@@ -3,6 +3,7 @@
 import time
 from datetime import UTC, datetime, timedelta
 
+from event_support import BATCH, event
 from harness import BINARY, DEADLINE_SECONDS, DEFAULT, wait_for
 from rough import RoughCase
 from shifted_clock import shifted_clock
@@ -47,6 +48,9 @@ class WrongClock(RoughCase):
     def delay(self, task, delay):
         return self.node.call("POST", f"{DEFAULT}/tasks/{task}/trigger", {"delay": delay})["run"]
 
+    def is_duplicate(self, sent):
+        return self.node.call("POST", f"{DEFAULT}/cloudevents", [sent], BATCH)["results"][0]["duplicate"]
+
     def test_a_restore_sets_the_time_back(self):
         self.start_apart(0)
         target = {"http": self.receiver()[0]}
@@ -60,6 +64,8 @@ class WrongClock(RoughCase):
         self.put("nap", {"workflow": {"steps": {"nap": {"sleep": "2s"}}}})
         token = self.node.call("POST", "/v1/tokens", {"name": "old", "grants": VIEWER, "expires_in": "90d"})["secret"]
         sent, unclaimed = (self.delay(task, "90d") for task in ("hook", "queued"))
+        order = event()
+        self.assertFalse(self.is_duplicate(order))
 
         self.restart_all(YEAR)
         [early] = wait_for("the early fire", lambda: self.runs("twice"))
@@ -90,6 +96,7 @@ class WrongClock(RoughCase):
         self.assertFalse(new.exists())
         fired = self.restore("--time", now)["clock"]["fired_early"]
         self.assertCountEqual([one["run"] for one in fired if one["task"] != "tick"], [early["id"], sent])
+        self.assertTrue(self.is_duplicate(order))
         for run in waiting:
             self.node.wait_for_run(DEFAULT, run, "succeeded")
         wait_for("a tick", lambda: len(self.runs("tick")) > ticks)

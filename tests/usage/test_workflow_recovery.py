@@ -177,14 +177,19 @@ class Chains(EventCase):
         for payload in (20, 30):
             self.work(run, "failed", failing("c", "undo a", "undo b"))
             run = self.retry(run, payload=payload)["run"]
-        self.assertEqual(self.work(run, "failed", failing("c")), ["c", "undo b", "undo a"])
-        self.assertEqual(self.payloads(), [30, 11, 10])
+        self.assertEqual(
+            self.work(run, "failed", failing("c")), ["undo b", "undo a", "a", "b", "c", "undo b", "undo a"]
+        )
+        self.assertEqual(self.payloads(), [11, 10, 30, 30, 30, 31, 30])
 
     def test_an_undo_that_was_half_done_is_finished_before_a_retry(self):
         self.put("refund", workflow({"x": step(), "y": step("x")}))
         run = self.begin({"charge": step(undo={"task": "refund"}), "ship": step("charge")})
         self.work(run, "failed", failing("ship", "y"))
-        self.assertIn("may have had", self.refused(400, "invalid_field", "POST", f"runs/{run}/retry")["detail"])
+        run = self.retry(run)["run"]
+        self.assertEqual(self.work(run, "failed", failing("ship", "x")), ["y", "charge", "ship", "x"])
+        run = self.retry(run, "undo")["run"]
+        self.assertEqual(self.work(run, "failed", failing("y")), ["x", "y"])
         run = self.retry(run, "undo")["run"]
         self.assertEqual(self.work(run, "cancelled"), ["y"])
         self.assertEqual(self.work(self.retry(run)["run"], "succeeded"), ["charge", "ship"])
