@@ -17,7 +17,17 @@ from campanile_client.api.backfills import cancel_backfill, list_backfills, prev
 from campanile_client.api.calendars import delete_calendar, get_calendar, list_calendars, put_calendar
 from campanile_client.api.cluster import get_cluster
 from campanile_client.api.namespaces import create_namespace, get_namespace
-from campanile_client.api.runs import count_runs, find_runs, get_ledger, get_run, list_runs, retry_run
+from campanile_client.api.runs import (
+    cancel_run,
+    count_runs,
+    find_runs,
+    get_ledger,
+    get_run,
+    list_runs,
+    plan_retry,
+    retry_run,
+    settle_run,
+)
 from campanile_client.api.tasks import (
     create_batch,
     create_task,
@@ -212,6 +222,16 @@ def check_a_failed_run_is_a_dead_letter(client: Client) -> None:
     assert send_completion(client, "dead", failure).state == "failed"
     [dead] = expect(m.PageRunView, list_dead.sync(NS, "dead", client=client)).items
     assert (dead.id, dead.attempts[0].error) == (run.run, "bounced"), dead
+
+
+def check_a_run_in_doubt_is_planned_and_settled(client: Client) -> None:
+    run = trigger_and_claim(client, "doubt")
+    assert expect(m.RunView, cancel_run.sync(NS, run.run, client=client)).in_doubt == 1
+    plan = expect(m.RetryPlan, plan_retry.sync(NS, run.run, client=client, body=m.RetryRequest()))
+    assert [step.action for step in plan.steps] == ["resend"], plan
+    assert expect(m.RetryPlan, plan_retry.sync(NS, run.run, client=client, body=m.RetryRequest(payload=2))).refusal
+    settled = expect(m.RunView, settle_run.sync(NS, run.run, client=client, body=m.SettleRequest(made=True)))
+    assert settled.settled_as_made and not settled.in_doubt, settled
 
 
 def check_a_scheduled_run_is_in_the_ledger_and_says_why_it_waits(client: Client) -> None:

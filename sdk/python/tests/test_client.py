@@ -51,6 +51,9 @@ class Calls(Case):
         wait_for("the run to fail", lambda: self.client.get_run(first)["state"] == "failed")
         with self.assertRaisesRegex(ApiError, "nothing left to undo"):
             self.client.retry_run(first, {"from": "undo"})
+        self.assertEqual([step["action"] for step in self.client.plan_retry(first)["steps"]], ["run", "run"])
+        with self.assertRaisesRegex(ApiError, "cannot be settled"):
+            self.client.settle_run(first, {"step": "approve", "made": True})
         self.assertEqual(self.client.retry_run(first)["run"], self.client.get_run(first)["retried_as"])
         with self.assertRaisesRegex(ApiError, "^already_retried"):
             self.client.retry_run(first)

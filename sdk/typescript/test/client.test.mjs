@@ -52,6 +52,8 @@ test('a step is rejected, and its run is retried once', async () => {
   await client.rejectStep(run, 'approve', { reason: 'too much' });
   assert.equal((await client.getRun(run, { wait: '30s' })).state, 'failed');
   await assert.rejects(client.retryRun(run, { from: 'undo' }), /nothing left to undo/);
+  assert.equal((await client.planRetry(run)).steps[0].action, 'run');
+  await assert.rejects(client.settleRun(run, { step: 'approve', made: true }), /cannot be settled/);
   assert.equal((await client.retryRun(run)).run, (await client.getRun(run)).retried_as);
   await assert.rejects(client.retryRun(run), { code: 'already_retried' });
   await client.retryRun(run, { force: true });

@@ -15,7 +15,7 @@ from ._times import Duration, convert_times, seconds
 JSON = "application/json"
 NDJSON = "application/x-ndjson"
 
-_READING_POSTS = {"preview", "preview_backfill"}
+_READING_POSTS = {"preview", "preview_backfill", "plan_retry"}
 _IDEMPOTENT_POSTS = {
     *("beat", "complete", "send_events", "signal_step", "reject_step", "cancel_backfill", "resume_cluster"),
     "append_logs",

@@ -1126,6 +1126,38 @@ class Operations:
         )
         return cast("types.RunView", self._sender.send(call))
 
+    def plan_retry(
+        self, id: str, body: types.RetryRequest | None = None, *, headers: Mapping[str, str] | None = None
+    ) -> types.RetryPlan:
+        """Returns what the retry of a finished run would do with each step or part. Changes nothing."""
+        call = build_call(
+            "plan_retry",
+            "POST",
+            "/v1/namespaces/{}/runs/{}/retry-plan",
+            self._sender.settings.namespace,
+            id,
+            body=body,
+            headers=headers,
+            expects=("steps",),
+        )
+        return cast("types.RetryPlan", self._sender.send(call))
+
+    def settle_run(
+        self, id: str, body: types.SettleRequest, *, headers: Mapping[str, str] | None = None
+    ) -> types.RunView:
+        """Records whether the work of a finished run, of a step or of an undo had its effect."""
+        call = build_call(
+            "settle_run",
+            "POST",
+            "/v1/namespaces/{}/runs/{}/settle",
+            self._sender.settings.namespace,
+            id,
+            body=body,
+            headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
+        )
+        return cast("types.RunView", self._sender.send(call))
+
     def list_steps(
         self,
         id: str,
@@ -3216,6 +3248,38 @@ class AsyncOperations:
             "/v1/namespaces/{}/runs/{}/retry-now",
             self._sender.settings.namespace,
             id,
+            headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
+        )
+        return cast("types.RunView", await self._sender.send(call))
+
+    async def plan_retry(
+        self, id: str, body: types.RetryRequest | None = None, *, headers: Mapping[str, str] | None = None
+    ) -> types.RetryPlan:
+        """Returns what the retry of a finished run would do with each step or part. Changes nothing."""
+        call = build_call(
+            "plan_retry",
+            "POST",
+            "/v1/namespaces/{}/runs/{}/retry-plan",
+            self._sender.settings.namespace,
+            id,
+            body=body,
+            headers=headers,
+            expects=("steps",),
+        )
+        return cast("types.RetryPlan", await self._sender.send(call))
+
+    async def settle_run(
+        self, id: str, body: types.SettleRequest, *, headers: Mapping[str, str] | None = None
+    ) -> types.RunView:
+        """Records whether the work of a finished run, of a step or of an undo had its effect."""
+        call = build_call(
+            "settle_run",
+            "POST",
+            "/v1/namespaces/{}/runs/{}/settle",
+            self._sender.settings.namespace,
+            id,
+            body=body,
             headers=headers,
             expects=("id", "occurrence_id", "task_id"),
         )

@@ -16,6 +16,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
         "unfired_events": "duration",
         "source_faults": "duration",
         "hook_refusals": "duration",
+        "approval_waiting": "duration",
     },
     "AlertReceiver": {"group": "duration"},
     "BackupTarget": {"keep_for": "duration"},

@@ -30,6 +30,13 @@ class AlertConditionAnomaly(TypedDict):
     """A task's latest successful run was far slower or faster than those before it."""
 
 
+class AlertConditionApprovalWaiting(TypedDict):
+    """A step has waited this long for a signal."""
+
+    approval_waiting: Millis
+    """A step has waited this long for a signal."""
+
+
 class AlertConditionConsecutiveFailures(TypedDict):
     """This many runs of a task have failed since its last success."""
 
@@ -121,6 +128,13 @@ class AlertConditionUnfiredEvents(TypedDict):
 
     unfired_events: Millis
     """Within this time, an event did not fire a task because of a filter's error, a quota or a loop."""
+
+
+class AlertConditionUnsettled(TypedDict):
+    """`true`: a job or a workflow run has ended with work in doubt, or owes an undo."""
+
+    unsettled: bool
+    """`true`: a job or a workflow run has ended with work in doubt, or owes an undo."""
 
 
 AlertMail = TypedDict(
@@ -267,6 +281,8 @@ class ApprovalView(TypedDict):
     data: NotRequired[Json | None]
     fail_unless: NotRequired[str | None]
     """The step fails if this expression is false for the signal's `output`."""
+    failure: NotRequired[str | None]
+    """Why the run, or one above it, is going to fail whatever the answer is. A rejection lets its undos begin."""
     not_by: NotRequired[list[str]]
     """The callers whose signal `not_by_starter` refuses."""
     parents: NotRequired[list[ParentRun]]
@@ -281,6 +297,8 @@ class ApprovalView(TypedDict):
     """The workflow's run."""
     since: Timestamp
     """When the step began to wait."""
+    stale: NotRequired[list[StaleResult]]
+    """The results from another input that the step, or one behind it, reads."""
     step: str
     """The step's name."""
     task: str
@@ -914,6 +932,8 @@ class DeadRequest(TypedDict):
 class DeadRun(TypedDict):
     code: NotRequired[str | None]
     """The error code, if the dead letter was not processed or, in a dry run, would not be."""
+    detail: NotRequired[str | None]
+    """The message that goes with `retry_refused`."""
     replayed_as: NotRequired[RunId | None]
     run: RunId
 
@@ -1760,6 +1780,18 @@ class PauseView(TypedDict):
     resumed_by: NotRequired[str | None]
 
 
+class PlannedStep(TypedDict):
+    """What a retry would do with a step, or with some of its items."""
+
+    action: str
+    """`keep`, `run`, `resend` (under the same id), `undo`, `undo_first`, `skip` or `stop`."""
+    items: NotRequired[int | None]
+    """For how many items this holds."""
+    step: str
+    """The step's name, or `STEP/NAME` within a child workflow. For a part, its worker or its index."""
+    why: NotRequired[str]
+
+
 class PluginLimits(TypedDict):
     """What one call of a plug-in may use."""
 
@@ -2109,6 +2141,8 @@ class Repeat(TypedDict):
     """The step fails after this many rounds."""
     until: str
     """A CEL expression, which also sees the round's `output`. The step succeeds when it is true."""
+    while_status: NotRequired[list[int]]
+    """A webhook's statuses that mean "not yet", such as 404. A round that ends with one is followed by the next."""
 
 
 class RescheduleRequest(TypedDict):
@@ -2198,12 +2232,24 @@ class RetryOptions(TypedDict):
     """The maximum number of attempts, including the first."""
 
 
+class RetryPlan(TypedDict):
+    """What a retry would do."""
+
+    refusal: NotRequired[str | None]
+    """Why the retry would be refused."""
+    steps: list[PlannedStep]
+    """The steps of a workflow run, the parts of a fan-out, or a plain run itself."""
+    warnings: NotRequired[list[Warning]]
+
+
 RetryRequest = TypedDict(
     "RetryRequest",
     {
         "force": "NotRequired[bool]",
         "from": "NotRequired[RetryFrom | None]",
+        "keep": "NotRequired[list[str]]",
         "payload": "NotRequired[Json | None]",
+        "resend": "NotRequired[bool]",
         "version": "NotRequired[RetryVersion | None]",
     },
 )
@@ -2332,7 +2378,8 @@ class RunView(TypedDict):
     due_at: Timestamp
     ending: NotRequired[RunState | None]
     error: NotRequired[str | None]
-    """Why the run ended without an attempt. The errors of attempts are in `attempts`."""
+    """Why the run ended without an attempt, or why a live workflow run is going to fail. The errors of attempts are
+    in `attempts`."""
     event: NotRequired[CloudEvent | None]
     failed_undos: NotRequired[int]
     """For a workflow run: how many undos have failed, also in its child workflows."""
@@ -2343,6 +2390,8 @@ class RunView(TypedDict):
     followed_by: NotRequired[list[RunId]]
     """The successor runs that this run's end triggered."""
     id: RunId
+    in_doubt: NotRequired[int]
+    """For a finished run that has no retry: how many pieces of its work may have had their effect."""
     labels: NotRequired[BTreeMap]
     """The run's own labels, which its trigger gave."""
     node: NodeId
@@ -2370,6 +2419,8 @@ class RunView(TypedDict):
     """How often a worker claimed the run and sent no heartbeat, so that it went back to its queue. These are not
     attempts."""
     scheduled_at: Timestamp
+    settled_as_made: NotRequired[bool]
+    """The run did not succeed, but a person has settled its work as made."""
     stack: NotRequired[str | None]
     """The stack trace of the latest failure that had one. Present only in responses for a single run."""
     state: RunState
@@ -2377,8 +2428,13 @@ class RunView(TypedDict):
     task: NotRequired[str | None]
     """The task's name; absent if the task no longer exists."""
     task_id: TaskId
+    undo_owed: NotRequired[bool]
+    """For a finished workflow run that has no retry: an undo has failed, or never ran."""
+    unsettled: NotRequired[list[UnsettledWork]]
+    """The first 100 of those pieces and undos of a workflow run. Present only in responses for a single run."""
     version: int
     """The version of the task that fired the run."""
+    work_id: NotRequired[OccurrenceId | None]
     worker: NotRequired[str | None]
     """The worker that holds the run, or held it last."""
     workflow: NotRequired[StepContext | None]
@@ -2452,6 +2508,21 @@ class Session(TypedDict):
     node: NodeId
     """The responding node."""
     permissions: list[Right]
+
+
+class SettleRequest(TypedDict):
+    """The body of `POST …/runs/{id}/settle`."""
+
+    item: NotRequired[int | None]
+    """For a step with `for_each`: the item's index when it last started."""
+    made: bool
+    """Whether the work had its effect."""
+    output: NotRequired[Json | None]
+    step: NotRequired[str | None]
+    """For a workflow run: the step."""
+    undo: NotRequired[bool]
+    """Settles the undo of the step or the item."""
+    work_id: NotRequired[OccurrenceId | None]
 
 
 class Settled(TypedDict):
@@ -2656,6 +2727,13 @@ class SourceView(TypedDict):
     """Why a part of the topic is not being read."""
 
 
+class StaleResult(TypedDict):
+    """A result that was made from another input than its step would get now."""
+
+    input: NotRequired[Json | None]
+    step: str
+
+
 class StartSignIn(TypedDict):
     """The body of `POST /v1/session:start`."""
 
@@ -2678,6 +2756,7 @@ Step = TypedDict(
         "priority": "NotRequired[int | None]",
         "rate_limit": "NotRequired[RateLimit | None]",
         "repeat": "NotRequired[Repeat | None]",
+        "repeatable": "NotRequired[bool]",
         "retry": "NotRequired[Retry | None]",
         "signal": "NotRequired[Signal | None]",
         "sleep": "NotRequired[Millis | None]",
@@ -2750,12 +2829,15 @@ StepView = TypedDict(
         "rounds": "NotRequired[int | None]",
         "run": "NotRequired[RunId | None]",
         "signalled_by": "NotRequired[str | None]",
+        "stale": "NotRequired[bool]",
         "started_at": "NotRequired[Timestamp | None]",
         "state": "StepState",
         "step": "str",
         "undo": "NotRequired[StepView | None]",
+        "undone_first": "NotRequired[StepView | None]",
         "until": "NotRequired[Timestamp | None]",
         "why": "NotRequired[str | None]",
+        "work_id": "NotRequired[OccurrenceId | None]",
     },
 )
 """A step of a workflow run, one of its items, or its undo."""
@@ -3182,6 +3264,8 @@ class Triggered(TypedDict):
     output: NotRequired[Json | None]
     run: RunId
     state: NotRequired[RunState | None]
+    warnings: NotRequired[list[Warning]]
+    """For a retry: the results that it keeps from another input, or drops."""
 
 
 Undo = TypedDict(
@@ -3196,6 +3280,22 @@ Undo = TypedDict(
     },
 )
 """Reverses a step that succeeded, if the run then fails or is cancelled. It has either a `target` or a `task`."""
+
+
+class UnsettledWork(TypedDict):
+    """A piece of work that is in doubt, or an undo that is owed."""
+
+    in_doubt: NotRequired[bool]
+    """It may have had its effect. Otherwise it is an undo that failed or never ran."""
+    item: NotRequired[int | None]
+    """The item's index when it last started."""
+    run: RunId
+    """The workflow run that has the step. It may be a child workflow's."""
+    step: str
+    undo: NotRequired[bool]
+    """This is about the step's undo."""
+    work_id: NotRequired[OccurrenceId | None]
+
 
 VersionInfo = TypedDict(
     "VersionInfo",
@@ -3350,6 +3450,8 @@ AlertCondition: TypeAlias = (
     | AlertConditionSourceFaults
     | AlertConditionHookRefusals
     | AlertConditionProblems
+    | AlertConditionUnsettled
+    | AlertConditionApprovalWaiting
 )
 """When an alert fires. It resolves when the condition no longer holds."""
 

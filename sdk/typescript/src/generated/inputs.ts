@@ -17,7 +17,9 @@ export type AlertCondition =
   | { unfired_events: Millis }
   | { source_faults: Millis }
   | { hook_refusals: Millis }
-  | { problems: boolean };
+  | { problems: boolean }
+  | { unsettled: boolean }
+  | { approval_waiting: Millis };
 export type AlertReceiver = {
   body?: null | T.Json;
   format?: T.AlertFormat;
@@ -166,7 +168,13 @@ export type Quota = {
   tasks?: number | null;
   webhooks_in_flight?: number | null;
 };
-export type Repeat = { every: Millis; fail_unless?: string | null; max: number; until: string };
+export type Repeat = {
+  every: Millis;
+  fail_unless?: string | null;
+  max: number;
+  until: string;
+  while_status?: number[];
+};
 export type RescheduleRequest = { at?: null | Timestamp; delay?: null | Millis };
 export type Retention = { age?: Millis; runs?: number };
 export type Retry = { factor?: T.Ratio; initial?: Millis; jitter?: T.Ratio; max?: Millis; max_attempts?: number };
@@ -220,6 +228,7 @@ export type Step = {
   priority?: number | null;
   rate_limit?: null | T.RateLimit;
   repeat?: null | Repeat;
+  repeatable?: boolean;
   retry?: null | Retry;
   signal?: null | T.Signal;
   sleep?: null | Millis;
@@ -338,6 +347,7 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
     unfired_events: 'duration',
     source_faults: 'duration',
     hook_refusals: 'duration',
+    approval_waiting: 'duration',
   },
   AlertReceiver: { group: 'duration' },
   AlertSpecSentBack: { for: 'duration', notify: 'AlertReceiver', when: 'AlertCondition' },

@@ -984,6 +984,42 @@ export class Operations {
     return this.#send(operation, { id }, undefined, options);
   }
 
+  /** `POST /v1/namespaces/{ns}/runs/{id}/retry-plan` */
+  planRetry(id: string, body?: T.RetryRequest, options?: CallOptions): Promise<T.RetryPlan> {
+    const operation = {
+      id: 'plan_retry',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs/{id}/retry-plan',
+      fields: ['steps'],
+    };
+    return this.#send(operation, { id }, body, options);
+  }
+
+  /** `POST /v1/namespaces/{ns}/runs/{id}/settle` */
+  settleRun(id: string, body: T.SettleRequest, options?: CallOptions): Promise<T.RunView> {
+    const operation = {
+      id: 'settle_run',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs/{id}/settle',
+      fields: [
+        'id',
+        'occurrence_id',
+        'task_id',
+        'version',
+        'origin',
+        'scheduled_at',
+        'due_at',
+        'fired_at',
+        'state',
+        'attempt',
+        'fencing_token',
+        'node',
+        'attempts',
+      ],
+    };
+    return this.#send(operation, { id }, body, options);
+  }
+
   /** `GET /v1/namespaces/{ns}/runs/{id}/steps` */
   listSteps(
     id: string,

@@ -14,7 +14,9 @@ export type AlertCondition =
   | { unfired_events: Millis }
   | { source_faults: Millis }
   | { hook_refusals: Millis }
-  | { problems: boolean };
+  | { problems: boolean }
+  | { unsettled: boolean }
+  | { approval_waiting: Millis };
 export type AlertFormat = 'json' | 'slack' | 'dingtalk' | 'alertmanager' | (string & {});
 export type AlertMail = {
   from: string;
@@ -71,6 +73,7 @@ export type AppendedLines = { code?: string | null; detail?: string | null; run:
 export type ApprovalView = {
   data?: null | Json;
   fail_unless?: string | null;
+  failure?: string | null;
   not_by?: string[];
   parents?: ParentRun[];
   paused?: boolean;
@@ -78,6 +81,7 @@ export type ApprovalView = {
   rejected_before?: string | null;
   run: RunId;
   since: Timestamp;
+  stale?: StaleResult[];
   step: string;
   task: string;
   until?: null | Timestamp;
@@ -320,7 +324,7 @@ export type DeadRequest = {
   runs?: RunId[] | null;
   task?: string | null;
 };
-export type DeadRun = { code?: string | null; replayed_as?: null | RunId; run: RunId };
+export type DeadRun = { code?: string | null; detail?: string | null; replayed_as?: null | RunId; run: RunId };
 export type Debounce = { key?: string | null; max_wait?: null | Millis; shared?: boolean; wait: Millis };
 export type Dedup = { key: string; mode?: DedupMode; ttl: Millis };
 export type DedupMode = 'reject' | 'replace' | 'extend' | (string & {});
@@ -602,6 +606,7 @@ export type PauseView = {
   resumed_at?: null | Timestamp;
   resumed_by?: string | null;
 };
+export type PlannedStep = { action: string; items?: number | null; step: string; why?: string };
 export type PluginLimits = { fuel?: number; memory_mib?: number; timeout?: Millis };
 export type PluginSpec = { hooks?: Trigger[]; limits?: PluginLimits; module: string; version: string };
 export type PluginTarget = { labels?: BTreeMap; name: string; version?: string | null };
@@ -699,7 +704,13 @@ export type RecentRun = { id: RunId; scheduled_at: Timestamp; state: RunState };
 export type RefusedQueue = { code: string; detail: string; queue: string };
 export type RejectRequest = { reason?: string };
 export type RejectedMessage = { at: Timestamp; code: string; detail: string; id: string };
-export type Repeat = { every: Millis; fail_unless?: string | null; max: number; until: string };
+export type Repeat = {
+  every: Millis;
+  fail_unless?: string | null;
+  max: number;
+  until: string;
+  while_status?: number[];
+};
 export type RescheduleRequest = { at?: null | Timestamp; delay?: null | Millis };
 export type ResultsView = {
   consecutive_failures: number;
@@ -731,10 +742,13 @@ export type Retention = { age?: Millis; runs?: number };
 export type Retry = { factor?: Ratio; initial?: Millis; jitter?: Ratio; max?: Millis; max_attempts?: number };
 export type RetryAsked = string;
 export type RetryFrom = 'failed' | 'undo' | (string & {}) | string[];
+export type RetryPlan = { refusal?: string | null; steps: PlannedStep[]; warnings?: Warning[] };
 export type RetryRequest = {
   force?: boolean;
   from?: null | RetryFrom;
+  keep?: string[];
   payload?: null | Json;
+  resend?: boolean;
   version?: null | RetryVersion;
 };
 export type RetryVersion = 'same' | 'latest' | (string & {});
@@ -825,6 +839,7 @@ export type RunView = {
   fired_at: Timestamp;
   followed_by?: RunId[];
   id: RunId;
+  in_doubt?: number;
   labels?: BTreeMap;
   node: NodeId;
   occurrence_id: OccurrenceId;
@@ -844,12 +859,16 @@ export type RunView = {
   retry_of?: null | RunId;
   returns?: number;
   scheduled_at: Timestamp;
+  settled_as_made?: boolean;
   stack?: string | null;
   state: RunState;
   steps?: null | StepCounts;
   task?: string | null;
   task_id: TaskId;
+  undo_owed?: boolean;
+  unsettled?: UnsettledWork[];
   version: number;
+  work_id?: null | OccurrenceId;
   worker?: string | null;
   workflow?: null | StepContext;
 };
@@ -876,6 +895,14 @@ export type Session = {
   name: string;
   node: NodeId;
   permissions: Right[];
+};
+export type SettleRequest = {
+  item?: number | null;
+  made: boolean;
+  output?: null | Json;
+  step?: string | null;
+  undo?: boolean;
+  work_id?: null | OccurrenceId;
 };
 export type Settled = { done: number; left: Record<string, number>; next_page_token?: string | null };
 export type ShardMap = { owners: NodeId[] };
@@ -932,6 +959,7 @@ export type SourceView = {
   state: SourceState;
   warning?: string | null;
 };
+export type StaleResult = { input?: null | Json; step: string };
 export type StartSignIn = { provider: string; return_to: string };
 export type Step = {
   concurrency?: null | Concurrency;
@@ -944,6 +972,7 @@ export type Step = {
   priority?: number | null;
   rate_limit?: null | RateLimit;
   repeat?: null | Repeat;
+  repeatable?: boolean;
   retry?: null | Retry;
   signal?: null | Signal;
   sleep?: null | Millis;
@@ -992,12 +1021,15 @@ export type StepView = {
   rounds?: number | null;
   run?: null | RunId;
   signalled_by?: string | null;
+  stale?: boolean;
   started_at?: null | Timestamp;
   state: StepState;
   step: string;
   undo?: null | StepView;
+  undone_first?: null | StepView;
   until?: null | Timestamp;
   why?: string | null;
+  work_id?: null | OccurrenceId;
 };
 export type Tally = {
   beyond_window: number;
@@ -1167,6 +1199,7 @@ export type Triggered = {
   output?: null | Json;
   run: RunId;
   state?: null | RunState;
+  warnings?: Warning[];
 };
 export type Undo = {
   per_item?: boolean;
@@ -1175,6 +1208,14 @@ export type Undo = {
   task?: string | null;
   timeout?: null | Millis;
   with?: null | Json;
+};
+export type UnsettledWork = {
+  in_doubt?: boolean;
+  item?: number | null;
+  run: RunId;
+  step: string;
+  undo?: boolean;
+  work_id?: null | OccurrenceId;
 };
 export type VersionInfo = {
   at: Timestamp;

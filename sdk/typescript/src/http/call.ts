@@ -67,7 +67,7 @@ export interface Call {
 
 export const JSON_TYPE = 'application/json';
 export const NDJSON_TYPE = 'application/x-ndjson';
-const READS = new Set(['preview', 'preview_backfill']);
+const READS = new Set(['preview', 'preview_backfill', 'plan_retry']);
 const IDEMPOTENT = new Set([
   ...[
     'beat',
