@@ -5,7 +5,7 @@ import { QUEUE, type Namespace } from './support/namespace';
 
 const NAME = `a/b.${'c'.repeat(190)}`;
 const ACTIONS =
-  /^(New|Trigger|Pause|Resume|Delete|Save|Create|Roll back|Cancel|Retry|Change|Approve|Reject|Replay|Purge|Drain|Make|Edit|Revoke|Silence)\b/;
+  /^(New|Trigger|Pause|Resume|Delete|Save|Create|Roll back|Cancel|Retry|Change|Approve|Reject|Replay|Purge|Drain|Make|Edit|Revoke|Silence|Settle)\b/;
 
 /** Fills a namespace with hostile text, and returns each page with a text that it shows once it has loaded. */
 async function fill(ns: Namespace): Promise<[string, string][]> {

@@ -896,6 +896,38 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/runs/{id}/retry-plan": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["plan_retry"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}/settle": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["settle_run"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/runs/{id}/steps": {
 parameters: {
 query?: never;
@@ -1734,6 +1766,10 @@ source_faults: components["schemas"]["Millis"];
 hook_refusals: components["schemas"]["Millis"];
 } | {
 problems: boolean;
+} | {
+unsettled: boolean;
+} | {
+approval_waiting: components["schemas"]["Millis"];
 };
 /** @enum {string} */
 AlertFormat: "json" | "slack" | "dingtalk" | "alertmanager";
@@ -1821,6 +1857,7 @@ run: components["schemas"]["RunId"];
 ApprovalView: {
 data?: null | components["schemas"]["Json"];
 fail_unless?: string | null;
+failure?: string | null;
 not_by?: string[];
 parents?: components["schemas"]["ParentRun"][];
 paused?: boolean;
@@ -1828,6 +1865,7 @@ prompt?: string | null;
 rejected_before?: string | null;
 run: components["schemas"]["RunId"];
 since: components["schemas"]["Timestamp"];
+stale?: components["schemas"]["StaleResult"][];
 step: string;
 task: string;
 until?: null | components["schemas"]["Timestamp"];
@@ -2246,6 +2284,7 @@ task?: string | null;
 };
 DeadRun: {
 code?: string | null;
+detail?: string | null;
 replayed_as?: null | components["schemas"]["RunId"];
 run: components["schemas"]["RunId"];
 };
@@ -2835,6 +2874,13 @@ reason?: string | null;
 resumed_at?: null | components["schemas"]["Timestamp"];
 resumed_by?: string | null;
 };
+PlannedStep: {
+action: string;
+/** Format: int64 */
+items?: number | null;
+step: string;
+why?: string;
+};
 PluginLimits: {
 /**
 * Format: int64
@@ -3070,6 +3116,7 @@ fail_unless?: string | null;
 /** Format: int64 */
 max: number;
 until: string;
+while_status?: number[];
 };
 RescheduleRequest: {
 /** @default null */
@@ -3135,13 +3182,22 @@ max_attempts?: number;
 /** @example 5s */
 RetryAsked: string;
 RetryFrom: ("failed" | "undo") | string[];
+RetryPlan: {
+refusal?: string | null;
+steps: components["schemas"]["PlannedStep"][];
+warnings?: components["schemas"]["Warning"][];
+};
 RetryRequest: {
 /** @default false */
 force?: boolean;
 /** @default null */
 from?: null | components["schemas"]["RetryFrom"];
+/** @default [] */
+keep?: string[];
 /** @default null */
 payload?: null | components["schemas"]["Json"];
+/** @default false */
+resend?: boolean;
 /** @default null */
 version?: null | components["schemas"]["RetryVersion"];
 };
@@ -3255,6 +3311,8 @@ finished_at?: null | components["schemas"]["Timestamp"];
 fired_at: components["schemas"]["Timestamp"];
 followed_by?: components["schemas"]["RunId"][];
 id: components["schemas"]["RunId"];
+/** Format: int64 */
+in_doubt?: number;
 labels?: components["schemas"]["BTreeMap"];
 node: components["schemas"]["NodeId"];
 occurrence_id: components["schemas"]["OccurrenceId"];
@@ -3276,13 +3334,17 @@ retry_of?: null | components["schemas"]["RunId"];
 /** Format: int64 */
 returns?: number;
 scheduled_at: components["schemas"]["Timestamp"];
+settled_as_made?: boolean;
 stack?: string | null;
 state: components["schemas"]["RunState"];
 steps?: null | components["schemas"]["StepCounts"];
 task?: string | null;
 task_id: components["schemas"]["TaskId"];
+undo_owed?: boolean;
+unsettled?: components["schemas"]["UnsettledWork"][];
 /** Format: int64 */
 version: number;
+work_id?: null | components["schemas"]["OccurrenceId"];
 worker?: string | null;
 workflow?: null | components["schemas"]["StepContext"];
 };
@@ -3334,6 +3396,15 @@ expires_at?: null | components["schemas"]["Timestamp"];
 name: string;
 node: components["schemas"]["NodeId"];
 permissions: components["schemas"]["Right"][];
+};
+SettleRequest: {
+/** Format: int64 */
+item?: number | null;
+made: boolean;
+output?: null | components["schemas"]["Json"];
+step?: string | null;
+undo?: boolean;
+work_id?: null | components["schemas"]["OccurrenceId"];
 };
 Settled: {
 /** Format: int64 */
@@ -3451,6 +3522,10 @@ seeks?: components["schemas"]["SourceSeek"][];
 state: components["schemas"]["SourceState"];
 warning?: string | null;
 };
+StaleResult: {
+input?: null | components["schemas"]["Json"];
+step: string;
+};
 StartSignIn: {
 provider: string;
 return_to: string;
@@ -3479,6 +3554,8 @@ priority?: number | null;
 rate_limit?: null | components["schemas"]["RateLimit"];
 /** @default null */
 repeat?: null | components["schemas"]["Repeat"];
+/** @default false */
+repeatable?: boolean;
 /** @default null */
 retry?: null | components["schemas"]["Retry"];
 /** @default null */
@@ -3561,12 +3638,15 @@ prompt?: string | null;
 rounds?: number | null;
 run?: null | components["schemas"]["RunId"];
 signalled_by?: string | null;
+stale?: boolean;
 started_at?: null | components["schemas"]["Timestamp"];
 state: components["schemas"]["StepState"];
 step: string;
 undo?: null | components["schemas"]["StepView"];
+undone_first?: null | components["schemas"]["StepView"];
 until?: null | components["schemas"]["Timestamp"];
 why?: string | null;
+work_id?: null | components["schemas"]["OccurrenceId"];
 };
 Tally: {
 /** Format: int64 */
@@ -3840,6 +3920,7 @@ occurrence_id: components["schemas"]["OccurrenceId"];
 output?: null | components["schemas"]["Json"];
 run: components["schemas"]["RunId"];
 state?: null | components["schemas"]["RunState"];
+warnings?: components["schemas"]["Warning"][];
 };
 Undo: {
 /** @default false */
@@ -3854,6 +3935,15 @@ task?: string | null;
 timeout?: null | components["schemas"]["Millis"];
 /** @default null */
 with?: null | components["schemas"]["Json"];
+};
+UnsettledWork: {
+in_doubt?: boolean;
+/** Format: int64 */
+item?: number | null;
+run: components["schemas"]["RunId"];
+step: string;
+undo?: boolean;
+work_id?: null | components["schemas"]["OccurrenceId"];
 };
 VersionInfo: {
 at: components["schemas"]["Timestamp"];
@@ -6951,6 +7041,106 @@ headers: {
 };
 content: {
 "application/json": components["schemas"]["RunView"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+plan_retry: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody?: {
+content: {
+"application/json": components["schemas"]["RetryRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["RetryPlan"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+settle_run: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["SettleRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["RunView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
 };
 };
 409: {

@@ -5,8 +5,10 @@
   import { route } from '../state/route.svelte';
   import Badge from './Badge.svelte';
   import Labels from './Labels.svelte';
+  import ParentRun from './ParentRun.svelte';
   import Text from './Text.svelte';
   import Time from './Time.svelte';
+  import WorkBadges from './WorkBadges.svelte';
 
   /** `current` is the id of a row to highlight. */
   type Props = { runs: Schemas['RunView'][]; showsTask?: boolean; current?: string };
@@ -37,10 +39,10 @@
         {#if showsTask}
           <td>
             {#if task}<a href={route.to(['tasks', task])}><Text value={task} clip={36} /></a>{/if}
-            {#if run.workflow}<span class="muted"><Text value="step {run.workflow.step}" clip={24} /></span>{/if}
+            {#if run.workflow}<ParentRun of={run.workflow} />{/if}
           </td>
         {/if}
-        <td><Badge state={stateOf(run)} /></td>
+        <td><Badge state={stateOf(run)} /> <WorkBadges {run} /></td>
         <td><Time at={run.scheduled_at} /></td>
         <td class="number wide-only">{run.delayed ? '–' : duration(runDuration(run))}</td>
         <td class="muted wide-only">

@@ -4,7 +4,7 @@
 const { rawJSON } = JSON as { rawJSON?: (text: string) => unknown };
 
 /** The fields of the API that hold users' own JSON. */
-const DATA_FIELDS = new Set(['payload', 'with', 'output', 'data', 'checkpoint', 'body']);
+const DATA_FIELDS = new Set(['payload', 'with', 'input', 'output', 'data', 'checkpoint', 'body']);
 const STRING = /"[^"\\]*(?:\\.[^"\\]*)*"/g;
 const TOKEN = new RegExp(`${STRING.source}|[[\\]{}]|[\\w.+-]+`, 'g');
 

@@ -25,6 +25,8 @@ no_success_for: 1d
 lateness: 30s
 anomaly: {deviations: 5, runs: 30}
 unfired_events: 1h
+unsettled: true
+approval_waiting: 4h
 queue_age: 10m
 node_down: 1m
 source_faults: 1h

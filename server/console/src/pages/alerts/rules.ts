@@ -33,6 +33,8 @@ export function describeCondition(when: Schemas['AlertCondition']): string {
     return `A source is failing, or had a gap or a rejected message within ${when.source_faults}`;
   if ('hook_refusals' in when) return `A hook refused a request within ${when.hook_refusals}`;
   if ('problems' in when) return 'The checks of campanile doctor find a problem';
+  if ('unsettled' in when) return 'A run has ended with work in doubt, or owes an undo';
+  if ('approval_waiting' in when) return `An approval has waited for ${when.approval_waiting}`;
   const { deviations = 5, runs = 30 } = when.anomaly;
   return `A run's duration is more than ${plural(deviations, 'deviation')} from the median of the last ${runs} runs`;
 }

@@ -4,7 +4,7 @@
 
   export type Question = Pick<
     Schemas['ApprovalView'],
-    'run' | 'step' | 'prompt' | 'data' | 'fail_unless' | 'rejected_before'
+    'run' | 'step' | 'prompt' | 'data' | 'fail_unless' | 'rejected_before' | 'failure' | 'stale'
   >;
   export type Verb = 'Approve' | 'Reject';
 </script>

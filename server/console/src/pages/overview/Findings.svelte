@@ -48,6 +48,7 @@
 
   function linkTo({ kind, name }: Finding): string {
     if (['task', 'calendar', 'alert'].includes(kind)) return route.to([`${kind}s`, name]);
+    if (kind === 'concurrency') return route.to(['runs'], { state: 'running' });
     if (kind === 'quota') return route.to(['access']);
     return route.to(['events'], kind === 'event' ? {} : { tab: `${kind}s` });
   }

@@ -8,9 +8,11 @@
   import Filter from '../../components/Filter.svelte';
   import Loaded from '../../components/Loaded.svelte';
   import More, { rowCount } from '../../components/More.svelte';
+  import ParentRun from '../../components/ParentRun.svelte';
   import TaskFilter from '../../components/TaskFilter.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
+  import WorkBadges from '../../components/WorkBadges.svelte';
   import { errorOf } from '../../format/runs';
   import { count, countOf, plural } from '../../format/text';
   import { Live } from '../../state/live.svelte';
@@ -141,10 +143,12 @@
                     />
                   {/if}
                   <a class="mono" href={route.to(['runs', id])}>{id}</a>
+                  <WorkBadges {run} />
                 </span>
               </td>
               <td>
                 {#if task}<a href={route.to(['tasks', task])}><Text value={task} clip={30} /></a>{/if}
+                {#if run.workflow}<ParentRun of={run.workflow} />{/if}
               </td>
               <td><Time at={finished_at} /></td>
               <td class="muted"><Text value={errorOf(run)} clip={56} /></td>

@@ -24,7 +24,7 @@ async function change(action: 'replay' | 'purge', path: NamePath, id: string): P
     api.POST(`/v1/namespaces/{ns}/queues/{name}/dead/${action}`, { params: { path }, body: { runs: [id] } }),
   );
   const code = runs[0]?.code;
-  if (code) throw new Error(REFUSALS[code] ?? code);
+  if (code) throw new Error(runs[0]?.detail ?? REFUSALS[code] ?? code);
 }
 
 export const replay = (path: NamePath, id: string): Promise<void> => change('replay', path, id);

@@ -8,6 +8,7 @@
   import RunTable from '../../components/RunTable.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
+  import WorkBadges from '../../components/WorkBadges.svelte';
   import { errorOf, stateOf } from '../../format/runs';
   import { isLive, toneOf } from '../../format/states';
   import { plural } from '../../format/text';
@@ -22,6 +23,7 @@
   import Parts from './Parts.svelte';
   import RunActions from './RunActions.svelte';
   import RunFacts from './RunFacts.svelte';
+  import Unsettled from './Unsettled.svelte';
 
   let { name: id }: { name: string } = $props();
 
@@ -46,7 +48,7 @@
 </script>
 
 <PageHeader title="Run {id}" {parents}>
-  {#if data.value}<Badge state={stateOf(data.value.run)} />{/if}
+  {#if data.value}<Badge state={stateOf(data.value.run)} /><WorkBadges run={data.value.run} />{/if}
   {#if nextId}<Badge state="retried" />{/if}
   {#snippet actions()}{#if data.value}<RunActions {path} run={data.value.run} />{/if}{/snippet}
 </PageHeader>
@@ -74,12 +76,14 @@
         <Text value={explanation(why.detail)} />
         {#if why.until && !run.delayed}(<Time at={why.until} />){/if}
       </p>
-    {:else if error}
+    {/if}
+    {#if error && (run.ending || !why || why.why === 'finished')}
       <p class="notice error" data-tone={run.retried_as ? 'neutral' : 'bad'}><Text value={error} /></p>
     {/if}
     {#if run.failed_undos}
       <p class="notice" data-tone="bad">{plural(run.failed_undos, 'undo')} failed in this run.</p>
     {/if}
+    <Unsettled {run} />
     <RunFacts {run} />
     {#if earlier.length || later.length}
       {const chain = $derived([...earlier, run, ...later])}

@@ -79,7 +79,7 @@
   <!-- A workflow continues only from the newest run of its chain. -->
   {#if mayRetry && !run.steps}<button onclick={() => (dialog = 'retry')}>Retry again</button>{/if}
 {:else if mayRetry}
-  {#if run.failed_undos}<button onclick={() => (dialog = 'undo')}>Retry undos</button>{/if}
+  {#if run.failed_undos || run.undo_owed}<button onclick={() => (dialog = 'undo')}>Retry undos</button>{/if}
   <button class={{ primary: run.state !== 'succeeded' }} onclick={() => (dialog = 'retry')}>
     <Icon icon={RotateCw} />Retry
   </button>

@@ -80,6 +80,10 @@
         <dt>Node</dt>
         <dd>{run.node}</dd>
       </div>{/if}
+    {#if run.work_id}<div>
+        <dt>Work id</dt>
+        <dd class="mono">{run.work_id}</dd>
+      </div>{/if}
     {#if run.priority}<div>
         <dt>Priority</dt>
         <dd>{run.priority}</dd>

@@ -20,6 +20,9 @@ export type RunAction = {
 /** A page of a selection may be empty, such as when its runs have all been retried. */
 const MAX_PAGES = 100;
 
+/** The runs of the latest preview that failed after a cancel. Retrying them only finishes their undos. */
+let onlyUndone = new Set<string>();
+
 export const ACTIONS: RunAction[] = [
   {
     name: 'retry',
@@ -27,6 +30,7 @@ export const ACTIONS: RunAction[] = [
     past: 'Retried',
     consequence:
       'Each starts a new run of the current version, the oldest first. A workflow keeps the results of its steps. ' +
+      'One that failed after a cancel only finishes its undos. ' +
       'Runs that were retried or purged are not listed. To list cancelled runs, select that state.',
     states: [...FAILURE_STATES, 'cancelled'],
     apply: retry,
@@ -61,6 +65,8 @@ export async function preview(action: RunAction, ns: string, filter: RunFilter, 
     return { items: runs, next_page_token };
   };
   const { items, more } = await collect(MAX_AT_ONCE, read, MAX_PAGES);
+  signal.throwIfAborted();
+  onlyUndone = new Set(items.filter(({ code, detail }) => detail && !code).map(({ run }) => run));
   return {
     names: items.filter(({ code }) => !code).map(({ run }) => run),
     refused: items.flatMap(({ run, code, detail }) => (code ? [[run, detail ?? code] as const] : [])),
@@ -75,9 +81,10 @@ async function retry(path: RunPath): Promise<unknown> {
   if (!run.steps && run.state !== 'cancelled') return replay({ ns: path.ns, name: run.queue ?? '@http' }, run.id);
   const params = { path: { ns: path.ns, name: run.task_id } };
   const { overlap } = await call(api.GET('/v1/namespaces/{ns}/tasks/{name}', { params }));
+  const body: Schemas['RetryRequest'] = onlyUndone.has(run.id) ? { from: 'undo', version: 'latest' } : {};
   if (overlap === 'cancel_other' || overlap === 'buffer_one') {
     throw new Error(`With overlap ${overlap}, a retry may cancel another run. Retry it on its page.`);
   }
-  const started = await call(api.POST('/v1/namespaces/{ns}/runs/{id}/retry', { params: { path }, body: {} }));
+  const started = await call(api.POST('/v1/namespaces/{ns}/runs/{id}/retry', { params: { path }, body }));
   if (started.deduplicated) throw new Error(`Run ${started.run} holds its dedup key.`);
 }

@@ -13,6 +13,7 @@
   import { session } from '../../state/session.svelte';
   import Answer, { type Verb } from '../approvals/Answer.svelte';
   import Asked from '../approvals/Asked.svelte';
+  import { readApprovals } from '../approvals/list';
   import Log, { hasLog } from '../run/Log.svelte';
   import Retry from '../run/Retry.svelte';
   import { stateOf, toneOfStep, type Step } from './steps';
@@ -20,6 +21,7 @@
   let { path, run, step }: { path: RunPath; run: Schemas['RunView']; step: Step } = $props();
 
   const SHOWN_NEEDS = 12;
+  const SEARCHED_APPROVALS = 1000;
 
   const { name, id, hasItems } = $derived({ name: step.step, id: step.run, hasItems: !!step.items });
   const runPath = $derived(id ? { ns: path.ns, id } : undefined);
@@ -33,6 +35,12 @@
         )
       : undefined,
   );
+  // Only the list of approvals has the stale inputs, and the failure of a parent.
+  const mayWarn = $derived(!!step.awaits_signal && !!(run.retry_of || run.workflow || run.ending));
+  const task = $derived(run.task ?? undefined);
+  const approvals = new Live(async () => (mayWarn ? readApprovals(path.ns, SEARCHED_APPROVALS, task) : undefined));
+  const approval = $derived(approvals.value?.items.find((it) => it.run === path.id && it.step === name));
+  const question = $derived({ ...step, run: run.id, failure: approval?.failure, stale: approval?.stale });
   let dialog = $state<Verb | 'retry'>();
   const onclose = (): void => (dialog = undefined);
 </script>
@@ -40,6 +48,7 @@
 <Card title="Step {name}">
   {#snippet actions()}
     <Badge state={stateOf(step)} tone={toneOfStep(step)} />
+    {#if step.stale}<Badge state="stale" tone="warning" />{/if}
     {#if step.outcome_unknown}<Badge state="outcome_unknown" />{/if}
     {#if session.may('run') && step.awaits_signal}
       <button class="small danger" onclick={() => (dialog = 'Reject')}>Reject</button>
@@ -49,7 +58,7 @@
     {/if}
   {/snippet}
   {#if step.why}<p class="notice" data-tone={toneOfStep(step)}><Text value={explanation(step.why)} /></p>{/if}
-  <Asked question={step} />
+  <Asked {question} />
   <dl class="facts">
     <div>
       <dt>Started</dt>
@@ -85,16 +94,20 @@
       </div>{/if}
     {#if step.kept}<div>
         <dt>Result</dt>
-        <dd>kept from the retried run</dd>
+        <dd>kept from the retried run{step.stale ? ', and made from another input' : ''}</dd>
       </div>{/if}
-    {#if step.undo}
-      <div>
-        <dt>Undo</dt>
-        <dd>
-          <a href={step.undo.run ? route.to(['runs', step.undo.run]) : undefined}><Badge state={step.undo.state} /></a>
-        </dd>
-      </div>
-    {/if}
+    {#if step.work_id}<div>
+        <dt>Work id</dt>
+        <dd class="mono">{step.work_id}</dd>
+      </div>{/if}
+    {#each [['Undone first', step.undone_first], ['Undo', step.undo]] as const as [label, undo] (label)}
+      {#if undo}
+        <div>
+          <dt>{label}</dt>
+          <dd><a href={undo.run ? route.to(['runs', undo.run]) : undefined}><Badge state={undo.state} /></a></dd>
+        </div>
+      {/if}
+    {/each}
     {#if step.needs?.length}
       <div>
         <dt>Needs</dt>
@@ -136,5 +149,5 @@
 {#if dialog === 'retry'}
   <Retry {path} {run} step={name} {onclose} />
 {:else if dialog}
-  <Answer question={{ data: run.payload, ...step, run: run.id }} verb={dialog} {onclose} />
+  <Answer question={{ data: run.payload, ...question }} verb={dialog} {onclose} />
 {/if}

@@ -14,16 +14,16 @@
 
   let { path, run }: { path: RunPath; run: Schemas['RunView'] } = $props();
 
-  // The steps of a finished run no longer change, so they are read one last time.
-  const hasEnded = $derived(!!run.finished_at);
-  let last: { hasEnded: boolean; items: Schemas['StepView'][] } | undefined;
+  // The steps of a finished run are read again only after some of its work has been settled.
+  const ending = $derived(run.finished_at ? `${run.in_doubt} ${run.unsettled?.length}` : undefined);
+  let last: { ending?: string; items: Schemas['StepView'][] } | undefined;
   const data = new Live(async () => {
-    const wasEnded = hasEnded;
-    if (!last?.hasEnded) {
+    const current = ending;
+    if (!last?.ending || last.ending !== current) {
       const { items } = await collect(Infinity, (query) =>
         call(api.GET('/v1/namespaces/{ns}/runs/{id}/steps', { params: { path, query } })),
       );
-      last = { hasEnded: wasEnded, items };
+      last = { ending: current, items };
     }
     return last.items;
   }, 1500);
