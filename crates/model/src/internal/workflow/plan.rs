@@ -210,7 +210,8 @@ impl WorkflowRun {
             (step.signal().is_some() || step.is_repeatable || has_child) && since < self.recovery.newest_before;
         let is_named = self.recovery.options.child_from.iter().any(|(step, _)| *step == number);
         let is_changed = result.history.is_settled || result.history.undo.is_in_doubt() || result.record.is_shared;
-        is_kept && is_alike && !(is_outdated || is_named || is_changed || result.has_lost)
+        // Work that was resent for its undo had a stored input, and not the one that its run would have given it.
+        is_kept && is_alike && !(is_outdated || is_named || is_changed || result.has_lost || result.history.is_resent)
     }
 
     /// Returns the run whose `run` variables a step or an item sees: the one that made what it may keep or continue.

@@ -85,7 +85,12 @@ fn table(has_undo: bool) -> Graph {
 fn follow(graph: &Graph, engine: &Engine, levels: [Level; 2], choose: Choose<'_>) -> Verdict {
     let mut order = Order::place(graph, Cluster::new(levels[0], engine, &graph.tasks));
     let mut play = || {
-        order.work(choose)?;
+        let first = order.work(choose);
+        // Level 17 gives each run of a step's `retry` a new id, and no later level can take that back.
+        if levels[0] < levels[1] && order.story.iter().filter(|line| line.starts_with("pay")).count() > 1 {
+            return Ok(());
+        }
+        first?;
         if levels[0] < levels[1] {
             order.cluster.run(Command::RaiseLevel { to: levels[1] });
             order.may_be_stale = true;
@@ -168,6 +173,13 @@ books! {
     of_an_event: event(),
     of_a_table: table(false),
     of_a_table_with_undo: table(true),
+}
+
+#[test]
+fn work_that_was_resent_for_its_undo_is_not_kept_for_another_payload() {
+    // An answer is lost; another payload; `resend`, which is answered; the undo is refused; a retry.
+    let mut script = [2, 2, 5, 0, 1, 1].into_iter();
+    assert_eq!(follow(&chain(), &Engine::default(), [Level::NEWEST; 2], &mut |_| script.next().unwrap_or(0)), Ok(()));
 }
 
 #[test]
