@@ -82,7 +82,7 @@ test('runs are counted and filtered, and delayed jobs are rescheduled and cancel
   await page.getByLabel('Task', { exact: true }).fill('remind');
   await expect(states).toContainText('Failed 0');
   await link(page, 'order=<b>1</b>').first().click();
-  await expect(rows(card(page, 'Runs'))).toContainText([`Delayed${day} 03:02:01 UTC`, moved]);
+  await expect(rows(card(page, 'Runs'))).toContainText([`Delayed ${day} 03:02:01 UTC`, moved]);
   await expect(page.getByRole('button', { name: /all matches/ })).toHaveCount(0);
   await link(page, moved).click();
   await expect(card(page, 'Summary')).toContainText(`Due ${day}`);
