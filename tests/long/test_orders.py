@@ -139,10 +139,10 @@ class Order:
                     self.settle(work)
             view = self.send("GET", path)
             self.check(view)
-        anew = {"from": ["draft"]}
+        restart = {"from": ["draft"]}
         requests = [{}, {"from": "failed"}, {"from": "undo", "resend": True}, {"from": "undo"}, {"from": ["charge"]}]
-        requests += [{**more, "payload": self.new_payload()} for more in ({}, anew, anew)]
-        body = self.draw.choice(requests) if is_faulty else anew
+        requests += [{**more, "payload": self.new_payload()} for more in ({}, restart, restart)]
+        body = self.draw.choice(requests) if is_faulty else restart
         if body.get("from") == "undo" and not view.get("unsettled"):
             return None
         answer = self.send("POST", f"{path}/retry", body, tolerated=[400, 409] if is_faulty else [])

@@ -266,7 +266,7 @@ impl Apply<'_> {
             let workers = schema::run_blob(&self.read(), run.id, RunBlob::Workers)?.map(|names| names.names());
             return Ok(check_quota(self, remaining, 0).map(|()| workers));
         };
-        // A retry of the failed parts is for the same workers, whoever is there now.
+        // A retry of the failed parts uses the original list of workers, not the current one.
         let keeps_made = run.details.parts.as_ref().is_some_and(|records| records.keeps_made);
         let earlier = if keeps_made { Vec::from_iter(self.earlier_parts(run)?.into_keys()) } else { Vec::new() };
         let workers = if earlier.is_empty() { self.broadcast_workers(&task.namespace, spec)? } else { Ok(earlier) };

@@ -16,7 +16,7 @@ pub struct Graph {
     pub effects: Vec<(&'static str, bool)>,
 }
 
-/// Picks one of so many options. The first is no fault and no action.
+/// Returns an index below the given number of options. Index 0 means no fault and no action.
 pub type Choose<'c> = &'c mut dyn FnMut(usize) -> usize;
 
 pub struct Order<'o> {
