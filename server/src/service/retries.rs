@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use campanile_model::api::{
-    PlannedStep, RetryFrom, RetryPlan, RetryRequest, RetryVersion, RunView, SettleRequest, Triggered,
+    PlannedStep, RetryFrom, RetryPlan, RetryRequest, RetryVersion, RunView, SettleRequest, Triggered, Warning,
 };
 use campanile_model::{
     Code, Command, Idempotency, Json, Phase, Plan, Reply, RetryRun, RetrySteps, Rule, Run, RunContext, RunId,
@@ -16,7 +16,7 @@ use super::tasks::{check_payload, triggered};
 use super::workers::check_count;
 use super::workflows::{check_output, command};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
-use crate::workflows::retry_plan::{describe, plan_steps, planned_step};
+use crate::workflows::retry_plan::{describe, finally_in_doubt, plan_steps, planned_step};
 
 /// How long the response to a retry waits until the results that it keeps are counted.
 const KEEPING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,7 +34,8 @@ impl Service {
         self.authorize(&op::RETRY_RUN, by, Some(&namespace)).await?;
         check_request(&request)?;
         let (mut run, mut plan) = (self.view().run(id)?, RetryPlan::default());
-        if self.view().level().has(Rule::WorkRecords) && run.as_ref().is_none_or(Run::is_workflow) {
+        let has_pieces = |run: &Run| run.is_workflow() || run.shards().is_some();
+        if self.view().level().has(Rule::WorkRecords) && run.as_ref().is_none_or(has_pieces) {
             self.barrier(Consistency::Linearizable).await?;
             run = find_run(&self.view(), &namespace, id).ok().map(|(run, _)| run);
             if let Some(run) = run.clone()
@@ -189,19 +190,26 @@ fn retry_command(
     Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency, options: None }))
 }
 
-/// Returns whether the plan of a workflow's retry may have a refusal or a warning. A run that has a retry is left to
+/// Returns whether the plan of a retry may have a refusal or a warning. A run that has a retry is left to
 /// `apply`, because the request may be a repeat.
 fn needs_plan(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<bool> {
     let is_open = run.details.retried_as.is_none() && request.from != Some(RetryFrom::Undo);
     let Some(state) = view.chains().workflow(run.id)?.filter(|it| it.phase == Phase::Done && is_open) else {
-        return Ok(false);
+        return Ok(repeats_parts(run, request));
     };
     let is_changed = request.payload.is_some() || view.task(run.task)?.is_some_and(|task| task.version != run.version);
     Ok(is_changed
         || !state.has_records()
         || state.recovery.in_doubt > 0
         || state.recovery.is_stopped
-        || !request.keep.is_empty())
+        || !request.keep.is_empty()
+        || !finally_in_doubt(view, &state)?.is_empty())
+}
+
+/// Returns whether a retry runs all parts of a fan-out, although its caller may only want those that failed.
+fn repeats_parts(run: &Run, request: &RetryRequest) -> bool {
+    let has_failed = run.state.is_finished() && run.state != RunState::Succeeded;
+    run.shards().is_some() && has_failed && request.from.is_none() && !request.force
 }
 
 fn plan_of(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<RetryPlan> {
@@ -217,6 +225,13 @@ fn plan_of(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<Retr
         Some(source) => return Ok(plan_steps(view, &source, (version, payload), &retry)?),
         None => plan_job(view, (run, task.display_name()), (task.version, payload.as_ref()), request)?,
     };
+    if repeats_parts(run, request)
+        && let made @ 1.. = view.chains().parts(run.id)?.into_iter().filter(|(_, part)| part.is_made).count()
+    {
+        let message =
+            format!("every part runs again, including the {made} that succeeded; a retry from `failed` keeps those");
+        plan.warnings.push(Warning::new("parts_repeated", message));
+    }
     Ok(plan)
 }
 

@@ -43,6 +43,11 @@ pub fn plan_steps(
             planner.stale,
         ),
         ("results_dropped", "the results of these steps are dropped, and will never be undone", dropped),
+        (
+            "finally_repeated",
+            "these `finally` steps may have had their effect, and run again under new ids",
+            finally_in_doubt(view, source)?,
+        ),
     ];
     for (code, text, mut names) in warnings.into_iter().filter(|(.., names)| !names.is_empty()) {
         names.dedup();
@@ -54,6 +59,18 @@ pub fn plan_steps(
         planner.plan.warnings.push(Warning::new(code, format!("{text}: {}{more}", names.join(", "))));
     }
     Ok(planner.plan)
+}
+
+/// Returns the names of the `finally` steps whose answer was lost. Each retry runs them as new work, like those that
+/// succeeded: under the old id, a receiver would drop the `unlock` that follows the retry's `lock`.
+pub fn finally_in_doubt(view: &View, run: &WorkflowRun) -> StoreResult<Vec<String>> {
+    let mut names = Vec::new();
+    for number in run.graph.steps..run.graph.all_steps {
+        if view.step_row(run.id, StepKey::whole(number))?.is_unknown {
+            names.push(view.compiled_step(run, number)?.name);
+        }
+    }
+    Ok(names)
 }
 
 pub fn planned_step(step: String, action: &str, why: impl Into<String>) -> PlannedStep {
