@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ._encode import encode_json
 from ._log_buffer import LogBuffer
@@ -69,7 +69,7 @@ class Attempt:
         """When the handler ended."""
         self.is_reporting = False
         """A request with its completion is in flight."""
-        self.task: asyncio.Task[Completion] | None = None
+        self.task: asyncio.Task[Any] | None = None
         self.thread: int | None = None
         """The thread that runs the handler."""
         self.is_confirmed = True

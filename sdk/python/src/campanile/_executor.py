@@ -8,15 +8,17 @@ import inspect
 import os
 import threading
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from typing import Any
 
 from ._attempt import Attempt, Completion
 from ._call import adopt_trace
 from ._completion import DECLINE, error_completion, leaves, output_completion
-from ._handlers import Handler
+from ._handlers import Handler, Handlers
 from ._job import Cancelled, Job, Release
 from ._log import log
 from ._log_handler import current_job
@@ -28,10 +30,12 @@ class Executor:
         self,
         loop: asyncio.AbstractEventLoop,
         pool: ThreadPool | GreenletPool,
+        handlers: Handlers,
         on_exit: Callable[[Attempt, Completion], None],
     ) -> None:
         self._loop = loop
         self._pool = pool
+        self._handlers = handlers
         self._on_exit = on_exit
 
     def start(self, work: list[tuple[Attempt, Handler]]) -> None:
@@ -71,7 +75,7 @@ class Executor:
         try:
             adopt_trace(job.traceparent, job.tracestate)
             current_job.set(job)
-            output = handler(job)
+            output = self._call_in_middleware(attempt, job, handler) if self._handlers.middleware else handler(job)
             if output is not None and inspect.isawaitable(output):
                 # A plain decorator has wrapped an async function.
                 attempt.thread = None
@@ -82,6 +86,27 @@ class Executor:
         except BaseException as error:
             completion = _failed(attempt, job, error)
         self._on_exit(attempt, completion)
+
+    def _call_in_middleware(self, attempt: Attempt, job: Job, handler: Handler) -> Any:
+        with self._handlers.around(job):
+            output = handler(job)
+            # The middleware must end on the thread and in the context where it began.
+            return self._wait_for(attempt, output) if inspect.isawaitable(output) else output
+
+    def _wait_for(self, attempt: Attempt, awaitable: Awaitable[Any]) -> Any:
+        ended: Future[Any] = Future()
+
+        async def run() -> None:
+            try:
+                ended.set_result(await awaitable)
+            except BaseException as error:
+                ended.set_exception(error)
+
+        def start() -> None:
+            attempt.task, attempt.thread = self._loop.create_task(run()), threading.get_ident()
+
+        self._loop.call_soon_threadsafe(start)
+        return ended.result()
 
     def _create_tasks(self, work: list[tuple[Attempt, Job, Handler]]) -> None:
         for attempt, job, handler in work:
@@ -103,7 +128,11 @@ class Executor:
         try:
             adopt_trace(job.traceparent, job.tracestate)
             current_job.set(job)
-            output = await handler(job)
+            if self._handlers.middleware:
+                with self._handlers.around(job):
+                    output = await handler(job)
+            else:
+                output = await handler(job)
             _exit_if_forked(attempt, None)
             return output_completion(output)
         except KeyboardInterrupt:

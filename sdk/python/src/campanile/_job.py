@@ -7,7 +7,7 @@ import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from datetime import datetime
-from typing import Any
+from typing import Any, cast
 
 from ._attempt import Attempt
 from ._encode import encode_json
@@ -21,6 +21,10 @@ LONGEST_DELAY = 7 * 24 * 3600
 
 class PermanentError(Exception):
     """Fails the run without a retry."""
+
+
+class UnreadablePayload(PermanentError):
+    """The payload does not fit the task's type, and its function has not started. Another worker may read it."""
 
 
 class RetryLater(Exception):
@@ -75,6 +79,16 @@ class Job:
 
     def __repr__(self) -> str:
         return f"<Job {self.run_id} of {self.task}, attempt {self.attempt}>"
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """The labels that the job was enqueued with."""
+        return dict(cast(Any, self._attempt.run).get("labels", {}))
+
+    @property
+    def is_last_attempt(self) -> bool:
+        """Whether a failure of this attempt ends the run."""
+        return bool(self._attempt.run.get("last_attempt"))
 
     @property
     def scheduled_time(self) -> datetime:

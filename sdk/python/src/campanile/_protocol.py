@@ -67,13 +67,16 @@ class Protocol:
         pool: ThreadPool | GreenletPool,
         handlers: Handlers,
         hung: HungHandlers,
+        turns: Iterator[list[str]],
     ) -> None:
         self._sender = sender
         self._claim = claim
+        self._turns = turns
+        claim["queues"] = next(turns)
         self._concurrency = claim["max"]
         self._control = control
         self._loop = asyncio.get_running_loop()
-        self._executor = Executor(handler_loop, pool, self._post_exit)
+        self._executor = Executor(handler_loop, pool, handlers, self._post_exit)
         self._handlers = handlers
         self._hung = hung
         self._logs = LogSender(sender.settings, claim["worker"], self._announce_completions)
@@ -257,7 +260,7 @@ class Protocol:
         if len(claimed["runs"]) >= free:
             self._full_claims = full_claims + 1
         # After an error the id stays, so that the repeated claim gets the same runs.
-        self._claim_id = random_key()
+        self._claim_id, self._claim["queues"] = random_key(), next(self._turns)
 
         for refused in claimed.get("refused", ()):
             if refused["queue"] not in (self._refused or ()):

@@ -1,6 +1,7 @@
 """The worker: its options, its handlers, and how it starts and stops. `_protocol` talks to the cluster."""
 
 import asyncio
+import inspect
 import logging
 import math
 import os
@@ -17,7 +18,7 @@ from typing import TypeVar
 
 from typing_extensions import Unpack
 
-from ._handlers import Handler, Handlers, Key
+from ._handlers import Handler, Handlers, JobMiddleware, Key
 from ._hung import HungHandlers
 from ._log import log
 from ._protocol import IDLE_TICK, Control, Protocol
@@ -26,9 +27,11 @@ from ._settings import ClientOptions, Endpoints, Settings
 from ._signals import handling_signals
 from ._threads import GreenletPool, ThreadPool, handler_pool, start_system_thread, uses_gevent
 from ._times import Seconds, duration, seconds
+from ._turns import check_weights, turns
 from .types import ClaimRequest
 
 H = TypeVar("H", bound=Handler)
+M = TypeVar("M", bound=JobMiddleware)
 
 _QUEUE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/-]*")
 
@@ -36,6 +39,7 @@ _QUEUE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/-]*")
 class Worker:
     """Claims runs from `queues`, and passes up to `concurrency` of them at a time to its handlers.
 
+    It prefers earlier queues. With `weights`, the queues take turns; one that is not named has the weight 1.
     `lease` is how many seconds the worker keeps a run without a successful heartbeat. `drain_timeout` is how many
     seconds handlers have after SIGTERM before they are cancelled; by default they finish. A handler that still runs
     `hung_after` seconds after its attempt has ended is logged, and loses its slot. `name` must be unique among running
@@ -47,6 +51,7 @@ class Worker:
         endpoints: Endpoints = None,
         *,
         queues: Sequence[str],
+        weights: Mapping[str, int] | None = None,
         lease: Seconds = 30,
         concurrency: int = 1,
         drain_timeout: Seconds | None = None,
@@ -68,6 +73,9 @@ class Worker:
             raise ValueError(f"name must be 1 to 100 bytes of printable text, got {name!r}")
         if not seconds(hung_after) > 0:
             raise ValueError(f"hung_after must be a positive number of seconds, got {hung_after}")
+        if weights is not None:
+            check_weights(list(queues), weights)
+        self._weights = weights
         self._hung_after = seconds(hung_after)
         self._drain_timeout = _checked_timeout(drain_timeout)
         self._settings = Settings(endpoints, options)
@@ -98,6 +106,18 @@ class Worker:
     def default(self, handler: H) -> H:
         """Registers the handler of the runs that have no other."""
         return self._decorator(Key("default"))(handler)
+
+    def around_job(self, middleware: M) -> M:
+        """Adds middleware: a function of the job that yields once, or returns a context manager.
+
+        The first is outermost. It runs on the handler's thread and in its context, and cannot suppress an error.
+        """
+        if not callable(middleware) or any(
+            test(middleware) for test in (inspect.iscoroutinefunction, inspect.isasyncgenfunction)
+        ):
+            raise TypeError(f"middleware must be a plain function, also around async handlers, got {middleware!r}")
+        self._handlers.middleware.append(middleware)
+        return middleware
 
     def run(self) -> None:
         """Works until a drain is complete. SIGTERM and SIGINT start one, and a second SIGINT stops at once."""
@@ -186,7 +206,8 @@ class Worker:
         hung = HungHandlers(claim["max"], self._hung_after)
 
         async def serve() -> None:
-            await Protocol(AsyncSender(self._settings), claim, control, handler_loop, pool, self._handlers, hung).run()
+            sender, order = AsyncSender(self._settings), turns(claim["queues"], self._weights)
+            await Protocol(sender, claim, control, handler_loop, pool, self._handlers, hung, order).run()
 
         def main() -> None:
             try:
