@@ -148,6 +148,7 @@ SOURCES: dict[str, Callable[[], Path]] = {
     "mosquitto": lambda: conda_forge("mosquitto=2.0"),
     "mosquitto_passwd": lambda: conda_forge("mosquitto=2.0"),
     "nats-server": lambda: debian("nats-server"),
+    "postgres": lambda: conda_forge("postgresql=17"),
     "prometheus": lambda: debian("prometheus"),
     "prometheus-alertmanager": lambda: install("prometheus-alertmanager", unpack_alertmanager),
     "promtool": lambda: debian("prometheus"),

@@ -1,0 +1,99 @@
+"""Runs a Django task as a Campanile task's function, and sends Django's signals around it."""
+
+import inspect
+import traceback
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from asgiref.sync import iscoroutinefunction, sync_to_async
+from django.utils import timezone
+
+from .._completion import leaves
+from .._job import Cancelled, Job, PermanentError, Release, encode_value
+from ._api import Task, TaskContext, TaskResultStatus, normalize_json, signals
+from ._results import UNKNOWN_WORKER, RunError, class_path, new_result, read_time, update
+
+
+def handler(task: Task, sender: type) -> Callable[..., Any]:
+    # A decorator may supply some of the wrapped function's arguments.
+    signature = inspect.signature(task.func, follow_wrapped=False)
+
+    @dataclass
+    class Arguments:
+        """The payload's type. It is checked at an enqueue, and again by the worker, whose code may differ."""
+
+        args: list[Any]
+        kwargs: dict[str, Any]
+
+        def __post_init__(self) -> None:
+            signature.bind(*[None] * task.takes_context, *self.args, **self.kwargs)
+
+    def run(arguments: Arguments, job: Job) -> Any:
+        attempt = _Attempt(task, sender, job, arguments.args, arguments.kwargs)
+        try:
+            attempt.start()
+            return attempt.succeed(attempt.call())
+        except (Exception, SystemExit) as error:
+            attempt.fail(error)
+            raise
+
+    async def run_async(arguments: Arguments, job: Job) -> Any:
+        # The receivers of the signals may use the ORM.
+        attempt = _Attempt(task, sender, job, arguments.args, arguments.kwargs)
+        try:
+            await sync_to_async(attempt.start)()
+            return await sync_to_async(attempt.succeed)(await attempt.call())
+        except (Exception, SystemExit) as error:
+            await sync_to_async(attempt.fail)(error)
+            raise
+
+    return run_async if iscoroutinefunction(task.func) else run
+
+
+class _Attempt:
+    def __init__(self, task: Task, sender: type, job: Job, args: list[Any], kwargs: dict[str, Any]) -> None:
+        self._sender = sender
+        self._job = job
+        now = timezone.now()
+        self._result = new_result(
+            task,
+            job.run_id,
+            args,
+            kwargs,
+            status=TaskResultStatus.RUNNING,
+            enqueued_at=read_time(job.scheduled_at),
+            started_at=now,
+            last_attempted_at=now,
+            worker_ids=[UNKNOWN_WORKER] * job.attempt,
+        )
+
+    def start(self) -> None:
+        signals.task_started.send(self._sender, task_result=self._result)
+
+    def call(self) -> Any:
+        result = self._result
+        context = [TaskContext(task_result=result)] if result.task.takes_context else []
+        return result.task.func(*context, *result.args, **result.kwargs)
+
+    def succeed(self, returned: Any) -> Any:
+        try:
+            output = normalize_json(returned)
+            encode_value("it", output)
+        except (TypeError, ValueError, RecursionError) as error:
+            # The work is done, and a retry would repeat it.
+            raise PermanentError(f"the return value cannot be stored: {error}") from None
+        self._finish(status=TaskResultStatus.SUCCESSFUL, _return_value=output)
+        return output
+
+    def fail(self, error: BaseException) -> None:
+        failures = [leaf for leaf in leaves(error) if not isinstance(leaf, Release | Cancelled)]
+        if any(self._job.is_last_attempt or isinstance(failure, PermanentError) for failure in failures):
+            stack = "".join(traceback.format_exception(error))
+            errors = [RunError(exception_class_path=class_path(type(error)), traceback=stack)]
+            self._finish(status=TaskResultStatus.FAILED, errors=errors)
+
+    def _finish(self, **fields: Any) -> None:
+        update(self._result, finished_at=timezone.now(), **fields)
+        # A receiver's error must not change the outcome. Django logs it.
+        signals.task_finished.send_robust(self._sender, task_result=self._result)

@@ -1,0 +1,99 @@
+"""A run as Django's `TaskResult`. Nothing that a run names is ever imported."""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Any
+
+from django.conf import settings
+from django.utils import timezone
+
+from .._waiting import ENDED
+from ..types import RunView
+from ._api import Task, TaskError, TaskResult, TaskResultStatus
+
+UNKNOWN_WORKER = "unknown"
+"""Django counts attempts by their workers, and the cluster keeps only the last one's name."""
+
+_STATUSES = {
+    **dict.fromkeys(ENDED, TaskResultStatus.FAILED),
+    "succeeded": TaskResultStatus.SUCCESSFUL,
+    "running": TaskResultStatus.RUNNING,
+}
+
+
+class RunError(TaskError):
+    @property
+    def exception_class(self) -> type[BaseException]:
+        """`Exception`, unless this process has loaded the class. Django's own property would import it."""
+        classes = [BaseException]
+        for kind in classes:
+            if class_path(kind) == self.exception_class_path:
+                return kind
+            classes.extend(type.__subclasses__(kind))
+        return Exception
+
+
+def class_path(kind: type) -> str:
+    return f"{kind.__module__}.{kind.__qualname__}"
+
+
+def new_result(task: Task, id: str, args: Sequence[Any], kwargs: Mapping[str, Any], **fields: Any) -> TaskResult:
+    times = dict.fromkeys(("enqueued_at", "started_at", "last_attempted_at", "finished_at"))
+    fields = {"status": TaskResultStatus.READY, "errors": [], "worker_ids": [], **times, **fields}
+    return TaskResult(task=task, id=id, args=args, kwargs=kwargs, backend=task.backend, **fields)
+
+
+def update(result: TaskResult, **fields: Any) -> None:
+    """A result is frozen, and Django's own backends change it like this."""
+    for name, value in fields.items():
+        object.__setattr__(result, name, value)
+
+
+def read_time(timestamp: str | None) -> datetime | None:
+    if timestamp is None:
+        return None
+    time = datetime.fromisoformat(timestamp.replace("Z", "+00:00"))
+    return time if settings.USE_TZ else timezone.make_naive(time, timezone.get_default_timezone())
+
+
+def read_result(task: Task, run: RunView) -> TaskResult:
+    status = _STATUSES.get(run["state"], TaskResultStatus.READY)
+    run_after = read_time(run["due_at"]) if run.get("delayed") else None
+    # Any client may have enqueued any payload.
+    payload = given if isinstance(given := run.get("payload"), dict) else {}
+    workers = [UNKNOWN_WORKER] * run["attempt"]
+    if workers and (worker := run.get("worker")):
+        workers[-1] = worker
+    result = new_result(
+        replace(task, priority=run.get("priority") or 0, run_after=run_after),
+        run["id"],
+        payload.get("args", []),
+        payload.get("kwargs", {}),
+        status=status,
+        enqueued_at=read_time(run["fired_at"]),
+        finished_at=read_time(run.get("finished_at")),
+        errors=_read_errors(run),
+        worker_ids=workers,
+    )
+    update(result, _return_value=run.get("output"))
+    return result
+
+
+def _read_errors(run: RunView) -> list[RunError]:
+    messages = [one.get("error") or one["result"] for one in run["attempts"] if one["result"] != "succeeded"]
+    if run["state"] in ("cancelled", "missed") or (run["state"] in ("failed", "timed_out") and not messages):
+        messages.append(run.get("error") or f"the run ended as {run['state']}")
+    return [_read_error(message, run.get("stack") or "") for message in messages]
+
+
+def _read_error(message: str, stack: str) -> RunError:
+    """A message has at most the class's own name. The stack has its module too, but is only the latest failure's."""
+    start = re.escape(message.partition("\n")[0][:200])
+    lines = re.findall(rf"^(?:[\w.<>]+(?:\.|: ))?{start}", stack, re.MULTILINE)
+    named = re.match(r"([\w.<>]*[A-Z]\w*)(:|$)", lines[-1] if lines else message)
+    path = named[1] if named else "Exception"
+    return RunError(
+        exception_class_path=path if "." in path else f"builtins.{path}", traceback=stack if lines else message
+    )

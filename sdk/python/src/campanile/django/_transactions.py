@@ -1,0 +1,63 @@
+"""Enqueuing inside a database transaction."""
+
+from collections.abc import Iterator
+from typing import Any, TypeVar, overload
+
+from django.db import connections, transaction
+from typing_extensions import Unpack
+
+from .. import EnqueueCall
+from .._log import log
+from .._task import EnqueueOptions, Task
+
+P = TypeVar("P")
+
+_DJANGO_FORM = "transaction.on_commit(partial(task.enqueue, …))"
+_warned: set[str] = set()
+
+
+class CommitOptions(EnqueueOptions, total=False):
+    """The options of `Task.enqueue`, and those of `transaction.on_commit`."""
+
+    using: str | None
+    robust: bool
+
+
+@overload
+def enqueue_on_commit(task: Task[None, Any], /, **options: Unpack[CommitOptions]) -> None: ...
+@overload
+def enqueue_on_commit(task: Task[P, Any], payload: P, /, **options: Unpack[CommitOptions]) -> None: ...
+def enqueue_on_commit(
+    task: Task[Any, Any], payload: Any = None, /, *, using: str | None = None, robust: bool = False, **options: Any
+) -> None:
+    """Checks and copies the payload now, and enqueues it once the transaction has committed, or at once without one."""
+    if not isinstance(task, Task):
+        raise TypeError(f"enqueue_on_commit takes a task of @app.task(). For Django's @task, use {_DJANGO_FORM}")
+    send = task.prepare(payload, **options)
+
+    def enqueue() -> None:
+        try:
+            send()
+        except Exception:
+            log.error("a transaction has committed, but enqueuing its job of the task %r failed", task.name)
+            raise
+
+    transaction.on_commit(enqueue, using=using, robust=robust)
+
+
+def warn_in_transaction(call: EnqueueCall) -> Iterator[None]:
+    if call.task not in _warned and _is_in_transaction():
+        _warned.add(call.task)
+        log.warning(
+            "the task %r is enqueued inside atomic(): its job may start before the commit, and runs after a rollback. "
+            "Use campanile.django.enqueue_on_commit(task, payload) or, for Django's @task, %s",
+            call.task,
+            _DJANGO_FORM,
+        )
+    yield
+
+
+def _is_in_transaction() -> bool:
+    """The blocks that Django's `TestCase` puts around each test do not count."""
+    blocks = (block for connection in connections.all(initialized_only=True) for block in connection.atomic_blocks)
+    return any(not getattr(block, "_from_testcase", False) for block in blocks)

@@ -1,0 +1,120 @@
+"""A backend for Django's tasks API.
+
+Each function becomes a task of the project's app when it is decorated. A payload holds only arguments, as JSON, and
+never decides which code runs.
+"""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.utils import timezone
+
+from .._errors import ApiError
+from ._api import BaseTaskBackend, InvalidTask, Task, TaskResult, TaskResultDoesNotExist, normalize_json, signals
+from ._app import app, import_views
+from ._handler import handler
+from ._results import new_result, read_result
+
+__all__ = ["CampanileBackend"]
+
+_declared: dict[str, Task] = {}
+"""By name and by former name. Django makes a backend for each thread, so they share this."""
+
+
+class CampanileBackend(BaseTaskBackend):
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+    supports_priority = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        self._setting = f'TASKS["{alias}"]["OPTIONS"]'
+        if unknown := self.options.keys() - {"DEFAULTS", "TASKS"}:
+            raise ImproperlyConfigured(
+                f"{self._setting} has no key {min(unknown)!r}. Its keys are DEFAULTS and TASKS, "
+                "and the setting CAMPANILE has the connection's"
+            )
+
+    def validate_task(self, task: Task) -> None:
+        """Django calls this for each `@task`, and for each copy that `using` makes."""
+        super().validate_task(task)
+        name = task.module_path
+        declared = _declared.get(name)
+        if declared is None:
+            self._declare(task)
+        elif declared.func is not task.func or declared.takes_context != task.takes_context:
+            raise InvalidTask(f"two tasks have the name {name!r}: give each its own function and name")
+        elif declared.queue_name != task.queue_name:
+            raise InvalidTask(
+                f"all jobs of {name!r} go to its queue {declared.queue_name!r}. "
+                f"Declare another function with @task(queue_name={task.queue_name!r})"
+            )
+
+    def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
+        self.validate_task(task)
+        name, at = task.module_path, task.run_after
+        if at is not None and timezone.is_naive(at):
+            at = timezone.make_aware(at, timezone.get_default_timezone())
+        priority = None if task.priority == _declared[name].priority else int(task.priority)
+        payload = normalize_json({"args": args, "kwargs": kwargs})
+        try:
+            run = app.tasks[name].enqueue(payload, at=at, priority=priority)
+        except ApiError as error:
+            if error.code != "task_not_found":
+                raise
+            raise InvalidTask(
+                f"the cluster has no task {name!r}. Declare it for the backend {self.alias!r} in an installed app's "
+                'tasks.py or a module of CAMPANILE["IMPORTS"], and run `manage.py campanile sync`'
+            ) from error
+        result = new_result(task, run.id, args, kwargs, enqueued_at=timezone.now())
+        # The job is stored, so a receiver's error must not look like a failed enqueue. Django logs it.
+        signals.task_enqueued.send_robust(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> TaskResult:
+        if not re.fullmatch(r"r[0-9]{1,19}", str(result_id)):
+            raise TaskResultDoesNotExist(f"{result_id!r} is not the id of a run")
+        try:
+            run = app.client.get_run(result_id)
+        except ApiError as error:
+            if error.code != "run_not_found":
+                raise
+            raise TaskResultDoesNotExist(error.detail) from error
+        task = _declared.get(run.get("task") or "")
+        if task is None:
+            raise TaskResultDoesNotExist(f"the run {result_id} is not of one of this project's Django tasks")
+        return read_result(task, run)
+
+    def check(self, **kwargs: Any) -> Iterator[checks.CheckMessage]:
+        import_views()
+        for name in self.options.get("TASKS", {}):
+            if name not in app.tasks or name not in _declared:
+                yield checks.Error(
+                    f'{self._setting}["TASKS"] names {name!r}, which is not a Django task of this backend',
+                    hint='Correct the name, or add its module to CAMPANILE["IMPORTS"].',
+                    id="campanile.E001",
+                )
+
+    def _declare(self, task: Task) -> None:
+        name = task.module_path
+        if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,199}", name):
+            raise InvalidTask(
+                f"{name!r} cannot name a task: use a function in an importable module, "
+                "whose path starts with a letter and has at most 200 ASCII characters"
+            )
+        try:
+            options = {**self.options.get("DEFAULTS", {}), **self.options.get("TASKS", {}).get(name, {})}
+            if fixed := options.keys() & {"name", "queue", "target", "priority"}:
+                raise ValueError(f"{min(fixed)!r} comes from the function and its @task")
+            if task.queue_name != "default":
+                options["queue"] = task.queue_name
+            # A schedule fires with the task's own payload.
+            options["payload"] = {"args": [], "kwargs": {}, **options.get("payload", {})}
+            app.task(name, priority=int(task.priority), **options)(handler(task, type(self)))
+        except (TypeError, ValueError) as error:
+            raise ImproperlyConfigured(f"{self._setting}, for the task {name!r}: {error}") from error
+        _declared.update(dict.fromkeys([name, *options.get("former_names", ())], task))

@@ -1,0 +1,9 @@
+"""The project of test_django.py, which adds the guides' examples to a copy of it."""
+
+import os
+
+from django.core.management import execute_from_command_line
+
+if __name__ == "__main__":
+    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "settings")
+    execute_from_command_line()

@@ -1,0 +1,33 @@
+import json
+import os
+
+import django
+
+given = json.loads(os.environ["SHOP"])
+
+SECRET_KEY = "only for tests"
+ALLOWED_HOSTS = ["*"]
+ROOT_URLCONF = "shop.urls"
+DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
+INSTALLED_APPS = ["shop", "campanile.django", *["django_tasks"] * (django.VERSION < (6,))]
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": "postgres",
+        "USER": "postgres",
+        "CONN_MAX_AGE": None,
+        "CONN_HEALTH_CHECKS": True,
+        **given["database"],
+    }
+}
+CAMPANILE = {"NAME": "shop", **given["campanile"]}
+TASKS = {
+    "default": {
+        "BACKEND": "campanile.django.backend.CampanileBackend",
+        "QUEUES": ["default", "mail"],
+        "OPTIONS": {
+            "DEFAULTS": {"retry": {"max_attempts": 2, "initial": "10ms"}},
+            "TASKS": {"shop.tasks.clean_up": {"cron": "0 3 * * *"}},
+        },
+    }
+}

@@ -1,0 +1,67 @@
+import threading
+
+from asgiref.sync import sync_to_async
+from django import VERSION
+from django.db import connection
+from django.dispatch import receiver
+
+from campanile.django import app
+
+from .models import Order, Signal
+
+if VERSION < (6,):
+    from django_tasks import signals, task
+else:
+    from django.tasks import signals, task
+
+pair = threading.Barrier(2, timeout=60)
+
+
+def create_order():
+    """Returns the id of its connection."""
+    Order.objects.create(email="job")
+    return connection.connection.info.backend_pid
+
+
+async def create_order_async():
+    await Order.objects.acount()
+    return await sync_to_async(create_order)()
+
+
+app.task("plain")(create_order)
+app.task("async")(create_order_async)
+app.task("wrapped")(lambda: create_order_async())
+
+
+@app.task()
+async def meet():
+    return await sync_to_async(pair.wait)()
+
+
+@app.task()
+def echo(values: list[str]):
+    return values
+
+
+@task(priority=5)
+def clean_up():
+    return "clean"
+
+
+@task(takes_context=True)
+async def flaky(context):
+    if context.attempt == 1:
+        raise ValueError("not yet")
+    return [context.attempt, context.task_result.id, await Order.objects.filter(pk=0).acount()]
+
+
+@task
+def find_order(order):
+    return Order.objects.get(pk=order)
+
+
+@receiver([signals.task_enqueued, signals.task_started, signals.task_finished])
+def record(task_result, **_):
+    Signal.objects.create(run=task_result.id, status=task_result.status)
+    if task_result.args == ["Trouble"] and task_result.status != "RUNNING":
+        raise RuntimeError("a broken receiver")

@@ -1,0 +1,294 @@
+"""A real Django project, under gunicorn and on PostgreSQL."""
+
+import http.client
+import json
+import re
+import shutil
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, closing, contextmanager
+from datetime import datetime, timedelta, timezone
+from urllib.parse import urlencode
+
+import django
+import pytest
+
+from campanile import Client
+from harness import DEADLINE_SECONDS, HOST, ROOT, environment, unique, wait_for
+from postgres import Postgres
+from sdk_support import SDK, shared_node
+
+pytestmark = pytest.mark.requires("postgres")
+
+
+def example(page, text):
+    blocks = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guide" / page).read_text(), re.DOTALL)
+    [code] = [block for block in blocks if text in block]
+    return code.replace("django.tasks", "django_tasks") if django.VERSION < (6,) else code
+
+
+class Project:
+    def __init__(self, directory, stack):
+        self.directory = shutil.copytree(SDK / "tests/django_project", directory / "project")
+        with open(self.directory / "shop/tasks.py", "a") as file:
+            file.write(example("django.md", "def send_receipt") + example("django.md", "def greet"))
+        with open(self.directory / "shop/models.py", "a") as file:
+            file.write(example("outbox.md", "class Outbox"))
+        self.database = Postgres()
+        stack.callback(self.database.remove)
+        self.database.start()
+        node = shared_node()
+        options = {"endpoints": f"http://{HOST}:{node.port}", "namespace": unique(), "token": node.token}
+        self.client = stack.enter_context(Client(**options))
+        self.client.create_namespace(options["namespace"], {})
+        given = {
+            "database": {"HOST": HOST, "PORT": self.database.port},
+            "campanile": {name.upper(): value for name, value in options.items()},
+        }
+        self.variables = environment() | {
+            "PYTHONPATH": str(SDK / "src"),
+            "SHOP": json.dumps(given),
+            "HOME": str(directory),
+        }
+        self.manage("migrate", "--run-syncdb")
+        self.manage("campanile", "sync")
+        stack.callback(self.client.pause_task, "relay")
+        stack.enter_context(self.running("manage.py", "campanile", "worker", "--concurrency=2"))
+        with socket.create_server((HOST, 0)) as listener:
+            self.port, descriptor = listener.getsockname()[1], listener.fileno()
+            command = ["-m", "gunicorn", "--preload", "--timeout=0", f"--bind=fd://{descriptor}"]
+            command += ["--env=DJANGO_SETTINGS_MODULE=settings", "django.core.wsgi:get_wsgi_application()"]
+            stack.enter_context(self.running(*command, pass_fds=[descriptor]))
+
+    @contextmanager
+    def running(self, *arguments, **options):
+        options = {"cwd": self.directory, "env": self.variables, **options}
+        with subprocess.Popen([sys.executable, *arguments], **options) as process:
+            try:
+                yield process
+            finally:
+                process.terminate()
+                try:
+                    process.wait(DEADLINE_SECONDS)
+                finally:
+                    process.kill()
+
+    def manage(self, *arguments, succeeds=True):
+        with self.running("manage.py", *arguments, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+            printed = process.communicate(timeout=DEADLINE_SECONDS)[0].decode()
+        assert (process.returncode == 0) == succeeds, printed
+        return printed
+
+    def settings(self, change):
+        """Returns the option that selects changed settings."""
+        name = f"settings_{unique()}".replace("-", "_")
+        (self.directory / f"{name}.py").write_text(f"from settings import *\n{change}\n")
+        return f"--settings={name}"
+
+    def play(self, scenario, **query):
+        """Calls a function of scenarios.py in the web server."""
+        with closing(http.client.HTTPConnection(HOST, self.port, timeout=DEADLINE_SECONDS)) as connection:
+            connection.request("GET", f"/{scenario}?{urlencode(query)}")
+            answer = json.load(connection.getresponse())
+        self.log = answer["log"]
+        return answer["value"]
+
+    def ended(self, run):
+        return self.client.wait_for_run(run, DEADLINE_SECONDS)
+
+    def outputs(self, task, count=1):
+        """Runs jobs, which must succeed at their first attempt."""
+        runs = [self.ended(job["run"]) for job in self.client.trigger_many(task, [{}] * count)]
+        assert [(run["state"], run["attempt"]) for run in runs] == [("succeeded", 1)] * count, runs
+        return [run["output"] for run in runs]
+
+    def result(self, run):
+        self.ended(run)
+        return self.play("result", id=run)
+
+    def signals(self, run):
+        """Sorted, because a worker's signal may overtake the web server's."""
+        return sorted(row[0] for row in self.database.query(f"SELECT status FROM shop_signal WHERE run = '{run}'"))
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory):
+    with ExitStack() as stack:
+        yield Project(tmp_path_factory.mktemp("django"), stack)
+
+
+def test_a_database_restart_costs_no_attempt(project):
+    for kind in ("plain", "async", "wrapped"):
+        before = set(project.outputs(kind, 12))
+        assert len(before) < 12, "connections are kept"
+        project.database.stop()
+        project.database.start()
+        assert before.isdisjoint(project.outputs(kind, 12))
+
+
+def test_async_jobs_do_not_share_a_thread(project):
+    assert sorted(project.outputs("meet", 2)) == [0, 1]
+
+
+def test_child_processes_load_the_project_and_close_connections(project, tmp_path):
+    namespace = unique()
+    project.client.create_namespace(namespace, {})
+    settings = project.settings(
+        f"CAMPANILE['NAMESPACE'] = {namespace!r}\n"
+        "DATABASES['default'].update(CONN_MAX_AGE=0, OPTIONS={'application_name': 'child'})"
+    )
+    project.manage("campanile", "sync", settings)
+    node = shared_node()
+    command = [project.directory / "manage.py", "campanile", "worker", "--processes=1", settings]
+    with (
+        Client(f"http://{HOST}:{node.port}", namespace=namespace, token=node.token) as client,
+        project.running(*command, cwd=tmp_path) as worker,
+    ):
+        client.pause_task("relay")
+        for task in ("shop.urls.beside_views", "plain", "async"):
+            assert client.wait_for_run(client.trigger(task)["run"], DEADLINE_SECONDS)["state"] == "succeeded"
+        query = "SELECT 1 FROM pg_stat_activity WHERE application_name = 'child'"
+        wait_for("closed connections", lambda: not project.database.query(query))
+    assert worker.returncode == 0
+
+
+def test_only_a_commit_enqueues(project):
+    early, [payload, kind] = project.play("transactions")
+    assert (early, project.log) == ([], [])
+    assert payload.startswith("TypeError: the task 'echo': payload")
+    assert "transaction.on_commit(partial(" in kind
+    runs = [project.ended(run["id"]) for run in project.client.list_runs("echo")["items"]]
+    jobs = sorted((run["output"], run.get("priority", 0)) for run in runs)
+    assert jobs == [(["committed"], 7), (["no transaction"], 0)]
+
+
+def test_a_failure_after_the_commit_is_logged(project):
+    project.play("refused_at_commit")
+    assert project.log == ["a transaction has committed, but enqueuing its job of the task 'echo' failed"]
+
+
+def test_enqueue_in_a_transaction_stores_and_warns_once(project):
+    assert [project.ended(run)["state"] for run in project.play("at_once")] == ["succeeded"] * 2
+    [warning] = project.log
+    assert warning.startswith("the task 'plain' is enqueued inside atomic()")
+
+
+def test_a_projects_own_tests_keep_their_transaction(project):
+    assert "Ran 3 tests" in project.manage("test", "shop.tests")
+
+
+def test_the_guides_outbox(project):
+    project.play("outbox")
+    query = "SELECT task, split_part(error, ':', 1) FROM shop_outbox"
+    wait_for("the relay", lambda: project.database.query(query) == [("unknown", "task_not_found")])
+    [run] = project.client.list_runs("send_receipt")["items"]
+    assert project.ended(run["id"])["output"] == "sent to ann@example.org"
+
+
+def test_each_django_task_is_a_task(project):
+    task = project.client.get_task("shop.tasks.clean_up")
+    assert (task["target"]["queue"]["name"], task["priority"], task["retry"]["max_attempts"]) == ("shop", 5, 2)
+    assert (task["schedules"][0]["cron"], task["labels"]["campanile/app-name"]) == ("0 3 * * *", "shop")
+    assert project.outputs("shop.tasks.clean_up") == ["clean"]
+    assert project.client.get_task("shop.tasks.greet")["target"]["queue"]["name"] == "mail"
+
+
+@pytest.mark.parametrize("name", ["Ann", "Trouble"])
+def test_a_result_and_its_signals(project, name):
+    run = project.play("greet", name=name)
+    assert project.result(run) == {
+        "status": "SUCCESSFUL",
+        "call": ["greet", [name], {"greeting": "Hi"}],
+        "attempts": 1,
+        "value": f"Hi, {name}",
+        "errors": [],
+    }
+    assert project.signals(run) == ["READY", "RUNNING", "SUCCESSFUL"]
+
+
+def test_an_async_task_with_a_context_is_retried(project):
+    run = project.play("flaky")
+    result = project.result(run)
+    assert (result["value"], result["errors"]) == ([2, run, 0], [["ValueError", "ValueError: not yet"]])
+    assert project.signals(run) == ["READY", "RUNNING", "RUNNING", "SUCCESSFUL"]
+
+
+def test_the_last_failure_finishes_a_task(project):
+    run = project.play("find_order")
+    result = project.result(run)
+    error = ["Order.DoesNotExist", "shop.models.Order.DoesNotExist: Order matching query does not exist."]
+    assert (result["status"], result["errors"]) == ("FAILED", [error] * 2)
+    assert project.signals(run) == ["FAILED", "READY", "RUNNING", "RUNNING"]
+
+
+def test_a_return_value_that_is_not_json_is_not_retried(project):
+    run = project.play("find_order", exists=True)
+    [[kind, message]] = project.result(run)["errors"]
+    assert (kind, "the return value cannot be stored" in message) == ("PermanentError", True)
+    assert project.signals(run) == ["FAILED", "READY", "RUNNING"]
+
+
+@pytest.mark.parametrize("is_aware", [True, False])
+def test_run_after_and_priority(project, is_aware):
+    at = datetime.now(timezone(timedelta(hours=9))).replace(microsecond=0) + timedelta(days=1)
+    run = project.client.get_run(project.play("defer", at=at if is_aware else at.replace(tzinfo=None)))
+    assert (datetime.fromisoformat(run["due_at"]), run.get("priority", 0)) == (at, 0)
+    assert project.play("result", id=run["id"])["status"] == "READY"
+    project.client.cancel_run(run["id"])
+    result = project.result(run["id"])
+    assert (result["status"], result["attempts"], len(result["errors"])) == ("FAILED", 0, 1)
+
+
+@pytest.mark.parametrize("payload", ["shop.tasks.clean_up", {"args": ["Ann"], "kwargs": {"added_later": 1}}])
+def test_an_unreadable_payload_does_not_start_the_function(project, payload):
+    run = project.client.trigger("shop.tasks.greet", payload)["run"]
+    assert project.result(run)["status"] == "FAILED"
+    assert project.signals(run) == []
+
+
+def test_the_class_of_an_error_is_never_imported(project):
+    (project.directory / "other.py").write_text("class Error(Exception): pass")
+    project.client.put_task("shop.urls.beside_views", queue="elsewhere")
+    run = project.client.trigger("shop.urls.beside_views")["run"]
+    claim = {"worker": "other", "queues": ["elsewhere"]}
+    [claimed] = wait_for("the run", lambda: project.client.claim(claim)["runs"])
+    failure = {"run": run, "token": claimed["token"], "result": "fail", "retry": "never", "error": "other.Error: no"}
+    project.client.complete({"worker": "other", "runs": [failure]})
+    assert project.result(run)["errors"] == [["Exception", "other.Error: no"]]
+    assert not project.play("is_imported", module="other")
+
+
+def test_what_cannot_work_is_refused(project):
+    expected = [
+        "InvalidTask.* go to its queue 'mail'",
+        "TypeError.* missing a required argument: 'name'",
+        "TypeError: Unsupported type",
+        "InvalidTask.* no task 'shop.scenarios.late'.* campanile sync",
+        "InvalidTask.* cannot name a task",
+        "InvalidTask.* two tasks have the name",
+        *["TaskResultDoesNotExist"] * 6,
+    ]
+    errors = project.play("refusals", other_run=project.client.trigger("plain")["run"])
+    for pattern, error in zip(expected, errors, strict=True):
+        assert re.match(pattern, error)
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ("del CAMPANILE['NAME']", "the settings must name the app"),
+        ("CAMPANILE['URL'] = ''", "CAMPANILE has no key 'URL'"),
+        ("CAMPANILE['IMPORTS'] = ['shop.jobs']", "No module named 'shop.jobs'"),
+        ("TASKS['default']['OPTIONS']['DEFAULTS'] = {'retries': 1}", "a task has no option 'retries'"),
+        ("TASKS['default']['OPTIONS']['TASKS'] = {'shop.typo': {}}", "names 'shop.typo', which is not a Django task"),
+    ],
+)
+def test_wrong_settings(project, change, message):
+    assert message in project.manage("campanile", "sync", project.settings(change), succeeds=False)
+
+
+def test_the_package_loads_no_extra(project):
+    code = "import campanile, sys; sys.exit(bool({'django', 'opentelemetry'} & sys.modules.keys()))"
+    with project.running("-c", code) as process:
+        assert process.wait(DEADLINE_SECONDS) == 0
