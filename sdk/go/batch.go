@@ -6,11 +6,13 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
+	"strconv"
 	"time"
 )
 
@@ -42,28 +44,80 @@ func (e *BatchError) Unwrap() []error {
 func (t Task[P, R]) EnqueueMany(ctx context.Context, c *Client, payloads []P, options ...Option) ([]*Triggered, error) {
 	var common jobSettings
 	common.apply(options)
-	key := cmp.Or(common.key, rand.Text())
-	hash := sha256.Sum256([]byte(key)) // It leaves room for the index in a key of any length.
-	jobs := make([]*submission, len(payloads))
+	jobs := make([]jobSettings, len(payloads))
 	for index, payload := range payloads {
-		settings := common
-		settings.key = ""
+		job := &jobs[index]
+		*job = common
+		job.key = ""
+		job.value = payload
 		if common.each != nil {
-			settings.apply(common.each(index))
+			job.apply(common.each(index))
 		}
-		if settings.keyTTL != common.keyTTL {
+		if job.keyTTL != common.keyTTL {
 			return nil, errors.New("campanile: WithKeyTTL applies to a whole batch, so WithEach cannot return it")
 		}
-		settings.key = cmp.Or(settings.key, fmt.Sprintf("%x-%d", hash[:16], index))
-		var err error
-		if jobs[index], err = settings.encode(payload); err != nil {
-			return nil, fmt.Errorf("campanile: invalid job at index %d for task %q: %w", index, t.Name, err)
+	}
+	b := batchCall{client: c, key: cmp.Or(common.key, rand.Text()), isCallersKey: common.key != ""}
+	if c.enqueuer == nil {
+		return b.send(ctx, t.Name, jobs)
+	}
+	return c.throughMiddleware(ctx, &EnqueueCall{Task: t.Name, send: b.send}, jobs)
+}
+
+// A batchCall is one call of [Task.EnqueueMany].
+type batchCall struct {
+	client       *Client
+	key          string
+	isCallersKey bool
+}
+
+// encode gives a job without a key of its own one by its position and, under the caller's key, one by its content.
+func (b batchCall) encode(task string, settings []jobSettings) ([]*submission, error) {
+	hash := sha256.Sum256([]byte(b.key)) // It leaves room for the index in a key of any length.
+	prefix := hex.EncodeToString(hash[:16]) + "-"
+	equals := map[string]int{}
+	jobs := make([]*submission, len(settings))
+	for index := range settings {
+		job, err := settings[index].encode()
+		if err != nil {
+			return nil, fmt.Errorf("campanile: invalid job at index %d for task %q: %w", index, task, err)
+		}
+		jobs[index] = job
+		if job.key != "" {
+			continue
+		}
+		job.key = prefix + strconv.Itoa(index)
+		if b.isCallersKey {
+			content := hashContent(job.body)
+			job.contentKey = prefix + content + "-" + strconv.Itoa(equals[content])
+			equals[content]++
 		}
 	}
-	if err := checkPath("/" + taskPath(t.Name)); err != nil {
+	return jobs, nil
+}
+
+// hashContent does not depend on the order of an object's keys.
+func hashContent(body []byte) string {
+	decoder := json.NewDecoder(bytes.NewReader(body))
+	decoder.UseNumber()
+	var content any
+	if decoder.Decode(&content) == nil {
+		body, _ = marshal(content)
+	}
+	hash := sha256.Sum256(body)
+	return hex.EncodeToString(hash[:16])
+}
+
+func (b batchCall) send(ctx context.Context, task string, settings []jobSettings) ([]*Triggered, error) {
+	to := destination{task: task}
+	for index := range settings {
+		to.keyTTL = max(to.keyTTL, settings[index].keyTTL)
+	}
+	jobs, err := b.encode(task, settings)
+	if err = cmp.Or(err, checkPath("/"+taskPath(task))); err != nil {
 		return nil, err
 	}
-	stopped := c.triggerAll(ctx, destination{t.Name, common.keyTTL}, jobs)
+	stopped := b.client.triggerAll(ctx, to, jobs)
 
 	stored, errs := make([]*Triggered, len(jobs)), make([]error, len(jobs))
 	for index, job := range jobs {
@@ -79,7 +133,7 @@ func (t Task[P, R]) EnqueueMany(ctx context.Context, c *Client, payloads []P, op
 		}
 	}
 	if cmp.Or(errs...) != nil {
-		return stored, &BatchError{errs, key}
+		return stored, &BatchError{errs, b.key}
 	}
 	return stored, nil
 }
@@ -94,6 +148,9 @@ func (c *Client) triggerAll(ctx context.Context, to destination, jobs []*submiss
 			}
 		}
 		failure := c.triggerBatch(ctx, to, jobs[:count], 0)
+		if refused := dropUnknownContentKeys(jobs[:count]); len(refused) > 0 {
+			failure = c.triggerBatch(ctx, to, refused, 0)
+		}
 		// Without the route, or beyond a proxy's limit, the jobs can still go one by one.
 		if failure != nil && !failure.lacksRoute() && failure.Status != http.StatusRequestEntityTooLarge {
 			return failure
@@ -103,7 +160,7 @@ func (c *Client) triggerAll(ctx context.Context, to destination, jobs []*submiss
 				continue
 			}
 			var err error
-			if job.stored, err = c.trigger(ctx, to, job); err != nil {
+			if job.stored, err = c.triggerAlone(ctx, to, job); err != nil {
 				job.fail(asError(err))
 				if job.failure.isTransient() {
 					return err
@@ -115,40 +172,87 @@ func (c *Client) triggerAll(ctx context.Context, to destination, jobs []*submiss
 	return nil
 }
 
+// dropUnknownContentKeys returns the jobs that a node of an earlier release must get again.
+func dropUnknownContentKeys(jobs []*submission) (refused []*submission) {
+	for _, job := range jobs {
+		if job.contentKey != "" && job.stored == nil && job.failure.isUnsupported() {
+			job.contentKey = ""
+			refused = append(refused, job)
+		}
+	}
+	return refused
+}
+
+// triggerAlone sends one job of a batch. Without its content key, a job that has moved would be stored twice.
+func (c *Client) triggerAlone(ctx context.Context, to destination, job *submission) (*Triggered, error) {
+	if job.contentKey == "" || job.failure.lacksRoute() {
+		return c.trigger(ctx, to, job)
+	}
+	var line batchLine
+	err := c.Do(ctx, to.batchRequest(job), func(content []byte) error {
+		if err := line.read(json.NewDecoder(bytes.NewReader(content))); err != nil || line.Error == nil {
+			return err
+		}
+		return line.Error
+	})
+	if failure := asError(err); failure.isUnsupported() || failure.lacksRoute() {
+		return c.trigger(ctx, to, job)
+	}
+	return line.Job, err
+}
+
 func (s *submission) fail(failure *Error) {
 	s.failure = failure
 	s.maybeApplied = s.maybeApplied || failure.mayHaveApplied()
 }
 
-// triggerBatch sends jobs in one request, and records what became of each. It returns the error of the whole request.
-func (c *Client) triggerBatch(ctx context.Context, to destination, jobs []*submission, once time.Duration) *Error {
+// A batchLine is the answer for one job.
+type batchLine struct {
+	Job   *Triggered `json:"job"`
+	Error *Error     `json:"error"`
+}
+
+func (l *batchLine) read(decoder *json.Decoder) error {
+	*l = batchLine{}
+	if err := decoder.Decode(l); err != nil || l.Job != nil || l.Error != nil {
+		return err
+	}
+	return errIncomplete
+}
+
+func (d destination) batchRequest(jobs ...*submission) Request {
 	var body []byte
 	for _, job := range jobs {
 		key, _ := json.Marshal(job.key)
 		body = append(append(body, `{"key":`...), key...)
+		if job.contentKey != "" {
+			body = fmt.Appendf(body, `,"content_key":"%s"`, job.contentKey)
+		}
 		if string(job.body) != "{}" {
 			body = append(body, ',')
 		}
 		body = append(append(body, job.body[1:]...), '\n')
 	}
-	request := to.request("/trigger:batch", http.Header{"Content-Type": {"application/x-ndjson"}}, body)
+	return d.request("/trigger:batch", http.Header{"Content-Type": {"application/x-ndjson"}}, body)
+}
+
+// triggerBatch sends jobs in one request, and records what became of each. It returns the error of the whole request.
+func (c *Client) triggerBatch(ctx context.Context, to destination, jobs []*submission, once time.Duration) *Error {
+	request := to.batchRequest(jobs...)
 	request.once = once
 	err := c.do(ctx, &request, func(content []byte) error {
 		decoder := json.NewDecoder(bytes.NewReader(content))
+		var line batchLine
 		for _, job := range jobs {
-			var line struct {
-				Job   *Triggered `json:"job"`
-				Error *Error     `json:"error"`
-			}
-			if err := decoder.Decode(&line); err != nil {
+			if err := line.read(decoder); err != nil {
 				return err
 			}
 			if line.Error != nil {
 				job.fail(line.Error)
 				// A busy node's refusal does not show that an earlier try stored nothing.
 				job.maybeApplied = job.maybeApplied || request.maybeApplied && line.Error.isTransient()
-			} else if job.stored = line.Job; job.stored == nil {
-				return errIncomplete
+			} else {
+				job.stored = line.Job
 			}
 		}
 		return nil

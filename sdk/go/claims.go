@@ -33,22 +33,29 @@ type claimRequest struct {
 	Completions []completion      `json:"completions,omitempty"`
 }
 
+type claimedRun struct {
+	Job
+	TimesOutIn duration `json:"times_out_in"`
+}
+
 type claimResponse struct {
-	Runs       []*Job     `json:"runs"`
-	BeatWithin duration   `json:"beat_within"`
-	Cancelled  []struct{} `json:"cancelled"`
-	Order      string     `json:"order"`
+	Runs       []*claimedRun `json:"runs"`
+	BeatWithin duration      `json:"beat_within"`
+	Cancelled  []struct{}    `json:"cancelled"`
+	Order      string        `json:"order"`
 	Refused    []struct {
 		Queue string `json:"queue"`
 		Error
 	} `json:"refused"`
 	Completions []Error `json:"completions"`
+
+	sentAt time.Time // Of the request.
 }
 
 func (r *claimResponse) isComplete() bool { return r.Runs != nil }
 
 func (s *session) newClaim(slots int) claimRequest {
-	request := claimRequest{Worker: s.Name, ID: rand.Text(), Queues: s.Queues, Max: slots}
+	request := claimRequest{Worker: s.Name, ID: rand.Text(), Queues: s.turns.next(), Max: slots}
 	request.Capacity, request.Lease, request.Labels = s.Concurrency, duration(s.Lease), s.Labels
 	if s.handlersField.isLikely() {
 		request.Handlers = s.handlersID
@@ -89,8 +96,7 @@ func (s *session) claimUntilDrain() {
 func (s *session) claim(request *claimRequest) *claimResponse {
 	for {
 		wait := time.Duration(request.Wait)
-		post := Request{Method: http.MethodPost, Path: "claims", Body: request, Idempotent: true, Wait: wait}
-		claimed, err := call[claimResponse](s.draining, s.Client, post)
+		claimed, err := s.postClaim(s.draining, Request{Body: request, Idempotent: true, Wait: wait})
 		switch {
 		case err == nil || s.draining.Err() != nil:
 			return claimed
@@ -102,6 +108,18 @@ func (s *session) claim(request *claimRequest) *claimResponse {
 			sleep(s.draining, claimInterval)
 		}
 	}
+}
+
+func (s *session) postClaim(ctx context.Context, post Request) (*claimResponse, error) {
+	post.Method = http.MethodPost
+	post.Path = "claims"
+	post.isClaim = true
+	claimed := &claimResponse{}
+	if err := s.Client.do(ctx, &post, claimed); err != nil {
+		return nil, err
+	}
+	claimed.sentAt = post.sentAt
+	return claimed, nil
 }
 
 // accept takes over the runs of a claim, and frees the slots that it did not fill.
@@ -128,8 +146,12 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 	s.held.Add(len(claimed.Runs))
 	var starting []*lease
 	beatWithin := time.Duration(claimed.BeatWithin)
-	for _, job := range claimed.Runs {
+	for _, run := range claimed.Runs {
+		job := &run.Job
 		l := newLease(s, job, time.Now().Add(beatWithin))
+		if run.TimesOutIn > 0 {
+			l.deadline = claimed.sentAt.Add(time.Duration(run.TimesOutIn))
+		}
 		handler, runs := s.find(job)
 		switch {
 		case s.draining.Err() != nil:
@@ -176,14 +198,13 @@ func (s *session) confirm(leases []*lease, beatWithin time.Duration) {
 			s.forget(l)
 			continue
 		}
+		l.settleDeadline(sentAt, time.Duration(beats[index].ExpiresIn))
 		l.renew(sentAt, beats[index].ExpiresIn)
 		if s.draining.Err() != nil || s.executing[l.Run] != nil || l.hasExpired() {
 			s.addResult(l, completion{Result: "decline"})
 			continue
 		}
-		ctx := WithTrace(context.WithValue(s.base, jobKey{}, l.job), l.job.Traceparent, l.job.Tracestate)
-		ctx, l.cancel = context.WithCancelCause(ctx)
-		l.expiry = time.AfterFunc(time.Until(l.expiresAt), func() { l.cancel(errExpired) })
+		ctx := l.start()
 		s.renewing[l], s.executing[l.Run] = struct{}{}, l
 		go s.execute(ctx, l)
 	}
@@ -205,6 +226,7 @@ func (s *session) execute(ctx context.Context, l *lease) {
 			s.report("run %s failed: %s\n%s", l.Run, result.Error, result.Stack)
 		}
 		l.cancel(nil)
+		l.stopDeadline()
 		s.logs.flush(&l.log)
 		if result.Result == "fail" {
 			result.OutputTail = s.logs.tail(&l.log)
@@ -229,6 +251,10 @@ func (s *session) execute(ctx context.Context, l *lease) {
 
 // resultOf turns what a handler returned into a completion. That has no Result if the worker must report nothing.
 func (s *session) resultOf(run string, output any, err, stopped error) completion {
+	_, hasTimedOut := stopped.(timeoutError)
+	if hasTimedOut {
+		s.report("run %s: %w", run, stopped)
+	}
 	var requested *outcome
 	switch {
 	case err == nil:
@@ -241,11 +267,18 @@ func (s *session) resultOf(run string, output any, err, stopped error) completio
 		return failure("invalid output: "+err.Error(), "never")
 	case errors.As(err, &requested) && requested.result == "release":
 		return completion{Result: "release", Retry: requested.retry}
+	case requested != nil && requested.isUnreadable:
+		s.report("cannot read run %s, which fails unless another worker can: %w", run, err)
+		result := failure(err.Error(), requested.retry)
+		result.Unreadable = true
+		return result
 	case requested != nil:
 		s.report("run %s failed: %w", run, err)
 		return failure(err.Error(), requested.retry)
 	case errors.Is(stopped, ErrShutdown):
 		return completion{Result: "release"}
+	case hasTimedOut:
+		return completion{}
 	case errors.Is(stopped, ErrLeaseLost):
 		// A lease also ends at the attempt's timeout, and only the cluster knows which it was.
 		s.report("run %s was stopped: %w", run, stopped)

@@ -34,7 +34,8 @@ type Config struct {
 	TokenSource func(context.Context) (string, error)
 	// CAFile is a PEM file with the CAs to trust instead of the system's. The default is CAMPANILE_CA.
 	CAFile string
-	// Timeout limits one call with all its retries. The default is 30 seconds.
+	// Timeout limits one call with all its retries. A call keeps trying for all of it. By default, it gives up
+	// after six back-offs or 30 seconds.
 	Timeout time.Duration
 	// Transport replaces the client's own, and then CAFile is not used. It sees each call with the caller's context, so
 	// concurrent calls of [Task.Enqueue] do not share requests.
@@ -47,12 +48,18 @@ type Client struct {
 	namespacePath   string
 	token           func(context.Context) (string, error)
 	timeout         time.Duration
+	hasOwnTimeout   bool
 	transport       http.RoundTripper
+	beatTransport   http.RoundTripper // No other call can take the connections of heartbeats.
 	customTransport bool
+	dialer          dialer
+	middleware      []func(Enqueuer) Enqueuer
+	enqueuer        Enqueuer // Nil without middleware.
 
-	preferred atomic.Int32 // The index of the endpoint that the next call tries first.
-	longPolls atomic.Int32
-	sharing   sharing
+	preferred       atomic.Int32 // The index of the endpoint that the next call tries first.
+	longPolls       atomic.Int32
+	hasLoggedOutage atomic.Bool
+	sharing         sharing
 }
 
 // NewClient checks the configuration, and makes no request.
@@ -71,7 +78,10 @@ func NewClient(config Config) (*Client, error) {
 		namespacePath:   "/v1/namespaces/" + url.PathEscape(namespace) + "/",
 		token:           config.TokenSource,
 		timeout:         cmp.Or(config.Timeout, 30*time.Second),
+		hasOwnTimeout:   config.Timeout != 0,
 		transport:       config.Transport,
+		beatTransport:   config.Transport,
+		dialer:          dialer{lookUpHost: lookUpHost},
 		customTransport: config.Transport != nil,
 	}
 	if c.token == nil {
@@ -79,15 +89,18 @@ func NewClient(config Config) (*Client, error) {
 		c.token = func(context.Context) (string, error) { return token, nil }
 	}
 	if c.transport == nil {
-		if c.transport, err = newTransport(cmp.Or(config.CAFile, os.Getenv("CAMPANILE_CA"))); err != nil {
+		transport, err := newTransport(cmp.Or(config.CAFile, os.Getenv("CAMPANILE_CA")), &c.dialer)
+		if err != nil {
 			return nil, err
 		}
+		c.transport = transport
+		c.beatTransport = transport.Clone()
 	}
 	return c, nil
 }
 
 // newTransport speaks HTTP/1.1, so that a heartbeat never shares a connection with a stalled request.
-func newTransport(caFile string) (*http.Transport, error) {
+func newTransport(caFile string, dialer *dialer) (*http.Transport, error) {
 	var roots *x509.CertPool
 	if caFile != "" {
 		pem, err := os.ReadFile(caFile)
@@ -100,11 +113,11 @@ func newTransport(caFile string) (*http.Transport, error) {
 	}
 	return &http.Transport{
 		Proxy:               http.ProxyFromEnvironment,
-		DialContext:         (&net.Dialer{Timeout: 5 * time.Second}).DialContext,
+		DialContext:         dialer.dial,
 		TLSClientConfig:     &tls.Config{RootCAs: roots},
 		TLSHandshakeTimeout: 10 * time.Second,
 		MaxIdleConnsPerHost: 256,
-		IdleConnTimeout:     20 * time.Second, // A node closes an idle connection after 30 seconds.
+		IdleConnTimeout:     25 * time.Second, // Heartbeats are at most 20 seconds apart, and a node waits for 30.
 		DisableCompression:  true,
 	}, nil
 }

@@ -208,3 +208,13 @@ func TestWebhooksAreVerified(t *testing.T) {
 	_, err = verify(sent.body, "Accept", "", "")
 	f.contains(err, "must be whsec_")
 }
+
+func TestTakingANamedAppsTaskWarns(t *testing.T) {
+	f := setUp(t)
+	shops := Definition{Queue: "shop", Fields: object{"labels": object{"campanile/app-name": "shop"}}}
+	for range 2 {
+		f.equal(len(must(f.client.PutTask(f.ctx, "mail", shops)).Warnings), 0)
+	}
+	taken := must(f.client.PutTask(f.ctx, "mail", Definition{Queue: "billing"}))
+	f.contains(taken.Warnings, `app_task_replaced the task "mail" belonged to the app "shop"`)
+}

@@ -7,6 +7,8 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"log/slog"
 	"maps"
 	"net/http"
 	"net/url"
@@ -87,9 +89,36 @@ type Warning struct {
 
 func taskPath(name string) string { return "tasks/" + url.PathEscape(name) }
 
-// PutTask creates a task, or replaces its whole definition.
+// PutTask creates a task, or replaces its whole definition. If that takes the task from a named app of another SDK, it
+// adds the warning "app_task_replaced", and logs it with [slog]. Noticing that needs the permission to read.
 func (c *Client) PutTask(ctx context.Context, name string, definition Definition) (*TaskInfo, error) {
-	return call[TaskInfo](ctx, c, Request{Method: http.MethodPut, Path: taskPath(name), Body: definition})
+	body, err := marshal(definition)
+	if err != nil {
+		return nil, fmt.Errorf("campanile: invalid request body: %w", err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	var before []byte
+	if err := c.Do(ctx, Request{Path: taskPath(name)}, &before); asError(err).isTransient() {
+		return nil, err
+	}
+	task, err := call[TaskInfo](ctx, c, Request{Method: http.MethodPut, Path: taskPath(name), Body: body})
+	if app := appOf(before); err == nil && app != "" && app != appOf(body) {
+		message := fmt.Sprintf("the task %q belonged to the app %q, whose jobs now follow this definition: "+
+			"give this task another name, and sync that app with force", name, app)
+		task.Warnings = append(task.Warnings, Warning{"app_task_replaced", message})
+		slog.WarnContext(ctx, "campanile: "+message)
+	}
+	return task, err
+}
+
+// appOf returns the name of the app that a definition belongs to, or "".
+func appOf(definition []byte) string {
+	var task struct{ Labels map[string]string }
+	if json.Unmarshal(definition, &task) != nil {
+		return ""
+	}
+	return task.Labels["campanile/app-name"]
 }
 
 // GetTask reads a task by its name or id.
@@ -140,6 +169,12 @@ func (r *eventResults) isComplete() bool { return len(r.Results) == 1 }
 // SendEvent returns once the cluster has stored the event.
 func (c *Client) SendEvent(ctx context.Context, event Event) (*EventResult, error) {
 	event.ID = cmp.Or(event.ID, rand.Text())
+	if event.Data != nil {
+		var err error
+		if event.Data, err = marshalPayload(event.Data); err != nil {
+			return nil, fmt.Errorf("campanile: invalid data of an event: %w", err)
+		}
+	}
 	body := struct {
 		Event
 		SpecVersion string `json:"specversion"`

@@ -33,6 +33,7 @@ type Error struct {
 
 	cause      error
 	retryAfter time.Duration
+	wasCut     bool // The request may have been sent, and got no whole response.
 }
 
 func (e *Error) Error() string {

@@ -87,3 +87,26 @@ func ExampleVerifyWebhook() {
 		}
 	})
 }
+
+func ExampleWorker_Use() {
+	worker.Use(func(next campanile.Handler) campanile.Handler {
+		return func(ctx context.Context, job *campanile.Job) (any, error) {
+			output, err := next(ctx, job)
+			if err != nil && job.IsLastAttempt {
+				slog.Error("the last attempt failed", "task", job.Task, "region", job.Labels["region"], "error", err)
+			}
+			return output, err
+		}
+	})
+}
+
+func ExampleClient_Use() {
+	client.Use(func(next campanile.Enqueuer) campanile.Enqueuer {
+		return func(ctx context.Context, call *campanile.EnqueueCall) ([]*campanile.Triggered, error) {
+			for _, job := range call.Jobs {
+				job.Labels["region"] = os.Getenv("REGION")
+			}
+			return next(ctx, call)
+		}
+	})
+}

@@ -13,14 +13,20 @@ import (
 // task's retry policy applies unless the error is from [Permanent], [RetryAfter] or [Release].
 //
 // It should return soon after ctx is done. [context.Cause] then wraps [ErrCancelled], [ErrLeaseLost] or [ErrShutdown].
+// The deadline of ctx is the attempt's timeout, at which the cause also wraps [context.DeadlineExceeded].
 type Handler func(ctx context.Context, job *Job) (any, error)
 
-// Typed returns a handler that decodes the payload first. A payload that does not fit P fails its run without a retry.
+// Typed returns a handler that decodes the payload first. A payload that does not fit P is left to the queue's other
+// workers. Once all have refused it, its run fails without a retry.
 func Typed[P, R any](handler func(ctx context.Context, job *Job, payload P) (R, error)) Handler {
 	return func(ctx context.Context, job *Job) (any, error) {
 		var payload P
 		if err := unmarshal(job.Payload, &payload); err != nil {
-			return nil, Permanent(fmt.Errorf("invalid payload: %w", err))
+			isUnreadable := job.lease != nil && !job.lease.wasRead.Load()
+			return nil, &outcome{fmt.Errorf("invalid payload: %w", err), "fail", "never", isUnreadable}
+		}
+		if job.lease != nil {
+			job.lease.wasRead.Store(true)
 		}
 		return handler(ctx, job, payload)
 	}
@@ -41,6 +47,10 @@ type Job struct {
 	Queue string `json:"queue"`
 	// Attempt counts from 1.
 	Attempt int `json:"attempt"`
+	// IsLastAttempt says that a failure would not be retried. Nodes of release 0.4 and earlier never set it.
+	IsLastAttempt bool `json:"last_attempt"`
+	// Labels are the job's own, without its task's. Nodes of release 0.4 and earlier send none.
+	Labels map[string]string `json:"labels"`
 	// Occurrence is the same in all attempts. Use it as the idempotency key of the run's effects.
 	Occurrence string `json:"occurrence"`
 	// FencingToken is higher in each later attempt of the run.
@@ -132,6 +142,7 @@ func (j *Job) log(text string, isError bool) {
 type outcome struct {
 	error
 	result, retry string
+	isUnreadable  bool
 }
 
 func (o *outcome) Unwrap() error { return o.error }
@@ -141,7 +152,7 @@ func Permanent(err error) error {
 	if err == nil {
 		return nil
 	}
-	return &outcome{err, "fail", "never"}
+	return &outcome{error: err, result: "fail", retry: "never"}
 }
 
 // RetryAfter marks a handler's error: if the task allows another attempt, it starts after delay, or at most a week.
@@ -150,7 +161,7 @@ func RetryAfter(err error, delay time.Duration) error {
 	if err == nil {
 		return nil
 	}
-	return &outcome{err, "fail", formatDelay(delay)}
+	return &outcome{error: err, result: "fail", retry: formatDelay(delay)}
 }
 
 // Release returns an error with which a handler gives its run back for delay, or at most a week. No attempt is counted.

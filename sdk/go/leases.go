@@ -16,13 +16,27 @@ import (
 
 const (
 	retryDelay     = 250 * time.Millisecond // Also the least time between two renewals.
+	deadlineMargin = 50 * time.Millisecond  // How long before its timeout a handler is told to stop.
 	minBeatTimeout = 500 * time.Millisecond
 )
+
+// beatsPath is the older name of the route "heartbeats", which every release knows.
+const beatsPath = "beats"
 
 // hungAfter is the time that a handler has to return once its run is lost. Tests shorten it.
 var hungAfter = 10 * time.Second
 
 var errExpired = fmt.Errorf("%w: the attempt has timed out, or no node has renewed its lease", ErrLeaseLost)
+
+// A timeoutError has the time that the handler was given.
+type timeoutError time.Duration
+
+func (e timeoutError) Error() string {
+	given := time.Duration(e).Round(100 * time.Millisecond)
+	return fmt.Sprintf("campanile: the attempt has timed out after %s, at its task's timeout or deadline", given)
+}
+
+func (timeoutError) Unwrap() []error { return []error{ErrLeaseLost, context.DeadlineExceeded} }
 
 // An attemptID names an attempt in the worker's calls.
 type attemptID struct {
@@ -38,12 +52,19 @@ type lease struct {
 	handler  Handler
 	progress atomic.Pointer[float64]
 	log      attemptLog
+	wasRead  atomic.Bool // A typed handler has started.
+
+	// These do not change once the handler has started. Nodes of release 0.4 and earlier give no deadline.
+	deadline     time.Time
+	timeout      timeoutError
+	stopDeadline context.CancelFunc
 
 	// The session's lock guards the rest. Only an attempt whose handler has started has cancel and expiry.
 	cancel               context.CancelCauseFunc
 	expiry               *time.Timer
 	renewedAt, expiresAt time.Time
 	length               time.Duration
+	reachesDeadline      bool
 	hasSlot              bool
 	isLost, isForgotten  bool
 
@@ -59,6 +80,34 @@ func newLease(s *session, job *Job, expiresAt time.Time) *lease {
 	return l
 }
 
+// settleDeadline corrects the claim's deadline, which may be a second early, by the first lease, which never outlasts it.
+func (l *lease) settleDeadline(sentAt time.Time, length time.Duration) {
+	if !l.deadline.IsZero() {
+		left := max(l.deadline.Sub(sentAt), length)
+		l.timeout = timeoutError(left)
+		l.deadline = sentAt.Add(left - min(left/10, deadlineMargin))
+	}
+}
+
+// start returns the handler's context, which ends with the lease.
+func (l *lease) start() context.Context {
+	ctx := WithTrace(context.WithValue(l.session.base, jobKey{}, l.job), l.job.Traceparent, l.job.Tracestate)
+	l.stopDeadline = func() {}
+	if !l.deadline.IsZero() {
+		ctx, l.stopDeadline = context.WithDeadlineCause(ctx, l.deadline, l.timeout)
+	}
+	ctx, l.cancel = context.WithCancelCause(ctx)
+	l.expiry = time.AfterFunc(time.Until(l.expiresAt), func() { l.stop(errExpired) })
+	return ctx
+}
+
+// stop ends the handler's context, unless its deadline is about to, which says more than a lease that has ended.
+func (l *lease) stop(cause error) {
+	if !l.isAtDeadline() {
+		l.cancel(cause)
+	}
+}
+
 func (l *lease) renew(sentAt time.Time, length duration) {
 	if sentAt.Before(l.renewedAt) {
 		return // A checkpoint's heartbeat has overtaken this one.
@@ -66,9 +115,17 @@ func (l *lease) renew(sentAt time.Time, length duration) {
 	l.renewedAt, l.length = sentAt, time.Duration(length)
 	// A little early, because timers fire late and stopping takes time.
 	l.expiresAt = sentAt.Add(l.length / 10 * 9)
+	l.reachesDeadline = l.reachesDeadline || !l.deadline.IsZero() && l.deadline.Sub(sentAt) <= l.length
+	if l.reachesDeadline && l.expiresAt.Before(l.deadline) {
+		l.expiresAt = l.deadline
+	}
 	if l.session.executing[l.Run] == l {
 		l.expiry.Reset(time.Until(l.expiresAt))
 	}
+}
+
+func (l *lease) isAtDeadline() bool {
+	return !l.deadline.IsZero() && time.Until(l.deadline) <= deadlineMargin
 }
 
 func (l *lease) hasExpired() bool { return !time.Now().Before(l.expiresAt) }
@@ -90,16 +147,19 @@ func (s *session) forget(l *lease) {
 // lose stops the handler of a run that the worker no longer holds. The caller holds the lock.
 func (s *session) lose(l *lease, cause error) {
 	l.isLost = true
-	l.cancel(cause)
+	l.stop(cause)
 	delete(s.renewing, l)
 	if s.executing[l.Run] != l {
 		return
+	}
+	if l.isAtDeadline() {
+		cause = l.timeout
 	}
 	time.AfterFunc(hungAfter, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if !l.isForgotten {
-			s.report("the handler of run %s ignores its context: the worker continues without it", l.Run)
+			s.report("the handler of run %s ignores its context, so the worker continues without it: %w", l.Run, cause)
 			s.forget(l)
 		}
 	})
@@ -217,8 +277,7 @@ func (s *session) beat(
 	for index, l := range leases {
 		items[index] = beatItem{l.attemptID, l.progress.Load(), checkpoint}
 	}
-	// Every release knows this older name of the route "heartbeats".
-	return postRuns[beatResult](ctx, s.Client, "beats", s.Name, items, max(limit, minBeatTimeout))
+	return postRuns[beatResult](ctx, s.Client, beatsPath, s.Name, items, max(limit, minBeatTimeout))
 }
 
 // postRuns makes one of the worker's calls that have a result for each item. It tries one node.
@@ -230,7 +289,8 @@ func postRuns[Result, Item any](
 		Runs   []Item `json:"runs"`
 	}{worker, items}
 	response := runResults[Result]{expected: len(items)}
-	if err := c.Do(ctx, Request{Method: http.MethodPost, Path: path, Body: body, once: limit}, &response); err != nil {
+	post := Request{Method: http.MethodPost, Path: path, Body: body, once: limit, isHeartbeat: path == beatsPath}
+	if err := c.Do(ctx, post, &response); err != nil {
 		return nil, err
 	}
 	return response.Runs, nil

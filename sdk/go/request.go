@@ -41,6 +41,9 @@ type Request struct {
 
 	once         time.Duration // If set, the request goes to one node, which has this time.
 	maybeApplied bool          // An earlier request for the same write had no clear answer.
+	isClaim      bool          // It has six back-offs whatever the timeout, so that the worker reports an outage.
+	isHeartbeat  bool
+	sentAt       time.Time // When the last try began.
 }
 
 // Do sends a request, with failover and retries. It decodes the response's JSON into out, unless out is nil. A *[]byte
@@ -106,10 +109,10 @@ func (c *Client) send(ctx context.Context, req *Request, body []byte, out any) e
 		}
 		var delay time.Duration
 		if failure.isBusy() || tries%count == 0 {
-			delay = max(firstBackOff<<backOffs, last.retryAfter)
+			delay = max(firstBackOff<<min(backOffs, maxBackOffs-1), last.retryAfter)
 			backOffs++
 		}
-		if backOffs > maxBackOffs || !sleep(ctx, delay) {
+		if backOffs > maxBackOffs && (!c.hasOwnTimeout || req.isClaim) || !sleep(ctx, delay) {
 			break
 		}
 	}
@@ -156,7 +159,12 @@ func (c *Client) try(ctx context.Context, endpoint string, req *Request, body []
 	}
 	maps.Copy(request.Header, req.Header)
 
-	response, err := c.transport.RoundTrip(request)
+	transport := c.transport
+	if req.isHeartbeat {
+		transport = c.beatTransport
+	}
+	req.sentAt = time.Now()
+	response, err := transport.RoundTrip(request)
 	var content []byte
 	if err == nil {
 		content, err = io.ReadAll(response.Body)
@@ -165,7 +173,8 @@ func (c *Client) try(ctx context.Context, endpoint string, req *Request, body []
 	if err != nil {
 		// Another transport may send a request without reporting its connection.
 		mayHaveArrived := connected.Load() || c.customTransport && !dialled.Load()
-		return &Error{Code: CodeUnreachable, Detail: endpoint + ": " + err.Error(), Retryable: true, cause: err}, mayHaveArrived
+		detail := endpoint + ": " + err.Error()
+		return &Error{Code: CodeUnreachable, Detail: detail, Retryable: true, cause: err, wasCut: mayHaveArrived}, mayHaveArrived
 	}
 	return readResponse(endpoint, response, content, out)
 }
@@ -179,6 +188,9 @@ func readResponse(endpoint string, response *http.Response, content []byte, out 
 	if isSuccess {
 		if failure.cause = decode(status, content, out); failure.cause == nil {
 			return nil, false
+		}
+		if refusal, isOfOnlyLine := failure.cause.(*Error); isOfOnlyLine {
+			return refusal, refusal.mayHaveApplied()
 		}
 	}
 	if seconds, err := strconv.ParseUint(response.Header.Get("Retry-After"), 10, 16); err == nil {

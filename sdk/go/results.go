@@ -7,6 +7,7 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
+	"slices"
 	"time"
 )
 
@@ -31,6 +32,9 @@ type completion struct {
 	Stack      string `json:"stack,omitempty"`
 	OutputTail string `json:"output_tail,omitempty"`
 	Unhandled  bool   `json:"unhandled,omitempty"`
+
+	// Nodes of release 0.4 refuse this.
+	Unreadable bool `json:"unreadable,omitempty"`
 }
 
 // releaseBriefly gives other workers the time to claim a run.
@@ -47,6 +51,10 @@ func shorten(text string, limit int) string {
 	}
 	half := (limit - len(gap)) / 2
 	return firstBytes(text, half) + gap + lastBytes(text, half)
+}
+
+func hasUnreadable(items []completion) bool {
+	return slices.ContainsFunc(items, func(c completion) bool { return c.Unreadable })
 }
 
 func (c *completion) hasNewFields() bool { return c.Stack != "" || c.OutputTail != "" || c.Unhandled }
@@ -139,6 +147,8 @@ func (s *session) complete(ctx context.Context, batch []*lease) (mustPause bool)
 		switch {
 		case err == nil && answer.Code == "":
 			again = false
+		case answer.isUnsupported() && hasUnreadable(items):
+			l.result.Unreadable = false
 		case answer.isUnsupported() && l.result.hasNewFields():
 			s.resultFields.setMissing()
 		case answer.isInvalid() && err != nil && len(batch) > 1:
@@ -194,14 +204,13 @@ func (s *session) completeAndClaim(ctx context.Context, batch []*lease, items []
 	}
 	request := s.newClaim(len(batch))
 	request.Completions = items
-	post := Request{Method: http.MethodPost, Path: "claims", Body: request, once: limit}
-	claimed, err := call[claimResponse](ctx, s.Client, post)
+	claimed, err := s.postClaim(ctx, Request{Body: request, once: limit})
 	s.mu.Lock()
 	if err != nil || len(claimed.Completions) != len(items) {
 		// The cluster takes back any runs of this claim, because no heartbeat confirms them.
 		s.fullClaims = 0
 		s.mu.Unlock()
-		if asError(err).isUnsupported() {
+		if asError(err).isUnsupported() && !hasUnreadable(items) {
 			s.completionsField.setMissing()
 		}
 		return nil

@@ -10,13 +10,6 @@ import (
 	"time"
 )
 
-const (
-	longPollWait    = 30 * time.Second
-	maxLongPolls    = 64 // Each holds a connection. Further callers poll.
-	minPollInterval = 50 * time.Millisecond
-	maxPollInterval = 2 * time.Second
-)
-
 // A Run is one execution of a task, with all its attempts.
 type Run struct {
 	ID         string `json:"id"`
@@ -72,34 +65,6 @@ func runPath(id string) string { return "runs/" + url.PathEscape(id) }
 // GetRun reads a run.
 func (c *Client) GetRun(ctx context.Context, id string) (*Run, error) {
 	return call[Run](ctx, c, Request{Path: runPath(id)})
-}
-
-// WaitForRun returns a run once it has ended, in any state. If ctx ends first, the run continues.
-func (c *Client) WaitForRun(ctx context.Context, id string) (*Run, error) {
-	nodeCanWait := true
-	for interval := minPollInterval; ; interval = min(interval*3/2, maxPollInterval) {
-		askedAt := time.Now()
-		run, err := c.pollRun(ctx, id, nodeCanWait)
-		switch {
-		case err == nil && !run.FinishedAt.IsZero():
-			return run, nil
-		case nodeCanWait && asError(err).isUnsupported():
-			nodeCanWait = false
-		case err != nil && ctx.Err() == nil:
-			return nil, err
-		case !sleep(ctx, interval-time.Since(askedAt)):
-			return nil, fmt.Errorf("campanile: waiting for run %s: %w", id, ctx.Err())
-		}
-	}
-}
-
-func (c *Client) pollRun(ctx context.Context, id string, nodeCanWait bool) (*Run, error) {
-	polls := c.longPolls.Add(1)
-	defer c.longPolls.Add(-1)
-	if !nodeCanWait || polls > maxLongPolls {
-		return c.GetRun(ctx, id)
-	}
-	return call[Run](ctx, c, Request{Path: runPath(id) + "?wait=" + duration(longPollWait).String(), Wait: longPollWait})
 }
 
 // CancelRun cancels a run that has not ended.

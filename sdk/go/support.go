@@ -55,6 +55,11 @@ func (d duration) String() string {
 func (d duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
 
 func (d *duration) UnmarshalText(text []byte) error {
+	if number, isDays := bytes.CutSuffix(text, []byte("d")); isDays {
+		days, err := strconv.Atoi(string(number))
+		*d = duration(days) * duration(24*time.Hour)
+		return err
+	}
 	parsed, err := time.ParseDuration(string(text))
 	*d = duration(parsed)
 	return err

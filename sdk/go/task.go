@@ -32,16 +32,31 @@ func (t *Triggered) isComplete() bool { return t.RunID != "" }
 
 // Enqueue submits one job, and returns once the cluster has stored it. The client's retries never store it twice.
 func (t Task[P, R]) Enqueue(ctx context.Context, c *Client, payload P, options ...Option) (*Triggered, error) {
-	var settings jobSettings
+	settings := jobSettings{value: payload}
 	settings.apply(options)
 	settings.key = cmp.Or(settings.key, rand.Text())
-	job, err := settings.encode(payload)
+	if c.enqueuer == nil {
+		return c.enqueue(ctx, t.Name, &settings)
+	}
+	send := func(ctx context.Context, task string, jobs []jobSettings) ([]*Triggered, error) {
+		stored, err := c.enqueue(ctx, task, &jobs[0])
+		return []*Triggered{stored}, err
+	}
+	stored, err := c.throughMiddleware(ctx, &EnqueueCall{Task: t.Name, send: send}, []jobSettings{settings})
 	if err != nil {
-		return nil, fmt.Errorf("campanile: invalid job for task %q: %w", t.Name, err)
+		return nil, err
+	}
+	return stored[0], nil
+}
+
+func (c *Client) enqueue(ctx context.Context, task string, settings *jobSettings) (*Triggered, error) {
+	job, err := settings.encode()
+	if err != nil {
+		return nil, fmt.Errorf("campanile: invalid job for task %q: %w", task, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	return c.triggerShared(ctx, destination{t.Name, settings.keyTTL}, job)
+	return c.triggerShared(ctx, destination{task, settings.keyTTL}, job)
 }
 
 // Result waits until a run has ended, and returns its output. Unless the run has succeeded, the error is a [RunError].
@@ -94,7 +109,8 @@ func WithLabel(key, value string) Option {
 }
 
 // WithKey sets the idempotency key, in up to 128 ASCII characters. The default is random. The same job with the same
-// key returns the first run. [Task.EnqueueMany] makes each job's key from this one and its index.
+// key returns the first run. [Task.EnqueueMany] makes each job's key from this one and its index. A job that
+// has moved to another index gets its first run too.
 func WithKey(key string) Option {
 	return func(s *jobSettings) { s.key = key }
 }
@@ -118,6 +134,7 @@ type jobSettings struct {
 	Priority *int              `json:"priority,omitempty"`
 	Labels   map[string]string `json:"labels,omitempty"`
 
+	value  any // The payload before it is encoded.
 	key    string
 	keyTTL duration
 	each   func(index int) []Option
@@ -129,24 +146,25 @@ func (s *jobSettings) apply(options []Option) {
 	}
 }
 
-func (s *jobSettings) encode(payload any) (*submission, error) {
+func (s *jobSettings) encode() (*submission, error) {
 	// A key travels in a header or in JSON, and must be the same in both.
 	if strings.ContainsFunc(s.key, func(r rune) bool { return r < ' ' || r > '~' }) || strings.TrimSpace(s.key) != s.key {
 		return nil, fmt.Errorf("the key %q is not printable ASCII without spaces at its ends", s.key)
 	}
-	encoded, err := marshal(payload)
+	encoded, err := marshalPayload(s.value)
 	if err != nil {
 		return nil, err
 	}
-	s.Payload = withoutNull(encoded)
+	s.Payload = encoded
 	body, err := marshal(s)
 	return &submission{key: s.key, body: body}, err
 }
 
 // A submission is one job on its way to the cluster.
 type submission struct {
-	key  string
-	body []byte // A JSON object.
+	key        string
+	contentKey string // Only a line of a batch can carry it.
+	body       []byte // A JSON object.
 
 	// What a batch did with the job.
 	stored       *Triggered

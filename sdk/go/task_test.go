@@ -2,6 +2,7 @@ package campanile
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"math"
@@ -172,4 +173,41 @@ func TestAJobThatIsAbandonedInASharedRequestHasAnUnknownOutcome(t *testing.T) {
 	})
 	_, err := anyJob.Enqueue(ctx, client, 1, WithKey("k"))
 	f.equal([]any{ErrorCode(err), asError(err).Key, errors.Is(err, context.Canceled)}, []any{CodeOutcomeUnknown, "k", true})
+}
+
+func TestAJobThatHasMovedInItsBatchGetsItsFirstRun(t *testing.T) {
+	f := setUp(t)
+	oneByOne := f.connect(f.proxy(func(e *exchange) {
+		if strings.Count(e.body, "\n") > 1 {
+			http.Error(e, "too large", 413)
+		} else {
+			e.forward()
+		}
+	}))
+	first := must(anyJob.EnqueueMany(f.ctx, f.client, []any{"b", "c", "c"}, WithKey("news")))
+	for _, client := range []*Client{f.client, oneByOne} {
+		again, err := anyJob.EnqueueMany(f.ctx, client, []any{"a", "b", "c", "c"}, WithKey("news"))
+		f.equal([]any{ErrorCode(err), again[1:], f.countRuns()}, []any{"idempotency_mismatch", first, 3})
+	}
+}
+
+func TestOnlyACallersKeyGivesContentKeysAndAnOldNodeGetsNone(t *testing.T) {
+	f := setUp(t)
+	var refused list[string]
+	client := f.connect(f.proxy(func(e *exchange) {
+		if !strings.Contains(e.body, "content_key") {
+			e.forward()
+			return
+		}
+		for line := range strings.Lines(e.body) {
+			refused.add(line)
+			fmt.Fprintln(e, `{"error": {"code": "unknown_field", "status": 400}}`)
+		}
+	}))
+	payloads := []any{struct{ B, A int }{2, 1}, object{"A": 1, "B": 2}}
+	must(anyJob.EnqueueMany(f.ctx, client, payloads))
+	must(anyJob.EnqueueMany(f.ctx, client, payloads, WithKey("news")))
+	f.equal([]int{len(refused.all()), f.countRuns()}, []int{2, 4})
+	prefix, content := sha256.Sum256([]byte("news")), sha256.Sum256([]byte(`{"payload":{"A":1,"B":2}}`))
+	f.contains(refused.all()[1], fmt.Sprintf(`"key":"%.16x-1","content_key":"%.16x-%.16x-1"`, prefix, prefix, content))
 }

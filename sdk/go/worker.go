@@ -22,6 +22,9 @@ type Worker struct {
 	Client *Client
 	// Queues has 1 to 16 queues, in order of preference. The worker waits for one that does not exist yet.
 	Queues []string
+	// Weights, unless nil, makes the queues take turns instead: each comes first in its share of the claims. A weight is
+	// from 1 to 100. A queue without one has 1, so an empty map gives equal turns.
+	Weights map[string]int
 	// Concurrency is the most runs to hold at a time, up to 1,000. The default is 1.
 	Concurrency int
 	// Lease is how long the worker keeps a run without a successful heartbeat, from a second to a minute. The default
@@ -39,7 +42,8 @@ type Worker struct {
 	// logs a warning with [slog].
 	OnError func(error)
 
-	handlers map[string]Handler // By the description of the runs that they take.
+	handlers   map[string]Handler // By the description of the runs that they take.
+	middleware []func(Handler) Handler
 }
 
 // Handle sets the handler of a task's runs. It panics if the task has one already.
@@ -101,6 +105,9 @@ func (w *Worker) Run(ctx context.Context) error {
 	s.draining, s.drain = context.WithCancel(ctx)
 	defer s.drain()
 	background, stop := context.WithCancel(s.base)
+	if !s.Client.customTransport {
+		s.Client.dialer.resolveAll(background, s.Client.endpoints)
+	}
 	var loops sync.WaitGroup
 	for _, loop := range []func(context.Context){s.renewLeases, s.reportResults, s.logs.ship, s.deliverErrors} {
 		loops.Add(1)
@@ -130,6 +137,7 @@ type session struct {
 	draining   context.Context
 	drain      context.CancelFunc
 	held       sync.WaitGroup // Counts the runs from their claim until the worker is done with them.
+	turns      *turns
 	logs       *logShipper
 	errors     chan error
 
@@ -166,8 +174,19 @@ func newSession(w Worker) (*session, error) {
 	case len(w.handlers) == 0 && w.Default == nil:
 		return nil, errors.New("campanile: the worker has no handler")
 	}
+	turns, err := newTurns(w.Queues, w.Weights)
+	if err != nil {
+		return nil, err
+	}
+	for runs, handler := range w.handlers {
+		w.handlers[runs] = wrap(handler, w.middleware)
+	}
+	if w.Default != nil {
+		w.Default = wrap(w.Default, w.middleware)
+	}
 	s := &session{
 		Worker:        w,
+		turns:         turns,
 		errors:        make(chan error, 1000),
 		slotFreed:     newSignal(),
 		leasesChanged: newSignal(),

@@ -35,6 +35,8 @@ func TestInvalidSettingsAreRefused(t *testing.T) {
 		"Queues":      func(w *Worker) { w.Queues = nil },
 		"Concurrency": func(w *Worker) { w.Concurrency = -1 },
 		"Lease":       func(w *Worker) { w.Lease = 30 },
+		"Weights":     func(w *Worker) { w.Weights = map[string]int{"other": 1} },
+		"1 to 100":    func(w *Worker) { w.Weights = map[string]int{"jobs": 0} },
 		"no handler":  func(w *Worker) { w.Default = nil },
 	} {
 		worker := &Worker{Client: f.client, Queues: []string{"jobs"}, Default: returning(nil)}
@@ -173,7 +175,9 @@ func TestAnAttemptEndsAtItsTimeout(t *testing.T) {
 	handler, _, stopped := untilStopped()
 	f.start(&Worker{Default: handler})
 	f.ended(f.enqueue(nil), "timed_out")
-	receive(f, stopped)
+	cause := receive(f, stopped)
+	f.equal([]bool{errors.Is(cause, context.DeadlineExceeded), errors.Is(cause, ErrLeaseLost)}, []bool{true, true})
+	f.waitForError("the attempt has timed out after")
 }
 
 func TestAHandlerThatIgnoresItsContextLosesItsSlot(t *testing.T) {
@@ -301,4 +305,44 @@ func TestAnOldNodeGetsOnlyWhatItKnows(t *testing.T) {
 	f.equal([]int{f.countErrors("too old"), f.countErrors("rejected"), len(f.get(unhandled).Attempts)}, []int{1, 0, 0})
 	f.start(&Worker{Default: returning(nil)})
 	f.ended(unhandled, "succeeded")
+}
+
+func TestAJobHasItsLabelsAndKnowsItsLastAttempt(t *testing.T) {
+	f := setUp(t)
+	f.start(&Worker{Default: func(ctx context.Context, job *Job) (any, error) {
+		deadline, _ := ctx.Deadline()
+		return nil, fmt.Errorf("%v %v %v", job.Labels, job.IsLastAttempt, time.Until(deadline).Round(time.Hour))
+	}})
+	attempts := f.ended(f.enqueue(nil, WithLabel("a", "1")), "failed").Attempts
+	f.equal([]string{attempts[0].Error, attempts[1].Error}, []string{"map[a:1] false 24h0m0s", "map[a:1] true 24h0m0s"})
+}
+
+func TestQueuesTakeTurnsByWeight(t *testing.T) {
+	for want, weights := range map[string]map[string]int{"aaaabbbb": nil, "abababab": {}, "babbbaaa": {"b": 3}} {
+		t.Run(want, func(t *testing.T) {
+			f := setUp(t)
+			queues := []string{"a", "b"}
+			for _, name := range queues {
+				f.putTask(name, Definition{Queue: name})
+				must(Task[any, any]{name}.EnqueueMany(f.ctx, f.client, make([]any, 4)))
+			}
+			var served list[string]
+			f.start(&Worker{Queues: queues, Weights: weights, Default: func(_ context.Context, job *Job) (any, error) {
+				served.add(job.Queue)
+				return nil, nil
+			}})
+			f.waitFor("all jobs", func() bool { return len(served.all()) == len(want) })
+			f.equal(strings.Join(served.all(), ""), want)
+		})
+	}
+}
+
+func TestAStepsNameAloneSelectsNoHandler(t *testing.T) {
+	worker := &Worker{}
+	worker.Handle("charge", returning(nil))
+	for _, task := range []string{"order", "other"} {
+		if handler, _ := worker.find(&Job{Task: task, Step: &Step{Workflow: "order", Name: "charge"}}); handler != nil {
+			t.Errorf("a step of the task %q got the handler of another task", task)
+		}
+	}
 }

@@ -19,7 +19,7 @@ GUIDE = (ROOT / "docs/guide/go.md").read_text()
 # From the source, so that collecting tests needs no Go.
 TESTS = [
     name
-    for file in sorted(SDK.glob("*_test.go"))
+    for file in sorted(SDK.rglob("*_test.go"))
     for name in re.findall(r"^func (Test\w+)\(t \*testing\.T\)", file.read_text(), re.MULTILINE)
 ]
 
@@ -31,7 +31,7 @@ def blocks(language: str) -> list[str]:
 @functools.cache
 def go_test() -> subprocess.CompletedProcess[str]:
     # The tests mostly wait for their node. The linters run `go vet`.
-    command = ["go", "test", "-json", "-count=1", "-parallel=8", "-vet=off", "."]
+    command = ["go", "test", "-json", "-count=1", "-parallel=8", "-vet=off", ".", "./examples/..."]
     variables = go_environment() | {"CAMPANILE_BINARY": str(BINARY)}
     return subprocess.run(command, cwd=SDK, env=variables, capture_output=True, text=True, check=False)
 
@@ -49,7 +49,7 @@ def test_sdk(name: str) -> None:
 
 def test_nothing_fails_outside_the_tests() -> None:
     assert TESTS
-    assert go_test().returncode == 0 or '"Action":"fail","Package":"campanile","Test"' in go_test().stdout
+    assert go_test().returncode == 0 or re.search('"Action":"fail","Package":"[^"]+","Test"', go_test().stdout)
 
 
 def test_the_guide_quotes_examples_that_compile() -> None:

@@ -1,0 +1,92 @@
+package campanile
+
+import (
+	"context"
+	"errors"
+	"math/big"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+func TestAPayloadThatWouldArriveEmptyIsRefused(t *testing.T) {
+	f := setUp(t)
+	type hidden struct{ id int }
+	type inner struct{ Items []*hidden }
+	for path, payload := range map[string]any{
+		"":          hidden{7},
+		".Items[1]": struct{ *inner }{&inner{[]*hidden{nil, {7}}}},
+		`["a"][0]`:  object{"a": [1]any{struct{ hidden }{hidden{7}}}},
+		".Cause":    struct{ Cause error }{errors.New("lost")},
+		".Sum":      struct{ Sum big.Int }{*big.NewInt(7)},
+	} {
+		_, err := anyJob.Enqueue(f.ctx, f.client, payload)
+		f.contains(err, "payload"+path+" would arrive empty")
+		_, err = anyJob.EnqueueMany(f.ctx, f.client, []any{1, payload})
+		f.contains(err, "at index 1")
+		_, err = f.client.SendEvent(f.ctx, Event{Type: "placed", Source: "/shop", Data: payload})
+		f.contains(err, "would arrive empty")
+	}
+	f.equal(f.countRuns(), 0)
+
+	type optional struct {
+		*inner
+		Note    string `json:",omitempty"`
+		Cache   hidden `json:"-"`
+		private int
+	}
+	whole := []any{struct{}{}, &sync.Mutex{}, optional{Cache: hidden{7}, private: 7}, big.NewInt(7), time.Unix(0, 0).UTC()}
+	f.equal(string(f.get(f.enqueue(whole)).Payload), `[{},{},{},7,"1970-01-01T00:00:00Z"]`)
+}
+
+func echo[P any]() Handler {
+	return Typed(func(_ context.Context, _ *Job, payload P) (P, error) { return payload, nil })
+}
+
+func TestAnUnreadablePayloadIsLeftToAWorkerThatCanReadIt(t *testing.T) {
+	f := setUp(t)
+	started, resume := make(chan string, 2), make(chan struct{})
+	f.start(&Worker{Default: Typed(func(_ context.Context, _ *Job, text string) (string, error) {
+		started <- text
+		select {
+		case <-resume:
+		case <-f.Context().Done():
+		}
+		return text, nil
+	})})
+	f.enqueue("keeps the new worker busy")
+	receive(f, started)
+	f.start(&Worker{Default: echo[int]()})
+	id := f.enqueue("sms")
+	f.waitForError("cannot read run " + id)
+	close(resume)
+	run := f.ended(id, "succeeded")
+	f.equal([]any{string(run.Output), len(run.Attempts)}, []any{`"sms"`, 1})
+	f.contains(&RunError{f.ended(f.enqueue(true), "failed")}, "invalid payload")
+}
+
+func TestOnlyAHandlerThatHasNotStartedReportsAnUnreadablePayload(t *testing.T) {
+	f := setUp(t)
+	var refused list[string]
+	likeRelease04 := f.proxy(func(e *exchange) {
+		if strings.Contains(e.body, `"unreadable":true`) {
+			refused.add(e.body)
+			e.refuse(400, "unknown_field")
+		} else {
+			e.forward()
+		}
+	})
+	worker := &Worker{Client: f.connect(likeRelease04)}
+	worker.Default = Typed(func(ctx context.Context, job *Job, _ string) (any, error) { return echo[int]()(ctx, job) })
+	worker.Use(func(next Handler) Handler {
+		return func(ctx context.Context, job *Job) (any, error) { job.Log("before"); return next(ctx, job) }
+	})
+	f.start(worker)
+	f.ended(f.enqueue("text"), "failed")
+	f.equal(len(refused.all()), 0)
+	run := f.ended(f.enqueue(true), "failed")
+	f.contains(refused.all(), run.ID)
+	f.contains(run.OutputTail, "before")
+	f.equal(len(run.Attempts), 1)
+}
