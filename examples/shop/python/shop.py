@@ -9,7 +9,7 @@ from typing import Any
 
 from campanile import App, Job, PermanentError, Run
 
-app = App(queue="shop")
+app = App(name="shop", queue="shop")
 
 
 @dataclass

@@ -4,10 +4,13 @@ import asyncio
 import json
 import pickle
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
+from uuid import UUID
 
-from campanile import App, BatchError, Job, PermanentError, RunFailedError
+from campanile import ApiError, App, BatchError, Job, PermanentError, RunFailedError
+from campanile.testing import FakeJob, call, call_async
 from harness import BINARY, run
 from sdk_support import DROP, GUIDE_ENDPOINT, Case, guide_example
 
@@ -153,9 +156,94 @@ class Apps(Case):
 
         self.assertEqual(asyncio.run(main()), (date(2030, 1, 3), "cancelled"))
 
+    def test_middleware_around_each_kind_of_enqueue(self):
+        app, move = self.app()
+        app.sync()
+        seen, labels, booking = [], {"shop": "eu"}, Booking(date(2030, 1, 1))
+
+        @app.around_enqueue
+        def label(call):
+            for index, job in enumerate(call.jobs):
+                job["labels"]["n"] = str(index)
+            call.traceparent = f"00-{'a' * 32}-{'b' * 16}-01"
+            yield
+            seen.append((call.task, call.runs))
+
+        async def enqueue():
+            async with app.async_client:
+                one = await move.enqueue_async(booking, labels=labels)
+                return [one], await move.enqueue_many_async([booking], labels=labels)
+
+        calls = [[move.enqueue(booking, labels=labels)], move.enqueue_many([booking] * 2, labels=labels)]
+        calls += asyncio.run(enqueue())
+        self.assertEqual(seen, [("move", [run.id for run in runs]) for runs in calls])
+        self.assertEqual([self.client.get_run(run.id)["labels"]["n"] for runs in calls for run in runs], [*"00100"])
+        self.assertEqual(labels, {"shop": "eu"})
+        claimed = self.client.claim({"worker": "w", "queues": ["q"], "max": 5})["runs"]
+        self.assertEqual([run["traceparent"][3:35] for run in claimed], ["a" * 32] * 5)
+
+    def test_middleware_can_refuse_a_job_but_not_hide_an_error(self):
+        app, move = self.app()
+        app.around_enqueue(lambda call: suppress(Exception))
+        app.around_job(lambda job: suppress(Exception))
+        booking = Booking(date(2030, 1, 1), guests=0)
+        self.assertRaisesRegex(PermanentError, "no guests", call, move, booking)
+        self.assertRaisesRegex(ApiError, "task_not_found", move.enqueue, booking)
+        app.sync()
+        app.around_enqueue(lambda call: 1 / 0)
+        self.assertRaises(ZeroDivisionError, move.enqueue_many, [booking])
+        self.assertEqual(self.client.list_runs("move")["items"], [])
+        self.assertRaisesRegex(TypeError, "plain function", app.around_enqueue, asyncio.sleep)
+
+    def test_the_guides_middleware(self):
+        app, _ = self.app()
+        exec(guide_example("def send_tenant"), names := {"app": app})
+        who = app.task("who")(lambda: names["tenant"].get())
+        self.assertEqual(call(who, job=FakeJob(labels={"tenant": "a"})), "a")
+        self.assertEqual(asyncio.run(call_async(who, job=FakeJob(labels={"tenant": "b"}))), "b")
+        app.sync()
+        self.start(app.worker())
+        names["tenant"].set("c")
+        self.assertEqual(who.enqueue().result(), "c")
+
+    def test_a_prepared_job_is_checked_at_once_and_stored_once(self):
+        app, move = self.app()
+        app.sync()
+        self.assertRaises(TypeError, move.prepare, 5)
+        self.assertRaisesRegex(TypeError, "dealy", move.prepare, booking := Booking(date(2030, 1, 1)), dealy=1)
+        enqueue = move.prepare(booking, delay=60, idempotency_ttl=timedelta(hours=1))
+        booking.guests = 9
+        self.assertEqual(self.client.list_runs("move")["items"], [])
+        self.assertEqual(enqueue(), run := enqueue())
+        self.assertEqual(self.client.get_run(run.id)["payload"]["guests"], 1)
+
+    def test_likely_mistakes_work_or_warn(self):
+        app, move = self.app(cron="@yearly")
+        bare = app.task("bare", cron="@yearly", queue="other")(lambda to: to)
+        app.task("fine", cron="@yearly")(lambda to=1: to)
+        with self.assertLogs("campanile") as logs:
+            app.sync()
+            bare.enqueue_many("ab")
+            bare.enqueue_many({"to": 1})
+            for options in ({}, {"weights": {}}, {"queues": app.queues}):
+                app.worker(**options)
+        expected = ["'move'.*schedule", "'bare'.*schedule", "each character", "each key", "preference.*q, other"]
+        for line, pattern in zip(logs.output, expected, strict=True):
+            self.assertRegex(line, pattern)
+        for key in (UUID(int=1), 0):
+            self.assertEqual(bare.enqueue(1, idempotency_key=key), bare.enqueue(1, idempotency_key=str(key)))
+            self.assertEqual(*(bare.enqueue_many([1], idempotency_key=one) for one in (key, str(key))))
+        self.assertRaisesRegex(TypeError, "key must be text", bare.enqueue, 1, idempotency_key=object())
+        booking = Booking(date(2030, 1, 1))
+        self.assertEqual((bare(to=5), move(booking).day.day, move(booking, FakeJob(attempt=2)).day.day), (5, 2, 3))
+
     def test_invalid_declarations(self):
         app, move = self.app()
         self.assertRaisesRegex(TypeError, "parentheses", app.task, print)
         self.assertRaisesRegex(TypeError, "no option 'delay'", app.task, delay="1h")
         self.assertRaisesRegex(ValueError, "must be a queue", app.task, target={"exec": {"argv": ["true"]}})
         self.assertRaisesRegex(ValueError, "twice", app.task(), move.function)
+        self.assertRaisesRegex(ValueError, "'move' .* twice", app.task("b", former_names=["move"]), move.function)
+        self.assertRaisesRegex(TypeError, "list of names", app.task, former_names="old")
+        for name in ("", "a b", "a" * 64, 1):
+            self.assertRaisesRegex(ValueError, "app's name", App, self.endpoint, name=name, queue="q")

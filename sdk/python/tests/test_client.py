@@ -19,6 +19,17 @@ from harness import HOST, Node, free_ports, run, unique, wait_for
 from nodes import BINARY
 from sdk_support import DROP, GUIDE_ENDPOINT, SDK, Case, guide_example, problem
 
+PRELOADED = """
+import os, sys, campanile
+client = campanile.Client(sys.argv[1], namespace="default", ca=sys.argv[2], token_file=sys.argv[3])
+client.list_tasks()
+if os.fork():
+    sys.exit(os.wait()[1] != 0)
+from gevent import monkey
+monkey.patch_all()
+print(client.list_tasks()["items"])
+"""
+
 
 class Calls(Case):
     def test_the_generated_files_are_current(self):
@@ -274,9 +285,16 @@ class Credentials(Case):
                 return [(await other.list_tasks())["items"] for _ in range(2)]
 
         self.assertEqual(asyncio.run(list_tasks(ca=keys / "ca.pem")), [[], []])
+        preloaded = self.spawn("-W", "ignore", "-c", PRELOADED, url, keys / "ca.pem", token_file)
+        self.assertEqual(self.output(preloaded), "[]\n")
+        self.enterContext(mock.patch("campanile._failover.BACK_OFFS", 0))
         self.assertRaisesRegex(UnreachableError, "CERTIFICATE_VERIFY_FAILED", asyncio.run, list_tasks())
         with Client(url, token_file=token_file) as untrusting:
             self.assertRaisesRegex(UnreachableError, "CERTIFICATE_VERIFY_FAILED", untrusting.list_tasks)
+        url = f"https://other.test:{node.port}"
+        with mock.patch("socket.getaddrinfo", return_value=[(socket.AF_INET, 0, 0, "", (HOST, node.port))]):
+            self.assertRaisesRegex(UnreachableError, "other.test'", asyncio.run, list_tasks(ca=keys / "ca.pem"))
+            self.assertRaisesRegex(UnreachableError, "other.test'", self.connect(url, ca=keys / "ca.pem").list_tasks)
 
 
 class Failover(Case):

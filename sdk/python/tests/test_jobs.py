@@ -1,11 +1,13 @@
 """Submitting jobs with the clients, waiting for them, and changing them."""
 
 import asyncio
+import hashlib
 from datetime import datetime, timedelta, timezone
 from unittest import mock
 
 from campanile import ApiError, AsyncClient, BatchError, OutcomeUnknownError, PermanentError
 from campanile._sender import LONG_POLLS
+from campanile._times import seconds
 from harness import wait_for
 from sdk_support import DROP, Case, guide_example, problem
 
@@ -100,6 +102,61 @@ class Jobs(Case):
         )
         self.assertEqual(self.count(), 7)
         self.assertEqual(self.client.trigger_many("job", []), [])
+
+    def test_a_repeated_batch_knows_the_jobs_that_have_moved(self):
+        first = self.client.trigger_many("job", [{"payload": to} for to in "bcc"], idempotency_key="news")
+        with self.assertRaises(BatchError) as caught:
+            self.client.trigger_many("job", [{"payload": to} for to in "abccc"], idempotency_key="news")
+        error = caught.exception
+        self.assertEqual((error.results[1:4], list(error.errors), error.code), (first, [0], "idempotency_mismatch"))
+        self.assertEqual((self.payloads(error.results[4:]), self.count()), (["c"], 4))
+
+    def test_content_keys_are_left_out_for_a_node_that_refuses_them(self):
+        def rule(path, body, forward):
+            refusal = {"line": 1, "status": 400, "error": problem(400, "unknown_field")[1]}
+            return (200, [refusal] * len(body)) if "content_key" in body[0] else forward()
+
+        url, requests = self.proxy(rule)
+        client, jobs = self.connect(url), [{"payload": {"b": 1, "a": 2}}, {"payload": {"a": 2, "b": 1}}]
+        stored = client.trigger_many("job", jobs, idempotency_key="k")
+        self.assertEqual(client.trigger_many("job", jobs, idempotency_key="k"), stored)
+        client.trigger_many("job", [{"key": "own"}], idempotency_key="k")
+        client.trigger_many("job", jobs)
+        prefix, digest = (hashlib.sha256(text).hexdigest()[:32] for text in (b"k", b'{"payload":{"a":2,"b":1}}'))
+        keys = [(line["key"], line["content_key"]) for line in requests[0][1]]
+        self.assertEqual(keys, [(f"{prefix}-{n}", f"{prefix}-{digest}-{n}") for n in (0, 1)])
+        self.assertEqual(["content_key" in body[0] for _, body in requests], [True, False, True, False, False, False])
+
+    @mock.patch("campanile._waiting.LONGEST_PAUSE", 0.001)
+    def test_a_wait_outlasts_an_outage_and_shortens_its_polls(self):
+        run = self.client.trigger("job")["run"]
+        self.client.cancel_run(run)
+        faults = [(504, b""), DROP, *[(502, b""), problem(503, "no_leader")] * 6]
+        url, requests = self.proxy(lambda path, body, forward: faults.pop(0) if faults else forward())
+        client = self.connect(url)
+        with self.assertLogs("campanile") as logs:
+            self.assertEqual(client.wait_for_run(run)["state"], "cancelled")
+        first, second, third = (seconds(path.partition("wait=")[2]) for path, _ in requests[:3])
+        self.assertTrue(first > second > third, requests)
+        self.assertEqual(len(logs.output), 1)
+        self.assertRaisesRegex(ApiError, "run_not_found", client.wait_for_run, "r999999999")
+        self.assertRaisesRegex(ApiError, "unauthenticated", self.connect(url, token=lambda: "x").wait_for_run, run)
+        down, _ = self.proxy(lambda *_: (502, b""))
+        self.assertRaisesRegex(TimeoutError, "is unknown", self.connect(down).wait_for_run, run, 0.05)
+        self.assertEqual(self.connect([down, url]).wait_for_run(run, 0)["state"], "cancelled")
+
+    @mock.patch("campanile._failover.LONGEST_BACK_OFF", 0.001)
+    def test_only_a_timeout_that_was_set_has_more_than_six_back_offs(self):
+        refusal = problem(503, "no_leader")
+        faults = [refusal] * 20
+        url, requests = self.proxy(lambda path, body, forward: faults.pop() if faults else forward())
+        self.assertRaises(ApiError, self.connect(url).trigger, "job")
+        self.assertEqual(len(requests), 7)
+        self.connect(url, timeout=120).trigger("job")
+        faults += [(200, [{"line": 1, "status": 503, "error": refusal[1]}])] * 20
+        self.assertRaises(BatchError, self.connect(url).trigger_many, "job", [{}])
+        self.connect(url, timeout=120).trigger_many("job", [{}])
+        self.assertEqual((faults, self.count()), ([], 2))
 
     def test_a_lines_key_is_the_key_of_a_single_trigger(self):
         single = self.client.trigger("job", 1, delay=60, idempotency_key="k")

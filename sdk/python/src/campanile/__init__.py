@@ -6,8 +6,9 @@ from ._app import App
 from ._call import trace_context
 from ._client import AsyncClient, Client
 from ._definition import TaskOptions
+from ._enqueue_call import EnqueueCall
 from ._errors import ApiError, BatchError, CampanileError, OutcomeUnknownError, UnreachableError
-from ._job import Cancelled, Job, PermanentError, Release, RetryLater
+from ._job import Cancelled, Job, PermanentError, Release, RetryLater, UnreadablePayload
 from ._jobs import BatchJob, JobOptions, RunFilter
 from ._log_handler import JobLogHandler
 from ._receiver import FencingGuard, SignatureError, StaleTokenError, Webhook, verify_webhook
@@ -26,6 +27,7 @@ __all__ = [
     "CampanileError",
     "Cancelled",
     "Client",
+    "EnqueueCall",
     "FencingGuard",
     "Job",
     "JobLogHandler",
@@ -42,6 +44,7 @@ __all__ = [
     "Task",
     "TaskOptions",
     "UnreachableError",
+    "UnreadablePayload",
     "Webhook",
     "Worker",
     "trace_context",

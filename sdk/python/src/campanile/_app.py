@@ -1,31 +1,31 @@
 """An application: functions as tasks, over `Client` and `Worker`."""
 
 import asyncio
+import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, Literal, Protocol, TypeVar, overload
+from types import MappingProxyType
+from typing import Any, Protocol, TypeVar, overload
 
 from typing_extensions import TypedDict, Unpack
 
-from . import types
 from ._client import AsyncClient, Client
-from ._definition import HandlerOptions, definition
-from ._errors import ApiError, OutcomeUnknownError
+from ._definition import HandlerOptions, definition, queue_of
+from ._enqueue_call import EnqueueCall
 from ._job import Job
 from ._log import log
+from ._middleware import Middleware, checked_middleware
 from ._settings import ClientOptions, Endpoints
+from ._sync import APP_LABEL, NAME_LABEL, Change, Removed, Sync
 from ._task import Task
 from ._times import Seconds
 from ._worker import Worker
 
 P = TypeVar("P")
 R = TypeVar("R")
+AroundJob = TypeVar("AroundJob", bound=Middleware[Job])
+AroundEnqueue = TypeVar("AroundEnqueue", bound=Middleware[EnqueueCall])
 
-APP_LABEL = "campanile/app"
-"""Marks the tasks that `sync` may replace."""
-SET_LABEL = "campanile/set"
-"""`campanile apply` marks the members of a set with it."""
-SYNC_ATTEMPTS = 5
-_LOST_RACE = ("task_exists", "task_not_found", "version_mismatch", "conflict")
+_APP_NAME = re.compile(r"[A-Za-z0-9._-]{1,63}")
 
 
 class WorkerOptions(TypedDict, total=False):
@@ -35,6 +35,7 @@ class WorkerOptions(TypedDict, total=False):
     hung_after: Seconds
     name: str | None
     labels: Mapping[str, str] | None
+    weights: Mapping[str, int] | None
 
 
 class TaskDecorator(Protocol):
@@ -59,19 +60,55 @@ class TaskDecorator(Protocol):
 class App:
     """Tasks that run on `queue` unless they name another. The options are those of `Client`.
 
+    The `name` keeps other apps of the namespace from taking its tasks.
     It connects at its first call, so a module may define it at import.
     """
 
-    def __init__(self, endpoints: Endpoints = None, *, queue: str, **options: Unpack[ClientOptions]) -> None:
+    def __init__(
+        self, endpoints: Endpoints = None, *, name: str | None = None, queue: str, **options: Unpack[ClientOptions]
+    ) -> None:
+        if name is not None and not (isinstance(name, str) and _APP_NAME.fullmatch(name)):
+            raise ValueError(f"an app's name must be 1 to 63 letters, digits, '.', '_' or '-', got {name!r}")
+        self._name = name
         self.client = Client(endpoints, **options)
         self.async_client = AsyncClient(endpoints, **options)
         self._endpoints = endpoints
         self._options = options
         self._queue = queue
         self._tasks: dict[str, Task[Any, Any]] = {}
+        self._taken_names: set[str] = set()
+        self._job_middleware: list[Middleware[Job]] = []
+        self._enqueue_middleware: list[Middleware[EnqueueCall]] = []
 
-    def task(self, name: str | None = None, **options: Unpack[HandlerOptions]) -> TaskDecorator:
-        """Makes a function a task, named after it by default. The options are those of `Client.put_task`."""
+    @property
+    def name(self) -> str | None:
+        return self._name
+
+    @property
+    def tasks(self) -> Mapping[str, Task[Any, Any]]:
+        """By name."""
+        return MappingProxyType(self._tasks)
+
+    @property
+    def queues(self) -> list[str]:
+        """Those of the tasks, in the order of their declaration."""
+        return list(dict.fromkeys(queue_of(task.definition) for task in self._tasks.values())) or [self._queue]
+
+    def task(
+        self,
+        name: str | None = None,
+        *,
+        former_names: Sequence[str] = (),
+        exclude_unset: bool = False,
+        **options: Unpack[HandlerOptions],
+    ) -> TaskDecorator:
+        """Makes a function a task, named after it by default. The options are those of `Client.put_task`.
+
+        The function also does the runs of the tasks in `former_names`. With `exclude_unset`, a payload leaves out the
+        fields that its Pydantic models were not given.
+        """
+        if isinstance(former_names, str) or not all(isinstance(former, str) and former for former in former_names):
+            raise TypeError(f"former_names must be a list of names, got {former_names!r}")
         if not isinstance(name, str | None):
             raise TypeError("the decorator needs parentheses: @app.task()")
         if unknown := options.keys() - HandlerOptions.__annotations__.keys():
@@ -80,68 +117,62 @@ class App:
         if "queue" not in fields["target"]:
             raise ValueError("the target of a function's task must be a queue")
         fields["labels"] = {**fields.get("labels", {}), APP_LABEL: "true"}
+        if self._name:
+            fields["labels"][NAME_LABEL] = self._name
 
         def declare(function: Callable[..., Any], /) -> Task[Any, Any]:
-            task: Task[Any, Any] = Task(self, name or function.__name__, function, fields)
-            if self._tasks.setdefault(task.name, task) is not task:
-                raise ValueError(f"the task {task.name!r} is declared twice")
+            task: Task[Any, Any] = Task(self, name or function.__name__, function, fields, former_names, exclude_unset)
+            names = [task.name, *former_names]
+            for one in names:
+                if one in self._taken_names or names.count(one) > 1:
+                    raise ValueError(f"the task {one!r} is declared twice")
+            self._taken_names.update(names)
+            self._tasks[task.name] = task
             return task
 
         return declare
 
-    def sync(self, *, force: bool = False) -> dict[str, types.Change | Literal["skipped"]]:
-        """Creates and updates the tasks, and returns what happened to each.
+    def around_job(self, middleware: AroundJob) -> AroundJob:
+        """Adds middleware to the workers that `worker` makes from now on, as `Worker.around_job` does."""
+        self._job_middleware.append(checked_middleware(middleware))
+        return middleware
 
-        It skips a task that something else has written. `force` takes it over, unless it is in a set of `apply`.
+    def around_enqueue(self, middleware: AroundEnqueue) -> AroundEnqueue:
+        """Adds a context manager, or a generator that yields once, around each enqueue. The first is outermost."""
+        self._enqueue_middleware.append(checked_middleware(middleware))
+        return middleware
+
+    def sync(
+        self, *, force: bool = False, dry_run: bool = False, move: bool = False, removed: Removed = "keep"
+    ) -> dict[str, Change]:
+        """Creates and updates the tasks, returns what happened to each, and logs what needs attention.
+
+        It skips a task that another app or something else has written. `force` takes it over, unless it is in a set of
+        `apply`. `move` brings live runs to their task's new queue. With `removed`, a named app pauses or prunes its
+        tasks that are no longer in the code. `dry_run` writes nothing.
         """
-        return {name: self._sync_task(task, force) for name, task in self._tasks.items()}
+        sync = Sync(self.client, self._name, force, dry_run, move, removed)
+        return sync.run(list(self._tasks.values()), {self._queue, *self.queues})
 
-    async def sync_async(self, *, force: bool = False) -> dict[str, types.Change | Literal["skipped"]]:
-        return await asyncio.to_thread(self.sync, force=force)
+    async def sync_async(
+        self, *, force: bool = False, dry_run: bool = False, move: bool = False, removed: Removed = "keep"
+    ) -> dict[str, Change]:
+        return await asyncio.to_thread(self.sync, force=force, dry_run=dry_run, move=move, removed=removed)
 
     def worker(self, *, queues: Sequence[str] | None = None, **options: Unpack[WorkerOptions]) -> Worker:
         """Returns a worker with a handler for each task. By default it claims from all of their queues."""
         if queues is None:
-            targets: list[Any] = [task.definition["target"] for task in self._tasks.values()]
-            queues = list(dict.fromkeys(target["queue"]["name"] for target in targets)) or [self._queue]
+            queues = self.queues
+            if len(queues) > 1 and options.get("weights") is None:
+                log.warning(
+                    "the worker serves its queues in this order of preference, so a busy one holds up those after it: "
+                    "%s. Pass queues=[…] to choose the order, or weights={} for equal turns",
+                    ", ".join(queues),
+                )
         worker = Worker(self._endpoints, queues=queues, **options, **self._options)
-        for name, task in self._tasks.items():
-            worker.task(name, steps=False)(task.handler)
+        for task in self._tasks.values():
+            for name in (task.name, *task.former_names):
+                worker.task(name, steps=False)(task.handler)
+        for middleware in self._job_middleware:
+            worker.around_job(middleware)
         return worker
-
-    def _sync_task(self, task: Task[Any, Any], force: bool) -> types.Change | Literal["skipped"]:
-        """Other processes may sync at the same time."""
-        for _ in range(SYNC_ATTEMPTS - 1):
-            try:
-                return self._write(task, force)
-            except (ApiError, OutcomeUnknownError) as error:
-                if isinstance(error, ApiError) and error.code not in _LOST_RACE:
-                    raise
-        return self._write(task, force)
-
-    def _write(self, task: Task[Any, Any], force: bool) -> types.Change | Literal["skipped"]:
-        try:
-            current = self.client.get_task(task.name)
-        except ApiError as error:
-            if error.code != "task_not_found":
-                raise
-            return _change(self.client.put_task(task.name, task.definition, if_none_match="*"))
-        labels = current.get("labels", {})
-        if SET_LABEL in labels:
-            log.warning(
-                "sync skips the task %r: it is in the set %r of `campanile apply`", task.name, labels[SET_LABEL]
-            )
-            return "skipped"
-        if APP_LABEL not in labels and not force:
-            log.warning("sync skips the task %r: something else wrote it. sync(force=True) takes it over", task.name)
-            return "skipped"
-        return _change(self.client.put_task(task.name, task.definition, if_match=f'"{current["version"]}"'))
-
-
-def _change(written: types.TaskWritten) -> types.Change:
-    """Logs the warnings, because the caller of `sync` does not see the response."""
-    for warning in written.get("warnings", ()):
-        # `put_task` has logged the first, and every deploy with live runs gets the second.
-        if warning["code"] not in ("runs_cancelled", "runs_keep_old_version"):
-            log.warning("the task %r: %s", written["name"], warning["message"])
-    return written["change"]

@@ -3,17 +3,18 @@
 import functools
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from ._encode import encode_json
+from ._encode import encode_json, plain
 from ._times import Duration, convert_times, seconds
 
 JSON = "application/json"
 NDJSON = "application/x-ndjson"
+APP_HEADER = "campanile-app"
 
 _READING_POSTS = {"preview", "preview_backfill", "plan_retry"}
 _IDEMPOTENT_POSTS = {
@@ -40,6 +41,10 @@ def trace_context(traceparent: str | None, tracestate: str | None = None) -> Ite
         _trace.reset(previous)
 
 
+def current_trace() -> tuple[str | None, str | None]:
+    return _trace.get()
+
+
 def adopt_trace(traceparent: str | None, tracestate: str | None) -> None:
     """Like `trace_context`, for all that remains of the current context."""
     _trace.set((traceparent, tracestate))
@@ -63,9 +68,11 @@ class Call:
     wait: float = 0.0
     """How long the node may hold the request open. It is added to the timeouts."""
     timeout: float | None = None
-    """Replaces the client's timeout."""
+    """Replaces the client's timeout, unless it is 0. With any number, the call has only the default back-offs."""
     shares: object = None
     """Equal for the triggers that can be lines of one batch."""
+    is_retried_by_caller: bool = False
+    """A failure that another request may cure is raised as a `Failure`."""
 
 
 def build_call(
@@ -89,7 +96,9 @@ def build_call(
     given = dict(zip(_TRACE_HEADERS, _trace.get(), strict=True))
     given.update((name.lower(), value) for name, value in convert_times(f"{operation}.header", headers or {}).items())
     fields = body if isinstance(body, Mapping) else {}
-    if "idempotency-key" in given and not given["idempotency-key"] and _gets_default_key(operation, fields):
+    if given.get("idempotency-key"):
+        given["idempotency-key"] = key_text(given["idempotency-key"])
+    elif "idempotency-key" in given and _gets_default_key(operation, fields):
         given["idempotency-key"] = random_key()
     sent = {name: value for name, value in given.items() if value is not None}
     if body is not None:
@@ -116,7 +125,7 @@ def build_call(
     return call
 
 
-def trigger_call(namespace: str, name: str, body: Any, key: str, ttl: Duration | None) -> Call:
+def trigger_call(namespace: str, name: str, body: Any, key: str, ttl: Duration | None, app: str | None) -> Call:
     """Builds the most frequent call, with less work than `build_call`."""
     target, trace = _trigger_target(namespace, name), _trace.get()
     headers, content = {"idempotency-key": key}, None
@@ -126,10 +135,12 @@ def trigger_call(namespace: str, name: str, body: Any, key: str, ttl: Duration |
         )
     if ttl is not None:
         ttl = headers["idempotency-ttl"] = convert_times("duration", ttl)
+    if app:
+        headers[APP_HEADER] = app
     if body:
         headers["content-type"], content = JSON, encode_json(body)
     # A header loses the spaces around its value, and a line does not.
-    shares = (target, trace, ttl) if key.isprintable() and key == key.strip() else None
+    shares = (target, trace, ttl, app) if key.isprintable() and key == key.strip() else None
     return Call("POST", target, headers, content, False, True, ("run", "occurrence_id"), False, 0.0, None, shares)
 
 
@@ -140,6 +151,14 @@ def _trigger_target(namespace: str, name: str) -> str:
 
 def random_key() -> str:
     return os.urandom(16).hex()
+
+
+def key_text(key: object) -> str:
+    """`str` of just any object may differ between processes, or be the same for two keys."""
+    with suppress(TypeError):
+        if isinstance(text := plain(key), str) or type(text) is int:
+            return str(text)
+    raise TypeError(f"an idempotency key must be text, an integer or a UUID, got a {type(key).__name__}")
 
 
 def _gets_default_key(operation: str, fields: Mapping[str, Any]) -> bool:

@@ -6,13 +6,14 @@ from typing import Any, ParamSpec, cast
 from typing_extensions import Self, Unpack
 
 from . import types
-from ._call import trigger_call
+from ._call import APP_HEADER, trigger_call
 from ._definition import TaskOptions, definition, warn_of_lost_work
-from ._jobs import BatchJob, JobOptions, Jobs, RunFilter, key_or_random, trigger_body
+from ._jobs import BatchJob, JobOptions, Jobs, Key, RunFilter, key_or_random, trigger_body
 from ._operations import AsyncOperations, Operations
 from ._sender import AsyncSender, Sender
 from ._settings import ClientOptions, Endpoints, Settings
 from ._times import Duration
+from ._waiting import Waiting
 
 P = ParamSpec("P")
 
@@ -22,7 +23,8 @@ class Client(Operations):
 
     def __init__(self, endpoints: Endpoints = None, **options: Unpack[ClientOptions]) -> None:
         super().__init__(Sender(Settings(endpoints, options)))
-        self._jobs = Jobs(self._sender.settings.namespace)
+        self._jobs = Jobs(self._sender.settings)
+        self._waiting = Waiting(self._sender.settings)
 
     def put_task(
         self,
@@ -44,38 +46,48 @@ class Client(Operations):
         name: str,
         payload: Any = None,
         *,
-        idempotency_key: str | None = None,
+        idempotency_key: Key | None = None,
         idempotency_ttl: Duration | None = None,
+        app: str | None = None,
         wait: Duration | None = None,
         **options: Unpack[JobOptions],
     ) -> types.Triggered:
         """Stores one job, with the task's payload unless one is given. The default key is random.
 
-        With `wait`, at most a minute, the answer has the run's `state` at its end or after that time.
+        With `wait`, at most a minute, the answer has the run's `state` at its end or after that time. With `app`, the
+        node refuses the job if the task belongs to an app of another name.
         """
         body, key = trigger_body(payload, options), key_or_random(idempotency_key)
         if wait is None:
-            call = trigger_call(self._sender.settings.namespace, name, body, key, idempotency_ttl)
+            call = trigger_call(self._sender.settings.namespace, name, body, key, idempotency_ttl, app)
             return cast("types.Triggered", self._sender.send(call))
-        return self.trigger_task(name, body, wait=wait, idempotency_key=key, idempotency_ttl=idempotency_ttl)
+        return self.trigger_task(
+            name,
+            body,
+            wait=wait,
+            idempotency_key=key,
+            idempotency_ttl=idempotency_ttl,
+            headers={APP_HEADER: app} if app else None,
+        )
 
     def trigger_many(
         self,
         name: str,
         jobs: Iterable[BatchJob],
         *,
-        idempotency_key: str | None = None,
+        idempotency_key: Key | None = None,
         idempotency_ttl: Duration | None = None,
+        app: str | None = None,
     ) -> list[types.Triggered]:
         """Stores any number of jobs. Raises `BatchError` if some fail.
 
         A job without a `key` gets one from `idempotency_key` and its index.
         """
-        return self._sender.run(self._jobs.trigger_many(name, jobs, idempotency_key, idempotency_ttl))
+        return self._sender.run(self._jobs.trigger_many(name, jobs, idempotency_key, idempotency_ttl, app))
 
     def wait_for_run(self, id: str, timeout: Duration | None = None) -> types.RunView:
         """Returns the run once it has ended, in any state. Raises `TimeoutError` after `timeout`."""
-        return self._sender.run(self._jobs.wait_for_run(id, timeout))
+        return self._sender.run(self._waiting.for_run(id, timeout))
 
     def cancel_matching(self, **selection: Unpack[RunFilter]) -> list[types.SelectedRun]:
         """Cancels all live runs that match. A run that could not be cancelled has a `code`."""
@@ -110,7 +122,8 @@ class AsyncClient(AsyncOperations):
 
     def __init__(self, endpoints: Endpoints = None, **options: Unpack[ClientOptions]) -> None:
         super().__init__(AsyncSender(Settings(endpoints, options)))
-        self._jobs = Jobs(self._sender.settings.namespace)
+        self._jobs = Jobs(self._sender.settings)
+        self._waiting = Waiting(self._sender.settings)
 
     async def put_task(
         self,
@@ -132,38 +145,48 @@ class AsyncClient(AsyncOperations):
         name: str,
         payload: Any = None,
         *,
-        idempotency_key: str | None = None,
+        idempotency_key: Key | None = None,
         idempotency_ttl: Duration | None = None,
+        app: str | None = None,
         wait: Duration | None = None,
         **options: Unpack[JobOptions],
     ) -> types.Triggered:
         """Stores one job, with the task's payload unless one is given. The default key is random.
 
-        With `wait`, at most a minute, the answer has the run's `state` at its end or after that time.
+        With `wait`, at most a minute, the answer has the run's `state` at its end or after that time. With `app`, the
+        node refuses the job if the task belongs to an app of another name.
         """
         body, key = trigger_body(payload, options), key_or_random(idempotency_key)
         if wait is None:
-            call = trigger_call(self._sender.settings.namespace, name, body, key, idempotency_ttl)
+            call = trigger_call(self._sender.settings.namespace, name, body, key, idempotency_ttl, app)
             return cast("types.Triggered", await self._sender.send(call))
-        return await self.trigger_task(name, body, wait=wait, idempotency_key=key, idempotency_ttl=idempotency_ttl)
+        return await self.trigger_task(
+            name,
+            body,
+            wait=wait,
+            idempotency_key=key,
+            idempotency_ttl=idempotency_ttl,
+            headers={APP_HEADER: app} if app else None,
+        )
 
     async def trigger_many(
         self,
         name: str,
         jobs: Iterable[BatchJob],
         *,
-        idempotency_key: str | None = None,
+        idempotency_key: Key | None = None,
         idempotency_ttl: Duration | None = None,
+        app: str | None = None,
     ) -> list[types.Triggered]:
         """Stores any number of jobs. Raises `BatchError` if some fail.
 
         A job without a `key` gets one from `idempotency_key` and its index.
         """
-        return await self._sender.run(self._jobs.trigger_many(name, jobs, idempotency_key, idempotency_ttl))
+        return await self._sender.run(self._jobs.trigger_many(name, jobs, idempotency_key, idempotency_ttl, app))
 
     async def wait_for_run(self, id: str, timeout: Duration | None = None) -> types.RunView:
         """Returns the run once it has ended, in any state. Raises `TimeoutError` after `timeout`."""
-        return await self._sender.run(self._jobs.wait_for_run(id, timeout))
+        return await self._sender.run(self._waiting.for_run(id, timeout))
 
     async def cancel_matching(self, **selection: Unpack[RunFilter]) -> list[types.SelectedRun]:
         """Cancels all live runs that match. A run that could not be cancelled has a `code`."""

@@ -6,28 +6,31 @@ import socket
 import ssl
 import time
 from collections import defaultdict, deque
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from contextvars import Context
 from typing import Any, Generic, TypeVar, cast
 
 from ._http import Endpoint, Request, Response, ResponseReader, TransportError
+from ._resolver import Address
+from ._settings import Settings
 
 CONNECT_TIMEOUT = 2.0
-KEEP_ALIVE = 5.0
-"""Nodes close a connection that is idle for 30 s."""
+NEXT_ADDRESS_AFTER = 0.25
+KEEP_ALIVE = 25.0
+"""Heartbeats are at most 20 s apart, and nodes close a connection that is idle for 30 s."""
+SAFE_KEEP_ALIVE = 5.0
+"""For a write that cannot be repeated if a proxy closes the connection just then."""
 READ_BYTES = 64 * 1024
 
 
 class Connection:
-    def __init__(self, request: Request, tls: ssl.SSLContext) -> None:
+    def __init__(self, request: Request, settings: Settings) -> None:
         endpoint = request.endpoint
         try:
-            self._socket = socket.create_connection(
-                (endpoint.host, endpoint.port), min(request.timeout, CONNECT_TIMEOUT)
-            )
+            self._socket = _connect(settings.resolver.resolve(request), min(request.timeout, CONNECT_TIMEOUT))
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if endpoint.is_tls:
-                self._socket = _for_http1(tls).wrap_socket(self._socket, server_hostname=endpoint.host)
+                self._socket = settings.tls.context().wrap_socket(self._socket, server_hostname=endpoint.host)
         except OSError as error:
             raise TransportError(error, is_unsent=True) from None
 
@@ -73,14 +76,19 @@ class AsyncConnection(asyncio.BufferedProtocol):
         """It outlasts a request, so that most requests need not set one."""
 
     @classmethod
-    async def open(cls, request: Request, tls: ssl.SSLContext) -> "AsyncConnection":
+    async def open(cls, request: Request, settings: Settings) -> "AsyncConnection":
         loop, endpoint, connection = asyncio.get_running_loop(), request.endpoint, cls()
-        options: dict[str, Any] = {"ssl": _for_http1(tls)} if endpoint.is_tls else {}
-        # uvloop lacks this option.
-        if isinstance(loop, asyncio.BaseEventLoop):
-            options["happy_eyeballs_delay"] = 0.25
+        try:
+            addresses = await settings.resolver.resolve_async(request)
+            tls: Any = {"ssl": settings.tls.context(), "server_hostname": endpoint.host} if endpoint.is_tls else {}
+        except OSError as error:
+            raise TransportError(error, is_unsent=True) from None
+
+        async def connect() -> None:
+            await loop.create_connection(lambda: connection, sock=await _connect_async(addresses), **tls)
+
         # `wait_for` can swallow a cancellation before Python 3.12.
-        opening = loop.create_task(loop.create_connection(lambda: connection, endpoint.host, endpoint.port, **options))
+        opening = loop.create_task(connect())
         try:
             await asyncio.wait([opening], timeout=min(request.timeout, CONNECT_TIMEOUT))
         except BaseException:
@@ -181,12 +189,13 @@ class IdleConnections(Generic[C]):
         self._idle: defaultdict[Endpoint, deque[tuple[C, float]]] = defaultdict(deque)
         self._is_closed = False
 
-    def take(self, endpoint: Endpoint) -> C | None:
+    def take(self, endpoint: Endpoint, is_repeatable: bool) -> C | None:
+        longest = KEEP_ALIVE if is_repeatable else SAFE_KEEP_ALIVE
         idle = self._idle[endpoint]
         try:
             while True:
                 connection, since = idle.pop()
-                if time.monotonic() - since < KEEP_ALIVE and connection.is_usable():
+                if time.monotonic() - since < longest and connection.is_usable():
                     return connection
                 connection.close()
         except IndexError:
@@ -209,10 +218,50 @@ class IdleConnections(Generic[C]):
                     idle.pop()[0].close()
 
 
-def _for_http1(tls: ssl.SSLContext) -> ssl.SSLContext:
-    """The user's context may offer HTTP/2."""
-    tls.set_alpn_protocols(["http/1.1"])
-    return tls
+def _connect(addresses: list[Address], timeout: float) -> socket.socket:
+    (family, address), *others = addresses
+    try:
+        with ExitStack() as stack:
+            opened = stack.enter_context(socket.socket(family))
+            opened.settimeout(timeout)
+            opened.connect(address)
+            stack.pop_all()
+            return opened
+    except OSError:
+        if not others:
+            raise
+    return _connect(others, timeout)
+
+
+async def _connect_async(addresses: list[Address]) -> socket.socket:
+    """Tries the next address while an earlier one is silent, with IPv4 and IPv6 in turns (RFC 8305)."""
+    families = [family for family, _ in addresses]
+    untried = deque(sorted(addresses, key=lambda one: families[: addresses.index(one)].count(one[0])))
+    attempts: set[asyncio.Task[socket.socket]] = set()
+    try:
+        while True:
+            if untried:
+                attempts.add(asyncio.create_task(_try_address(*untried.popleft())))
+            timeout = NEXT_ADDRESS_AFTER if untried else None
+            done, _ = await asyncio.wait(attempts, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            for attempt in done:
+                attempts.remove(attempt)
+                if not attempt.exception() or not (attempts or untried):
+                    return attempt.result()
+    finally:
+        for attempt in attempts:
+            if not attempt.cancel() and not attempt.cancelled() and not attempt.exception():
+                attempt.result().close()
+
+
+async def _try_address(family: socket.AddressFamily, address: Any) -> socket.socket:
+    with ExitStack() as stack:
+        # asyncio sets `TCP_NODELAY` only if the protocol is named.
+        opened = stack.enter_context(socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP))
+        opened.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(opened, address)
+        stack.pop_all()
+    return opened
 
 
 def _is_readable(idle: socket.socket) -> bool:

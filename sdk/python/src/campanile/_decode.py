@@ -35,7 +35,7 @@ class Mismatch(ValueError):
 
 def decode(kind: Any, value: Any, path: str) -> Any:
     """`path` names the value in errors. Fields that the type does not have are ignored."""
-    return _Decoder({}).decode(kind, value, path)
+    return _ROOT.decode(kind, value, path)
 
 
 @dataclasses.dataclass
@@ -50,6 +50,8 @@ class _Decoder:
             return self.variables[kind](value, path) if kind in self.variables else value
         if kind is Any or kind is object:
             return value
+        if type(kind) is type and _is_plain_dataclass(kind):
+            return _ROOT._record(kind, value, path)
         origin, arguments = get_origin(kind) or kind, get_args(kind)
         if origin is typing_extensions.Annotated:
             return self.decode(arguments[0], value, path)
@@ -105,7 +107,7 @@ class _Decoder:
         return next((match for match in matches if json.loads(encode_json(match)) == value), matches[0])
 
     def _record(self, kind: Any, value: Any, path: str) -> Any:
-        hints = _hints(kind)
+        hints = field_types(kind)
         if hasattr(kind, "_fields"):
             # A named tuple is an array in JSON.
             value = dict(zip(kind._fields, _checked(value, list, path), strict=False))
@@ -117,8 +119,7 @@ class _Decoder:
             if missing := _required_keys(kind) - fields.keys():
                 raise Mismatch(f"{path} has no field {min(missing)!r}")
             return fields
-        declared = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
-        later = {field.name: fields.pop(field.name) for field in declared if not field.init and field.name in fields}
+        later = {name: fields.pop(name) for name in _fields_without_init(kind) if name in fields}
         record = _construct(path, kind, **fields)
         for name, item in later.items():
             object.__setattr__(record, name, item)
@@ -143,8 +144,23 @@ class _Decoder:
                 raise error from None
 
 
+_ROOT = _Decoder({})
+
+
 @functools.cache
-def _hints(kind: Any) -> dict[str, Any]:
+def _is_plain_dataclass(kind: Any) -> bool:
+    return dataclasses.is_dataclass(kind) and not hasattr(kind, "model_validate_json")
+
+
+@functools.cache
+def _fields_without_init(kind: Any) -> list[str]:
+    return (
+        [field.name for field in dataclasses.fields(kind) if not field.init] if dataclasses.is_dataclass(kind) else []
+    )
+
+
+@functools.cache
+def field_types(kind: Any) -> dict[str, Any]:
     # The class may name itself, and need not be a global.
     hints = get_type_hints(kind, localns={kind.__name__: kind})
     if dataclasses.is_dataclass(kind):

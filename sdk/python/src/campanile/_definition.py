@@ -45,6 +45,11 @@ def definition(body: Mapping[str, Any] | None, options: Mapping[str, Any]) -> An
     return {**(body or {}), **fields}
 
 
+def queue_of(task: Mapping[str, Any]) -> str:
+    """Empty if the task has another target."""
+    return str(task["target"].get("queue", {}).get("name", ""))
+
+
 def warn_of_lost_work(name: str, fields: Mapping[str, Any], written: types.TaskWritten) -> types.TaskWritten:
     """Logs what a write has cost, because few programs read its response."""
     schedules = fields.get("schedules")

@@ -5,6 +5,7 @@ It must never repeat a write that may have taken effect, unless the call is repe
 
 import copy
 import json
+import math
 import random
 import time
 from dataclasses import dataclass, replace
@@ -23,6 +24,8 @@ REQUEST_TIMEOUT = 10.0
 BACK_OFFS = 6
 FIRST_BACK_OFF = 0.1
 LONGEST_BACK_OFF = 5.0
+LAST_REQUEST = 0.25
+"""The time that a back-off leaves for one more request."""
 
 
 class Kind(Enum):
@@ -149,6 +152,8 @@ class Failover:
         if settings.preferred == self._index:
             settings.preferred = following
         self._index = following
+        if self.call.is_retried_by_caller:
+            raise failure
         if failure.kind is Kind.INDETERMINATE and not self.call.is_read:
             self._may_have_applied = True
             if not self.call.is_repeatable:
@@ -159,13 +164,13 @@ class Failover:
             self._error = failure.error
         self._retry_after = max(self._retry_after, failure.retry_after)
         self._failures += 1
-        delay = 0.0
+        is_patient = settings.uses_whole_timeout and self.call.timeout is None
+        delay, left = 0.0, self._deadline - time.monotonic()
         if failure.kind is Kind.CLUSTER_BUSY or self._failures >= len(settings.endpoints):
-            exponential = FIRST_BACK_OFF * 2**self._back_offs * random.uniform(0.75, 1.25)
-            delay = max(min(exponential, LONGEST_BACK_OFF), self._retry_after)
+            delay = max(back_off(self._back_offs, left if is_patient else math.inf), self._retry_after)
             self._back_offs += 1
             self._failures, self._retry_after = 0, 0.0
-        if self._back_offs > BACK_OFFS or time.monotonic() + delay >= self._deadline:
+        if (self._back_offs > BACK_OFFS and not is_patient) or delay > left:
             raise self._final(self._error) from None
         return delay
 
@@ -178,6 +183,14 @@ class Failover:
             error = OutcomeUnknownError(f"the write may have taken effect: {error}", error.problem, error.status)
         error.idempotency_key = self.call.headers.get("idempotency-key")
         return error
+
+
+def back_off(earlier: int, left: float) -> float:
+    """Returns the pause that follows `earlier` ones. It is all the time that is `left` if no request would fit."""
+    delay = min(FIRST_BACK_OFF * 2.0 ** min(earlier, 10) * random.uniform(0.75, 1.25), LONGEST_BACK_OFF)
+    if left > LAST_REQUEST:
+        return min(delay, left - LAST_REQUEST)
+    return delay if 2 * delay < left else max(left, 0)
 
 
 def _problem(response: Response) -> Any:

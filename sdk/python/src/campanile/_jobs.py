@@ -1,31 +1,35 @@
 """The clients' operations on jobs, written once for both senders. This module does no I/O."""
 
 import hashlib
+import itertools
+import json
 import math
-import threading
 import time
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeAlias
+from uuid import UUID
 
 from typing_extensions import TypedDict
 
 from . import types
-from ._call import NDJSON, build_call, random_key
+from ._call import APP_HEADER, NDJSON, build_call, key_text, random_key
 from ._encode import encode_json
 from ._errors import ApiError, CampanileError, OutcomeUnknownError, api_error, batch_error
-from ._failover import BACK_OFFS, FIRST_BACK_OFF, KINDS, Kind
+from ._failover import BACK_OFFS, KINDS, Kind, back_off
 from ._sender import Calls
-from ._times import Duration, Time, convert_times, seconds
+from ._settings import Settings
+from ._times import Duration, Time, convert_times
 
-ENDED = ("succeeded", "failed", "cancelled", "timed_out", "missed")
+Key: TypeAlias = str | int | UUID
+"""An idempotency key."""
+
 CHUNK_LINES = 1000
 CHUNK_BYTES = 4 * 1024 * 1024
-WAITERS = 64
-"""How many callers of one client wait for runs with long polls. The others poll, so that none waits for another."""
-LONGEST_WAIT = 30.0
-FIRST_PAUSE, LONGEST_PAUSE = 0.05, 2.0
 
 _NAMESPACE = "/v1/namespaces/{}/"
+_CONTENT_KEY = b'{"content_key":"'
+_encode_sorted = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_keys=True).encode
 
 
 class JobOptions(TypedDict, total=False):
@@ -41,7 +45,7 @@ class BatchJob(JobOptions, total=False):
     """One job of `trigger_many`. `key` is its idempotency key."""
 
     payload: Any
-    key: str | None
+    key: Key | None
 
 
 class RunFilter(TypedDict, total=False):
@@ -59,21 +63,23 @@ class RunFilter(TypedDict, total=False):
 
 
 class Jobs:
-    def __init__(self, namespace: str) -> None:
-        self._namespace = namespace
-        self._waiters = threading.Semaphore(WAITERS)
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._namespace = settings.namespace
 
     def trigger_many(
-        self, name: str, jobs: Iterable[BatchJob], key: str | None, ttl: Duration | None
+        self, name: str, jobs: Iterable[BatchJob], given_key: Key | None, ttl: Duration | None, app: str | None
     ) -> Calls[list[types.Triggered]]:
-        key = key_or_random(key)
+        key = key_or_random(given_key)
         prefix = hashlib.sha256(key.encode()).hexdigest()[:32]
         # An invalid job raises before any is sent.
         lines = [_line(index, job, f"{prefix}-{index}") for index, job in enumerate(jobs)]
+        if given_key is not None:
+            lines = list(_with_content_keys(lines, prefix))
         batch = _Batch(len(lines))
         for chunk in _chunks(lines):
             try:
-                yield from self._send_chunk(name, chunk, ttl, batch)
+                yield from self._send_chunk(name, chunk, {"Idempotency-TTL": ttl, APP_HEADER: app}, batch)
             except CampanileError as error:
                 error.idempotency_key = key
                 if not any(batch.results) and not batch.errors:
@@ -88,11 +94,12 @@ class Jobs:
             raise failure
         return batch.results
 
-    def _send_chunk(self, name: str, chunk: dict[int, bytes], ttl: Duration | None, batch: "_Batch") -> Calls[None]:
+    def _send_chunk(self, name: str, chunk: dict[int, bytes], headers: dict[str, Any], batch: "_Batch") -> Calls[None]:
         """Sends a line again if a node could not take it just then."""
-        for attempt in range(BACK_OFFS + 1):
-            if attempt:
-                yield FIRST_BACK_OFF * 2 ** (attempt - 1)
+        deadline = time.monotonic() + self._settings.timeout
+        for back_offs in itertools.count():
+            if not batch.has_content_keys:
+                chunk = {index: _without_content_key(line) for index, line in chunk.items()}
             call = build_call(
                 "trigger_batch",
                 "POST",
@@ -101,7 +108,7 @@ class Jobs:
                 name,
                 body=b"".join(chunk.values()),
                 media_type=NDJSON,
-                headers={"Idempotency-TTL": ttl},
+                headers=headers,
                 expects=NDJSON,
             )
             # Every line has a key.
@@ -117,43 +124,21 @@ class Jobs:
                     return
                 items = list(chunk.items())
                 for half in (items[: len(items) // 2], items[len(items) // 2 :]):
-                    yield from self._send_chunk(name, dict(half), ttl, batch)
+                    yield from self._send_chunk(name, dict(half), headers, batch)
                 return
             chunk = {
                 index: line
                 for (index, line), answer in zip(chunk.items(), answers, strict=True)
-                if batch.record(index, answer)
+                if batch.record(index, line, answer)
             }
             if not chunk:
                 return
-
-    def wait_for_run(self, id: str, timeout: Duration | None) -> Calls[types.RunView]:
-        deadline = math.inf if timeout is None else time.monotonic() + seconds(timeout)
-        pause, can_wait = FIRST_PAUSE, True
-        while True:
-            asked_at = time.monotonic()
-            waits = can_wait and asked_at < deadline and self._waiters.acquire(blocking=False)
-            query = {"wait": min(deadline - asked_at, LONGEST_WAIT) if waits else None}
-            try:
-                path = _NAMESPACE + "runs/{}"
-                run: types.RunView = yield build_call(
-                    "get_run", "GET", path, self._namespace, id, query=query, expects=("state",)
-                )
-            except ApiError as error:
-                # An older node has no `wait`.
-                if not waits or error.code not in ("unknown_field", "level_too_low"):
-                    raise
-                can_wait = False
-                continue
-            finally:
-                if waits:
-                    self._waiters.release()
-            if run["state"] in ENDED:
-                return run
-            if time.monotonic() >= deadline:
-                raise TimeoutError(f"run {id} is still {run['state']}")
-            yield max(min(asked_at + pause, deadline) - time.monotonic(), 0)
-            pause = min(pause * 1.5, LONGEST_PAUSE)
+            if batch.errors.keys() >= chunk.keys():
+                is_patient = self._settings.uses_whole_timeout
+                left = deadline - time.monotonic() if is_patient else math.inf
+                if left <= 0 or (back_offs >= BACK_OFFS and not is_patient):
+                    return
+                yield back_off(back_offs, left)
 
     def change_matching(self, verb: str, selection: RunFilter) -> Calls[list[types.SelectedRun]]:
         body: dict[str, Any] = dict(selection)
@@ -173,9 +158,15 @@ class _Batch:
     def __init__(self, length: int) -> None:
         self.results: list[Any] = [None] * length
         self.errors: dict[int, CampanileError] = {}
+        self.has_content_keys = True
+        """False once an older node has refused one."""
 
-    def record(self, index: int, answer: Any) -> bool:
+    def record(self, index: int, line: bytes, answer: Any) -> bool:
         """Returns whether to send the job again."""
+        is_too_new = "error" in answer and answer["error"]["code"] in ("unknown_field", "level_too_low")
+        if is_too_new and line.startswith(_CONTENT_KEY):
+            self.has_content_keys = False
+            return True
         earlier = self.errors.pop(index, None)
         if "job" in answer:
             self.results[index] = answer["job"]
@@ -187,10 +178,10 @@ class _Batch:
         return kind is not None
 
 
-def key_or_random(key: str | None, default: str | None = None) -> str:
+def key_or_random(key: Key | None, default: str | None = None) -> str:
     if key == "":
         raise ValueError("the idempotency key is empty; pass None for a random one")
-    return key or default or random_key()
+    return (default or random_key()) if key is None else key_text(key)
 
 
 def trigger_body(payload: Any, options: JobOptions) -> Any:
@@ -215,6 +206,23 @@ def _line(index: int, job: BatchJob, default_key: str) -> bytes:
     except (TypeError, ValueError) as error:
         kind = TypeError if isinstance(error, TypeError) else ValueError
         raise kind(f"the job at index {index}: {error}") from None
+
+
+def _with_content_keys(lines: list[bytes], prefix: str) -> Iterator[bytes]:
+    """Lets the node know a job that has another position in a repeat of the call."""
+    seen: Counter[str] = Counter()
+    for index, line in enumerate(lines):
+        fields = json.loads(line)
+        if fields.pop("key") != f"{prefix}-{index}":
+            yield line
+            continue
+        digest = hashlib.sha256(_encode_sorted(fields).encode()).hexdigest()[:32]
+        yield _CONTENT_KEY + f'{prefix}-{digest}-{seen[digest]}",'.encode() + line[1:]
+        seen[digest] += 1
+
+
+def _without_content_key(line: bytes) -> bytes:
+    return b"{" + line.partition(b",")[2] if line.startswith(_CONTENT_KEY) else line
 
 
 def _chunks(lines: list[bytes]) -> Iterator[dict[int, bytes]]:

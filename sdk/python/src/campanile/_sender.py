@@ -145,7 +145,8 @@ class Sender:
         try:
             with pool.slots(failover.call):
                 request, response = failover.request(pool.answered_at - queued_at), None
-                connection = pool.idle.take(request.endpoint) or Connection(request, self.settings.tls)
+                idle = pool.idle.take(request.endpoint, failover.call.is_repeatable)
+                connection = idle or Connection(request, self.settings)
                 try:
                     response = connection.exchange(group.request(failover) if group else request)
                 finally:
@@ -249,7 +250,8 @@ class AsyncSender:
         try:
             async with pool.slots(failover.call):
                 request, response = failover.request(pool.answered_at - queued_at), None
-                connection = pool.idle.take(request.endpoint) or await AsyncConnection.open(request, self.settings.tls)
+                idle = pool.idle.take(request.endpoint, failover.call.is_repeatable)
+                connection = idle or await AsyncConnection.open(request, self.settings)
                 try:
                     response = await connection.exchange(group.request(failover) if group else request)
                 finally:

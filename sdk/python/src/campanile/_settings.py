@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 from ._errors import CampanileError
 from ._http import Endpoint
+from ._resolver import Resolver
 from ._times import Seconds, seconds
 
 Endpoints: TypeAlias = str | Sequence[str] | None
@@ -41,10 +42,13 @@ class Settings:
         """The index of the endpoint that the next call tries first."""
         self.namespace = options.get("namespace") or _variable("NAMESPACE") or "default"
         self.token = Token(options)
-        self.tls = _tls_context(options.get("ca") or _variable("CA"), self.endpoints)
+        self.tls = Tls(options.get("ca") or _variable("CA"), self.endpoints)
+        self.resolver = Resolver()
         self.timeout = seconds(options.get("timeout", 30.0))
         if not self.timeout > 0:
             raise ValueError(f"timeout must be a positive number of seconds, got {self.timeout}")
+        self.uses_whole_timeout = "timeout" in options
+        """Whether a call has any number of back-offs."""
         self.headers = {"user-agent": "campanile-python"}
         if reason := options.get("reason") or _variable("REASON"):
             self.headers["campanile-reason"] = reason
@@ -74,6 +78,37 @@ class Token:
             self.value = _checked_token(self.source())
         except Exception as error:
             raise CampanileError(f"cannot read the token: {error}") from error
+
+
+class Tls:
+    """Each process makes its context at first use, because gevent may patch `ssl` after a fork."""
+
+    def __init__(self, ca: str | os.PathLike[str] | ssl.SSLContext, endpoints: list[Endpoint]) -> None:
+        self._is_given = isinstance(ca, ssl.SSLContext)
+        self._context: ssl.SSLContext | None = None
+        self._file: Path | None = None
+        self._made_in = 0
+        if isinstance(ca, ssl.SSLContext):
+            self._context = ca
+        elif ca and any(endpoint.is_tls for endpoint in endpoints):
+            self._file = Path(ca).absolute()
+            try:
+                self._context = ssl.create_default_context(cafile=self._file)
+            except OSError as error:
+                raise ValueError(f"cannot read CA certificates from {ca}: {error}") from error
+
+    def context(self) -> ssl.SSLContext:
+        if not self._context or not (self._is_given or self._made_in == os.getpid()):
+            try:
+                self._context = ssl.create_default_context(cafile=self._file)
+            except OSError:
+                # The file may have been temporary, or the process may have dropped its privileges.
+                if not self._context:
+                    raise
+            self._made_in = os.getpid()
+        # The user's context may offer HTTP/2.
+        self._context.set_alpn_protocols(["http/1.1"])
+        return self._context
 
 
 def _checked_token(token: str) -> str:
@@ -110,15 +145,3 @@ def _parse_endpoints(given: str | Sequence[str]) -> list[Endpoint]:
     if not endpoints:
         raise ValueError("give at least one endpoint")
     return endpoints
-
-
-def _tls_context(ca: str | os.PathLike[str] | ssl.SSLContext, endpoints: list[Endpoint]) -> ssl.SSLContext:
-    if isinstance(ca, ssl.SSLContext):
-        return ca
-    if not any(endpoint.is_tls for endpoint in endpoints):
-        # Loading the system's CAs is slow. This context trusts none.
-        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    try:
-        return ssl.create_default_context(cafile=ca or None)
-    except OSError as error:
-        raise ValueError(f"cannot read CA certificates from {ca}: {error}") from error

@@ -3,7 +3,7 @@
 import functools
 import inspect
 import json
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from types import SimpleNamespace
@@ -12,13 +12,19 @@ from typing import Any, Generic, Protocol, TypeVar, overload
 from typing_extensions import Unpack, get_type_hints
 
 from . import types
+from ._call import random_key
 from ._client import AsyncClient, Client
 from ._decode import Mismatch, decode
-from ._encode import encode_json
+from ._encode import encode_json, plain
+from ._enqueue_call import EnqueueCall, around_enqueue, copy_options
 from ._errors import BatchError
-from ._job import Job, PermanentError
-from ._jobs import BatchJob, JobOptions
-from ._times import Duration, Time
+from ._fake_job import FakeJob
+from ._job import Job, UnreadablePayload
+from ._jobs import BatchJob, JobOptions, Key, key_or_random, trigger_body
+from ._log import log
+from ._middleware import Middleware
+from ._round_trip import RoundTrip
+from ._times import Duration, Time, convert_times
 
 P = TypeVar("P")
 R = TypeVar("R")
@@ -29,10 +35,12 @@ class AppClients(Protocol):
 
     client: Client
     async_client: AsyncClient
+    _name: str | None
+    _enqueue_middleware: list[Middleware[EnqueueCall]]
 
 
 class EnqueueOptions(JobOptions, total=False):
-    idempotency_key: str | None
+    idempotency_key: Key | None
     idempotency_ttl: Duration | None
 
 
@@ -88,10 +96,20 @@ class Run(Generic[R]):
 class Task(Generic[P, R]):
     """What `@app.task` makes of a function, whose payload is a `P` and whose result is an `R`."""
 
-    def __init__(self, app: AppClients, name: str, function: Callable[..., Any], definition: Any) -> None:
+    def __init__(
+        self,
+        app: AppClients,
+        name: str,
+        function: Callable[..., Any],
+        definition: Any,
+        former_names: Sequence[str] = (),
+        exclude_unset: bool = False,
+    ) -> None:
         self.app: Any = app
         """The `App`. Its module imports this one, so the type cannot be named here."""
         self.name = name
+        self.former_names = tuple(former_names)
+        self._exclude_unset = exclude_unset
         self.function = function
         self.definition: types.TaskSpecSentBack = definition
         self.__doc__ = function.__doc__
@@ -103,34 +121,65 @@ class Task(Generic[P, R]):
         return f"<Task {self.name}>"
 
     @overload
+    def __call__(self: "Task[None, R]", /, job: Job = ...) -> Any: ...
+    @overload
+    def __call__(self, payload: P, /, job: Job = ...) -> Any: ...
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        """Calls the function here and now. If it takes a job and gets none, it gets one that no cluster knows."""
+        if not self._takes_job:
+            return self.function(*arguments, **keywords)
+        given = inspect.signature(self.function).bind_partial(*arguments, **keywords)
+        job = FakeJob(occurrence=f"direct-{random_key()}")
+        job.task, job.payload = self.name, self._payload and given.arguments.get(self._payload.name)
+        given.arguments.setdefault(list(given.signature.parameters)[bool(self._payload)], job)
+        return self.function(*given.args, **given.kwargs)
+
+    @overload
     def enqueue(self: "Task[None, R]", /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     @overload
     def enqueue(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     def enqueue(self, payload: Any = None, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
         """Stores one job. The options are those of `Client.trigger`."""
-        return self._run(self._clients.client.trigger(self.name, self._checked(payload), **options))
+        return self._send(self._checked(payload), options)
+
+    @overload
+    def prepare(self: "Task[None, R]", /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]: ...
+    @overload
+    def prepare(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]: ...
+    def prepare(self, payload: Any = None, /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]:
+        """Checks and encodes a job now, and returns a function that enqueues it, such as after a commit.
+
+        All calls of that function have the same idempotency key.
+        """
+        encoded, fields = self._checked(payload), copy_options(options)
+        key = key_or_random(fields.pop("idempotency_key", None))
+        ttl = convert_times("duration", fields.pop("idempotency_ttl", None))
+        encode_json(trigger_body(None, fields))
+        return lambda: self._send(encoded, {**fields, "idempotency_key": key, "idempotency_ttl": ttl})
 
     @overload
     async def enqueue_async(self: "Task[None, R]", /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     @overload
     async def enqueue_async(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     async def enqueue_async(self, payload: Any = None, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
-        return self._run(await self._clients.async_client.trigger(self.name, self._checked(payload), **options))
+        app, encoded = self._clients, self._checked(payload)
+        if not app._enqueue_middleware:
+            return self._run(await app.async_client.trigger(self.name, encoded, app=app._name, **options))
+        with self._around_one(encoded, options) as (call, arguments):
+            return self._runs(call, [await app.async_client.trigger(self.name, **arguments)])[0]
 
     def enqueue_many(
-        self, payloads: Iterable[P], /, *, key: Callable[[P], str] | None = None, **options: Unpack[EnqueueOptions]
+        self, payloads: Iterable[P], /, *, key: Callable[[P], Key] | None = None, **options: Unpack[EnqueueOptions]
     ) -> list[Run[R]]:
         """Stores a job for each payload, as `Client.trigger_many` does. `key` returns a payload's idempotency key."""
-        jobs, batch_options = self._batch(payloads, key, options)
-        with self._runs_in_errors():
-            return list(map(self._run, self._clients.client.trigger_many(self.name, jobs, **batch_options)))
+        with self._around_batch(payloads, key, options) as (call, arguments):
+            return self._runs(call, self._clients.client.trigger_many(self.name, call.jobs, **arguments))
 
     async def enqueue_many_async(
-        self, payloads: Iterable[P], /, *, key: Callable[[P], str] | None = None, **options: Unpack[EnqueueOptions]
+        self, payloads: Iterable[P], /, *, key: Callable[[P], Key] | None = None, **options: Unpack[EnqueueOptions]
     ) -> list[Run[R]]:
-        jobs, batch_options = self._batch(payloads, key, options)
-        with self._runs_in_errors():
-            return list(map(self._run, await self._clients.async_client.trigger_many(self.name, jobs, **batch_options)))
+        with self._around_batch(payloads, key, options) as (call, arguments):
+            return self._runs(call, await self._clients.async_client.trigger_many(self.name, call.jobs, **arguments))
 
     def run(self, id: str) -> Run[R]:
         """Returns the job with this id, which another process may have enqueued."""
@@ -149,6 +198,10 @@ class Task(Generic[P, R]):
     def _result_type(self) -> Any:
         return _resolve(self.function, inspect.signature(self.function).return_annotation)
 
+    @functools.cached_property
+    def _round_trip(self) -> RoundTrip:
+        return RoundTrip(self.name, self._payload_type)
+
     def _read_payload(self, payload: Any) -> Any:
         if payload is None and self._payload and self._payload.default is not self._payload.empty:
             return self._payload.default
@@ -156,36 +209,90 @@ class Task(Generic[P, R]):
 
     def _checked(self, payload: Any) -> Any:
         """Refuses a payload now that the worker would refuse later. Without one, the task's own applies."""
-        encoded = json.loads(encode_json(self.definition.get("payload") if payload is None else payload).decode())
         try:
-            self._read_payload(encoded)
+            encoded = self._intact(self.definition.get("payload") if payload is None else payload)
         except Mismatch as error:
             raise TypeError(f"the task {self.name!r}: {error}") from None
         return None if payload is None else encoded
+
+    def _intact(self, payload: Any) -> Any:
+        """Returns the payload as parsed JSON, unless the function would get another value."""
+        encoded = json.loads(encode_json(plain(payload, True) if self._exclude_unset else payload).decode())
+        arrived = self._read_payload(encoded)
+        if payload is not None and not (arrived is encoded and encoded == payload):
+            self._round_trip.check(payload, arrived)
+        return encoded
 
     def _call(self, job: Job) -> Any:
         try:
             arguments = [self._read_payload(job.payload)] if self._payload else []
         except Mismatch as error:
-            # The same payload would fail again.
-            raise PermanentError(str(error)) from None
+            raise UnreadablePayload(str(error)) from None
         return self.function(*arguments, *([job] if self._takes_job else []))
 
     async def _call_async(self, job: Job) -> Any:
         return await self._call(job)
 
-    def _batch(
-        self, payloads: Iterable[P], key: Callable[[P], str] | None, options: EnqueueOptions
-    ) -> tuple[Iterator[BatchJob], dict[str, Any]]:
+    def _warn_of_missing_payload(self) -> None:
+        parameter = self._payload
+        if not parameter or not self.definition.get("schedules"):
+            return
+        try:
+            self._checked(None)
+        except (TypeError, NameError) as error:
+            problem = str(error)
+        else:
+            is_bare = parameter.annotation is parameter.empty and parameter.default is parameter.empty
+            if not is_bare or "payload" in self.definition:
+                return
+            problem = f"the task {self.name!r}: its function gets None"
+        advice = f"Give the task a payload=…, or the parameter {parameter.name!r} a default"
+        log.warning("%s, in each run that a schedule starts. %s", problem, advice)
+
+    def _send(self, encoded: Any, options: Mapping[str, Any]) -> Run[R]:
+        app = self._clients
+        if not app._enqueue_middleware:
+            return self._run(app.client.trigger(self.name, encoded, app=app._name, **options))
+        with self._around_one(encoded, options) as (call, arguments):
+            return self._runs(call, [app.client.trigger(self.name, **arguments)])[0]
+
+    @contextmanager
+    def _around_one(self, encoded: Any, options: Mapping[str, Any]) -> Iterator[tuple[EnqueueCall, dict[str, Any]]]:
+        """Enters the middleware, and yields the arguments of `trigger`."""
+        job: Any = {**options, "payload": encoded}
+        job["key"], ttl = job.pop("idempotency_key", None), job.pop("idempotency_ttl", None)
+        with around_enqueue(self._clients._enqueue_middleware, self.name, [job]) as call:
+            if len(call.jobs) != 1:
+                raise ValueError(f"enqueue stores one job, but its middleware has left {len(call.jobs)}")
+            arguments = {**call.jobs[0], "idempotency_ttl": ttl, "app": self._clients._name}
+            arguments["idempotency_key"] = arguments.pop("key", None)
+            yield call, arguments
+
+    @contextmanager
+    def _around_batch(
+        self, payloads: Iterable[P], key: Callable[[P], Key] | None, options: EnqueueOptions
+    ) -> Iterator[tuple[EnqueueCall, dict[str, Any]]]:
+        """Enters the middleware, and yields the options of `trigger_many`."""
+        if isinstance(payloads, str | bytes | Mapping) or hasattr(payloads, "model_dump"):
+            part = "character" if isinstance(payloads, str | bytes) else "key"
+            log.warning(
+                "the task %r: enqueue_many got a %s, and stores a job for each %s. Pass a list, or call enqueue",
+                *(self.name, type(payloads).__name__, part),
+            )
         shared: Any = dict(options)
-        batch_options = {name: shared.pop(name, None) for name in ("idempotency_key", "idempotency_ttl")}
+        arguments = {name: shared.pop(name, None) for name in ("idempotency_key", "idempotency_ttl")}
 
         def job(payload: P) -> BatchJob:
             fields: BatchJob = shared.copy()
             fields["payload"], fields["key"] = self._checked(payload), key(payload) if key else None
             return fields
 
-        return map(job, payloads), batch_options
+        with around_enqueue(self._clients._enqueue_middleware, self.name, map(job, payloads)) as call:
+            try:
+                yield call, {**arguments, "app": self._clients._name}
+            except BatchError as error:
+                error.results = self._runs(call, error.results)
+                raise
 
     @property
     def _clients(self) -> AppClients:
@@ -195,13 +302,10 @@ class Task(Generic[P, R]):
     def _run(self, job: types.Triggered) -> Run[R]:
         return Run(self, job["run"], job.get("deduplicated", False))
 
-    @contextmanager
-    def _runs_in_errors(self) -> Iterator[None]:
-        try:
-            yield
-        except BatchError as error:
-            error.results = [job and self._run(job) for job in error.results]
-            raise
+    def _runs(self, call: EnqueueCall, jobs: list[Any]) -> list[Run[R]]:
+        """A job that a batch has refused is None, and stays so."""
+        call.runs = [job["run"] for job in jobs if job]
+        return [job and self._run(job) for job in jobs]
 
 
 def _parameters(function: Callable[..., Any]) -> tuple[inspect.Parameter | None, bool]:

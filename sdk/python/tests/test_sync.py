@@ -1,0 +1,140 @@
+"""`App.sync` beside other apps, and across deploys that move, rename and remove tasks."""
+
+from unittest import mock
+
+from campanile import ApiError, App
+from sdk_support import Case, problem
+
+CRON = {"cron": "@yearly"}
+
+
+class Sync(Case):
+    def app(self, name="shop", queue="q", endpoint=None, **tasks):
+        app = App(endpoint or self.endpoint, name=name, queue=queue, **self.options)
+        self.enterContext(app.client)
+        for task, options in tasks.items():
+            app.task(task, **options)(lambda job, function=task: function)
+        return app
+
+    def logged(self, app, **options):
+        with mock.patch("campanile._log.log.warning") as warn:
+            changes = app.sync(**options)
+        return changes, "\n".join(call.args[0] % call.args[1:] for call in warn.call_args_list)
+
+    def sync(self, app, **options):
+        """Returns the changes and the warnings, which a dry run must have foretold."""
+        before = self.tasks("version"), self.tasks("state")
+        foretold = self.logged(app, dry_run=True, **options)
+        self.assertEqual((self.tasks("version"), self.tasks("state")), before)
+        self.assertEqual(self.logged(app, **options), foretold)
+        return foretold
+
+    def tasks(self, field):
+        return {task["name"]: task.get(field) for task in self.client.list_tasks()["items"]}
+
+    def test_another_apps_task_is_taken_only_by_force(self):
+        self.assertEqual(self.sync(self.app(mail={"timeout": 5, "every": 3600})), ({"mail": "created"}, ""))
+        for name in ("billing", None):
+            changes, warnings = self.sync(self.app(name, mail={}))
+            self.assertEqual(changes, {"mail": "skipped"})
+            self.assertRegex(warnings, f"'mail'.*'shop'.*{name or 'unnamed'}.*force=True")
+        self.sync(self.app("billing", bill={"former_names": ["mail"]}), removed="prune")
+        self.assertEqual(self.tasks("version"), {"mail": 1, "bill": 1})
+        self.assertEqual(self.sync(self.app("billing", mail={}), force=True)[0], {"mail": "updated"})
+        self.assertEqual(self.tasks("labels")["mail"], {"campanile/app": "true", "campanile/app-name": "billing"})
+
+    def test_an_app_cannot_enqueue_for_another_apps_task(self):
+        self.app(mail={}).sync()
+        other = self.app("billing", mail={})
+        self.assertRaisesRegex(ApiError, "invalid_field", other.tasks["mail"].enqueue)
+        self.assertRaisesRegex(ApiError, "invalid_field", other.tasks["mail"].enqueue_many, [None])
+        run = other.client.trigger("mail")["run"]
+        self.assertEqual([run["id"] for run in self.client.list_runs("mail")["items"]], [run])
+
+    def test_an_unnamed_apps_task_changes_its_queue_with_a_warning(self):
+        self.app(None, mail={}).sync()
+        changes, warnings = self.sync(self.app(None, "billing", mail={}))
+        self.assertEqual(changes, {"mail": "updated"})
+        self.assertRegex(warnings, "'mail' from 'q' to 'billing'.*name the apps")
+        self.assertEqual(self.sync(self.app("billing", "billing", mail={})), ({"mail": "updated"}, ""))
+
+    def test_runs_in_an_old_queue_are_reported_until_they_are_moved(self):
+        self.app(queue="before", mail={}).sync()
+        run, app = self.client.trigger("mail")["run"], self.app(mail={})
+        for _ in range(2):
+            self.assertRegex(self.sync(app)[1], "'mail'.*before.*move=True")
+        self.assertEqual([self.logged(app, move=True)[1], self.sync(app)[1]], ["", ""])
+        self.start(app.worker())
+        self.ended(run)
+
+    def test_a_node_that_cannot_move_runs(self):
+        self.app(queue="before", mail={}).sync()
+        self.client.trigger("mail")
+        self.assertRegex(self.logged(self.app(mail={}), dry_run=True)[1], "before.*move=True")
+        url, _ = self.proxy(lambda path, body, forward: (404, b"") if ":move" in path else forward())
+        self.assertRegex(self.logged(self.app(endpoint=url, mail={}), move=True)[1], "before.*cannot move")
+
+    def test_tasks_that_left_the_code_are_reported(self):
+        self.app(old=CRON).sync()
+        self.app(None, near={}, far={"queue": "far"}).sync()
+        self.client.trigger_many("old", [{}, {"delay": "1d"}])
+        changes, warnings = self.sync(self.app(new={}))
+        self.assertEqual(changes, {"new": "created"})
+        self.assertRegex(warnings, "^.*'near'.*does not fire.*\n.*'old'.*still fires, and 2 runs still wait.*$")
+        self.assertRegex(self.sync(self.app(None))[1], "^.*'near'.*$")
+        url, _ = self.proxy(lambda path, body, forward: problem(403, "forbidden") if "tasks?" in path else forward())
+        self.assertEqual(self.app(endpoint=url, new={}).sync(), {"new": "unchanged"})
+        self.assertRaises(ApiError, self.app(endpoint=url, new={}).sync, removed="pause")
+
+    def test_a_rollback_undoes_only_the_pauses_of_a_sync(self):
+        old = self.app(a=CRON, b=CRON, c=CRON, kept={})
+        old.sync()
+        self.client.pause_task("b")
+        self.sync(self.app(kept={}), removed="pause")
+        self.assertEqual(self.tasks("state"), {"a": "paused", "b": "paused", "c": "paused", "kept": "active"})
+        self.client.resume_task("c")
+        self.client.pause_task("c")
+        self.sync(old)
+        self.assertEqual(self.tasks("state"), {"a": "active", "b": "paused", "c": "paused", "kept": "active"})
+        self.assertNotIn("campanile/app-paused", self.tasks("labels")["a"])
+
+    def test_pruning_keeps_every_task_that_has_work(self):
+        self.app(idle=CRON, delayed={}, held={}, dead={"queue": "before"}).sync()
+        self.app(None, unnamed={}).sync()
+        self.app(applied={"labels": {"campanile/set": "git"}}).sync()
+        self.client.trigger("delayed", delay="1d")
+        self.client.trigger("held")
+        self.client.trigger("dead")
+        dead, _ = self.client.claim({"worker": "w", "queues": ["before", "q"], "max": 2})["runs"]
+        failure = {"run": dead["run"], "token": dead["token"], "result": "fail", "retry": "never", "error": "no"}
+        self.client.complete({"worker": "w", "runs": [failure]})
+        self.ended(dead["run"], "failed")
+        self.app(dead={}).sync()
+        self.app(new={}).sync(removed="prune")
+        paused = dict.fromkeys(("delayed", "held", "dead"), "paused")
+        self.assertEqual(self.tasks("state"), {**paused, **dict.fromkeys(("new", "unnamed", "applied"), "active")})
+        self.client.cancel_matching(task="delayed")
+        self.assertRegex(self.logged(self.app(new={}), removed="prune", dry_run=True)[1], "'delayed'.*deletes")
+        self.assertIn("delayed", self.tasks("state"))
+
+    def test_removing_needs_a_name_and_a_task(self):
+        self.assertRaisesRegex(ValueError, "named app", self.app(None, a={}).sync, removed="pause")
+        self.assertRaisesRegex(ValueError, "no tasks", self.app().sync, removed="prune")
+        self.assertRaisesRegex(ValueError, "removed must be", self.app(a={}).sync, removed="delete")
+        self.assertEqual(self.tasks("state"), {})
+
+    def test_a_renamed_task_fires_once_and_does_the_old_jobs(self):
+        options = {**CRON, "jitter": 5, "remaining": 9, "overlap": "skip", "on_finish": "delete"}
+        old = self.app(a=options, b=CRON)
+        old.sync()
+        self.client.pause_task("b")
+        self.assertRaises(ApiError, self.app(x={"cron": "never", "former_names": ["a"]}).sync)
+        self.assertEqual(self.tasks("version"), {"a": 1, "b": 1})
+        new = self.app(x={**options, "former_names": ["a", "gone"]}, y={**CRON, "former_names": ["b"]})
+        self.assertEqual(self.sync(new, removed="prune"), ({"x": "created", "y": "created"}, ""))
+        self.assertEqual([name for name, schedules in self.tasks("schedules").items() if schedules], ["x", "y"])
+        self.start(new.worker())
+        self.assertEqual(old.tasks["a"].enqueue().result(), "x")
+        self.assertEqual(self.tasks("state"), {"a": "active", "b": "paused", "x": "active", "y": "paused"})
+        self.sync(old, removed="prune")
+        self.assertEqual([name for name, schedules in self.tasks("schedules").items() if schedules], ["a", "b"])
