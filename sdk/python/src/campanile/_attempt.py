@@ -11,16 +11,23 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from ._encode import encode_json
 from ._log_buffer import LogBuffer
+from ._times import seconds
 from .types import ClaimedRun
 
 MIN_HEARTBEAT_INTERVAL = 0.25
 """Near an attempt's timeout each renewal grants a shorter lease, which must not speed up heartbeats without limit."""
 INTERRUPT_DELAY = 2.0
 """How long a cancelled async handler has to end by itself."""
+SHORTEST_LEASE = 1.0
+"""The cluster grants less only just before the attempt's timeout."""
+
+
+def timeout_reason(timeout: float) -> str:
+    return f"the attempt has reached its timeout of {timeout:g} s"
 
 
 def run_item(run: ClaimedRun, fields: bytes = b"") -> bytes:
@@ -34,15 +41,27 @@ class Completion(NamedTuple):
     """Empty, or JSON members after a comma."""
     fallback: "Completion | None" = None
     """For a cluster that does not know one of the fields."""
+    is_unreadable: bool = False
 
     def encode(self) -> bytes:
-        return b',"result":"%b"%b' % (self.result.encode(), self.fields)
+        encoded = b',"result":"%b"%b' % (self.result.encode(), self.fields)
+        return encoded + b',"unreadable":true' if self.is_unreadable else encoded
+
+    def to_json(self) -> list[Any]:
+        return [self.result, self.fields.decode(), self.fallback and self.fallback.to_json(), self.is_unreadable]
+
+    @classmethod
+    def from_json(cls, value: list[Any]) -> "Completion":
+        result, fields, fallback, is_unreadable = value
+        return cls(result, fields.encode(), fallback and cls.from_json(fallback), is_unreadable)
 
     def with_tail(self, tail: str) -> "Completion":
         """A failure carries the end of its attempt's log."""
         if self.result != "fail":
             return self
-        return Completion("fail", self.fields + b',"output_tail":' + encode_json(tail), self.fallback or self)
+        return self._replace(
+            fields=self.fields + b',"output_tail":' + encode_json(tail), fallback=self.fallback or self
+        )
 
 
 class Attempt:
@@ -50,6 +69,7 @@ class Attempt:
 
     log: LogBuffer | None = None
     """Made for the first line."""
+    has_timed_out = False
 
     def __init__(
         self,
@@ -61,6 +81,7 @@ class Attempt:
     ) -> None:
         self.run = run
         self.process = os.getpid()
+        self.started_at = sent_at
         self.renew(sent_at, lease)
         self.progress: float | None = None
         self.completion: Completion | None = None
@@ -113,8 +134,18 @@ class Attempt:
         """Reads the clock itself, because a handler may be the first thread to run after a suspension."""
         if not self.is_expired and time.monotonic() >= self.expires_at:
             self.is_expired = True
-            self.cancel("the lease has expired", 0)
+            self.cancel(self.cancel_reason or self._why_expired(), 0)
         return self.is_expired or self.cancel_reason is not None
+
+    def _why_expired(self) -> str:
+        """No lease reaches beyond the timeout, so the last one shows how long that is."""
+        lasted = self.expires_at + self.lease * 0.1 - self.started_at
+        limit = seconds(cast(Any, self.run).get("times_out_in") or math.inf)
+        if self.lease >= SHORTEST_LEASE and limit > lasted + 0.5:
+            return "the lease has expired"
+        self.has_timed_out = True
+        # The cluster began to count a little earlier.
+        return timeout_reason(math.ceil(lasted) if lasted % 1 > 0.7 else round(lasted + 0.03, 1))
 
     def cancel(self, reason: str, interrupt_in: float = INTERRUPT_DELAY) -> None:
         self.cancel_reason = self.cancel_reason or reason
@@ -126,6 +157,9 @@ class Attempt:
         self.lost_at = min(self.lost_at, time.monotonic())
         self.cancel(reason)
         self.refuse_checkpoints()
+
+    def set_progress(self, fraction: float) -> None:
+        self.progress = fraction
 
     def write_log(self, text: str, is_error: bool) -> None:
         """Adds a line, unless the handler has ended or this is a forked process."""
@@ -143,10 +177,13 @@ class Attempt:
         with self._checkpoint_lock:
             if self._takes_checkpoints:
                 self.checkpoints.append((checkpoint, stored))
-                self._request_heartbeat()
+                self._on_checkpoint(checkpoint)
             else:
                 stored.set_result(False)
         return stored
+
+    def _on_checkpoint(self, checkpoint: bytes) -> None:
+        self._request_heartbeat()
 
     def settle_checkpoints(self, count: int, result: bool | Exception) -> None:
         """Wakes the waiters of the `count` oldest checkpoints."""

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from ._attempt import Completion
 from ._encode import encode_json
-from ._job import PermanentError, Release, RetryLater, encode_value
+from ._job import PermanentError, Release, RetryLater, UnreadablePayload, encode_value
 from ._times import duration
 
 ERROR_CHARACTERS = 1000
@@ -48,9 +48,8 @@ def error_completion(error: BaseException) -> Completion:
     stack = _stack(error).encode(errors="replace")
     if len(stack) > STACK_BYTES:
         stack = stack[: STACK_BYTES // 2] + "\n…\n".encode() + stack[-STACK_BYTES // 2 :]
-    return Completion(
-        "fail", failure.fields + b',"stack":' + encode_json(stack.decode(errors="ignore")), fallback=failure
-    )
+    fields = failure.fields + b',"stack":' + encode_json(stack.decode(errors="ignore"))
+    return Completion("fail", fields, fallback=failure, is_unreadable=isinstance(error, UnreadablePayload))
 
 
 def failure_completion(message: str, retry: str) -> Completion:

@@ -13,28 +13,34 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from ._attempt import Attempt, Completion
 from ._call import adopt_trace
 from ._completion import DECLINE, error_completion, leaves, output_completion
 from ._handlers import Handler, Handlers
-from ._job import Cancelled, Job, Release
+from ._job import Cancelled, Job, Release, UnreadablePayload
 from ._log import log
 from ._log_handler import current_job
-from ._threads import GreenletPool, ThreadPool
+
+
+class Runner(Protocol):
+    """An `Executor`, or a pool of processes that each have one."""
+
+    def start(self, work: list[tuple[Attempt, Handler]]) -> None: ...
+    def interrupt(self, attempt: Attempt) -> None: ...
 
 
 class Executor:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        pool: ThreadPool | GreenletPool,
+        submit: Callable[[Callable[[], None]], None],
         handlers: Handlers,
         on_exit: Callable[[Attempt, Completion], None],
     ) -> None:
         self._loop = loop
-        self._pool = pool
+        self._submit = submit
         self._handlers = handlers
         self._on_exit = on_exit
 
@@ -48,7 +54,7 @@ class Executor:
             if is_async:
                 on_loop.append((attempt, Job(attempt), handler))
             else:
-                self._pool.submit(partial(Context().run, self._run_plain, attempt, Job(attempt), handler))
+                self._submit(partial(Context().run, self._run_plain, attempt, Job(attempt), handler))
         if on_loop:
             # Each task copies the context.
             self._loop.call_soon_threadsafe(self._create_tasks, on_loop, context=Context())
@@ -64,9 +70,6 @@ class Executor:
             # The loop may have been closed.
             with suppress(RuntimeError):
                 task.get_loop().call_soon_threadsafe(cancel)
-
-    def is_running(self) -> bool:
-        return self._loop.is_running()
 
     def _run_plain(self, attempt: Attempt, job: Job, handler: Handler) -> None:
         if attempt.is_cancelled():
@@ -144,7 +147,9 @@ class Executor:
 def _failed(attempt: Attempt, job: Job, error: BaseException) -> Completion:
     _exit_if_forked(attempt, error)
     expected = (Release, Cancelled, asyncio.CancelledError) if attempt.has_noticed else Release
-    if not all(isinstance(leaf, expected) for leaf in leaves(error)):
+    if isinstance(error, UnreadablePayload):
+        log.warning("the worker cannot read the payload of %s, which fails unless another can: %s", attempt, error)
+    elif not all(isinstance(leaf, expected) for leaf in leaves(error)):
         log.warning("attempt %d of run %s (%s) failed", job.attempt, job.run_id, job.task, exc_info=error)
     return error_completion(error)
 

@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Any, NamedTuple, TypeAlias
 
 from ._job import Job
+from ._log import log
 from .types import ClaimedRun
 
 Handler: TypeAlias = Callable[[Job], Any]
@@ -35,6 +36,7 @@ class Handlers:
         self._handlers: dict[Key, Handler] = {}
         self._fingerprint: tuple[object, str] = (None, "")
         """The dictionary that was hashed last, and its hash."""
+        self._warned: set[Key] = set()
         self.middleware: list[JobMiddleware] = []
 
     def __bool__(self) -> bool:
@@ -52,6 +54,20 @@ class Handlers:
             if key in self._handlers:
                 return self._handlers[key]
         return self._handlers.get(_DEFAULT)
+
+    def check_step(self, run: ClaimedRun) -> None:
+        """Warns once if a step that triggers one task goes to the handler of another, which has the step's name."""
+        key = next((key for key in keys_of(run) if key in self._handlers), _DEFAULT)
+        workflow = run.get("workflow")
+        if workflow and run["task"] != workflow["task"] and key == Key("step", key.name) and key not in self._warned:
+            self._warned.add(key)
+            log.warning(
+                "the handler of the task %r gets a job of the task %r, only because the step of the workflow %r has "
+                "its name. Register it with worker.step() if that is meant, and else with steps=False",
+                key.name,
+                run["task"],
+                workflow["task"],
+            )
 
     def around(self, job: Job) -> ExitStack:
         """Enters the middleware."""

@@ -143,7 +143,7 @@ class Job:
         self._check_process()
         if not 0 <= fraction <= 1:
             raise ValueError(f"progress must be from 0 to 1, got {fraction}")
-        self._attempt.progress = float(fraction)
+        self._attempt.set_progress(float(fraction))
 
     def log(self, *values: object, error: bool = False) -> None:
         """Adds a line to the run's log, with spaces between the values. It never waits, and never raises."""

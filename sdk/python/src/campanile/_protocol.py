@@ -2,13 +2,15 @@
 
 It runs on the heartbeat thread's own event loop. It must never start a run before its first heartbeat has succeeded,
 report a run whose handler still runs, run two attempts of one run at once, or stop because the cluster is unreachable.
+`_pool_protocol` makes one exception to the first rule.
 """
 
 import asyncio
+import logging
 import math
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
@@ -18,7 +20,7 @@ from ._call import Call, build_call, random_key
 from ._completion import DECLINE, RELEASE, UNHANDLED, failure_completion, release
 from ._encode import encode_json
 from ._errors import REJECTED_BODY, CampanileError
-from ._executor import Executor
+from ._executor import Executor, Runner
 from ._handlers import Handler, Handlers, keys_of
 from ._hung import HungHandlers
 from ._log import log
@@ -47,14 +49,20 @@ GATHER_DELAY = 0.002
 """How long that claim waits for the handlers that still run."""
 CARRY_TIMEOUT = 2.0
 """How long a claim without a response may hold back the completions that it carries."""
+CONTACT_SECONDS = 45.0
+"""How long a response shows that the cluster is reachable. A claim or a heartbeat ends at least every 20 s."""
 
 
 @dataclass
 class Control:
-    """How other threads and signal handlers stop the protocol. It is polled, so they need no lock."""
+    """How other threads and signal handlers stop and observe the protocol. It is polled, so they need no lock."""
 
     drain_until: float | None = None
     is_aborted: bool = False
+    ticked_at: float = math.inf
+    connected_until: float = -math.inf
+    has_handlers: bool = True
+    """False while no process of a pool can import them."""
 
 
 class Protocol:
@@ -76,7 +84,8 @@ class Protocol:
         self._concurrency = claim["max"]
         self._control = control
         self._loop = asyncio.get_running_loop()
-        self._executor = Executor(handler_loop, pool, handlers, self._post_exit)
+        self._handler_loop = handler_loop
+        self._executor: Runner = Executor(handler_loop, pool.submit, handlers, self._post_exit)
         self._handlers = handlers
         self._hung = hung
         self._logs = LogSender(sender.settings, claim["worker"], self._announce_completions)
@@ -91,6 +100,8 @@ class Protocol:
         self._completion_ready = asyncio.Event()
         self._gathered = asyncio.Event()
         self._claim_id = random_key()
+        self._claimed_at = -math.inf
+        """When the last claim was sent."""
         self._is_confirming = False
         self._full_claims = 0
         self._will_carry = False
@@ -114,11 +125,14 @@ class Protocol:
             asyncio.create_task(self._repeat("log request", self._logs.send, RETRY_DELAY)),
         ]
         try:
-            while not self._control.is_aborted and self._executor.is_running():
+            while not self._control.is_aborted and self._handler_loop.is_running():
+                self._control.ticked_at = time.monotonic()
                 if self._control.drain_until is not None and not self._is_confirming:
                     # If the abandoned claim gets runs, the cluster takes them back without counting an attempt.
                     claims.cancel()
-                    self._draining_since = min(self._draining_since, time.monotonic())
+                    if self._draining_since == math.inf:
+                        self._draining_since = time.monotonic()
+                        log.info("the worker drains; running jobs: %d", len(self._executing))
                     if not self._attempts:
                         await self._logs.flush()
                         break
@@ -148,6 +162,8 @@ class Protocol:
         """Logs a failure, unless it repeats the previous one."""
         is_expected = isinstance(error, CampanileError)
         cause = getattr(error, "code", None) or type(error).__name__
+        if kind in ("claim", "heartbeat"):
+            self._control.connected_until = time.monotonic() + CONTACT_SECONDS if cause == "queue_not_found" else 0
         if self._last_errors.get(kind) != cause:
             self._last_errors[kind] = cause
             log.warning("a %s failed, and the worker keeps trying: %s", kind, error, exc_info=not is_expected)
@@ -165,6 +181,8 @@ class Protocol:
                     attempt.refuse_checkpoints()
                     self._announce_completions()
                 if now >= attempt.interrupt_at:
+                    if attempt.has_timed_out and not (attempt.is_lost or attempt.completion):
+                        log.warning("the handler of %s must stop: %s", attempt, attempt.cancel_reason)
                     attempt.interrupt_at = math.inf
                     self._executor.interrupt(attempt)
 
@@ -196,6 +214,7 @@ class Protocol:
     async def _post_items(self, operation: str, path: str, items: Iterable[bytes], timeout: float = 0) -> list[Any]:
         body = b'{"worker":%b,"runs":[%b]}' % (encode_json(self._claim["worker"]), b",".join(items))
         results: list[Any] = (await self._sender.send(self._call(operation, path, body, timeout=timeout)))["runs"]
+        self._control.connected_until = time.monotonic() + CONTACT_SECONDS
         return results
 
     async def _post_heartbeats(self, items: list[bytes], timeout: float) -> list[Any]:
@@ -220,9 +239,17 @@ class Protocol:
             may_claim = not self._hung.stall and self._control.drain_until is None
             carries = may_claim and has_backlog
             carried = self._next_completions() if carries else []
-            if may_claim and len(self._attempts) - len(carried) < self._concurrency:
+            if may_claim and self._free_slots(len(carried)) > 0:
                 return carried
             await self._wait(self._slot_freed, will_carry=carries and not carried)
+
+    def _free_slots(self, carried: int) -> int:
+        return self._concurrency - len(self._attempts) + carried
+
+    def _newer_fields(self) -> dict[str, object]:
+        """Those of a claim that an old cluster rejects."""
+        fingerprint = self._handlers.fingerprint()
+        return {"handlers": fingerprint} if fingerprint else {}
 
     async def _wait(self, event: asyncio.Event, will_carry: bool) -> None:
         self._will_carry = will_carry
@@ -239,12 +266,12 @@ class Protocol:
 
     async def _claim_runs(self) -> None:
         carried = await self._wait_for_slots()
-        started_at = time.monotonic()
+        started_at = self._claimed_at = time.monotonic()
         wait = 0 if carried else CLAIM_WAIT if self._refused == set() else SHORT_CLAIM_WAIT
-        free = self._concurrency - len(self._attempts) + len(carried)
+        free = self._free_slots(len(carried))
         request = {**self._claim, "claim_id": self._claim_id, "max": free, "wait": duration(wait)}
-        if started_at >= self._is_old_until and (fingerprint := self._handlers.fingerprint()):
-            request["handlers"] = fingerprint
+        if started_at >= self._is_old_until:
+            request.update(self._newer_fields())
         full_claims, self._full_claims = self._full_claims, 0
         # A drain does not abandon a claim that carries completions.
         self._is_confirming = bool(carried)
@@ -252,6 +279,7 @@ class Protocol:
             claimed = await (self._claim_with(carried, request) if carried else self._claim_alone(request, wait))
             if not claimed:
                 return
+            self._control.connected_until = time.monotonic() + CONTACT_SECONDS
             self._is_confirming = True
             if claimed["runs"]:
                 await self._accept(claimed)
@@ -266,20 +294,24 @@ class Protocol:
             if refused["queue"] not in (self._refused or ()):
                 log.warning("cannot claim from the queue %s yet: %s", refused["queue"], refused["detail"])
         self._refused = {refused["queue"] for refused in claimed.get("refused", ())}
-        if claimed.get("order") == "drain" and self._control.drain_until is None:
-            self._control.drain_until = math.inf
+        if claimed.get("order") == "drain":
+            self._obey_drain()
         if claimed.get("cancelled"):
             # The heartbeat's response says whether the runs have a grace period.
             self._heartbeat_due.set()
         elif not claimed["runs"] and not carried:
             await asyncio.sleep(started_at + RETRY_DELAY - time.monotonic())
 
+    def _obey_drain(self) -> None:
+        if self._control.drain_until is None:
+            self._control.drain_until = math.inf
+
     async def _claim_alone(self, request: dict[str, object], wait: float) -> Claimed | None:
         try:
             claimed: Claimed = await self._sender.send(self._call("claim", "claims", encode_json(request), wait))
             return claimed
         except CampanileError as error:
-            if error.code in OLD_CLUSTER and "handlers" in request:
+            if error.code in OLD_CLUSTER and ("handlers" in request or "grace" in request):
                 self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
                 return None
             self._refused = self._refused or None
@@ -299,7 +331,7 @@ class Protocol:
                     self._on_completion(attempt, result["status"], result.get("code"), result.get("detail"))
             return claimed
         except CampanileError as error:
-            if error.code in OLD_CLUSTER:
+            if error.code in OLD_CLUSTER and not _drop_unreadable(carried):
                 self._carries_from = time.monotonic() + OLD_CLUSTER_SECONDS
             return None
         finally:
@@ -315,6 +347,8 @@ class Protocol:
                 earlier.lose("the run has a later attempt")
                 self._give_back(run, claimed, release(5 if earlier in self._hung.attempts else 1))
             elif handler := self._handlers.find(run):
+                if "workflow" in run:
+                    self._handlers.check_step(run)
                 work.append((run, handler))
             else:
                 if (what := str(keys_of(run)[0])) not in self._last_unhandled:
@@ -322,7 +356,10 @@ class Protocol:
                     log.warning("the worker has no handler for %s, and leaves its runs to other workers", what)
                 self._give_back(run, claimed, UNHANDLED)
         if work:
-            await self._confirm(work, seconds(claimed["beat_within"]))
+            await self._begin(work, claimed)
+
+    async def _begin(self, work: list[tuple[ClaimedRun, Handler]], claimed: Claimed) -> None:
+        self._start(await self._confirm(work, seconds(claimed["beat_within"])))
 
     def _give_back(self, run: ClaimedRun, claimed: Claimed, completion: Completion) -> None:
         attempt = Attempt(run, time.monotonic(), seconds(claimed["beat_within"]), self._request_heartbeat)
@@ -330,9 +367,11 @@ class Protocol:
         self._attempts[run["run"], run["token"]] = attempt
         self._announce_completions()
 
-    async def _confirm(self, work: list[tuple[ClaimedRun, Handler]], beat_within: float) -> None:
-        """Sends the first heartbeat, and starts the runs that it confirms."""
-        items = [run_item(run) for run, _ in work]
+    async def _confirm(
+        self, work: list[tuple[ClaimedRun, Handler]], beat_within: float, running: Sequence[Attempt] = ()
+    ) -> list[tuple[Attempt, Handler]]:
+        """Sends the first heartbeat, which also covers `running`, and returns the runs that it confirms."""
+        items = [run_item(run) for run, _ in work] + [run_item(attempt.run) for attempt in running]
         give_up_at = time.monotonic() + seconds(self._claim["lease"])
         while True:
             sent_at = time.monotonic()
@@ -346,11 +385,15 @@ class Protocol:
                 # The heartbeat may have confirmed the runs although its response was lost.
                 self._warn("claim", error)
                 await asyncio.sleep(HEARTBEAT_RETRY_DELAY)
-        confirmed = [
+        for attempt in reversed(running):
+            self._on_heartbeat(attempt, 0, results.pop(), sent_at)
+        return [
             (Attempt(run, sent_at, seconds(result["expires_in"]), self._request_heartbeat, self._logs.post), handler)
             for (run, handler), result in zip(work, results, strict=True)
             if result["state"] == "ok"
         ]
+
+    def _start(self, confirmed: list[tuple[Attempt, Handler]]) -> None:
         for attempt, _ in confirmed:
             self._attempts[attempt.run["run"], attempt.run["token"]] = self._executing[attempt.run["run"]] = attempt
         if self._control.drain_until is None and not self._hung.stall:
@@ -431,10 +474,15 @@ class Protocol:
 
     def _collect_exits(self) -> None:
         self._has_posted_exits = False
+        logs_jobs = log.isEnabledFor(logging.DEBUG)
         while self._exits:
             attempt, completion = self._exits.popleft()
             del self._executing[attempt.run["run"]]
             attempt.ended_at = time.monotonic()
+            if logs_jobs:
+                log.debug(
+                    "%s ended after %.3f s: %s", attempt, attempt.ended_at - attempt.started_at, completion.result
+                )
             if attempt.log:
                 completion = completion.with_tail(attempt.log.tail)
                 self._logs.end(attempt, attempt.log)
@@ -489,6 +537,8 @@ class Protocol:
             with _reporting(batch):
                 results = await self._post_items("complete", "completions", _completion_items(batch), timeout)
         except CampanileError as error:
+            if error.code in OLD_CLUSTER and _drop_unreadable(batch):
+                return
             if error.code in OLD_CLUSTER and time.monotonic() >= self._is_old_until:
                 self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
                 return
@@ -517,6 +567,8 @@ class Protocol:
         completion = attempt.completion
         assert completion is not None
         if code in OLD_CLUSTER:
+            if _drop_unreadable([attempt]):
+                return
             self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
         if completion.fallback and (code in OLD_CLUSTER or status in REJECTED_BODY):
             attempt.completion = completion.fallback
@@ -534,6 +586,16 @@ class Protocol:
             if attempt.completion is not None and not attempt.is_reporting and now >= attempt.expires_at:
                 log.warning("the result of run %s is dropped: no node accepted it in time", attempt.run["run"])
                 self._remove(attempt)
+
+
+def _drop_unreadable(attempts: list[Attempt]) -> bool:
+    """Leaves out the newest field, since a cluster that rejects it may know all others. Returns whether any had it."""
+    found = False
+    for attempt in attempts:
+        if attempt.completion and attempt.completion.is_unreadable:
+            attempt.completion = attempt.completion._replace(is_unreadable=False)
+            found = True
+    return found
 
 
 def _completion_items(attempts: list[Attempt]) -> list[bytes]:

@@ -89,6 +89,7 @@ class Worker:
         }
         self._handlers = Handlers()
         self._control = Control()
+        self._protocol: Callable[..., Protocol] = Protocol
         self._running_in: int | None = None
 
     def task(self, name: str, *, steps: bool = True) -> Callable[[H], H]:
@@ -207,7 +208,7 @@ class Worker:
 
         async def serve() -> None:
             sender, order = AsyncSender(self._settings), turns(claim["queues"], self._weights)
-            await Protocol(sender, claim, control, handler_loop, pool, self._handlers, hung, order).run()
+            await self._protocol(sender, claim, control, handler_loop, pool, self._handlers, hung, order).run()
 
         def main() -> None:
             try:

@@ -1,0 +1,135 @@
+"""What surrounds a handler: middleware, the turns of queues, unreadable payloads and warnings."""
+
+import asyncio
+import contextlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from unittest import mock
+
+from campanile import UnreadablePayload
+from harness import DEADLINE_SECONDS, wait_for
+from sdk_support import Case, problem
+
+ONCE = {"max_attempts": 1}
+
+
+class AroundHandlers(Case):
+    def test_middleware_surrounds_each_kind_of_handler_in_its_context(self):
+        worker, events, variable = self.worker(), [], ContextVar("variable")
+
+        @worker.around_job
+        def outer(job):
+            token = variable.set(job.task)
+            yield
+            variable.reset(token)
+            events.append("outer")
+
+        @worker.around_job
+        @contextlib.contextmanager
+        def inner(job):
+            yield
+            events.append("inner")
+
+        @worker.task("async")
+        async def handle(job):
+            await asyncio.sleep(0)
+            events.append(variable.get())
+
+        worker.task("plain")(lambda job: events.append(variable.get()))
+        worker.task("wrapped")(lambda job: handle(job))
+        self.start(worker)
+        for task in ("plain", "async", "wrapped"):
+            self.ended(self.submit(task, retry=ONCE))
+            self.assertEqual(events[-3:], [task, "inner", "outer"])
+        self.assertRaisesRegex(TypeError, "a plain function", worker.around_job, handle)
+
+    def test_faulty_middleware_fails_only_its_attempt(self):
+        worker = self.worker()
+        worker.around_job(lambda job: {"swallow": contextlib.suppress(Exception), "none": None}[job.task])
+        worker.default(lambda job: 1 / job.payload)
+        self.start(worker)
+        for task, error in (("swallow", "ZeroDivisionError"), ("none", "must yield once"), ("raise", "KeyError")):
+            self.assertIn(error, self.ended(self.submit(task, 0, retry=ONCE), "failed")["attempts"][0]["error"])
+        self.assertEqual(self.ended(self.submit("swallow", 2))["output"], 0.5)
+
+    def test_queues_take_turns_by_weight(self):
+        runs = [self.submit(queue, queue=queue) for queue in "aaaabbbb"]
+        worker, order = self.worker(queues=["a", "b"], weights={"b": 2}), []
+        worker.default(lambda job: order.append(job.queue))
+        self.start(worker)
+        for run in runs:
+            self.ended(run)
+        self.assertEqual("".join(order), "babbabaa")
+        self.assertRaisesRegex(ValueError, "not one of the worker's queues", self.worker, weights={"b": 1})
+
+    def test_a_job_has_its_labels_and_knows_its_last_attempt(self):
+        worker, seen = self.worker(), []
+        worker.default(lambda job: seen.append((job.labels, job.is_last_attempt)) or 1 / 0)
+        self.client.put_task("job", queue="q", retry={"max_attempts": 2, "initial": "10ms"})
+        self.start(worker)
+        self.ended(self.client.trigger("job", labels={"tenant": "ann"})["run"], "failed")
+        self.assertEqual(seen, [({"tenant": "ann"}, False), ({"tenant": "ann"}, True)])
+
+    def test_an_unreadable_payload_is_left_to_another_worker(self):
+        old, new, is_busy = self.worker(), self.worker(), threading.Event()
+        refuse = old.default(mock.Mock(side_effect=UnreadablePayload("no such channel")))
+        new.default(lambda job: is_busy.set() or (gate.wait() and job.attempt))
+        self.start(new)
+        gate = self.gate()
+        self.submit()
+        wait_for("the new worker", is_busy.is_set)
+        self.start(old)
+        run = self.submit()
+        wait_for("the refusal", lambda: refuse.called)
+        gate.set()
+        self.assertEqual(self.ended(run)["output"], 1)
+
+    def test_an_old_node_gets_an_unreadable_payload_as_a_failure_with_its_stack(self):
+        url, requests = self.proxy(
+            lambda _, body, forward: problem(400, "unknown_field", False) if "'unreadable'" in str(body) else forward()
+        )
+        runs, worker = [self.submit() for _ in range(4)], self.worker(url)
+        worker.default(mock.Mock(side_effect=UnreadablePayload("no such channel")))
+        self.start(worker)
+        for run in runs:
+            self.assertIn("no such channel", self.ended(run, "failed")["stack"])
+        self.assertEqual(str(requests).count("'unreadable': True"), 4)
+
+    def test_the_name_of_a_step_that_gives_another_tasks_job_is_reported_once(self):
+        worker = self.worker()
+        worker.task("notify")(lambda job: None)
+        self.client.put_task("sms", queue="q")
+        self.client.put_task("order", target={"workflow": {"steps": {"notify": {"task": "sms"}}}})
+        with self.assertLogs("campanile") as logs:
+            self.start(worker)
+            for _ in range(2):
+                self.ended(self.client.trigger("order")["run"])
+        self.assertEqual(str(logs.output).count("'notify' gets a job of the task 'sms'"), 1)
+
+    def test_a_timeout_is_named(self):
+        worker = self.worker()
+        worker.default(lambda job: job.wait_cancelled(DEADLINE_SECONDS))
+        self.submit(timeout=1, retry={"max_attempts": 20, "initial": "10ms"})
+        with self.assertLogs("campanile") as logs:
+            self.start(worker)
+            wait_for("the warning", lambda: "has reached its timeout of" in str(logs.output))
+        self.assertNotIn("lease has expired", str(logs.output))
+
+    def test_heartbeats_need_no_thread_of_the_handlers_executor(self):
+        def rule(path, body, forward):
+            # The worker then reads its token again, and looks up the name for a new connection.
+            return refusals.pop() if refusals and "checkpoint" in str(body) else forward()
+
+        refusals = [problem(401, "unauthenticated", False)]
+        port = self.proxy(rule)[0].rpartition(":")[2]
+        worker = self.worker(f"http://localhost:{port}", token=lambda: self.node.token)
+
+        @worker.default
+        async def handle(job):
+            asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+            await asyncio.to_thread(job.save_checkpoint, 1)
+            return job.attempt
+
+        self.start(worker)
+        self.assertEqual((self.ended(self.submit())["output"], refusals), (1, []))
