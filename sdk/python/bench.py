@@ -1,12 +1,12 @@
 """Compares whole jobs with Dramatiq's on a Redis that syncs every write. One process enqueues and works.
 
-It starts the nodes (CAMPANILE_BINARY) and `redis-server` on loopback, and installs Dramatiq in a temporary directory.
+It starts the nodes (CAMPANILE_BINARY) and `redis-server` on loopback, and installs a missing peer temporarily.
 Each round of each row is a new process, the rows take turns, and the table has the medians. It needs Linux.
 """
 
 import argparse
 import asyncio
-import importlib
+import importlib.util
 import itertools
 import json
 import os
@@ -17,7 +17,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
@@ -30,7 +30,8 @@ from campanile import AsyncClient, Client, Job, Worker  # noqa: E402
 
 harness = importlib.import_module("harness")
 
-PEER = "dramatiq[redis]==2.2.1"
+DRAMATIQ = "dramatiq[redis]==2.2.1"
+CELERY = "celery[redis]==5.7.0"
 PRODUCERS = 64
 CONCURRENCY = 64
 BACKLOG = 2000
@@ -38,6 +39,33 @@ BACKLOG = 2000
 PAYLOAD = {"to": "ann@example.org", "order": 8812}
 LONE_SECONDS = 0.5
 COLUMNS = ("jobs/s", "application µs/job", "servers µs/job", "lone trigger µs")
+POOL_JOB = """
+done = os.open("done", os.O_WRONLY | os.O_APPEND)
+
+@app.task(name="pool")
+def job(payload):
+    os.write(done, b".")
+"""
+CELERY_APP = f"""
+import os, celery
+app = celery.Celery(broker=os.environ["ADDRESS"])
+{POOL_JOB}
+def fill(payloads):
+    for payload in payloads:
+        job.delay(payload)
+"""
+PROCESSES_APP = f"""
+import os, campanile
+app = campanile.App(os.environ["ADDRESS"], name="bench", queue="pool")
+{POOL_JOB}
+def fill(payloads):
+    app.sync()
+    job.enqueue_many(payloads)
+"""
+POOLS = {
+    "celery": (CELERY_APP, "celery --app celery_app worker --pool prefork --concurrency 2"),
+    "processes": (PROCESSES_APP, "campanile worker processes_app:app --processes 2 --log-level warning"),
+}
 
 
 class Round:
@@ -190,34 +218,96 @@ def redis(directory: Path) -> Iterator[tuple[str, list[int]]]:
             server.kill()
 
 
-def compare(directory: Path, rounds: int, seconds: float) -> None:
+def install(directory: Path, requirement: str) -> None:
+    if not shutil.which("redis-server"):
+        raise SystemExit("redis-server is not on the PATH")
+    if not importlib.util.find_spec(requirement.partition("[")[0]):
+        pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
+        subprocess.run([*pip, "install", "--target", str(directory / "peer"), requirement], check=True)
+
+
+def in_turns(rounds: int, columns: Sequence[str], rows: dict[str, Callable[[], list[float]]]) -> None:
+    results: dict[str, list[list[float]]] = {name: [] for name in rows}
+    for _ in range(rounds):
+        for name, measure in rows.items():
+            results[name].append(measure())
+    print(" " * 20, *(f"{column:>19}" for column in columns))
+    for name, figures in results.items():
+        print(f"{name:20}", *(f"{statistics.median(column):19,.0f}" for column in zip(*figures, strict=True)))
+
+
+def pool_round(directory: Path, variables: dict[str, str], kind: str, address: str, jobs: int) -> list[float]:
+    """Times a worker command on a backlog. The first tenth of the jobs warms it up."""
+    source, command = POOLS[kind]
+    (directory / f"{kind}_app.py").write_text(source)
+    done = directory / "done"
+    done.write_bytes(b"")
+    where: dict[str, Any] = {"cwd": directory, "env": {**variables, "ADDRESS": address}}
+    fill = f"import {kind}_app as app; app.fill([{PAYLOAD!r}] * {jobs})"
+    subprocess.run([sys.executable, "-c", fill], check=True, **where)
+
+    def reach(count: int) -> tuple[int, float]:
+        while (size := done.stat().st_size) < count:
+            harness.expect(worker.poll() is None, f"the {kind} worker has exited")
+            time.sleep(0.005)
+        return size, time.monotonic()
+
+    with subprocess.Popen([sys.executable, "-m", *command.split()], stdout=subprocess.DEVNULL, **where) as worker:
+        try:
+            first, started_at = reach(jobs // 10 + 1)
+            last, ended_at = reach(jobs)
+        finally:
+            worker.terminate()
+    harness.expect(done.stat().st_size == jobs, "a job ran twice")
+    return [(last - first) / (ended_at - started_at)]
+
+
+def compare(directory: Path, options: argparse.Namespace) -> None:
     variables = harness.environment()
     variables["CAMPANILE_TOKEN"] = harness.create_keys(harness.BINARY, directory)
     variables["PYTHONPATH"] = os.pathsep.join([str(directory / "peer"), *sys.path])
-    pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
-    subprocess.run([*pip, "install", "--target", str(directory / "peer"), PEER], check=True)
-    with cluster(directory / "1", 1) as one, cluster(directory / "3", 3) as three, redis(directory) as peer:
-        rows = {
-            "Dramatiq, Redis": ("dramatiq", *peer),
-            "Threads, one node": ("threads", *one),
-            "asyncio, one node": ("asyncio", *one),
-            "Threads, three nodes": ("threads", *three),
-            "asyncio, three nodes": ("asyncio", *three),
-        }
-        results: dict[str, list[list[float]]] = {name: [] for name in rows}
-        for _ in range(rounds):
-            for name, row in rows.items():
-                command = [sys.executable, __file__, "--seconds", str(seconds), "--round", json.dumps(row)]
-                results[name].append(json.loads(subprocess.check_output(command, env=variables)))
-    print(" " * 20, *(f"{column:>19}" for column in COLUMNS))
-    for name, figures in results.items():
-        print(f"{name:20}", *(f"{statistics.median(column):19,.0f}" for column in zip(*figures, strict=True)))
+
+    def row(kind: str, servers: tuple[str, list[int]], **changed: str) -> Callable[[], list[float]]:
+        if kind in POOLS:
+            return lambda: pool_round(directory, variables, kind, servers[0], options.jobs)
+        command = [sys.executable, __file__, "--seconds", str(options.seconds), "--round", json.dumps([kind, *servers])]
+        return lambda: json.loads(subprocess.check_output(command, env={**variables, **changed}))
+
+    with ExitStack() as stack:
+        one = stack.enter_context(cluster(directory / "1", 1))
+        if options.celery:
+            install(directory, CELERY)
+            peer = stack.enter_context(redis(directory))
+            rows = {"Celery, Redis": row("celery", peer), "Processes, one node": row("processes", one)}
+        elif options.baseline:
+            harness.expect(Path(options.baseline, "campanile").is_dir(), "--baseline has no package campanile")
+            rows = {
+                "Threads, baseline": row("threads", one, PYTHONPATH=options.baseline),
+                "Threads": row("threads", one),
+                "asyncio, baseline": row("asyncio", one, PYTHONPATH=options.baseline),
+                "asyncio": row("asyncio", one),
+            }
+        else:
+            install(directory, DRAMATIQ)
+            three = stack.enter_context(cluster(directory / "3", 3))
+            rows = {
+                "Dramatiq, Redis": row("dramatiq", stack.enter_context(redis(directory))),
+                "Threads, one node": row("threads", one),
+                "asyncio, one node": row("asyncio", one),
+                "Threads, three nodes": row("threads", three),
+                "asyncio, three nodes": row("asyncio", three),
+            }
+        in_turns(options.rounds, COLUMNS[:1] if options.celery else COLUMNS, rows)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2, help="how long the producers enqueue in a round")
+    instead = parser.add_mutually_exclusive_group()
+    instead.add_argument("--celery", action="store_true", help="compare two processes with Celery's prefork pool")
+    instead.add_argument("--baseline", metavar="SRC", help="compare with the SDK in this directory")
+    parser.add_argument("--jobs", type=int, default=10_000, help="the backlog of a round with --celery")
     parser.add_argument("--round", type=json.loads, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.round:
@@ -228,11 +318,9 @@ def main() -> None:
         else:
             (with_threads if kind == "threads" else with_dramatiq)(address, round)
         round.report()
-    elif not shutil.which("redis-server"):
-        raise SystemExit("redis-server is not on the PATH")
     else:
         with tempfile.TemporaryDirectory() as directory:
-            compare(Path(directory), options.rounds, options.seconds)
+            compare(Path(directory), options)
 
 
 if __name__ == "__main__":
