@@ -4,7 +4,7 @@ import { z } from 'zod';
 
 import { insertOnce, values } from './store.js';
 
-export const app = new App(undefined, { queue: 'shop' });
+export const app = new App(undefined, { name: 'shop', queue: 'shop' });
 
 const Order = z.object({ id: z.number(), email: z.string(), cents: z.number().int() });
 const Mail = z.object({ to: z.string(), subject: z.string() });

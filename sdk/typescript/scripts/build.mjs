@@ -10,7 +10,7 @@ import { fileURLToPath } from 'node:url';
 const root = fileURLToPath(new URL('..', import.meta.url));
 process.chdir(root);
 
-const TOOLS = ['typescript', 'esbuild', '@types/node'];
+const TOOLS = ['typescript', 'esbuild', '@types/node', '@opentelemetry/api'];
 
 /** Installs the locked versions of the build's tools, without those of the tests. */
 function installTools() {

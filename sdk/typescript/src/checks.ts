@@ -17,6 +17,16 @@ export function checkHandler(subject: string, handler: unknown): void {
   }
 }
 
+/** Returns an idempotency key as text. A number or an id object will do, but not an object whose text is always the same. */
+export function keyText(key: unknown): string | undefined {
+  if (key === undefined || key === null) return undefined;
+  const text = String(key);
+  if (typeof key !== 'string' && (typeof key === 'function' || text.includes('[object '))) {
+    throw new TypeError(`an idempotency key must be a string, got a value of type ${kindOf(key)}`);
+  }
+  return text;
+}
+
 /** Throws if `rest`, the part of an options object that was not destructured, has a field. */
 export function rejectUnknown(rest: object): void {
   const [name] = Object.keys(rest);

@@ -1,10 +1,11 @@
 // The client: the generated call of every operation, and shorter forms of the common ones.
+import { keyText } from './checks.js';
 import { expand, isOneTime, type TaskInput } from './definition.js';
 import { BatchError, errorOf, warn } from './errors.js';
 import type * as I from './generated/inputs.js';
 import { Operations } from './generated/operations.js';
 import type { BatchLine, RunView, SelectedRun, TaskWritten, Triggered } from './generated/types.js';
-import { buildCall, type CallOptions } from './http/call.js';
+import type { CallOptions } from './http/call.js';
 import { Sender } from './http/sender.js';
 import { resolveSettings, type ClientOptions, type Endpoints } from './http/settings.js';
 import { Batch } from './jobs/batch.js';
@@ -22,10 +23,10 @@ export interface KeyOptions extends CallOptions {
   idempotencyTtl?: Duration;
 }
 
-/** Returns the caller's idempotency key, which may also be among the headers, or else a random one. */
-function keyOf({ idempotencyKey, headers = {} }: KeyOptions): string {
+/** Returns the caller's idempotency key, which may also be among the headers. */
+function keyOf({ idempotencyKey, headers = {} }: KeyOptions): string | undefined {
   const header = Object.entries(headers).find(([name]) => name.toLowerCase() === 'idempotency-key');
-  return idempotencyKey ?? header?.[1] ?? crypto.randomUUID();
+  return keyText(idempotencyKey ?? header?.[1]);
 }
 
 function addedNoJob(task: I.TaskSpecSentBack, { change }: TaskWritten): boolean {
@@ -41,15 +42,16 @@ function warnOfNoJob({ name, change }: TaskWritten): void {
 
 /** A client of one namespace. */
 export class Client extends Operations {
-  readonly #waiter = new RunWaiter(this);
+  readonly #waiter: RunWaiter;
+  readonly #timeout: number | undefined;
 
   /** `endpoints` defaults to `CAMPANILE_ENDPOINT`, or else to the nodes of `campanile dev`. */
   constructor(endpoints?: Endpoints, options: ClientOptions = {}) {
     const settings = resolveSettings(endpoints, options);
     const sender = new Sender(settings);
-    super(async (operation, names, body, options) => {
-      return sender.send(buildCall(settings, operation, names, body, options)) as Promise<never>;
-    });
+    super(sender.forOperations());
+    this.#waiter = new RunWaiter(new Operations(sender.forOperations(() => ({ maxBackOffs: 0 }))));
+    this.#timeout = settings.timeout;
   }
 
   /** Creates a task, or replaces its whole definition. */
@@ -72,7 +74,7 @@ export class Client extends Operations {
     tasks: readonly I.TaskSpecSentBack[],
     options?: Parameters<Operations['createBatch']>[1],
   ): Promise<BatchLine[]> {
-    const idempotencyKey = keyOf(options ?? {});
+    const idempotencyKey = keyOf(options ?? {}) ?? crypto.randomUUID();
     const lines = await super.createBatch(tasks, { ...options, idempotencyKey });
     if (options?.mode === 'dry_run') return lines;
     const lost = lines.find(
@@ -100,7 +102,7 @@ export class Client extends Operations {
     const { delay, at, priority, labels, ...call } = options ?? {};
     // An older node would ignore the key's life and forget the key early. It does refuse `wait`.
     if (call.idempotencyTtl !== undefined) call.wait ??= 0;
-    call.idempotencyKey = keyOf(call);
+    call.idempotencyKey = keyOf(call) ?? crypto.randomUUID();
     return this.triggerTask(name, { payload, delay, at, priority, labels }, call);
   }
 
@@ -110,7 +112,7 @@ export class Client extends Operations {
    */
   async triggerMany(name: string, jobs: Iterable<I.TriggerRequest>, options: KeyOptions = {}): Promise<Triggered[]> {
     const send = (chunk: I.TriggerRequest[]) => this.triggerBatch(name, chunk, options);
-    return new Batch(keyOf(options), send, options.signal).submit(jobs);
+    return new Batch(keyOf(options), send, options.signal, options.timeout ?? this.#timeout).submit(jobs);
   }
 
   /** Returns the run once it has ended, in whichever state. */

@@ -18,11 +18,13 @@ export class CampanileError extends Error {
   readonly problem: Problem | undefined;
   /** The key of a call that may have taken effect. Repeating the call with this key is safe. */
   readonly idempotencyKey?: string;
+  /** The seconds in the response's `Retry-After`. */
+  readonly retryAfter?: number;
 
   constructor(
     code: string,
     detail: string,
-    options: { status?: number; problem?: Problem; cause?: unknown; idempotencyKey?: string } = {},
+    options: { status?: number; problem?: Problem; cause?: unknown; idempotencyKey?: string; retryAfter?: number } = {},
   ) {
     super(`${code}: ${detail}`, 'cause' in options ? { cause: options.cause } : {});
     this.code = code;
@@ -30,6 +32,7 @@ export class CampanileError extends Error {
     this.status = options.status;
     this.problem = options.problem;
     this.idempotencyKey = options.idempotencyKey;
+    this.retryAfter = options.retryAfter;
   }
 
   /** Whether the same call may succeed later. */
@@ -60,6 +63,10 @@ export class BatchError<Result = unknown> extends CampanileError {
 /** Returns whether an error code says that the cluster is too old for a field of the request. */
 export function isUnsupported(code: string | null | undefined): boolean {
   return code === 'unknown_field' || code === 'level_too_low';
+}
+
+export function hasCode(error: unknown, ...codes: string[]): boolean {
+  return error instanceof CampanileError && codes.includes(error.code);
 }
 
 export function errorOf(problem: Problem): CampanileError {

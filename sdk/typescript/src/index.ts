@@ -3,7 +3,8 @@ export * from './portable.js';
 export { App, type AppOptions, type AppTaskOptions } from './app/app.js';
 export { RunFailedError, type Run } from './app/run.js';
 export type { StandardSchema } from './app/schema.js';
-export type { EnqueueManyOptions, Task } from './app/task.js';
+export type { SyncOptions } from './app/sync.js';
+export type { EnqueueCall, EnqueueManyOptions, EnqueueMiddleware, Task } from './app/task.js';
 export { callHandler } from './app/testing.js';
 export {
   PermanentError,
@@ -12,6 +13,7 @@ export {
   type Handler,
   type Job,
   type JobHandler,
+  type JobMiddleware,
   type RunningJob,
 } from './worker/job.js';
 export { captureConsole, jobLogStream } from './worker/loggers.js';

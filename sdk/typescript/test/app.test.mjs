@@ -7,7 +7,7 @@ import { fileURLToPath } from 'node:url';
 import { App, BatchError, callHandler, PermanentError, RunFailedError } from 'campanile';
 import { z } from 'zod';
 
-import { collectWarnings } from './support/jobs.mjs';
+import { aborted, collectWarnings, gate, ONCE, work } from './support/jobs.mjs';
 import { BINARY, startNode, waitFor } from './support/node.mjs';
 import { startProxy } from './support/proxy.mjs';
 
@@ -18,14 +18,6 @@ const Order = z.object({ id: z.number(), placed: z.coerce.date() });
 const order = { id: 1, placed: new Date('2026-01-02') };
 let queues = 0;
 const createApp = () => new App(node.endpoint, { queue: `app${++queues}` });
-
-function work(t, app) {
-  const errors = [];
-  const worker = app.worker({ signals: [], onError: ({ message }) => errors.push(message) });
-  const stopped = worker.run();
-  t.after(() => (worker.drain(), stopped));
-  return errors;
-}
 
 test('a wrong field of a payload, a result or an option fails tsc', () => {
   const flags = ['--noEmit', '--strict', '--module', 'nodenext', '--types', 'node', '--skipLibCheck'];
@@ -226,4 +218,34 @@ test('callHandler calls a handler as a worker would, without a cluster', async (
     /a Set is not JSON/,
   );
   assert.deepEqual(proxy.requests, []);
+});
+
+test('queues take turns by weight, and without weights the worker logs the order that it found', async (t) => {
+  const warnings = collectWarnings(t);
+  const app = createApp();
+  const order = [];
+  const tasks = ['bulk', 'urgent'].map((queue) => app.task(queue, { queue }, () => order.push(queue)));
+  await app.sync();
+  for (const task of tasks) await task.enqueueMany(Array(12).fill(1));
+  work(t, app, { weights: { urgent: 3 } });
+  await waitFor('the jobs', () => order.length === 24);
+  const bulk = order.slice(0, 12).filter((queue) => queue === 'bulk').length;
+  assert.ok(bulk >= 2 && bulk <= 4, String(order));
+  app.worker();
+  assert.match(warnings.join('\n'), /^.*order of preference: bulk, urgent.*$/);
+  for (const weights of [{ bulk: 0 }, { bulk: 1.5 }, { blk: 1 }, [1]])
+    assert.throws(() => app.worker({ weights }), /weight/);
+});
+
+test('a handler that reaches its timeout is told so, and does not succeed by returning', async (t) => {
+  const app = createApp();
+  const told = gate();
+  const slow = app.task('slow', { timeout: 3, ...ONCE }, (_, { signal }) =>
+    aborted(signal).then(() => told.open(signal.reason)),
+  );
+  await app.sync();
+  const errors = work(t, app);
+  await assert.rejects((await slow.enqueue()).result(), RunFailedError);
+  assert.match((await told).message, /reached its timeout, after about \d+ s/);
+  assert.match(errors.join(), /"slow"\) must stop: the attempt has reached its timeout/);
 });

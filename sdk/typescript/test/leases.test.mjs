@@ -273,8 +273,9 @@ test('both threads use the private CA, and renew a token that is revoked during 
     if (number > 1) await queue.client.revokeToken(`w${number - 1}`);
   };
   await rotate();
+  const endpoints = secure.endpoint.replace('127.0.0.1', 'localhost');
   for (const source of [{ tokenFile }, { token: () => token }]) {
-    const { worker, stopped } = queue.work(rotate, { ca, ...source });
+    const { worker, stopped } = queue.work(rotate, { endpoints, ca, ...source });
     for (let jobs = 0; jobs < 2; jobs++)
       assert.equal((await queue.reach(await queue.trigger(), 'succeeded')).attempt, 1);
     worker.drain();

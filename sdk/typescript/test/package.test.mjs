@@ -18,7 +18,7 @@ const SDK = fileURLToPath(new URL('..', import.meta.url));
 const pages = ['typescript.md', 'typescript-worker.md', 'typescript-client.md'];
 const guide = pages.map((page) => readFileSync(join(SDK, '../../docs/guide', page), 'utf8')).join('');
 const examples = [...guide.matchAll(/^```[jt]s\n(.*?)^```/gms)].map(([, code]) => code);
-assert.equal(examples.length, 5, 'every example of the guide needs a test');
+assert.equal(examples.length, 6, 'every example of the guide needs a test');
 
 const node = await startNode();
 after(node.stop);
@@ -32,7 +32,7 @@ writeFileSync(join(project, 'package.json'), '{"type": "module"}');
 const tarball = (await run(join(SDK, 'scripts/package.sh'), '.')).trim();
 await run('npm', 'install', '--offline', '--no-audit', '--no-fund', `./${tarball}`);
 const installed = readdirSync(join(project, 'node_modules')).filter((name) => !name.startsWith('.'));
-for (const name of ['express', 'zod', '@types'])
+for (const name of ['express', 'zod', '@types', '@opentelemetry'])
   symlinkSync(join(SDK, 'node_modules', name), join(project, 'node_modules', name));
 
 function start(t, code, variables = {}) {
@@ -80,7 +80,13 @@ test("the guide's typed examples compile and work", async (t) => {
     // @ts-expect-error
     (await new Client().getRun('r1')).stat;
     await new Client().putTask('a', await new Client().getTask('a'));`;
-  const files = { 'app.ts': examples[1], 'worker.ts': examples[2], 'client.ts': examples[3], 'mistakes.ts': mistakes };
+  const files = {
+    'app.ts': examples[1],
+    'middleware.ts': examples[2],
+    'worker.ts': examples[3],
+    'client.ts': examples[4],
+    'mistakes.ts': mistakes,
+  };
   for (const [name, code] of Object.entries(files)) writeFileSync(join(project, name), code);
   const flags = ['--strict', '--module', 'nodenext', '--target', 'es2022', '--types', 'node', '--skipLibCheck'];
   await run(join(SDK, 'node_modules/.bin/tsc'), ...flags, ...Object.keys(files)).catch(({ stdout }) =>
@@ -88,6 +94,7 @@ test("the guide's typed examples compile and work", async (t) => {
   );
   assert.equal(await run(process.execPath, 'app.js'), 'ann@example.org\nbob@example.org\n3\n');
   assert.equal(await run(process.execPath, 'client.js'), 'cancelled\nreport\n');
+  assert.equal(await run(process.execPath, 'middleware.js'), '');
   await client.putTask('export', { queue: 'exports' });
   await client.trigger('export', { pages: 3 });
   start(t, readFileSync(join(project, 'worker.js')));
@@ -97,7 +104,7 @@ test("the guide's typed examples compile and work", async (t) => {
 test("the guide's Express example accepts a node's webhook, and rejects stale and unsigned ones", async (t) => {
   const [key, port] = [seededKey('invoices'), await freePort()];
   const [secret, url] = [`whsec_${key.toString('base64')}`, `http://127.0.0.1:${port}/invoices`];
-  start(t, examples[4], { WEBHOOK_SECRET: secret, PORT: port });
+  start(t, examples[5], { WEBHOOK_SECRET: secret, PORT: port });
   const unsigned = await waitFor('the receiver', () => fetch(url, { method: 'POST', body: '{}' }).catch(() => false));
   assert.equal(unsigned.status, 401);
 

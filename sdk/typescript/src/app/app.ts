@@ -2,9 +2,12 @@
 import { checkHandler, rejectUnknown } from '../checks.js';
 import { Client } from '../client.js';
 import { expand, type TaskInput } from '../definition.js';
+import { warn } from '../errors.js';
 import type { ClientOptions, Endpoints } from '../http/settings.js';
+import type { JobMiddleware } from '../worker/job.js';
 import type { WorkerOptions } from '../worker/options.js';
 import { Worker } from '../worker/worker.js';
+import { syncRemoved } from './removed.js';
 import {
   parse,
   throughJson,
@@ -14,10 +17,12 @@ import {
   type OutputOf,
   type StandardSchema,
 } from './schema.js';
-import { syncTask, type SyncResult } from './sync.js';
-import { Task, type TaskHandler } from './task.js';
+import { syncTask, type Declared, type SyncOptions, type SyncResult } from './sync.js';
+import { Task, type EnqueueMiddleware, type Producer, type TaskHandler } from './task.js';
 
 export interface AppOptions extends ClientOptions {
+  /** Keeps the other apps in the namespace from taking this one's tasks: 1 to 63 of `A-Za-z0-9._-`. */
+  name?: string;
   /** The queue of the tasks that name no other. */
   queue: string;
 }
@@ -31,17 +36,22 @@ export interface AppTaskOptions<Input = unknown, ResultSchema = StandardSchema> 
   payload?: Input;
   /** Checks and converts the output in `result()`. */
   resultSchema?: ResultSchema;
+  /** The task's earlier names. The handler also does their runs, and `sync` stops their schedules and triggers. */
+  formerNames?: readonly string[];
 }
 
 type ResultOf<Schema, Returned> = Schema extends StandardSchema ? OutputOf<Schema> : Output<Returned>;
 /** Without a schema nothing converts the payload, so it must be the same after its way through JSON. */
 type Plain<Payload> = Payload extends Decoded<Payload> ? Payload : Payload & Decoded<Payload>;
 
-interface Entry {
+interface Entry extends Declared {
   task: Task<never>;
-  definition: TaskInput;
-  queue: string;
+  needsPayload: boolean;
 }
+
+const APP_NAME = /^[\w.-]{1,63}$/;
+/** The source of a function whose first parameter is marked as unused. */
+const IGNORES_PAYLOAD = /^(async\s+)?(_\w*\s*=>|[\w\s]*\(\s*_)/;
 
 /** It connects at its first call, so a module may define it when it loads. */
 export class App {
@@ -49,13 +59,24 @@ export class App {
   readonly #endpoints: Endpoints | undefined;
   readonly #clientOptions: ClientOptions;
   readonly #queue: string;
-  readonly #entries = new Map<string, Entry>();
+  readonly #name: string | undefined;
+  readonly #producer: Omit<Producer, 'queue'>;
+  readonly #entries: Entry[] = [];
+  /** The tasks' names and former names. */
+  readonly #names = new Set<string>();
+  readonly #jobMiddleware: JobMiddleware[] = [];
+  readonly #workers: Worker[] = [];
 
   /** If `endpoints` is `undefined`, they are those of `CAMPANILE_ENDPOINT` or else of `campanile dev`. */
   constructor(endpoints: Endpoints | undefined, options: AppOptions) {
-    const { queue, ...clientOptions } = { ...options };
+    const { name, queue, ...clientOptions } = { ...options };
     if (typeof queue !== 'string') throw new TypeError("an app needs a queue: new App(endpoints, { queue: 'shop' })");
+    if (name !== undefined && !(typeof name === 'string' && APP_NAME.test(name))) {
+      throw new TypeError(`an app's name must have 1 to 63 of A-Za-z0-9._-, got ${JSON.stringify(name)}`);
+    }
     this.client = new Client(endpoints, clientOptions);
+    this.#name = name;
+    this.#producer = { client: this.client, headers: name ? { 'campanile-app': name } : undefined, middleware: [] };
     this.#endpoints = endpoints;
     this.#clientOptions = clientOptions;
     this.#queue = queue;
@@ -88,8 +109,18 @@ export class App {
   task(name: string, ...rest: unknown[]): Task<never> {
     const [options, handler] = typeof rest[0] === 'function' && rest.length === 1 ? [{}, rest[0]] : rest;
     checkHandler(`task "${name}"`, handler);
-    if (this.#entries.has(name)) throw new Error(`the task "${name}" is defined twice`);
-    const { schema, resultSchema, ...fields } = options as AppTaskOptions & { schema?: StandardSchema };
+    const {
+      schema,
+      resultSchema,
+      formerNames = [],
+      ...fields
+    } = options as AppTaskOptions & { schema?: StandardSchema };
+    if (!Array.isArray(formerNames) || formerNames.some((former) => typeof former !== 'string' || !former)) {
+      throw new TypeError(`the formerNames of task "${name}" must be a list of names`);
+    }
+    const names: string[] = [name, ...formerNames];
+    const taken = names.find((one, index) => this.#names.has(one) || names.indexOf(one) < index);
+    if (taken !== undefined) throw new Error(`the task "${taken}" is defined twice`);
     if ([schema, resultSchema].some((one) => one !== undefined && !one?.['~standard'])) {
       throw new TypeError(`a schema of task "${name}" does not implement Standard Schema`);
     }
@@ -97,36 +128,78 @@ export class App {
     const definition = expand({ ...fields, queue: fields.queue ?? (fields.target ? undefined : this.#queue) });
     if (!('queue' in definition.target)) throw new TypeError(`the target of task "${name}" must be a queue`);
     const values = { schema, resultSchema, payload: fields.payload };
-    const task = new Task<never>(this.client, name, values, handler as TaskHandler<never, unknown>);
-    this.#entries.set(name, { task, definition, queue: definition.target.queue.name });
+    const queue = definition.target.queue.name;
+    const task = new Task<never>({ ...this.#producer, queue }, name, values, handler as TaskHandler<never, unknown>);
+    const needsPayload = !schema && (handler as () => unknown).length > 0 && !IGNORES_PAYLOAD.test(String(handler));
+    this.#entries.push({ name, task, definition, queue, formerNames, needsPayload });
+    for (const one of names) this.#names.add(one);
     return task;
   }
 
+  /** Adds middleware around each call of `enqueue` and `enqueueMany`. The first one added is outermost. */
+  aroundEnqueue(middleware: EnqueueMiddleware): this {
+    checkHandler('aroundEnqueue', middleware);
+    this.#producer.middleware.push(middleware);
+    return this;
+  }
+
+  /** Adds middleware around each attempt in the app's workers. The first one added is outermost. */
+  aroundJob(middleware: JobMiddleware): this {
+    checkHandler('aroundJob', middleware);
+    this.#jobMiddleware.push(middleware);
+    for (const worker of this.#workers) worker.aroundJob(middleware);
+    return this;
+  }
+
   /**
-   * Creates and updates the tasks, and returns what happened to each. It skips a task that something else wrote.
-   * `force` takes that over, unless it is in a set of `campanile apply`.
+   * Creates and updates the tasks, and returns what happened to each. It skips a task that another app or something else
+   * wrote, and warns of the tasks that are no longer in the code.
    */
-  async sync({ force = false, ...rest }: { force?: boolean } = {}): Promise<Record<string, SyncResult>> {
+  async sync(options: SyncOptions = {}): Promise<Record<string, SyncResult>> {
+    const { force = false, dryRun = false, move = false, removed = 'keep', ...rest } = options;
     rejectUnknown(rest);
-    for (const [name, { task, definition }] of this.#entries) {
+    if (!['keep', 'pause', 'prune'].includes(removed))
+      throw new TypeError("removed must be 'keep', 'pause' or 'prune'");
+    if (removed !== 'keep') {
+      if (!this.#name)
+        throw new TypeError(`only a named app can ${removed} tasks: new App(endpoints, { name, queue })`);
+      if (this.#entries.length === 0)
+        throw new TypeError(`an app with no tasks cannot ${removed}: import its tasks first`);
+    }
+    for (const { name, task, definition, needsPayload } of this.#entries) {
       if (!definition.schedules?.length) continue;
       const { schema, payload } = task.values;
       await parse(schema, throughJson(payload), `the payload for the scheduled runs of task "${name}"`);
+      if (needsPayload && payload === undefined) {
+        warn(`the handler of task "${name}" takes a payload, but its scheduled runs have none: set the option payload`);
+      }
     }
+    const sync = { client: this.client, app: this.#name, force, dryRun, move, removed };
     const results: Record<string, SyncResult> = {};
-    for (const [name, { definition }] of this.#entries) {
-      results[name] = await syncTask(this.client, name, definition, force);
-    }
+    for (const entry of this.#entries) results[entry.name] = await syncTask(sync, entry);
+    await syncRemoved(sync, this.#names, [this.#queue, ...this.#taskQueues]);
     return results;
   }
 
   /** Returns a worker with the handlers of the tasks defined so far. By default it claims from all their queues. */
   worker(options: Partial<WorkerOptions> = {}): Worker {
-    const entries = [...this.#entries.values()];
-    const queues =
-      options.queues ?? (entries.length > 0 ? [...new Set(entries.map(({ queue }) => queue))] : [this.#queue]);
+    const queues = options.queues ?? (this.#entries.length > 0 ? this.#taskQueues : [this.#queue]);
     const worker = new Worker(this.#endpoints, { ...this.#clientOptions, ...options, queues });
-    for (const { task } of entries) worker.task(task.name, task.handler, { steps: false });
+    if (queues.length > 1 && !options.queues && !options.weights) {
+      warn(
+        `the worker takes its queues in this order of preference: ${queues.join(', ')}. ` +
+          'The option queues sets the order, and weights makes them take turns',
+      );
+    }
+    for (const { task, formerNames } of this.#entries) {
+      for (const name of [task.name, ...formerNames]) worker.task(name, task.handler, { steps: false });
+    }
+    for (const middleware of this.#jobMiddleware) worker.aroundJob(middleware);
+    this.#workers.push(worker);
     return worker;
+  }
+
+  get #taskQueues(): string[] {
+    return [...new Set(this.#entries.map(({ queue }) => queue))];
   }
 }

@@ -46,12 +46,12 @@ export function throughJson(payload: unknown): unknown {
   return JSON.parse(toJson(payload ?? null));
 }
 
-/** Returns what the schema makes of a JSON value. If that is invalid, throws an error of this type. */
+/** Returns what the schema makes of a JSON value. If that is invalid, throws the error that `refuse` makes. */
 export async function parse(
   schema: StandardSchema | undefined,
   value: unknown,
   subject: string,
-  ErrorType: new (message: string) => Error = TypeError,
+  refuse: (message: string) => Error = TypeError,
 ): Promise<unknown> {
   if (!schema) return value;
   let result = await schema['~standard'].validate(value);
@@ -62,5 +62,5 @@ export async function parse(
     const keys = Array.from(path, (part) => String(typeof part === 'object' ? part.key : part));
     return keys.length > 0 ? `${keys.join('.')}: ${message}` : message;
   });
-  throw new ErrorType(`${subject} is invalid: ${issues.join('; ')}`);
+  throw refuse(`${subject} is invalid: ${issues.join('; ')}`);
 }

@@ -1,9 +1,12 @@
 // A task of an `App`: it enqueues typed jobs, and has the handler that checks and does them.
 import type { Client, JobOptions, KeyOptions } from '../client.js';
-import { BatchError, CampanileError, describe } from '../errors.js';
-import type { TriggerRequest } from '../generated/inputs.js';
+import { BatchError, CampanileError, describe, warn } from '../errors.js';
 import type { Triggered } from '../generated/types.js';
-import { PermanentError, type JobHandler, type RunningJob } from '../worker/job.js';
+import { traces } from '../http/trace.js';
+import { runThrough, type Middleware } from '../middleware.js';
+import { kindOf } from '../values.js';
+import { PermanentError, taskHandlers, type JobHandler, type RunningJob } from '../worker/job.js';
+import { findLosses, LossReporter } from './losses.js';
 import { Run } from './run.js';
 import { parse, throughJson, type StandardSchema } from './schema.js';
 
@@ -12,6 +15,35 @@ export type TaskHandler<Payload, Returned> = (payload: Payload, job: RunningJob)
 export interface EnqueueManyOptions<Input> extends JobOptions, KeyOptions {
   /** Returns the options of one job, which win over the common ones. */
   each?: (payload: Input, index: number) => JobOptions & { idempotencyKey?: string };
+}
+
+/** A job on its way to the cluster. Its payload has been checked, and is a JSON value. */
+interface OutgoingJob extends JobOptions {
+  readonly payload: unknown;
+  labels: Record<string, string>;
+  /** The job's own idempotency key. */
+  key?: string;
+}
+
+/** One call of `enqueue` or `enqueueMany`. Middleware may change the jobs' options and the trace context. */
+export interface EnqueueCall {
+  readonly task: string;
+  readonly queue: string;
+  readonly jobs: readonly OutgoingJob[];
+  traceparent: string | undefined;
+  tracestate: string | undefined;
+}
+
+/** Surrounds each call of `enqueue` or `enqueueMany`. `next` gives the runs. */
+export type EnqueueMiddleware = Middleware<EnqueueCall, Run[]>;
+
+/** What a task needs of its app to enqueue. */
+export interface Producer {
+  client: Client;
+  queue: string;
+  /** They have the app's name, if it has one. */
+  headers: KeyOptions['headers'];
+  middleware: EnqueueMiddleware[];
 }
 
 /** What a task does with the values that it sends and gets. */
@@ -25,28 +57,63 @@ export interface TaskValues {
 export class Task<Input = unknown, Result = unknown> {
   readonly name: string;
   readonly values: TaskValues;
-  /** The handler for a `Worker`. An invalid payload fails its run without a retry. */
+  /** The handler for a `Worker`. The worker leaves a run with an invalid payload to other workers. */
   readonly handler: JobHandler;
   readonly #client: Client;
+  readonly #producer: Producer;
+  readonly #losses: LossReporter;
 
-  constructor(client: Client, name: string, values: TaskValues, handler: TaskHandler<never, unknown>) {
-    this.#client = client;
+  constructor(producer: Producer, name: string, values: TaskValues, handler: TaskHandler<never, unknown>) {
+    this.#client = producer.client;
+    this.#producer = producer;
+    this.#losses = new LossReporter(`the payload for task "${name}"`, values.schema);
     this.name = name;
     this.values = values;
-    this.handler = async (job) =>
-      handler((await parse(values.schema, job.payload, 'the payload', PermanentError)) as never, job);
+    const refusals = new WeakMap<RunningJob, Error>();
+    this.handler = async (job) => {
+      const refuse = (message: string): Error => {
+        const error = new PermanentError(message);
+        refusals.set(job, error);
+        return error;
+      };
+      return handler(
+        (values.schema ? await parse(values.schema, job.payload, 'the payload', refuse) : job.payload) as never,
+        job,
+      );
+    };
+    taskHandlers.set(this.handler, refusals);
   }
 
   /** Submits one job. It is stored when the promise resolves. */
-  async enqueue(payload: Input, options?: JobOptions & KeyOptions): Promise<Run<Result>> {
-    return this.#runOf(await this.#client.trigger(this.name, await this.#checked(payload), options));
+  async enqueue(input: Input, options?: JobOptions & KeyOptions): Promise<Run<Result>> {
+    const payload = await this.#checked(input);
+    if (this.#producer.middleware.length === 0) {
+      return this.#runOf(await this.#client.trigger(this.name, payload, this.#withAppName(options)));
+    }
+    const { delay, at, priority, labels, idempotencyKey: key, ...rest } = options ?? {};
+    const job = { payload, delay, at, priority, labels: { ...labels }, key };
+    const [run] = await this.#throughMiddleware([job], rest, async (callOptions) => {
+      const { payload, key, labels, ...own } = job;
+      // A cluster below feature level 17 refuses even empty labels.
+      const all = { ...callOptions, ...own, idempotencyKey: key, ...(Object.keys(labels).length > 0 && { labels }) };
+      return [this.#runOf(await this.#client.trigger(this.name, payload, all))];
+    });
+    return run as Run<Result>;
   }
 
   /** Submits any number of jobs. If some are not accepted, a `BatchError` has the `Run` or the error of each. */
   async enqueueMany(payloads: Iterable<Input>, options: EnqueueManyOptions<Input> = {}): Promise<Run<Result>[]> {
+    const kind = kindOf(payloads);
     if (typeof payloads === 'string') throw new TypeError('payloads must be a list, not a string');
+    if (!(Symbol.iterator in Object(payloads)))
+      throw new TypeError('payloads must be a list. For one job, use enqueue');
+    if (kind === 'Map' || kind === 'Uint8Array') {
+      warn(
+        `enqueueMany of task "${this.name}" makes a job of each ${kind === 'Map' ? 'entry of a Map' : 'byte'}. If that is meant, pass a list`,
+      );
+    }
     const { each, delay, at, priority, labels, ...batchOptions } = options;
-    const jobs: TriggerRequest[] = [];
+    const jobs: OutgoingJob[] = [];
     for (const input of payloads) {
       const index = jobs.length;
       const payload = await this.#checked(input).catch((cause: unknown) => {
@@ -56,8 +123,41 @@ export class Task<Input = unknown, Result = unknown> {
       const due = own.delay === undefined && own.at === undefined ? { delay, at } : {};
       jobs.push({ priority, ...own, ...due, labels: { ...labels, ...own.labels }, payload, key });
     }
+    return this.#throughMiddleware(jobs, batchOptions, (callOptions) => this.#sendMany(jobs, callOptions));
+  }
+
+  #withAppName<Options extends KeyOptions>(options: Options | undefined): Options | undefined {
+    const { headers } = this.#producer;
+    return headers ? ({ ...options, headers: { ...options?.headers, ...headers } } as Options) : options;
+  }
+
+  #throughMiddleware(
+    jobs: OutgoingJob[],
+    options: KeyOptions,
+    send: (options: KeyOptions | undefined) => Promise<Run<Result>[]>,
+  ): Promise<Run<Result>[]> {
+    const headers = Object.fromEntries(
+      Object.entries(options.headers ?? {}).map(([name, value]) => [name.toLowerCase(), value]),
+    );
+    const { traceparent, tracestate } = (headers.traceparent === undefined && traces.storage?.getStore()) || headers;
+    const call: EnqueueCall = {
+      task: this.name,
+      queue: this.#producer.queue,
+      jobs: Object.freeze(jobs),
+      traceparent,
+      tracestate,
+    };
+    // In JavaScript too, replacing the list must fail: it would not be sent.
+    Object.defineProperty(call, 'jobs', { writable: false });
+    return runThrough<EnqueueCall, Run<Result>[]>(this.#producer.middleware, call, () => {
+      const { traceparent, tracestate } = call;
+      return send(this.#withAppName({ ...options, headers: { ...headers, traceparent, tracestate } }));
+    });
+  }
+
+  async #sendMany(jobs: OutgoingJob[], options: KeyOptions | undefined): Promise<Run<Result>[]> {
     try {
-      return (await this.#client.triggerMany(this.name, jobs, batchOptions)).map((job) => this.#runOf(job));
+      return (await this.#client.triggerMany(this.name, jobs, options)).map((job) => this.#runOf(job));
     } catch (error) {
       if (error instanceof BatchError) {
         for (const [index, result] of error.results.entries()) {
@@ -81,7 +181,11 @@ export class Task<Input = unknown, Result = unknown> {
   async #checked(input: Input): Promise<unknown> {
     const payload = throughJson(input);
     const { schema } = this.values;
-    if (schema) await parse(schema, throughJson(payload ?? this.values.payload), `the payload for task "${this.name}"`);
+    const received = schema
+      ? await parse(schema, throughJson(payload ?? this.values.payload), `the payload for task "${this.name}"`)
+      : payload;
+    const losses = findLosses(input, payload, received);
+    if (losses.length > 0) await this.#losses.report(losses, input, payload, received);
     return payload ?? undefined;
   }
 }

@@ -39,6 +39,8 @@ export async function callHandler(
     queue: 'test',
     runId: 'r1',
     attempt: 1,
+    isLastAttempt: false,
+    labels: {},
     fencingToken: 1,
     occurrence: `test-${crypto.randomUUID()}`,
     scheduledAt: new Date(),

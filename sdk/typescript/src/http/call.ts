@@ -59,12 +59,15 @@ export interface Call {
   mayShare: boolean;
   /** False if the caller has something better to do after a failure than to wait for another attempt. */
   mayRetry: boolean;
+  /** How often the call may pause before another round of the nodes. A timeout that the user set lifts the limit. */
+  maxBackOffs: number;
   /** How long a healthy node may take beyond the usual time, in milliseconds. */
   extraMs: number;
   timeout: number | undefined;
   signal: AbortSignal | undefined;
 }
 
+export const DEFAULT_BACK_OFFS = 6;
 export const JSON_TYPE = 'application/json';
 export const NDJSON_TYPE = 'application/x-ndjson';
 const READS = new Set(['preview', 'preview_backfill', 'plan_retry']);
@@ -94,7 +97,7 @@ const PLAIN_NAME = /^[A-Za-z\d-]+$/;
 const PLAIN_VALUE = /^[!-~]([ -~]*[!-~])?$/;
 
 export function buildCall(
-  { namespace, reason }: Settings,
+  { namespace, reason, timeout: clientTimeout }: Settings,
   operation: Operation,
   names: Record<string, string | number>,
   input: unknown,
@@ -139,6 +142,7 @@ export function buildCall(
     effect,
     mayShare: isKeyedTrigger && json?.[0] === '{' && (body as { key?: string }).key === undefined,
     mayRetry: true,
+    maxBackOffs: (timeout ?? clientTimeout) === undefined ? DEFAULT_BACK_OFFS : Infinity,
     extraMs: SLOW.has(operation.id) ? SLOW_MS : wait ? waitMs(String(wait)) : 0,
     timeout,
     signal,

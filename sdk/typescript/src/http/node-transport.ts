@@ -1,25 +1,30 @@
 // Sends requests with `node:http`, at a third of the processor time of `fetch`. Loading it must load no Node.js module.
 import type * as Http from 'node:http';
 
-import { hasActiveSpan } from './trace.js';
 import { BodyBuffer, NotSentError, type Transport } from './transport.js';
 
 type Module = Pick<typeof Http, 'Agent' | 'request'>;
 
 /** Idle connections close before most servers would close them. They do not keep the process alive. */
-const AGENT_OPTIONS = { keepAlive: true, timeout: 4000 };
+const agentOptions: Http.AgentOptions = { keepAlive: true, timeout: 4000 };
 const CONNECT_TIMEOUT_MS = 10_000;
+const IP_ADDRESS = /^[\d.]+$|:/;
 const DISPATCHERS = [1, 2].map((version) => Symbol.for(`undici.globalDispatcher.${version}`));
 
 /** By scheme. All clients share these, as they would share the connections of `fetch`. */
 const transports = new Map<string, Transport>();
+
+/** Changes how this thread connects. It must come before the thread's first request. */
+export function configureConnections(options: Http.AgentOptions): void {
+  Object.assign(agentOptions, options);
+}
 
 /**
  * Returns nothing if the request must go through `fetch`: in another runtime, or if the program has replaced `fetch`
  * or configured it, as mocks, proxies and tracing do.
  */
 export function defaultNodeTransport(endpoint: string): Transport | undefined {
-  if (!globalThis.process?.getBuiltinModule || !isPlainFetch(globalThis.fetch) || hasActiveSpan()) return undefined;
+  if (!globalThis.process?.getBuiltinModule || !isPlainFetch(globalThis.fetch)) return undefined;
   for (const key of DISPATCHERS) {
     const dispatcher = Reflect.get(globalThis, key) as object | undefined;
     if (dispatcher && !isPlainDispatcher(dispatcher)) return undefined;
@@ -27,17 +32,17 @@ export function defaultNodeTransport(endpoint: string): Transport | undefined {
   const scheme = endpoint.startsWith('https:') ? 'https' : 'http';
   if (!transports.has(scheme)) {
     const module = process.getBuiltinModule(scheme) as Module;
-    transports.set(scheme, nodeTransport(module, new module.Agent(AGENT_OPTIONS)));
+    transports.set(scheme, nodeTransport(module, new module.Agent(agentOptions)));
   }
   return transports.get(scheme);
 }
 
 /** Returns a transport that trusts only the CAs in a file. Node's `fetch` has no option for that. */
 export async function privateCaTransport(caFile: string): Promise<Transport> {
-  const [https, { readFile }] = await Promise.all([import('node:https'), import('node:fs/promises')]);
-  const ca = await readFile(caFile, 'utf8');
+  const [https, { readFileSync }] = await Promise.all([import('node:https'), import('node:fs')]);
+  const ca = readFileSync(caFile, 'utf8');
   if (!ca.includes('-----BEGIN CERTIFICATE-----')) throw new TypeError(`${caFile} has no PEM certificate`);
-  return nodeTransport(https, new https.Agent({ ...AGENT_OPTIONS, ca }));
+  return nodeTransport(https, new https.Agent({ ...agentOptions, ca }));
 }
 
 /** Returns a test that looks at each object only once. */
@@ -79,24 +84,30 @@ function nodeTransport(module: Module, agent: Http.Agent): Transport {
       const host = hostname.startsWith('[') ? hostname.slice(1, -1) : hostname;
       const path = pathname === '/' ? target : pathname + target;
       const request = module.request({ host, port, path, method, headers, agent });
-      /** Set until the connection is ready for the request. */
+      let isConnecting = false;
       let connectTimer: NodeJS.Timeout | undefined;
       const fail = (cause: unknown): void => {
         clearTimeout(connectTimer);
-        reject(connectTimer ? new NotSentError('cannot connect', { cause }) : cause);
+        reject(isConnecting ? new NotSentError('cannot connect', { cause }) : cause);
         request.destroy();
       };
       cancellation.onCancel = fail;
       request.on('error', fail);
       request.on('socket', (socket) => {
         if (!socket.connecting) return;
-        connectTimer = setTimeout(
-          () => fail(new Error(`no connection in ${CONNECT_TIMEOUT_MS} ms`)),
-          CONNECT_TIMEOUT_MS,
-        );
+        isConnecting = true;
+        const startTimer = (): void => {
+          if (request.destroyed) return;
+          connectTimer = setTimeout(
+            () => fail(new Error(`no connection in ${CONNECT_TIMEOUT_MS} ms`)),
+            CONNECT_TIMEOUT_MS,
+          );
+        };
+        if (IP_ADDRESS.test(host)) startTimer();
+        else socket.once('lookup', startTimer);
         socket.once(protocol === 'https:' ? 'secureConnect' : 'connect', () => {
           clearTimeout(connectTimer);
-          connectTimer = undefined;
+          isConnecting = false;
         });
       });
       request.on('response', (response) => {

@@ -9,7 +9,7 @@ import type { HttpResponse } from './transport.js';
  * node may serve it. `busy`: no effect, and the whole cluster is busy. `unknown`: it may have taken effect.
  */
 type FailureKind = 'permanent' | 'node' | 'busy' | 'unknown';
-type Failure = { kind: FailureKind; error: CampanileError; retryAfterMs?: number };
+type Failure = { kind: FailureKind; error: CampanileError };
 export type Outcome = Failure | { kind: 'success'; value: unknown };
 
 const decoder = new TextDecoder();
@@ -26,16 +26,16 @@ export function classify(response: HttpResponse, call: Call, endpoint: string): 
   const isSuccess = status >= 200 && status < 300;
   const success = isSuccess && readSuccess(response, call);
   if (success) return { kind: 'success', ...success };
-  const retryAfterMs = readRetryAfter(response.retryAfter);
+  const retryAfter = readRetryAfter(response.retryAfter);
   const problem = parse(decoder.decode(response.body)) as Problem | null | undefined;
   if (!isSuccess && typeof problem?.code === 'string' && typeof problem.detail === 'string' && 'retryable' in problem) {
-    const error = new CampanileError(problem.code, problem.detail, { status, problem });
-    return { kind: failureKind(problem.code), error, retryAfterMs };
+    const error = new CampanileError(problem.code, problem.detail, { status, problem, retryAfter });
+    return { kind: failureKind(problem.code), error };
   }
   // The response is from a proxy or another program. After a 2xx or 5xx, the request may have taken effect.
   const detail = `${endpoint} returned ${status} with a body that is not the API's`;
   const kind = isSuccess || status >= 500 ? 'unknown' : status === 429 ? 'busy' : 'permanent';
-  return { kind, error: new CampanileError('invalid_response', detail, { status }), retryAfterMs };
+  return { kind, error: new CampanileError('invalid_response', detail, { status, retryAfter }) };
 }
 
 /** Returns the value of a response that has the form which the operation promises. */
@@ -68,6 +68,8 @@ function parse(text: string): unknown {
 }
 
 /** The header has seconds or a date. */
-function readRetryAfter(header = ''): number {
-  return Math.max(Number.isNaN(Number(header)) ? Date.parse(header) - Date.now() : Number(header) * 1000, 0) || 0;
+function readRetryAfter(header = ''): number | undefined {
+  return (
+    Math.max(Number.isNaN(Number(header)) ? (Date.parse(header) - Date.now()) / 1000 : Number(header), 0) || undefined
+  );
 }

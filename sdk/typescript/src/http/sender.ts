@@ -2,21 +2,29 @@
 // idempotent.
 import { CampanileError, describe } from '../errors.js';
 import { pause } from '../time.js';
-import type { Call } from './call.js';
+import { buildCall, type Call, type Operation, type Send } from './call.js';
 import { defaultNodeTransport, privateCaTransport } from './node-transport.js';
 import { classify, type Outcome } from './response.js';
 import type { Settings } from './settings.js';
 import { TriggerSharing, type Exchange } from './sharing.js';
 import { TokenCache } from './token.js';
+import { hasActiveSpan } from './trace.js';
 import { Cancellation, failedToConnect, fetchTransport, NotSentError, type Transport } from './transport.js';
 import { Turns } from './turns.js';
 
 /** One node gets a third of a call's timeout, and at least this time. */
 const MIN_ATTEMPT_MS = 10_000;
 const BACK_OFF_INITIAL_MS = 100;
-const MAX_BACK_OFFS = 6;
+const BACK_OFF_MAX_MS = 3200;
+/** The time for the last round of a call that uses all of its timeout. */
+const LAST_ROUND_MS = 250;
+const DEFAULT_TIMEOUT = 30;
 const MAX_CALLS = 256;
 const MAX_LONG_POLLS = 1000;
+
+export function backOffMs(earlier: number): number {
+  return Math.min(BACK_OFF_INITIAL_MS * 2 ** earlier, BACK_OFF_MAX_MS);
+}
 
 export class Sender {
   readonly #settings: Settings;
@@ -35,9 +43,17 @@ export class Sender {
     this.#tokens = new TokenCache(settings);
   }
 
-  async send(call: Call): Promise<unknown> {
+  /** Returns the function that `Operations` needs. `retries` replaces the usual rules for repeating a call. */
+  forOperations(retries?: (operation: Operation) => Partial<Pick<Call, 'mayRetry' | 'maxBackOffs'>>): Send {
+    return async (operation, names, body, options) => {
+      const call = buildCall(this.#settings, operation, names, body, options);
+      return this.#send(Object.assign(call, retries?.(operation))) as Promise<never>;
+    };
+  }
+
+  async #send(call: Call): Promise<unknown> {
     const turns = call.extraMs > 0 ? this.#longPolls : this.#calls;
-    const timeoutMs = (call.timeout ?? this.#settings.timeout) * 1000;
+    const timeoutMs = (call.timeout ?? this.#settings.timeout ?? DEFAULT_TIMEOUT) * 1000;
     const calledAt = performance.now();
     if (await turns.take(call.signal, call.timeout && timeoutMs)) {
       try {
@@ -79,11 +95,14 @@ export class Sender {
       index = next;
       if (!call.mayRetry) break;
       if (maybeApplied && call.effect === 'once') throw outcomeUnknown(call, error);
-      retryAfterMs = Math.max(retryAfterMs, outcome.retryAfterMs ?? 0);
+      retryAfterMs = Math.max(retryAfterMs, (error.retryAfter ?? 0) * 1000);
       let delay = 0;
       if (kind === 'busy' || ++failures === endpoints.length) {
-        if (backOffs === MAX_BACK_OFFS) break;
-        delay = Math.max(BACK_OFF_INITIAL_MS * 2 ** backOffs++, retryAfterMs);
+        if (backOffs === call.maxBackOffs) break;
+        delay = backOffMs(backOffs++);
+        const untilLastRound = deadline - LAST_ROUND_MS - performance.now();
+        if (call.maxBackOffs === Infinity && untilLastRound > 0) delay = Math.min(delay, untilLastRound);
+        delay = Math.max(delay, retryAfterMs);
         failures = retryAfterMs = 0;
       }
       if (performance.now() + delay + 1 >= deadline) break;
@@ -103,7 +122,9 @@ export class Sender {
     const timer = setTimeout(cancel, Math.max(limitMs, 0));
     call.signal?.addEventListener('abort', cancel);
     const sendWith = (token: string): Promise<Outcome> => {
-      const transport = privateCa ?? defaultNodeTransport(endpoint);
+      // A traced `fetch` appends its `traceparent`, and a node ignores that header if it comes twice.
+      const needsFetch = !('traceparent' in call.headers) && hasActiveSpan();
+      const transport = privateCa ?? (needsFetch ? undefined : defaultNodeTransport(endpoint));
       const exchange = exchangeWith(endpoint, token, transport ?? fetchTransport);
       // `fetch` may be the program's own, which must see each call, and in its caller's async context.
       if (!transport || !isFirst || !call.mayShare || cancellation.reason) return exchange(call, cancellation);

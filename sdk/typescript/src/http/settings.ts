@@ -16,7 +16,7 @@ export interface ClientOptions {
   ca?: string;
   /** Recorded in the audit log and in a task's history. Default: `CAMPANILE_REASON`. */
   reason?: string;
-  /** Seconds for one call, with all its retries. Default: 30. */
+  /** Seconds for which a call keeps trying. Default: 30, with at most six back-offs. */
   timeout?: number;
 }
 
@@ -27,7 +27,7 @@ export interface Settings {
   namespace: string;
   ca: string | undefined;
   reason: string | undefined;
-  timeout: number;
+  timeout: number | undefined;
 }
 
 export const MAX_TIMEOUT = 86_400;
@@ -39,9 +39,9 @@ function variable(name: string): string | undefined {
 }
 
 export function resolveSettings(endpoints: Endpoints | undefined, options: ClientOptions): Settings {
-  const { token, tokenFile, namespace, ca, reason, timeout = 30, ...rest } = options;
+  const { token, tokenFile, namespace, ca, reason, timeout, ...rest } = options;
   rejectUnknown(rest);
-  checkRange('timeout', timeout, 0.001, MAX_TIMEOUT);
+  if (timeout !== undefined) checkRange('timeout', timeout, 0.001, MAX_TIMEOUT);
   if (token !== undefined && tokenFile !== undefined) throw new TypeError('give either token or tokenFile, not both');
   return {
     endpoints: parseEndpoints(endpoints ?? variable('ENDPOINT') ?? DEFAULT_ENDPOINTS),

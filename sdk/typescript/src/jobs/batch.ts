@@ -1,8 +1,11 @@
 // Submits any number of jobs in chunks. Every job has an idempotency key, so that none is stored twice.
-import { BatchError, CampanileError, describe, errorOf } from '../errors.js';
+import { keyText } from '../checks.js';
+import { BatchError, CampanileError, describe, errorOf, isUnsupported } from '../errors.js';
 import type { TriggerRequest } from '../generated/inputs.js';
 import type { JobLine, Triggered } from '../generated/types.js';
+import { DEFAULT_BACK_OFFS } from '../http/call.js';
 import { failureKind } from '../http/response.js';
+import { backOffMs } from '../http/sender.js';
 import { formatTimes } from '../http/times.js';
 import { byteLength, toJson } from '../json.js';
 import { pause } from '../time.js';
@@ -10,28 +13,39 @@ import { pause } from '../time.js';
 /** Well below the API's limits, so that a chunk fits in the time that one node gets. */
 const CHUNK_JOBS = 5000;
 const CHUNK_BYTES = 4 << 20;
-/** The pauses before the jobs that a node could not take just then are sent again. */
-const BACK_OFFS_MS = [100, 200, 400, 800, 1600, 3200];
 
-type Line = { index: number; json: string };
+type Line = { index: number; json: string; hasOwnKey: boolean; contentKey?: string };
 
 export class Batch {
   readonly #key: string;
   readonly #send: (jobs: TriggerRequest[]) => Promise<JobLine[]>;
   readonly #signal: AbortSignal | undefined;
   readonly #results: (Triggered | CampanileError)[] = [];
+  readonly #timeout: number | undefined;
+  /** Only a key that the caller chose can come again with a changed list. An older node knows no content keys. */
+  #usesContentKeys: boolean;
 
-  /** A job without a key gets one from `key` and its position. */
-  constructor(key: string, send: (jobs: TriggerRequest[]) => Promise<JobLine[]>, signal: AbortSignal | undefined) {
-    this.#key = key;
+  /** A job without a key gets one from `key` and its position. `timeout` is the user's, in seconds. */
+  constructor(
+    key: string | undefined,
+    send: (jobs: TriggerRequest[]) => Promise<JobLine[]>,
+    signal: AbortSignal | undefined,
+    timeout: number | undefined,
+  ) {
+    this.#key = key ?? crypto.randomUUID();
+    this.#usesContentKeys = key !== undefined;
+    this.#timeout = timeout;
     this.#send = send;
     this.#signal = signal;
   }
 
   async submit(jobs: Iterable<TriggerRequest>): Promise<Triggered[]> {
     const lines = await this.#encode(jobs);
+    // If the node refuses the first content key, a later job with a key of its own must not overtake that job.
+    const split = lines.some(({ hasOwnKey }) => hasOwnKey) ? lines.findIndex(({ contentKey }) => contentKey) + 1 : 0;
+    const chunks = [...chunksOf(lines.slice(0, split)), ...chunksOf(lines.slice(split))];
     try {
-      for (const chunk of chunksOf(lines)) await this.#sendChunk(chunk, 0);
+      for (const chunk of chunks) await this.#sendChunk(chunk, 0, performance.now());
     } catch (error) {
       if (!(error instanceof CampanileError)) throw error;
       for (const { index } of lines) this.#results[index] ??= error;
@@ -45,31 +59,56 @@ export class Batch {
   async #encode(jobs: Iterable<TriggerRequest>): Promise<Line[]> {
     if (typeof jobs !== 'object' || !(Symbol.iterator in Object(jobs))) throw new TypeError('jobs must be a list');
     // The hash leaves room for the position in a key of any length.
-    const hash = await crypto.subtle.digest('SHA-256', new TextEncoder().encode(this.#key));
-    const prefix = Array.from(new Uint8Array(hash, 0, 16), (byte) => byte.toString(16).padStart(2, '0')).join('');
-    return Array.from(jobs, (job, index) => {
+    const prefix = await shortHash(this.#key);
+    const lines: Line[] = Array.from(jobs, (job, index) => {
       try {
         if (typeof job !== 'object' || Array.isArray(job))
           throw new TypeError('it is not an object such as { payload }');
-        const keyed = { ...job, key: job.key ?? `${prefix}-${index}` };
-        return { index, json: toJson(formatTimes('job', keyed, 'TriggerRequest')) };
+        const key = keyText(job.key);
+        const keyed = { ...job, key: key ?? `${prefix}-${index}` };
+        return { index, json: toJson(formatTimes('job', keyed, 'TriggerRequest')), hasOwnKey: key !== undefined };
       } catch (cause) {
         throw new TypeError(`the job at index ${index} is invalid: ${describe(cause)}`, { cause });
       }
     });
+    if (this.#usesContentKeys)
+      await addContentKeys(
+        lines.filter(({ hasOwnKey }) => !hasOwnKey),
+        prefix,
+      );
+    return lines;
   }
 
-  async #sendChunk(lines: Line[], retries: number): Promise<void> {
+  /** Sends lines, and again without their content keys those that the node refuses for a field. */
+  async #exchange(lines: Line[]): Promise<JobLine[]> {
+    const plain = ({ json }: Line): TriggerRequest => JSON.parse(json);
+    if (!this.#usesContentKeys) return this.#send(lines.map(plain));
+    const answers = await this.#send(lines.map((line) => ({ ...plain(line), content_key: line.contentKey })));
+    const isRefused = (answer?: JobLine): boolean =>
+      Boolean(answer && 'error' in answer && isUnsupported(answer.error.code));
+    const refused = [...lines.entries()].filter(([position, line]) => line.contentKey && isRefused(answers[position]));
+    if (refused.length === 0) return answers;
+    for (const [position, answer] of answers.entries()) {
+      // These are stored, even if the next request fails.
+      if ('job' in answer) this.#results[(lines[position] as Line).index] = answer.job;
+    }
+    const repeated = await this.#send(refused.map(([, line]) => plain(line)));
+    this.#usesContentKeys = repeated.every(isRefused);
+    refused.forEach(([position], index) => (answers[position] = repeated[index] as JobLine));
+    return answers;
+  }
+
+  async #sendChunk(lines: Line[], retries: number, startedAt: number): Promise<void> {
     let answers: JobLine[];
     try {
-      answers = await this.#send(lines.map(({ json }) => JSON.parse(json)));
+      answers = await this.#exchange(lines);
     } catch (error) {
       if (!(error instanceof CampanileError)) throw error;
       // One large job, or a proxy's limit, must not fail the other jobs.
       if (error.status === 413 && lines.length > 1) {
         const half = Math.floor(lines.length / 2);
-        await this.#sendChunk(lines.slice(0, half), retries);
-        return this.#sendChunk(lines.slice(half), retries);
+        await this.#sendChunk(lines.slice(0, half), retries, startedAt);
+        return this.#sendChunk(lines.slice(half), retries, startedAt);
       }
       for (const { index } of lines) this.#fail(index, error);
       if (error.status === 413) return;
@@ -82,17 +121,47 @@ export class Batch {
       else this.#fail(line.index, errorOf(answer.error));
       if ('error' in answer && failureKind(answer.error.code) !== 'permanent') again.push(line);
     }
-    const delay = BACK_OFFS_MS[retries];
-    if (again.length === 0 || delay === undefined) return;
+    const delay = backOffMs(retries);
+    const hasTime = performance.now() + delay < startedAt + (this.#timeout ?? 0) * 1000;
+    if (again.length === 0 || (retries >= DEFAULT_BACK_OFFS && !hasTime)) return;
     await pause(delay, this.#signal);
-    return this.#sendChunk(again, retries + 1);
+    return this.#sendChunk(again, retries + 1, startedAt);
   }
 
   /** A job that may have been stored keeps that error: a later refusal does not show that it was not. */
   #fail(index: number, error: CampanileError): void {
     const earlier = this.#results[index];
-    if (!(earlier instanceof CampanileError && failureKind(earlier.code) === 'unknown')) this.#results[index] = error;
+    if (!earlier || (earlier instanceof CampanileError && failureKind(earlier.code) !== 'unknown'))
+      this.#results[index] = error;
   }
+}
+
+/** Returns the first 32 hexadecimal digits of SHA-256. Web Crypto takes a trip to another thread for each hash. */
+async function shortHash(text: string): Promise<string> {
+  const native = globalThis.process?.getBuiltinModule?.('node:crypto');
+  if (native) return native.createHash('sha256').update(text).digest('hex').slice(0, 32);
+  const hash = await crypto.subtle.digest('SHA-256', new TextEncoder().encode(text));
+  return Array.from(new Uint8Array(hash, 0, 16), (byte) => byte.toString(16).padStart(2, '0')).join('');
+}
+
+/** By its content key, the cluster knows a job that has another position in a repeated call. */
+async function addContentKeys(lines: Line[], prefix: string): Promise<void> {
+  const counts = new Map<string, number>();
+  for (const line of lines) {
+    const job = JSON.parse(line.json) as TriggerRequest;
+    delete job.key;
+    const hash = await shortHash(sortedJson(job));
+    const count = counts.get(hash) ?? 0;
+    counts.set(hash, count + 1);
+    line.contentKey = `${prefix}-${hash}-${count}`;
+  }
+}
+
+function sortedJson(value: unknown): string {
+  if (typeof value !== 'object' || value === null) return JSON.stringify(value);
+  if (Array.isArray(value)) return `[${value.map(sortedJson).join()}]`;
+  const keys = Object.keys(value).sort();
+  return `{${keys.map((key) => `${JSON.stringify(key)}:${sortedJson(Reflect.get(value, key))}`).join()}}`;
 }
 
 function* chunksOf(lines: Line[]): Generator<Line[]> {

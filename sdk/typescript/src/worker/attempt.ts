@@ -2,14 +2,16 @@
 import { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
 
 import { checkRange } from '../checks.js';
-import { describe } from '../errors.js';
+import { describe, warn } from '../errors.js';
 import type { ClaimedRun } from '../generated/types.js';
 import { traces, type TraceContext } from '../http/trace.js';
 import { toStoredJson } from '../json.js';
-import type { JobHandler, RunningJob } from './job.js';
+import { runThrough } from '../middleware.js';
+import { Release, SHUTTING_DOWN, taskHandlers, type JobHandler, type JobMiddleware, type RunningJob } from './job.js';
 import { formatLine, LogWriter } from './log-writer.js';
 import { withLog } from './loggers.js';
 import { now, type Result, type ToThread } from './messages.js';
+import { abortObserved } from './observed-abort.js';
 import { encodeOutput, failure, requestedResult } from './results.js';
 
 const traceStorage = (traces.storage ??= new AsyncLocalStorage<TraceContext | undefined>());
@@ -31,13 +33,18 @@ export class Attempt {
   readonly #stopAt: () => bigint;
   readonly #post: (message: ToThread) => void;
   readonly #logBacklog: Int32Array;
+  readonly #report: (error: Error) => void;
+  readonly #claimedAt = performance.now();
   /** Created for the first line. */
   #log: LogWriter | undefined;
   /** Created on first use: most handlers never look at the signal. */
   #controller: AbortController | undefined;
   /** Whether the worker has stopped waiting for the handler. */
   isAbandoned = false;
-  #isStopped = false;
+  hasTimedOut = false;
+  /** Set once the handler has been told to stop. */
+  #stopReason: Error | undefined;
+  #hasSeenStop = false;
   #isReleasing = false;
   #hasEnded = false;
   #progress: number | undefined;
@@ -45,18 +52,21 @@ export class Attempt {
   /** The checkpoints that the cluster has not acknowledged, by number. */
   readonly #saving = new Map<number, { resolve: () => void; reject: (error: Error) => void }>();
 
+  /** `report` gets the errors that the handler did not throw on purpose. */
   constructor(
     key: number,
     claimed: ClaimedRun,
     stopAt: () => bigint,
     post: (message: ToThread) => void,
     logBacklog: Int32Array,
+    report: (error: Error) => void,
   ) {
     this.#key = key;
     this.claimed = claimed;
     this.#stopAt = stopAt;
     this.#post = post;
     this.#logBacklog = logBacklog;
+    this.#report = report;
   }
 
   get signal(): AbortSignal {
@@ -64,27 +74,36 @@ export class Attempt {
   }
 
   get cancelled(): boolean {
-    if (!this.#isStopped && !this.#hasEnded && now() >= this.#stopAt()) {
+    if (!this.#stopReason && !this.#hasEnded && now() >= Math.abs(Number(this.#stopAt()))) {
       this.stop('the run was cancelled, or its lease has ended');
     }
-    return this.#isStopped;
+    return this.#stopReason !== undefined;
   }
 
-  /** Tells the handler to stop. */
+  /** Tells the handler to stop. If the attempt has reached its timeout, that is the reason. */
   stop(reason: string): void {
-    if (this.#hasEnded) return;
-    this.#isStopped = true;
-    (this.#controller ??= new AbortController()).abort(new DOMException(reason, 'AbortError'));
+    if (this.#hasEnded || this.#stopReason) return;
+    const stopAt = this.#stopAt();
+    this.hasTimedOut = stopAt < 0 && now() >= -stopAt;
+    if (this.hasTimedOut) {
+      const elapsedMs = performance.now() - this.#claimedAt - (now() + Number(stopAt));
+      reason = `the attempt has reached its timeout, after about ${Math.ceil(elapsedMs / 1000)} s`;
+      this.#report(new Error(`run ${this.claimed.run} (task "${this.claimed.task}") must stop: ${reason}`));
+    }
+    this.#stopReason = new DOMException(reason, 'AbortError');
+    abortObserved((this.#controller ??= new AbortController()), this.#stopReason, () => (this.#hasSeenStop = true));
   }
 
   /** Tells the handler to stop. If it then throws, the run returns to its queue. */
   release(): void {
-    this.#isReleasing ||= !this.#isStopped;
-    this.stop('the worker is shutting down');
+    this.#isReleasing ||= !this.#stopReason;
+    this.stop(SHUTTING_DOWN);
   }
 
-  /** Runs the handler. Never rejects. `report` gets the errors that the handler did not throw on purpose. */
-  async run(handler: JobHandler, report: (error: Error) => void): Promise<Result> {
+  /** Runs the handler inside the middleware. Never rejects. */
+  async run(handler: JobHandler, middleware: readonly JobMiddleware[]): Promise<Result> {
+    const report = this.#report;
+    const isBare = middleware.length === 0;
     const job = this.#job();
     const { traceparent, tracestate } = job;
     const trace = traceparent ? { traceparent, tracestate } : undefined;
@@ -96,28 +115,47 @@ export class Attempt {
         traceStorage.run(trace, () =>
           withLog(
             (text, isError) => this.#write(text, isError),
-            () => handler(job),
+            () =>
+              isBare
+                ? handler(job)
+                : runThrough(middleware, job, async () => this.#checkReturn(handler, await handler(job))),
           ),
         ),
       );
+      if (isBare) this.#checkReturn(handler, output);
     } catch (error) {
+      if (error && error === taskHandlers.get(handler)?.get(job)) {
+        report(new Error(`this worker cannot read run ${run} (task "${job.task}"): ${describe(error)}`));
+        return { ...failure(error, 'never'), unreadable: true };
+      }
       const requested = requestedResult(error);
       if (requested) return requested;
       if (this.#isReleasing) return { result: 'release' };
-      if (!this.#isStopped) report(new Error(`run ${run} failed: ${describe(error)}`, { cause: error }));
+      if (!this.#stopReason) report(new Error(`run ${run} failed: ${describe(error)}`, { cause: error }));
       return failure(error, 'auto');
     } finally {
       this.#hasEnded = true;
     }
     try {
-      const warn = (problem: string): void =>
+      const onOpaque = (problem: string): void =>
         report(new Error(`an output of task "${job.task}" is incomplete: ${problem}`));
-      return { result: 'succeed', output: encodeOutput(output, warn) };
+      return { result: 'succeed', output: encodeOutput(output, onOpaque) };
     } catch (error) {
       report(new Error(`run ${run} failed: invalid output: ${describe(error)}`));
       // The work is done, and a retry would repeat it.
       return failure(`invalid output: ${describe(error)}`, 'never');
     }
+  }
+
+  /** Returns a handler's output. One that returns after it has seen the stop has probably not finished its work. */
+  #checkReturn(handler: JobHandler, output: unknown): unknown {
+    if (!this.#hasSeenStop) return output;
+    if (taskHandlers.has(handler)) throw this.#isReleasing ? new Release() : this.#stopReason;
+    warn(
+      `the handler of run ${this.claimed.run} (task "${this.claimed.task}") returned after it was told to stop, which counts as a success. ` +
+        'If its work is unfinished, it must throw, as job.signal.throwIfAborted() does',
+    );
+    return output;
   }
 
   /** Hands the last lines and the result to the lease thread. A failure carries the end of the log. */
@@ -167,8 +205,10 @@ export class Attempt {
   }
 
   #job(): RunningJob {
-    const { claimed } = this;
-    const [signal, cancelled] = [() => this.signal, () => this.cancelled];
+    const claimed: ClaimedRun & { labels?: Record<string, string> | null; last_attempt?: boolean | null } =
+      this.claimed;
+    const signal = (): AbortSignal => this.signal;
+    const cancelled = (): boolean => (this.#hasSeenStop = this.cancelled);
     return {
       payload: claimed.payload ?? null,
       task: claimed.task,
@@ -176,6 +216,8 @@ export class Attempt {
       queue: claimed.queue,
       runId: claimed.run,
       attempt: claimed.attempt,
+      isLastAttempt: claimed.last_attempt ?? false,
+      labels: claimed.labels ?? {},
       fencingToken: claimed.token,
       occurrence: claimed.occurrence,
       scheduledAt: new Date(claimed.scheduled_at),

@@ -7,16 +7,19 @@ import { randomUUID } from 'node:crypto';
 import { setImmediate } from 'node:timers/promises';
 import { Worker as Thread } from 'node:worker_threads';
 
-import { Client } from '../client.js';
 import { describe, type CampanileError } from '../errors.js';
 import type { ClaimRequest } from '../generated/inputs.js';
+import { Operations } from '../generated/operations.js';
 import type { Claimed, ClaimedRun } from '../generated/types.js';
+import { DEFAULT_BACK_OFFS } from '../http/call.js';
+import { Sender } from '../http/sender.js';
 import { formatSeconds, parseDuration, pause } from '../time.js';
 import { Attempt } from './attempt.js';
 import { subjectOf, type Handlers } from './handlers.js';
 import type { JobHandler } from './job.js';
 import { now, RELEASE_UNHANDLED, type FromThread, type Result, type ThreadData, type ToThread } from './messages.js';
 import type { WorkerSettings } from './options.js';
+import { rotation } from './rotation.js';
 import { FieldSupport } from './support.js';
 import { THREAD_SOURCE } from './thread-source.js';
 
@@ -93,13 +96,15 @@ export class Dispatcher {
   }
 
   #startThread(): Thread {
-    const { client, name, lease, hungAfter } = this.#settings;
+    const { client, name, queues, weights, lease, hungAfter } = this.#settings;
     const hasTokenFunction = typeof client.token === 'function';
     const settings = hasTokenFunction ? { ...client, token: undefined } : client;
     const workerData: ThreadData = {
       settings,
       hasTokenFunction,
       worker: name,
+      queues,
+      weights,
       leaseMs: lease * 1000,
       hungAfterMs: hungAfter * 1000,
       isStarting: this.#isStarting,
@@ -122,11 +127,12 @@ export class Dispatcher {
   readonly #post = (message: ToThread): void => this.#thread?.postMessage(message);
 
   async #claimUntilDrain(): Promise<void> {
-    const { name, queues, labels, lease, concurrency } = this.#settings;
-    const { endpoints, ...options } = this.#settings.client;
-    const client = new Client(endpoints, options);
+    const { name, queues, weights, labels, lease, concurrency } = this.#settings;
+    const sender = new Sender(this.#settings.client);
+    const client = new Operations(sender.forOperations(() => ({ maxBackOffs: DEFAULT_BACK_OFFS })));
+    const nextQueues = rotation(queues, weights);
     const { signal } = this.#draining;
-    const fixed = { worker: name, queues: [...queues], labels, lease: formatSeconds(lease), capacity: concurrency };
+    const fixed = { worker: name, queues: nextQueues(), labels, lease: formatSeconds(lease), capacity: concurrency };
     // The id changes only after a response, so that a repeated claim gets the same runs.
     let claimId = randomUUID();
     let wait = SHORT_CLAIM_WAIT;
@@ -148,6 +154,7 @@ export class Dispatcher {
         continue;
       }
       claimId = randomUUID();
+      fixed.queues = nextQueues();
       wait = claimed.refused?.length ? SHORT_CLAIM_WAIT : CLAIM_WAIT;
       this.#onClaimed(request, claimed);
       if (claimed.runs.length === 0) await pause(sentAt + RETRY_DELAY_MS - now(), signal);
@@ -162,7 +169,7 @@ export class Dispatcher {
         const key = this.#nextKey++;
         this.#attempts.set(
           key,
-          new Attempt(key, claimed, () => Atomics.load(stopAt, index), this.#post, this.#logBacklog),
+          new Attempt(key, claimed, () => Atomics.load(stopAt, index), this.#post, this.#logBacklog, this.#report),
         );
         return { key, run: claimed.run, token: claimed.token, result: this.#refusal(claimed, request.handlers) };
       });
@@ -239,7 +246,7 @@ export class Dispatcher {
     const { run, task } = attempt.claimed;
     if (this.#executing.get(run) !== attempt) return;
     attempt.isAbandoned = true;
-    const late = `has not ended ${this.#settings.hungAfter} s after its lease`;
+    const late = `has not ended ${this.#settings.hungAfter} s after its ${attempt.hasTimedOut ? 'timeout' : 'lease'}`;
     this.#report(new Error(`the handler of run ${run} (task "${task}") ${late}: the worker continues without it`));
   }
 
@@ -271,7 +278,7 @@ export class Dispatcher {
     const { claimed } = attempt;
     this.#executing.set(claimed.run, attempt);
     try {
-      return await attempt.run(this.#handlers.find(claimed) as JobHandler, this.#report);
+      return await attempt.run(this.#handlers.find(claimed) as JobHandler, this.#handlers.middleware);
     } finally {
       this.#executing.delete(claimed.run);
     }

@@ -2,8 +2,9 @@
 import { createHash } from 'node:crypto';
 
 import { checkHandler } from '../checks.js';
+import { warn } from '../errors.js';
 import type { ClaimedRun } from '../generated/types.js';
-import type { JobHandler } from './job.js';
+import type { JobHandler, JobMiddleware } from './job.js';
 
 /** The runs that a handler takes. A step or an undo without `workflow` matches in any workflow. */
 export type Selector =
@@ -36,6 +37,9 @@ export function subjectOf(run: ClaimedRun): string {
 
 export class Handlers {
   readonly #handlers = new Map<string, JobHandler>();
+  /** The first is outermost. */
+  readonly middleware: JobMiddleware[] = [];
+  readonly #warnedSteps = new Set<string>();
   #id: string | undefined;
 
   get isEmpty(): boolean {
@@ -64,8 +68,19 @@ export class Handlers {
   find(run: ClaimedRun): JobHandler | undefined {
     for (const selector of [...selectorsOf(run), 'default' as const]) {
       const handler = this.#handlers.get(keyOf(selector));
-      if (handler) return handler;
+      if (!handler) continue;
+      if (selector !== 'default' && 'step' in selector && !selector.workflow) this.#warnOfOtherTask(selector.step, run);
+      return handler;
     }
     return undefined;
+  }
+
+  #warnOfOtherTask(step: string, { task, workflow }: ClaimedRun): void {
+    if (task === workflow?.task || this.#warnedSteps.has(step)) return;
+    this.#warnedSteps.add(step);
+    warn(
+      `the handler for "${step}" gets a job of the task "${task}", only because a step of "${workflow?.task}" has that name. ` +
+        'If that is meant, register it with worker.step(). Otherwise give worker.task() the option { steps: false }',
+    );
   }
 }

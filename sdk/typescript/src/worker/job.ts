@@ -1,7 +1,8 @@
 // What a handler receives, and the errors with which it controls retries.
 import { checkRange } from '../checks.js';
-import { shareClass } from '../copies.js';
+import { shareClass, sharedValue } from '../copies.js';
 import type { CloudEvent, Part, StepContext } from '../generated/types.js';
+import type { Middleware } from '../middleware.js';
 import { toMilliseconds, type Duration } from '../time.js';
 
 /** One attempt of a run. The types of the payload and the checkpoint are not checked at run time. */
@@ -28,7 +29,7 @@ export interface Job<Payload = unknown, Checkpoint = unknown> {
   readonly tracestate: string | undefined;
   /** The last checkpoint that an earlier attempt saved. */
   readonly checkpoint: Checkpoint | undefined;
-  /** Aborts when the run is cancelled, its lease is lost, or a drain reaches its time limit. */
+  /** Aborts when the run is cancelled or times out, its lease is lost, or a drain reaches its time limit. */
   readonly signal: AbortSignal;
   /** Like `signal.aborted`, but sees a cancellation or a lost lease even while the event loop is blocked. */
   readonly cancelled: boolean;
@@ -40,6 +41,10 @@ export interface Job<Payload = unknown, Checkpoint = unknown> {
 
 /** What a handler receives. Programs write `Job` objects in their tests, so new members are added here. */
 export interface RunningJob<Payload = unknown, Checkpoint = unknown> extends Job<Payload, Checkpoint> {
+  /** The job's own labels. Empty with a node of release 0.4. */
+  readonly labels: Readonly<Record<string, string>>;
+  /** Whether a failure would end the run. False with a node of release 0.4. */
+  readonly isLastAttempt: boolean;
   /** Adds a line to the run's log, formatted as by `console.log`. It never waits, and never throws. */
   log(...values: unknown[]): void;
 }
@@ -50,6 +55,12 @@ export type JobHandler<Payload = unknown, Checkpoint = unknown> = (job: RunningJ
 /** A `JobHandler` that needs only the members of `Job`. */
 export type Handler<Payload = unknown, Checkpoint = unknown> = (job: Job<Payload, Checkpoint>) => unknown;
 
+/** Surrounds each attempt. `next` gives the handler's output. */
+export type JobMiddleware = Middleware<RunningJob, unknown>;
+
+/** The handlers of apps' tasks. Each has the errors with which it refused the payloads of jobs, before any work. */
+export const taskHandlers = sharedValue('taskHandlers', () => new WeakMap<JobHandler, WeakMap<RunningJob, Error>>());
+
 /** Fails the run without a retry. */
 export class PermanentError extends Error {
   static {
@@ -57,6 +68,9 @@ export class PermanentError extends Error {
   }
   override name = 'PermanentError';
 }
+
+/** The message of the signal's reason at the end of a drain. */
+export const SHUTTING_DOWN = 'the worker is shutting down';
 
 export const WEEK_SECONDS = 7 * 86_400;
 

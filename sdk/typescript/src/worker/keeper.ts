@@ -22,6 +22,7 @@ import {
   type ThreadData,
   type ToThread,
 } from './messages.js';
+import { rotation } from './rotation.js';
 import { FieldSupport, INVALID, isRejectedBody } from './support.js';
 import { Watchdog } from './watchdog.js';
 
@@ -49,6 +50,8 @@ export class LeaseKeeper {
   readonly #watchdog: Watchdog;
   readonly #newFields = new FieldSupport();
   readonly #completionsField = new FieldSupport();
+  readonly #unreadableField = new FieldSupport();
+  readonly #nextQueues: () => string[];
   #refill: ClaimRequest | undefined;
   /** The attempts that are confirmed or being returned, by key. */
   readonly #leases = new Map<number, Lease>();
@@ -64,13 +67,14 @@ export class LeaseKeeper {
   constructor(
     client: Operations,
     logs: LogSender,
-    { worker, leaseMs, hungAfterMs, isStarting }: ThreadData,
+    { worker, queues, weights, leaseMs, hungAfterMs, isStarting }: ThreadData,
     post: (message: FromThread) => void,
   ) {
     this.#client = client;
     this.#logs = logs;
     logs.onRelease = () => this.#schedule();
     this.#worker = worker;
+    this.#nextQueues = rotation(queues, weights);
     this.#leaseMs = leaseMs;
     this.#hungAfterMs = hungAfterMs;
     this.#isStarting = isStarting;
@@ -161,7 +165,7 @@ export class LeaseKeeper {
 
   #stop(lease: Lease, reason: string): void {
     if (lease.isStopped) return;
-    lease.stop();
+    lease.stop(now());
     this.#post({ type: 'stop', key: lease.key, reason });
   }
 
@@ -246,6 +250,8 @@ export class LeaseKeeper {
 
   #onBeat(lease: Lease, item: BeatenRun | undefined, sentAt: number, checkpoint: Lease['checkpoint']): void {
     const reason = item?.reason ?? 'no reason was given';
+    // This comes first, because the short lease of a grace period would look like a timeout.
+    if (item?.state === 'cancel') this.#stop(lease, `the run was cancelled: ${reason}`);
     if (item?.state === 'lost' || (item?.state === 'cancel' && !item.expires_in)) {
       lease.lostAt ??= now();
     } else if (item?.state !== 'refused' && item?.expires_in) {
@@ -257,8 +263,7 @@ export class LeaseKeeper {
       this.#settleCheckpoint(lease, checkpoint, reason);
       this.#report(`a heartbeat was rejected: ${reason}`);
     }
-    if (item?.state === 'cancel') this.#stop(lease, `the run was cancelled: ${reason}`);
-    else if (lease.isLost) this.#stop(lease, 'the worker no longer holds the run');
+    if (lease.isLost) this.#stop(lease, 'the worker no longer holds the run');
   }
 
   /** Tells the handler the fate of a checkpoint, and stops sending it. A newer one stays pending. */
@@ -280,6 +285,8 @@ export class LeaseKeeper {
     let budget = MAX_ATTACHED_BYTES;
     for (const lease of this.#leases.values()) {
       if (!this.#newFields.isLikely) lease.result &&= withoutNewFields(lease.result);
+      if (isUnreadable(lease) && !this.#unreadableField.isLikely)
+        lease.result = { ...lease.result, unreadable: undefined } as Result;
       const { result } = lease;
       // A pending checkpoint goes first, because the cluster rejects it after the completion.
       if (!result || (lease.checkpoint && result.result !== 'succeed') || this.#logs.holdsBack(lease.key)) continue;
@@ -315,7 +322,7 @@ export class LeaseKeeper {
       else this.#free(ended);
       return leases.filter((_, index) => items[index]?.status === FORBIDDEN);
     } catch (error) {
-      if (leases.some(hasNewFields) && this.#newFields.isRejectedBy((error as CampanileError).code)) return [];
+      if (this.#dropsField(leases, (error as CampanileError).code)) return [];
       this.#report(`a completion failed: ${describe(error)}`);
       if (!isRejectedBody(error)) return leases;
       this.#isolateRejected(leases, describe(error));
@@ -328,7 +335,7 @@ export class LeaseKeeper {
     if (!this.#refill || this.#isDraining || !this.#completionsField.isLikely) return undefined;
     if (leases.some(({ isRefilled }) => isRefilled)) return undefined;
     for (const lease of leases) lease.isRefilled = true;
-    const request = { ...this.#refill, max: leases.length };
+    const request = { ...this.#refill, queues: this.#nextQueues(), max: leases.length };
     try {
       const claimed = await this.#client.claim({ ...request, claim_id: randomUUID(), completions }, { timeout });
       if (claimed.runs.length === 0) this.#refill = undefined;
@@ -336,15 +343,21 @@ export class LeaseKeeper {
     } catch (error) {
       // The cluster takes back any runs of this claim, because no heartbeat confirms them.
       this.#refill = undefined;
-      this.#completionsField.isRejectedBy((error as CampanileError).code);
+      if (!leases.some(isUnreadable)) this.#completionsField.isRejectedBy((error as CampanileError).code);
       return undefined;
     }
+  }
+
+  /** Takes the error code of these results. Returns whether to send them again without their newest field. */
+  #dropsField(leases: Lease[], code: string): boolean {
+    if (leases.some(isUnreadable)) return this.#unreadableField.isRejectedBy(code);
+    return leases.some(hasNewFields) && this.#newFields.isRejectedBy(code);
   }
 
   /** Returns whether the attempt has ended. Otherwise its result is sent again. */
   #onCompleted(lease: Lease, item: CompletedRun | undefined): boolean {
     const { status = 0, code, detail } = item ?? {};
-    if (hasNewFields(lease) && this.#newFields.isRejectedBy(code)) return false;
+    if (code && this.#dropsField([lease], code)) return false;
     // A rejected release is no error: the worker no longer holds the run either way.
     const isRelease = ['release', 'decline'].includes(lease.result?.result ?? '');
     if (detail && !isRelease) this.#report(`the result of run ${lease.held.run} was rejected: ${detail}`);
@@ -365,6 +378,10 @@ function withoutNewFields(result: Result): Result {
     return { ...result, stack: undefined, output_tail: undefined };
   }
   return result.result === 'decline' && result.unhandled ? RELEASE_UNHANDLED : result;
+}
+
+function isUnreadable({ result }: Lease): boolean {
+  return result?.result === 'fail' && result.unreadable === true;
 }
 
 function hasNewFields({ result }: Lease): boolean {

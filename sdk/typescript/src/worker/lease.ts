@@ -6,6 +6,10 @@ import type { Hold, Result } from './messages.js';
 
 /** Near an attempt's timeout each renewal grants a shorter lease, which must not speed up heartbeats without limit. */
 const MIN_BEAT_INTERVAL_MS = 250;
+/** The shortest lease that a worker can ask for. */
+const MIN_LEASE_MS = 1000;
+/** A longer lease expires here more than a second before its end, so the cause is that heartbeats have failed. */
+const MAX_LAST_LEASE_MS = 10_000;
 
 export class Lease {
   readonly key: number;
@@ -14,6 +18,7 @@ export class Lease {
   readonly #index: number;
   renewedAt = 0;
   durationMs = 0;
+  #longestMs = MIN_LEASE_MS;
   /** Whether the handler has been told to stop. */
   isStopped = false;
   /** Whether the run is returned without having started. It gets no heartbeats. */
@@ -52,14 +57,21 @@ export class Lease {
     return Math.floor(this.renewedAt + this.durationMs * 0.9);
   }
 
+  /** The cluster shortens a lease so that it ends with the attempt's timeout or the run's deadline. */
+  get #endsAtTimeout(): boolean {
+    return this.durationMs < Math.min(this.#longestMs * 0.9, MAX_LAST_LEASE_MS);
+  }
+
   renew(sentAt: number, durationMs: number): void {
     this.renewedAt = sentAt;
     this.durationMs = durationMs;
-    if (!this.isStopped) Atomics.store(this.#stopAt, this.#index, BigInt(this.expiresAt));
+    this.#longestMs = Math.max(this.#longestMs, durationMs);
+    if (this.isStopped) return;
+    Atomics.store(this.#stopAt, this.#index, BigInt(this.#endsAtTimeout ? -this.expiresAt : this.expiresAt));
   }
 
-  stop(): void {
+  stop(time: number): void {
     this.isStopped = true;
-    Atomics.store(this.#stopAt, this.#index, 0n);
+    if (time < this.expiresAt) Atomics.store(this.#stopAt, this.#index, 0n);
   }
 }

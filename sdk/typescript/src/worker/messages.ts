@@ -2,12 +2,15 @@
 import type { ClaimRequest } from '../generated/inputs.js';
 import type { Claimed, LogLine } from '../generated/types.js';
 import type { Settings } from '../http/settings.js';
+import type { Weights } from './rotation.js';
 
 export interface ThreadData {
   /** Without `token` if that is a function, which only the main thread can call. */
   settings: Settings;
   hasTokenFunction: boolean;
   worker: string;
+  queues: readonly string[];
+  weights: Weights | undefined;
   leaseMs: number;
   hungAfterMs: number;
   /** Its one cell is 1 while the main thread has more handlers to start. */
@@ -19,14 +22,17 @@ export interface ThreadData {
 /** How an attempt ended. `output` is JSON text. */
 export type Result =
   | { result: 'succeed'; output?: string }
-  | { result: 'fail'; error: string; retry: string; stack?: string; output_tail?: string }
+  | { result: 'fail'; error: string; retry: string; stack?: string; output_tail?: string; unreadable?: true }
   | { result: 'release'; delay?: string }
   | { result: 'decline'; unhandled?: true };
 
 /** Returns a run without a handler to a cluster that does not know `unhandled`. */
 export const RELEASE_UNHANDLED: Result = { result: 'release', delay: '5s' };
 
-/** Takes over claimed runs. The lease thread writes each one's `stopAt`: when its work must stop, on `now`'s clock. */
+/**
+ * Takes over claimed runs. The lease thread writes each one's `stopAt`: when its work must stop, on `now`'s clock. The
+ * time is negated if the cause is the attempt's timeout.
+ */
 export interface Hold {
   type: 'hold';
   /** A run that has a `result` already is returned without a heartbeat, so that it does not count as started. */

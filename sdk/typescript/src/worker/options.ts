@@ -5,11 +5,15 @@ import { hostname } from 'node:os';
 import { checkRange } from '../checks.js';
 import { stackOf } from '../errors.js';
 import { resolveSettings, type ClientOptions, type Endpoints, type Settings } from '../http/settings.js';
+import { kindOf } from '../values.js';
 import { WEEK_SECONDS } from './job.js';
+import type { Weights } from './rotation.js';
 
 export interface WorkerOptions extends ClientOptions {
   /** The queues to claim from, in order of preference. */
   queues: readonly string[];
+  /** Makes the queues take turns at being first, by weights from 1 to 100. A queue without one has 1. */
+  weights?: Weights;
   /** Seconds for which the worker keeps a run without a successful heartbeat. Default: 30. */
   lease?: number;
   /** The most runs to hold at a time. Default: 1. */
@@ -28,7 +32,10 @@ export interface WorkerOptions extends ClientOptions {
   onError?: (error: Error) => void;
 }
 
-export type WorkerSettings = Required<Omit<WorkerOptions, keyof ClientOptions>> & { client: Settings };
+export type WorkerSettings = Required<Omit<WorkerOptions, keyof ClientOptions | 'weights'>> & {
+  client: Settings;
+  weights: Weights | undefined;
+};
 
 const MAX_QUEUES = 16;
 const QUEUE_NAME = /^[A-Za-z0-9][\w.:/-]{0,99}$/;
@@ -38,9 +45,19 @@ function printError(error: Error): void {
   console.error(`campanile worker: ${error.message}${stack && `\n${stack}`}`);
 }
 
+function checkWeights(weights: Weights, queues: readonly string[]): void {
+  if (kindOf(weights) !== 'Object') throw new TypeError('weights must be an object such as { mail: 3 }');
+  for (const [queue, weight] of Object.entries(weights)) {
+    if (!queues.includes(queue)) throw new TypeError(`"${queue}" has a weight, but is not among the worker's queues`);
+    checkRange(`the weight of "${queue}"`, weight, 1, 100);
+    if (!Number.isInteger(weight)) throw new RangeError(`the weight of "${queue}" must be an integer, got ${weight}`);
+  }
+}
+
 export function resolveWorkerSettings(endpoints: Endpoints | undefined, options: WorkerOptions): WorkerSettings {
   const {
     queues,
+    weights,
     lease = 30,
     concurrency = 1,
     name = `${hostname().slice(0, 64)}-${process.pid}-${randomBytes(4).toString('hex')}`,
@@ -57,6 +74,7 @@ export function resolveWorkerSettings(endpoints: Endpoints | undefined, options:
   for (const queue of queues) {
     if (typeof queue !== 'string' || !QUEUE_NAME.test(queue)) throw new TypeError(`"${queue}" is not a queue's name`);
   }
+  if (weights !== undefined) checkWeights(weights, queues);
   // By default the cluster shortens a longer lease to a minute.
   checkRange('lease', lease, 1, 60);
   checkRange('concurrency', concurrency, 1, 1000);
@@ -64,6 +82,6 @@ export function resolveWorkerSettings(endpoints: Endpoints | undefined, options:
   checkRange('drainTimeout', drainTimeout, 0, WEEK_SECONDS);
   checkRange('hungAfter', hungAfter, 0.1, WEEK_SECONDS);
   checkRange("the length of a worker's name", Buffer.byteLength(name), 1, 100);
-  const rest = { lease, concurrency, name, labels, drainTimeout, hungAfter, signals, onError };
+  const rest = { weights, lease, concurrency, name, labels, drainTimeout, hungAfter, signals, onError };
   return { queues: [...new Set(queues)], ...rest, client: resolveSettings(endpoints, client) };
 }

@@ -14,7 +14,7 @@ function shorten(text: string, length: number): string {
   return (text.length > length ? `${text.slice(0, length / 2)} … ${text.slice(-length / 2)}` : text).toWellFormed();
 }
 
-export function failure(thrown: unknown, retry: string): Result {
+export function failure(thrown: unknown, retry: string): Extract<Result, { result: 'fail' }> {
   const stack = shorten(stackOf(thrown), MAX_STACK_LENGTH) || undefined;
   return { result: 'fail', error: shorten(describe(thrown), MAX_ERROR_LENGTH), retry, stack };
 }

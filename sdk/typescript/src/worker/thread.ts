@@ -1,14 +1,21 @@
 // The entry point of the lease thread. It runs no application code, so nothing can block its heartbeats. It ends with
 // the process.
+import { readFileSync } from 'node:fs';
+import http from 'node:http';
+import https from 'node:https';
 import { parentPort, workerData, type MessagePort } from 'node:worker_threads';
 
 import { Operations } from '../generated/operations.js';
-import { buildCall } from '../http/call.js';
-import { defaultNodeTransport } from '../http/node-transport.js';
+import { DEFAULT_BACK_OFFS } from '../http/call.js';
+import { configureConnections, defaultNodeTransport } from '../http/node-transport.js';
 import { Sender } from '../http/sender.js';
+import { lookup, refresh } from './addresses.js';
 import { LeaseKeeper } from './keeper.js';
 import { LogSender } from './log-sender.js';
 import type { FromThread, ThreadData, ToThread } from './messages.js';
+
+/** A connection outlasts the longest time between two heartbeats, which is 20 s. */
+const IDLE_MS = 25_000;
 
 const port = parentPort as MessagePort;
 const data = workerData as ThreadData;
@@ -26,13 +33,25 @@ function askForToken(): Promise<string> {
 }
 
 function createClient(): Operations {
-  const sender = new Sender(hasTokenFunction ? { ...settings, token: askForToken } : settings);
-  return new Operations(async (operation, names, body, options) => {
-    const call = buildCall(settings, operation, names, body, options);
-    // Results must not wait for the retries of a log request, or of the claim that carries them.
-    return sender.send({ ...call, mayRetry: !['claim', 'append_logs'].includes(operation.id) }) as Promise<never>;
-  });
+  const { tokenFile } = settings;
+  let token = hasTokenFunction ? askForToken : settings.token;
+  // An asynchronous read would wait for the handlers' calls in libuv's threads.
+  if (tokenFile !== undefined) token = () => readFileSync(tokenFile, 'utf8');
+  const sender = new Sender({ ...settings, token, tokenFile: undefined });
+  // Results must not wait for the retries of a log request, or of the claim that carries them.
+  return new Operations(
+    sender.forOperations(({ id }) => ({
+      mayRetry: id !== 'claim' && id !== 'append_logs',
+      maxBackOffs: DEFAULT_BACK_OFFS,
+    })),
+  );
 }
+
+// Before Node.js 20.16, requests would go through `fetch`, which takes none of these options.
+process.getBuiltinModule ??= ((name: string) => ({ http, https })[name]) as typeof process.getBuiltinModule;
+configureConnections({ timeout: IDLE_MS, lookup });
+// A failover needs the addresses of the other nodes too.
+for (const endpoint of settings.endpoints) void refresh(new URL(endpoint).hostname.replace(/^\[|]$/g, ''));
 
 // Logs have a client of their own, so that their failures do not turn heartbeats away from a node.
 const keeper = new LeaseKeeper(createClient(), new LogSender(createClient(), data, post), data, post);

@@ -1,9 +1,9 @@
 // The worker's public interface: its handlers, its start and its drain.
-import { rejectUnknown } from '../checks.js';
+import { checkHandler, rejectUnknown } from '../checks.js';
 import type { Endpoints } from '../http/settings.js';
 import { Dispatcher } from './dispatcher.js';
 import { Handlers, type Selector } from './handlers.js';
-import type { JobHandler } from './job.js';
+import type { JobHandler, JobMiddleware } from './job.js';
 import { resolveWorkerSettings, type WorkerOptions, type WorkerSettings } from './options.js';
 import { drainOnSignals } from './signals.js';
 
@@ -60,6 +60,13 @@ export class Worker {
   /** Handles the runs that no other handler does. */
   default<Payload = unknown, Checkpoint = unknown>(handler: JobHandler<Payload, Checkpoint>): this {
     return this.#register(['default'], handler);
+  }
+
+  /** Adds middleware around each attempt. The first one added is outermost. */
+  aroundJob(middleware: JobMiddleware): this {
+    checkHandler('aroundJob', middleware);
+    this.#handlers.middleware.push(middleware);
+    return this;
   }
 
   /** Processes runs until the worker has drained. Errors of handlers and of the cluster do not end it. */

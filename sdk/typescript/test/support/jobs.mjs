@@ -24,6 +24,15 @@ export function aborted(signal) {
   return new Promise((resolve) => (signal.aborted ? resolve() : signal.addEventListener('abort', resolve)));
 }
 
+/** Runs a worker of an app until the test ends, and returns the list to which its errors go. */
+export function work(t, app, options) {
+  const errors = [];
+  const worker = app.worker({ signals: [], onError: ({ message }) => errors.push(message), ...options });
+  const stopped = worker.run();
+  t.after(() => (worker.drain(), stopped));
+  return errors;
+}
+
 /** Creates a task for the test `t`. The task and its queue have the same name. */
 export async function createQueue(t, endpoint, definition = {}, clientOptions = {}) {
   const client = new Client(endpoint, clientOptions);

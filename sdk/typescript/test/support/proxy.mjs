@@ -44,12 +44,12 @@ export async function startProxy(upstream, decide) {
   return { endpoint: `http://127.0.0.1:${server.address().port}`, requests, close };
 }
 
-/** Starts a proxy behind which the node knows none of the fields and routes of feature level 17. */
+/** Starts a proxy behind which the node knows none of the fields and routes of feature levels 17 and 18. */
 export function startOlderNode(upstream) {
   return startProxy(upstream, ({ url, body }, forward) =>
     forward({
       url: url.replace('?wait=', '?new_wait=').replace(/\/logs$/, '/new_logs'),
-      body: body.replace(/"(handlers|unhandled|stack|output_tail|completions)":/g, '"new_$1":'),
+      body: body.replace(/"(handlers|unhandled|stack|output_tail|completions|unreadable|content_key)":/g, '"new_$1":'),
     }),
   );
 }

@@ -1,0 +1,222 @@
+// An app beside other apps, and beside its own earlier versions.
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { after, test } from 'node:test';
+
+import { App, callHandler, Client } from 'campanile';
+import { z } from 'zod';
+
+import { collectWarnings, gate, ONCE, work } from './support/jobs.mjs';
+import { startNode, waitFor } from './support/node.mjs';
+import { problem, startProxy } from './support/proxy.mjs';
+
+const node = await startNode();
+after(node.stop);
+const client = new Client(node.endpoint);
+const YEARLY = { cron: '0 6 1 7 *' };
+const stateOf = (name) =>
+  client.getTask(name).then(
+    ({ state }) => state,
+    ({ code }) => code,
+  );
+
+/** Returns an app with these tasks, each of which returns its name. */
+function appOf(name, tasks = {}, { queue = name, endpoint = node.endpoint } = {}) {
+  const app = new App(endpoint, { name, queue });
+  for (const [task, options] of Object.entries(tasks)) app.task(task, options, () => task);
+  return app;
+}
+
+test("only force takes a named app's task, and an unnamed app's changes its queue with a warning", async (t) => {
+  const warnings = collectWarnings(t);
+  const tasks = { cleanup: YEARLY };
+  const unnamed = appOf(undefined, tasks, { queue: 'first' });
+  await unnamed.sync();
+  assert.deepEqual(await appOf('shop', tasks).sync(), { cleanup: 'updated' });
+  assert.match(warnings.pop(), /"cleanup" changes from the queue "first" to "shop".*name the apps/);
+  assert.deepEqual(await unnamed.sync(), { cleanup: 'skipped' });
+  assert.deepEqual(await appOf('billing', tasks).sync(), { cleanup: 'skipped' });
+  assert.match(warnings.pop(), /app "shop".*app "billing".*force/);
+  assert.deepEqual(await appOf('billing', tasks).sync({ force: true }), { cleanup: 'updated' });
+  assert.deepEqual((await client.getTask('cleanup')).labels, {
+    'campanile/app': 'true',
+    'campanile/app-name': 'billing',
+  });
+});
+
+test("a named app cannot enqueue to another app's task", async () => {
+  await appOf('owner', { owned: {} }).sync();
+  const task = appOf('other').task('owned', String);
+  await assert.rejects(task.enqueue(1), { code: 'invalid_field' });
+  await assert.rejects(task.enqueueMany([1]), { code: 'invalid_field' });
+  assert.deepEqual((await client.listRuns('owned')).items, []);
+});
+
+test('a dry run writes nothing, and returns and warns as the sync does', async (t) => {
+  await appOf('dry', { same: {}, changed: {}, gone: YEARLY, before: YEARLY }).sync();
+  const warnings = collectWarnings(t);
+  const app = appOf('dry', { same: {}, changed: { priority: 1 }, added: { formerNames: ['before'] } });
+  const list = async () => (await client.listTasks()).items.map(({ name, version, state }) => [name, version, state]);
+  const before = await list();
+  const dry = [await app.sync({ dryRun: true, removed: 'prune' }), warnings.splice(0)];
+  assert.deepEqual(dry[0], { same: 'unchanged', changed: 'updated', added: 'created' });
+  assert.deepEqual(await list(), before);
+  assert.deepEqual([await app.sync({ removed: 'prune' }), warnings], dry);
+  assert.equal(await stateOf('gone'), 'task_not_found');
+});
+
+test('sync reports the runs in an old queue, and moves them on request', async (t) => {
+  await appOf('mover', { ship: {} }).sync();
+  const { run } = await client.trigger('ship');
+  const warnings = collectWarnings(t);
+  const app = appOf('mover', { ship: { queue: 'freight' } });
+  await app.sync();
+  assert.match(warnings.pop(), /mover.*move: true/);
+  const older = await startProxy(node.endpoint, ({ url }, forward) => forward({ url: url.replace(':move', ':new') }));
+  await appOf('mover', { ship: { queue: 'freight' } }, older).sync({ move: true });
+  assert.match(warnings.join(), /cannot move runs/);
+  await app.sync({ move: true });
+  work(t, app);
+  assert.equal((await client.waitForRun(run, { timeout: 60 })).output, 'ship');
+});
+
+test("a removed task is reported or paused, and a rollback undoes no person's pause", async (t) => {
+  const old = appOf('pauser', { stays: {}, left: YEARLY, held: YEARLY, again: YEARLY });
+  await old.sync();
+  await appOf(undefined, { stray: YEARLY }, { queue: 'pauser' }).sync();
+  await client.triggerMany('left', [{}, { delay: '1h' }]);
+  await client.pauseTask('held');
+  const warnings = collectWarnings(t);
+  const app = appOf('pauser', { stays: {} });
+  const states = () => Promise.all(['left', 'held', 'again', 'stray'].map(stateOf));
+  assert.deepEqual(await app.sync(), { stays: 'unchanged' });
+  assert.equal(warnings.length, 4);
+  assert.match(warnings[2], /"left" is no longer in the code. It still fires, and 2 runs wait/);
+  await Promise.all([app.sync({ removed: 'pause' }), app.sync({ removed: 'pause' })]);
+  assert.deepEqual(await states(), ['paused', 'paused', 'paused', 'active']);
+  await client.resumeTask('again');
+  await client.pauseTask('again');
+  await old.sync();
+  assert.deepEqual(await states(), ['active', 'paused', 'paused', 'active']);
+});
+
+test('prune keeps a task with a delayed job, or with a dead letter in an earlier queue', async (t) => {
+  collectWarnings(t);
+  const first = appOf('pruner');
+  const dead = first.task('dead', { queue: 'earlier', ...ONCE }, assert.fail);
+  await first.sync();
+  work(t, first);
+  await assert.rejects((await dead.enqueue()).result());
+  await appOf('pruner', { dead: {}, delayed: {}, idle: YEARLY }).sync();
+  await client.trigger('delayed', 1, { delay: '1h' });
+  await appOf('pruner', { kept: {} }).sync({ removed: 'prune' });
+  assert.deepEqual(await Promise.all(['dead', 'delayed', 'idle'].map(stateOf)), ['paused', 'paused', 'task_not_found']);
+});
+
+test("a former name stops firing, keeps its jobs, and passes on a person's pause", async (t) => {
+  const timing = { ...YEARLY, jitter: '1s', remaining: 5, end_at: '2100-01-01T00:00:00Z' };
+  const old = appOf('renamer', { digest: timing });
+  await old.sync();
+  await client.pauseTask('digest');
+  const schedules = async () => (await client.getTask('digest')).schedules?.length ?? 0;
+  await assert.rejects(appOf('renamer', { summary: { cron: 'wrong', formerNames: ['digest'] } }).sync());
+  assert.equal(await schedules(), 1);
+  const warnings = collectWarnings(t);
+  const app = appOf('renamer', { summary: { ...timing, formerNames: ['digest', 'never-was'] } });
+  assert.deepEqual(await app.sync({ removed: 'prune' }), { summary: 'created' });
+  assert.deepEqual([await schedules(), await stateOf('summary'), warnings], [0, 'paused', []]);
+  work(t, app);
+  assert.equal((await client.waitForRun((await client.trigger('digest')).run)).output, 'summary');
+  await old.sync();
+  assert.equal(await schedules(), 1);
+});
+
+test('sync refuses bad options, and only warns of a missing payload or a failed search', async (t) => {
+  assert.throws(() => appOf('my shop'), /name must have 1 to 63/);
+  assert.throws(() => appOf('a', { a: {}, b: { formerNames: ['a'] } }), /"a" is defined twice/);
+  assert.throws(() => appOf('a', { b: { formerNames: 'a' } }), /list of names/);
+  await assert.rejects(appOf(undefined, { a: {} }, { queue: 'a' }).sync({ removed: 'pause' }), /only a named app/);
+  await assert.rejects(appOf('a').sync({ removed: 'prune' }), /no tasks/);
+  await assert.rejects(appOf('a').sync({ removed: true }), /removed must be/);
+  const proxy = await startProxy(node.endpoint, ({ url }, forward) =>
+    url.includes('tasks?') ? problem(403, 'forbidden') : forward(),
+  );
+  const warnings = collectWarnings(t);
+  const app = appOf('blind', {}, proxy);
+  app.task('needy', YEARLY, ({ to }) => to);
+  app.task('modest', YEARLY, async (_, job) => job.attempt);
+  assert.deepEqual(await app.sync(), { needy: 'created', modest: 'created' });
+  assert.match(warnings.join('\n'), /^.*"needy" takes a payload.*\nsync cannot look for tasks.*$/);
+});
+
+test('an old worker leaves a payload that it cannot read to a new one', async (t) => {
+  const [old, next] = [appOf('rolling'), appOf('rolling')];
+  const [started, finish] = [gate(), gate()];
+  t.after(() => finish.open());
+  old.task('notify', { schema: z.enum(['mail']) }, String);
+  const notify = next.task('notify', { schema: z.enum(['mail', 'sms']) }, async (kind, { attempt }) => {
+    started.open();
+    await finish;
+    return [kind, attempt];
+  });
+  await next.sync();
+  work(t, next);
+  await notify.enqueue('mail');
+  await started;
+  const errors = work(t, old);
+  const run = await notify.enqueue('sms');
+  assert.match(await waitFor('the refusal', () => errors[0]), /cannot read run/);
+  finish.open();
+  assert.deepEqual(await run.result(), ['sms', 1]);
+});
+
+test("only a task's own schema makes a payload unreadable, and an older node gets the rest of that result", async (t) => {
+  const older = await startProxy(node.endpoint, ({ body }, forward) =>
+    forward({ body: body.replaceAll('"unreadable"', '"new"') }),
+  );
+  const app = appOf('reader', {}, older);
+  const inner = app.task('inner', { schema: z.number() }, String);
+  app.task('outer', (payload) => callHandler(inner, payload));
+  await app.sync();
+  work(t, app);
+  for (const [task, count] of [
+    ['outer', 0],
+    ['inner', 1],
+  ]) {
+    const run = await client.waitForRun((await client.trigger(task, 'text')).run);
+    assert.deepEqual([run.state, run.attempts.length], ['failed', 1]);
+    assert.match(run.stack, /the payload is invalid/);
+    assert.equal(Math.sign(older.requests.filter(({ body }) => body.includes('"unreadable"')).length), count);
+  }
+});
+
+test("an app's handler that saw a drain and returns is released, and a plain one gets a warning", async (t) => {
+  const warnings = collectWarnings(t);
+  const app = appOf('drained');
+  const stop = gate();
+  const ways = {
+    cancelled: (job) => stop.then(() => job.cancelled),
+    aborted: ({ signal }) => stop.then(() => signal.aborted),
+    listener: ({ signal }) => once(signal, 'abort').then(stop.open),
+    combined: ({ signal }) => once(AbortSignal.any([signal]), 'abort').then(() => 1),
+    unseen: (job) => job.cancelled || job.signal.aborted || stop.then(() => 'done'),
+  };
+  let started = 0;
+  const handle = (way, job) => (started++, ways[way](job));
+  const task = app.task('pages', handle);
+  await app.sync();
+  await client.putTask('bare', { queue: 'drained' });
+  const ids = (await task.enqueueMany(Object.keys(ways))).map(({ id }) => id);
+  ids.push((await client.trigger('bare')).run);
+  const worker = app.worker({ signals: [], concurrency: 6, drainTimeout: 0 });
+  const stopped = worker.task('bare', (job) => handle('cancelled', job)).run();
+  await waitFor('the handlers', () => started === 6);
+  worker.drain();
+  await stopped;
+  const runs = await Promise.all(ids.map((id) => client.getRun(id)));
+  assert.deepEqual(
+    runs.map(({ state }) => state),
+    [...Array(4).fill('pending'), 'succeeded', 'succeeded'],
+  );
+  assert.match(warnings.join('\n'), /^.*"bare"\) returned after it was told to stop.*$/);
+});
