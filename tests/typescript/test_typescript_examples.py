@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import psycopg
+import pytest
 
 from harness import DEADLINE_SECONDS, DEFAULT, HOST, ROOT, environment, wait_for
 from javascript import typescript_sdk
@@ -57,6 +58,7 @@ def test_the_shop(tmp_path: Path) -> None:
         assert [run["task"] for run in node.items(f"{DEFAULT}/queues/shop/dead")] == ["send-mail"]
 
 
+@pytest.mark.requires("postgres")
 def test_the_outbox_loses_and_doubles_no_job(tmp_path: Path) -> None:
     runs = f"{DEFAULT}/tasks/send-receipt/runs"
     database = Postgres()
