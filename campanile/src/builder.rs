@@ -12,7 +12,7 @@ use campanile_store::engine::{Disk, FsDisk};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::node::Node;
+use crate::node::{Node, Stopping};
 
 /// How the node's HTTP API is exposed. [`Node::client`] works in every case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +42,8 @@ pub enum StartError {
     #[error("{0}: set {needed} with NodeBuilder::configure (`campanile init` creates them), or accept the risk with \
          NodeBuilder::insecure", needed = needed(.0))]
     Exposed(Exposed),
+    #[error("{0}")]
+    Setting(String),
     #[error(transparent)]
     Node(#[from] NodeError),
 }
@@ -76,6 +78,8 @@ impl Default for NodeBuilder {
         let config = NodeConfig::new(ReplicaConfig::new(NodeId(1), BTreeMap::new(), String::new(), String::new()));
         #[cfg(any(feature = "amqp", feature = "kafka", feature = "mqtt", feature = "nats"))]
         let config = NodeConfig { connector: Some(std::sync::Arc::new(campanile_connectors::Connectors)), ..config };
+        #[cfg(feature = "backup")]
+        let config = NodeConfig { backups: Some(Arc::new(campanile_exporters::Backups)), ..config };
         Self { id: NodeId(1), data: None, peers: BTreeMap::new(), listen: Listen::None, clock: Clock::system(), config }
     }
 }
@@ -142,6 +146,18 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets how many runs of handlers this node does at once. The default is 1,024.
+    pub fn handler_slots(mut self, slots: usize) -> Self {
+        self.config.handler_slots = slots;
+        self
+    }
+
+    /// Limits one handler to some of the [slots](Self::handler_slots), so that its backlog leaves room for the others.
+    pub fn slots_for(mut self, handler: impl Into<String>, slots: usize) -> Self {
+        self.config.slots_by_handler.insert(handler.into(), slots);
+        self
+    }
+
     /// Sets the node's labels, such as `[("zone", "eu")]`, by which broadcast tasks select nodes. The label `node`,
     /// with the node's id, is set automatically.
     pub fn labels(mut self, labels: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>) -> Self {
@@ -166,6 +182,11 @@ impl NodeBuilder {
     pub async fn start(self) -> Result<Node, StartError> {
         let Self { id, data, peers, listen, clock, mut config } = self;
         let data = data.ok_or(StartError::NoData)?;
+        if config.slots_by_handler.values().chain([&config.handler_slots]).any(|slots| *slots == 0) {
+            return Err(StartError::Setting("handlers need at least one slot".into()));
+        }
+        #[cfg(feature = "traces")]
+        let traces = export_traces(id, &mut config)?;
         // No peer connects to a single node, so any port will do.
         let peers = if peers.is_empty() { BTreeMap::from([(id, "127.0.0.1:0".to_owned())]) } else { peers };
         config.replica.node = id;
@@ -199,6 +220,25 @@ impl NodeBuilder {
         };
         let handlers = config.handlers.clone();
         let node = campanile_server::Node::start(config, disk, clock).await?;
-        Ok(Node { node, handlers })
+        Ok(Node {
+            _stopping: Stopping(node.replica().supervisor().clone()),
+            node,
+            handlers,
+            #[cfg(feature = "traces")]
+            traces,
+        })
     }
+}
+
+/// Gives the node the exporter that the environment asks for, unless it has one.
+#[cfg(feature = "traces")]
+fn export_traces(id: NodeId, config: &mut NodeConfig) -> Result<Option<Arc<campanile_exporters::Otlp>>, StartError> {
+    if config.spans.is_some() {
+        return Ok(None);
+    }
+    let exporter = campanile_exporters::Otlp::from_env(id)
+        .map_err(|why| StartError::Setting(format!("cannot export traces: {why}")))?
+        .map(Arc::new);
+    config.spans = exporter.clone().map(|exporter| exporter as _);
+    Ok(exporter)
 }

@@ -2,29 +2,11 @@
 //! occurrence of a task fires exactly once.
 //!
 //! ```no_run
-//! use campanile::client::Condition;
-//! use campanile::model::{HandlerTarget, Json, Schedule, Target, TaskSpec};
-//! use campanile::{HandlerContext, HandlerError, Node};
-//!
-//! async fn send_report(context: HandlerContext, to: String) -> Result<(), HandlerError> {
-//!     println!("the report of {} for {to}", context.scheduled_at);
-//!     Ok(())
-//! }
-//!
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let node = Node::builder().data("/var/lib/my-service/schedule").handler("send-report", send_report).start().await?;
-//! node.ready().await?;
-//!
-//! let target = Target::Handler(HandlerTarget::new("send-report"));
-//! let mut spec = TaskSpec::new(vec![Schedule::Every("15m".parse()?)], target);
-//! spec.payload = Some(Json::from_value(&"ann@example.org".into()));
-//! node.client().put_task("report", &spec, Condition::None).await?;
-//! # Ok(())
-//! # }
+#![doc = include_str!("../examples/app.rs")]
 //! ```
 //!
-//! With [`NodeBuilder::peers`], several services form one cluster, which may also include `campanile serve` nodes. Each
-//! run executes on one of the nodes that have its handler. [`testing`] provides test clusters with a manual clock.
+//! With [`NodeBuilder::peers`], several services form one cluster, which may also include `campanile serve` nodes. The
+//! same [`App`] also runs without a node. [`testing`] provides test clusters with a manual clock.
 //!
 //! Later releases add fields to structs and variants to enums. Build values with their constructors or
 //! `..Default::default()`, and end each `match` with a `_` arm.
@@ -38,6 +20,7 @@ pub mod testing;
 
 /// The HTTP API client, for workers and remote clusters.
 pub use campanile_client as client;
+pub use campanile_client::{App, Context, JobError, Task};
 /// The data model: tasks, schedules and ids.
 pub use campanile_model as model;
 pub use campanile_server::{HandlerContext, HandlerError, NodeConfig, NodeError};

@@ -13,8 +13,21 @@ use serde::de::DeserializeOwned;
 /// A running node. Stop it with [`Node::shutdown`]. Dropping it acts like a killed process: no data is lost, but the
 /// other nodes need time to take over its work.
 pub struct Node {
+    /// Declared first, so that it is dropped before the components end.
+    pub(crate) _stopping: Stopping,
     pub(crate) node: campanile_server::Node,
     pub(crate) handlers: Handlers,
+    #[cfg(feature = "traces")]
+    pub(crate) traces: Option<std::sync::Arc<campanile_exporters::Otlp>>,
+}
+
+/// Says, when it is dropped, that the end of the node's components is no failure.
+pub(crate) struct Stopping(pub campanile_seam::Supervisor);
+
+impl Drop for Stopping {
+    fn drop(&mut self) {
+        self.0.begin_shutdown();
+    }
 }
 
 impl fmt::Debug for Node {
@@ -68,6 +81,11 @@ impl Node {
 
     /// Stops taking new work, gives running work up to `drain` to finish, transfers leadership and stops.
     pub async fn shutdown(self, drain: Duration) -> Result<(), NodeError> {
-        self.node.shutdown(drain).await
+        self.node.shutdown(drain).await?;
+        #[cfg(feature = "traces")]
+        if let Some(traces) = self.traces {
+            drop(tokio::task::spawn_blocking(move || traces.flush()).await);
+        }
+        Ok(())
     }
 }

@@ -30,7 +30,8 @@ use std::time::Duration;
 use campanile_client::Client;
 use campanile_model::api::{RunView, StepContext};
 use campanile_model::{
-    HANDLER_QUEUE, Millis, Partition, QueueStage, Run, RunId, RunState, Timer, Timestamp, WorkerName, node_worker,
+    HANDLER_QUEUE, Millis, Partition, QueueStage, Run, RunId, RunState, TaskId, Timer, Timestamp, WorkerName,
+    node_worker,
 };
 use campanile_raft::StartError as ReplicaError;
 use campanile_seam::{self as seam, Clock};
@@ -48,6 +49,8 @@ use crate::node::Node;
 pub const BEGINNING: Timestamp = Timestamp::from_millis(1_767_225_600_000);
 /// How long, in real time, the clock waits for runs to finish before it moves on.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long it waits for a worker to claim a run. A worker asks at least once a second.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between checks of whether all due work is done.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A skew limit so large that the clock may jump by any amount.
@@ -62,6 +65,8 @@ pub struct Cluster {
     last_reported: RunId,
     /// Jobs that were delayed when runs were last returned. They keep their ids, which may be lower than that.
     delayed: BTreeSet<RunId>,
+    /// The namespaces and names of the queues that no worker has claimed from. The clock does not wait for them again.
+    unserved: BTreeSet<(String, String)>,
 }
 
 /// The context and cancellation signal for a handler that a test calls directly.
@@ -108,6 +113,12 @@ impl Attempt {
 
 /// Starts a cluster of `nodes` nodes on free local ports, with its clock at [`BEGINNING`].
 pub async fn cluster(nodes: usize) -> Cluster {
+    let before = tokio::time::Instant::now();
+    std::thread::sleep(POLL_INTERVAL);
+    assert!(
+        !before.elapsed().is_zero(),
+        "a test cluster cannot run while tokio's time is paused: remove `start_paused`, and use `Cluster::advance`"
+    );
     let clock = Clock::fixed(BEGINNING);
     let nodes = loop {
         match start(nodes, &clock).await {
@@ -120,7 +131,14 @@ pub async fn cluster(nodes: usize) -> Cluster {
     for node in &nodes {
         node.ready().await.expect("the node is ready");
     }
-    Cluster { nodes, clock, now: BEGINNING, last_reported: RunId(0), delayed: BTreeSet::new() }
+    Cluster {
+        nodes,
+        clock,
+        now: BEGINNING,
+        last_reported: RunId(0),
+        delayed: BTreeSet::new(),
+        unserved: BTreeSet::new(),
+    }
 }
 
 async fn start(nodes: usize, clock: &Clock) -> Result<Vec<Node>, StartError> {
@@ -187,7 +205,7 @@ impl Cluster {
     /// Moves the clock forward to `to`. The clock stops at each due time until the timers have fired and their runs
     /// have ended (or have taken 10 s of real time), so everything happens at its scheduled time.
     ///
-    /// Returns the new runs, each in the state that it had when the clock moved on. The runs of workflow steps are
+    /// Returns the new runs, as they are when the call returns. The runs of workflow steps are
     /// among them, with [`RunView::workflow`] set.
     pub async fn set(&mut self, to: Timestamp) -> Vec<RunView> {
         assert!(to >= self.now, "cannot move the clock back: it is already at {}", self.now);
@@ -198,7 +216,9 @@ impl Cluster {
         }
         self.set_clock(to);
         runs.extend(self.settle().await);
-        runs
+        let Some(view) = self.view() else { return runs };
+        // Retention may have removed a run since.
+        runs.into_iter().map(|run| describe(&view, run.task_id, run.id).unwrap_or(run)).collect()
     }
 
     fn set_clock(&mut self, now: Timestamp) {
@@ -226,22 +246,63 @@ impl Cluster {
 
     /// Waits until all due work is done, or `SETTLE_TIMEOUT` has passed. Returns the new runs.
     async fn settle(&mut self) -> Vec<RunView> {
-        let deadline = seam::clock::instant() + SETTLE_TIMEOUT;
-        while !self.is_settled() && seam::clock::instant() < deadline {
+        let started = seam::clock::instant();
+        let mut active_at = started;
+        loop {
+            let now = seam::clock::instant();
+            if now >= started + SETTLE_TIMEOUT {
+                self.warn_of_running();
+                break;
+            }
+            let view = self.view();
+            let claimable = view.as_ref().map(|view| self.claimable_queues(view)).unwrap_or_default();
+            if !view.is_some_and(|view| self.is_settled(&view)) {
+                active_at = now;
+            } else if claimable.is_empty() || now >= active_at + CLAIM_TIMEOUT {
+                self.unserved.extend(claimable);
+                break;
+            }
             seam::clock::sleep(POLL_INTERVAL).await;
         }
         self.take_new_runs()
     }
 
-    fn is_settled(&self) -> bool {
-        let Some(view) = self.view() else { return false };
+    /// Returns the queues from which a worker may be about to claim.
+    fn claimable_queues(&mut self, view: &View) -> Vec<(String, String)> {
+        let mut claimable = Vec::new();
+        for (namespace, name, row) in view.first_queues(usize::MAX).expect("the queues") {
+            let queue = (namespace, name);
+            if row.waiting == 0 || row.leased > 0 {
+                self.unserved.remove(&queue);
+            }
+            if row.waiting.min(row.allows(self.now)) > 0 && !queue.1.starts_with('@') && !self.unserved.contains(&queue)
+            {
+                claimable.push(queue);
+            }
+        }
+        claimable
+    }
+
+    /// Prints the cause of what a test will otherwise see as lost workers. Few tests have a `tracing` subscriber.
+    fn warn_of_running(&self) {
+        let live = self.view().map(|view| view.live_runs(None, usize::MAX).expect("the live runs")).unwrap_or_default();
+        if let Some(run) = live.iter().find(|run| run.lease().is_some()) {
+            eprintln!(
+                "campanile: run {} is still running after {SETTLE_TIMEOUT:?} of real time. The test clock moves on, so its \
+                 attempt may end as `worker lost`. That clock does not shorten a handler's own sleeps",
+                run.id
+            );
+        }
+    }
+
+    fn is_settled(&self, view: &View) -> bool {
         let until = self.now.saturating_add(Millis(1));
         let timers = view.timers(None, until, usize::MAX).expect("the time index");
         let is_pending = |row: &TimerRow| {
             let task = if let Timer::Task(task) = row.key.timer { view.task(task).expect("the task") } else { None };
             view.is_pending(row, task.as_ref()).expect("the timer's state")
         };
-        self.nodes_are_registered(&view)
+        self.nodes_are_registered(view)
             && view.runs_to_evaluate(RunId(0), 1).expect("the evaluations").is_empty()
             && !timers.iter().any(is_pending)
             && view.delay_timers(Timestamp::MIN, 1).expect("the delayed jobs").iter().all(|timer| timer.at > self.now)
@@ -287,11 +348,11 @@ impl Cluster {
         self.delayed.extend(timers.iter().filter_map(|timer| timer.job));
         self.last_reported = new.iter().map(|run| run.id).fold(self.last_reported, RunId::max);
         new.sort_by_key(Run::turn);
-        let views = new.iter().filter_map(|run| {
-            let task = view.task(run.task).expect("the task")?;
-            // The run may have been deleted with its namespace.
-            run_view(&view, &task.namespace, run.id).ok()
-        });
-        views.collect()
+        new.iter().filter_map(|run| describe(&view, run.task, run.id)).collect()
     }
+}
+
+/// Returns `None` if the run has been deleted.
+fn describe(view: &View, task: TaskId, run: RunId) -> Option<RunView> {
+    run_view(view, &view.task(task).expect("the task")?.namespace, run).ok()
 }

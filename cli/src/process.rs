@@ -4,6 +4,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use campanile_exporters::{Backups, Otlp};
 use campanile_raft::{ReplicaConfig, SnapshotPolicy, Timing};
 use campanile_runner::load_check;
 use campanile_seam::Clock;
@@ -15,7 +16,6 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::ServeConfig;
 use crate::keys::{KeyError, Keys};
-use crate::traces::Otlp;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
@@ -179,7 +179,9 @@ fn commands_config(config: &ServeConfig) -> Result<Option<CommandsConfig>, Serve
 fn node_config(config: ServeConfig, commands: Option<CommandsConfig>, keys: &Keys, proxies: Proxies) -> NodeConfig {
     NodeConfig {
         connector: Some(std::sync::Arc::new(campanile_connectors::Connectors)),
-        backups: Some(Arc::new(crate::backups::Backups)),
+        handler_slots: 0,
+        slots_by_handler: Default::default(),
+        backups: Some(Arc::new(Backups)),
         spans: None,
         preferred_zone: config.preferred_zone,
         trusted_proxies: config.trusted_proxies,

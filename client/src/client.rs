@@ -26,7 +26,8 @@ pub struct Client {
 
 impl Client {
     /// Creates a client with default options for the nodes at `endpoints` (`host:port`, `http://host:port` or
-    /// `https://host:port`). Opens no connection yet. Fails if the list is empty or an endpoint is malformed.
+    /// `https://host:port`, with a path if the API is under a prefix). Opens no connection yet.
+    /// Fails if the list is empty or an endpoint is malformed.
     pub fn new(endpoints: Vec<String>) -> Result<Self> {
         ClientBuilder::new(endpoints).build()
     }
@@ -68,6 +69,11 @@ impl Client {
     /// Returns the namespace that this client works in.
     pub fn namespace(&self) -> &str {
         &self.namespace
+    }
+
+    #[cfg(not(madsim))]
+    pub(crate) fn with_own_connections(&self) -> Result<Option<Self>> {
+        Ok(self.sender.with_own_connections()?.map(|sender| Self { sender: Arc::new(sender), ..self.clone() }))
     }
 
     pub(crate) async fn send(&self, mut call: Call) -> Result<Reply> {

@@ -63,6 +63,17 @@ impl Error {
         self
     }
 
+    /// Creates the error with which middleware refuses a call.
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::InvalidRequest, message)
+    }
+
+    #[cfg(not(madsim))]
+    pub(crate) fn with_note(mut self, note: &str) -> Self {
+        self.message = format!("{}; {note}", self.message);
+        self
+    }
+
     /// Marks the error as that of a write that may have taken effect.
     pub(crate) fn into_unknown(mut self) -> Self {
         self.kind = ErrorKind::OutcomeUnknown;

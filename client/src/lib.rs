@@ -1,4 +1,5 @@
-//! The Rust SDK for Campanile: a typed [`Client`] for the HTTP API, and a [`Worker`] that processes runs from queues.
+//! The Rust SDK for Campanile: an [`App`] of typed functions, a [`Client`] for the HTTP API, and a [`Worker`] that
+//! processes runs from queues.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), campanile_client::Error> {
@@ -33,12 +34,14 @@
 //!
 //! # Runtime
 //!
-//! The crate runs on tokio. It also runs in Campanile's deterministic simulator, so it must never start threads or read
-//! the system clock itself.
+//! The crate runs on tokio. The client and [`Worker::run`] also run in Campanile's deterministic simulator, so they
+//! must never start threads or read the system clock.
 
 mod access;
 mod activity;
 mod alerts;
+#[cfg(not(madsim))]
+mod app;
 mod backfills;
 mod brokers;
 mod calendars;
@@ -54,6 +57,7 @@ mod options;
 mod path;
 mod plugins;
 mod queues;
+mod resolver;
 mod runs;
 mod sender;
 mod storage;
@@ -70,6 +74,11 @@ pub use campanile_model::api::DigestView as Digest;
 
 pub use access::AuditQuery;
 pub use activity::{ForecastQuery, RunFilter};
+#[cfg(not(madsim))]
+pub use app::{
+    App, Context, Enqueue, EnqueueCall, Enqueued, JobResult, Next, Removed, Run, RunError, SyncOptions, SyncReport,
+    Task, TaskBuilder,
+};
 pub use client::Client;
 pub use error::{Error, ErrorKind, Result};
 pub use events::CloudEventQuery;
@@ -77,5 +86,7 @@ pub use jobs::SubmitOptions;
 pub use options::ClientBuilder;
 pub use runs::{EventQuery, LedgerQuery, RunQuery};
 pub use tasks::{BatchMode, Condition, DeleteTask, NamedTask, RunsOnDelete, TaskFilter, TaskQuery};
+#[cfg(not(madsim))]
+pub use worker::RunningWorker;
 pub use worker::{Job, JobError, JobLog, Worker, WorkerBuilder, WorkerHandle};
 pub use workflows::StepQuery;

@@ -35,7 +35,7 @@ impl Client {
         self.send_claim(request).await?.json()
     }
 
-    async fn send_claim(&self, request: &ClaimRequest) -> Result<Reply> {
+    pub(crate) async fn send_claim(&self, request: &ClaimRequest) -> Result<Reply> {
         let idempotency = if request.claim_id.is_some() { Idempotency::Idempotent } else { Idempotency::NonIdempotent };
         let call =
             Call::new(Method::POST, self.namespace_path().literal("/claims").finish(), idempotency).json(request)?;

@@ -45,9 +45,21 @@ impl Sender {
         Ok(Self { transport, endpoints, preferred: AtomicUsize::new(0), options })
     }
 
+    /// Returns a copy that shares no connection. Returns `None` for a node in this process.
+    #[cfg(not(madsim))]
+    pub fn with_own_connections(&self) -> Result<Option<Self>> {
+        let text = |Endpoint { scheme, authority, path }: &Endpoint| format!("{scheme}://{authority}{path}");
+        let endpoints: Vec<String> = self.endpoints.iter().map(text).collect();
+        matches!(self.transport, Transport::Sockets(_)).then(|| Self::new(&endpoints, self.options.clone())).transpose()
+    }
+
     /// Creates a sender for a node in this process.
     pub fn in_process(transport: Transport) -> Self {
-        let endpoints = vec![Endpoint { authority: Authority::from_static("in-process"), scheme: Scheme::HTTP }];
+        let endpoints = vec![Endpoint {
+            authority: Authority::from_static("in-process"),
+            scheme: Scheme::HTTP,
+            path: String::new(),
+        }];
         Self { transport, endpoints, preferred: AtomicUsize::new(0), options: Options::default() }
     }
 
@@ -208,8 +220,8 @@ impl<'a> RetryState<'a> {
 }
 
 fn build_request(endpoint: &Endpoint, headers: &HeaderMap, call: &Call) -> http::Result<Request<Full<Bytes>>> {
-    let Endpoint { scheme, authority } = endpoint.clone();
-    let uri = Uri::builder().scheme(scheme).authority(authority).path_and_query(&*call.target).build()?;
+    let Endpoint { scheme, authority, path } = endpoint.clone();
+    let uri = Uri::builder().scheme(scheme).authority(authority).path_and_query(path + &call.target).build()?;
     let mut request = Request::builder()
         .method(call.method.clone())
         .uri(uri)
@@ -231,9 +243,11 @@ fn build_request(endpoint: &Endpoint, headers: &HeaderMap, call: &Call) -> http:
 struct Endpoint {
     scheme: Scheme,
     authority: Authority,
+    /// The prefix under which a proxy or a host service has the API, without a final slash.
+    path: String,
 }
 
-/// Parses `host:port`, `http://host:port` or `https://host:port`.
+/// Parses `host:port`, `http://host:port` or `https://host:port`, each with an optional path.
 fn parse_endpoint(text: &str) -> Result<Endpoint> {
     let invalid = |reason: &str| Error::new(ErrorKind::InvalidRequest, format!("endpoint {text:?} {reason}"));
     let (scheme, rest) = match text.split_once("://") {
@@ -242,7 +256,10 @@ fn parse_endpoint(text: &str) -> Result<Endpoint> {
         Some(("https", rest)) => (Scheme::HTTPS, rest),
         Some((scheme, _)) => return Err(invalid(&format!("has the scheme {scheme}; use http or https"))),
     };
-    let bare = rest.strip_suffix('/').unwrap_or(rest);
+    let (bare, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    if !path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte)) {
+        return Err(invalid("has a query, a fragment, or a path that is not percent-encoded"));
+    }
     let authority: Authority = bare.parse().map_err(|_| invalid("is not http://host:port"))?;
     if authority.host().is_empty() || authority.as_str().contains('@') {
         return Err(invalid("is not http://host:port"));
@@ -251,7 +268,7 @@ fn parse_endpoint(text: &str) -> Result<Endpoint> {
     if has_port && authority.port_u16().is_none_or(|port| port == 0) {
         return Err(invalid("has a port that is not from 1 to 65535"));
     }
-    Ok(Endpoint { scheme, authority })
+    Ok(Endpoint { scheme, authority, path: path.trim_end_matches('/').to_owned() })
 }
 
 /// Returns the innermost error, which names the cause ("connection refused"). The outer errors only add context.
@@ -328,11 +345,14 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_are_host_and_port() {
+    fn endpoints_are_host_port_and_path() {
         for good in ["127.0.0.1:7701", "http://127.0.0.1:7701", "http://node-1:7701/", "https://node-1", "[::1]:7701"] {
             assert!(parse_endpoint(good).is_ok(), "{good}");
         }
-        for bad in ["", "ftp://node:1", "http://node/path", "http://user@node:1", "node one"] {
+        let call = Call::get("/v1/cluster".into());
+        let request = build_request(&parse_endpoint("https://node/a/jobs/").unwrap(), &HeaderMap::new(), &call);
+        assert_eq!(request.unwrap().uri(), "https://node/a/jobs/v1/cluster");
+        for bad in ["", "ftp://node:1", "http://node/a?b", "/a", "http://user@node:1", "node one"] {
             assert_eq!(parse_endpoint(bad).unwrap_err().kind(), ErrorKind::InvalidRequest, "{bad}");
         }
     }

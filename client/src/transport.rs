@@ -23,6 +23,7 @@ use tokio::net::TcpStream;
 use tower::ServiceExt;
 use tower::util::BoxCloneSyncService;
 
+use crate::resolver::Resolver;
 use crate::tls::{Socket, Tls};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -49,7 +50,7 @@ impl Transport {
         let client = Builder::new(Spawn)
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(connections_per_endpoint)
-            .build(Connector { connect_timeout, tls: Tls::new(ca)? });
+            .build(Connector { connect_timeout, tls: Tls::new(ca)?, resolver: Resolver::default() });
         Ok(Self::Sockets(Box::new(client)))
     }
 
@@ -98,11 +99,12 @@ where
     }
 }
 
-/// Opens connections, each within the connect timeout.
+/// Opens connections, each within the connect timeout from when its address is known.
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
     connect_timeout: Duration,
     tls: Tls,
+    resolver: Resolver,
 }
 
 impl tower::Service<Uri> for Connector {
@@ -116,13 +118,15 @@ impl tower::Service<Uri> for Connector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let (limit, tls) = (self.connect_timeout, self.tls.clone());
+        let resolver = self.resolver.clone();
         Box::pin(async move {
             let authority = uri.authority().ok_or_else(|| io::Error::other("the endpoint has no host"))?;
             // An IPv6 host keeps its brackets, which the resolver expects in `host:port`.
             let is_secure = uri.scheme() == Some(&Scheme::HTTPS);
             let port = authority.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
+            let addresses = resolver.resolve(format!("{}:{port}", authority.host())).await?;
             let connecting = async {
-                let socket = TcpStream::connect(format!("{}:{port}", authority.host())).await?;
+                let socket = TcpStream::connect(&addresses[..]).await?;
                 // Disable Nagle's algorithm, which would delay small requests.
                 socket.set_nodelay(true)?;
                 if is_secure { tls.connect(authority.host(), socket).await } else { Ok(Socket::Plain(socket)) }

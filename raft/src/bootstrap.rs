@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_model::NodeId;
@@ -29,6 +30,8 @@ use campanile_seam::{Clock, Supervisor, run_blocking};
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A waiting node logs once in this many rounds.
 const LOG_EVERY: u32 = 120;
+const EXCLUDED: &str = "this data directory is empty, but the cluster already has data, so this node will not take \
+    part. If its disk was lost, start it under a new id with --join, run `cluster add` for that id, and remove the old id";
 
 /// Bootstraps or joins a cluster, and serves the calls for both. Clones share the state.
 #[derive(Clone)]
@@ -44,6 +47,7 @@ struct Inner {
     peers: Peers,
     clock: Clock,
     supervisor: Supervisor,
+    is_excluded: AtomicBool,
 }
 
 /// What an empty node does after a round of hello calls.
@@ -67,7 +71,23 @@ impl Bootstrap {
         clock: Clock,
         supervisor: Supervisor,
     ) -> Self {
-        Self { inner: Arc::new(Inner { identity, config, raft, log, peers, clock, supervisor }) }
+        Self {
+            inner: Arc::new(Inner {
+                identity,
+                config,
+                raft,
+                log,
+                peers,
+                clock,
+                supervisor,
+                is_excluded: AtomicBool::new(false),
+            }),
+        }
+    }
+
+    /// Returns why this node can never take part in its cluster, if it has found that.
+    pub fn exclusion(&self) -> Option<&'static str> {
+        self.inner.is_excluded.load(Ordering::Relaxed).then_some(EXCLUDED)
     }
 
     /// Returns this node's current API address. The membership keeps the address from when the node was added.
@@ -222,15 +242,13 @@ impl Inner {
                     "the cluster is not formed yet; every listed node must be running, with an empty data directory"
                 );
             }
-            BootstrapDecision::Excluded { by } if rounds % LOG_EVERY == 1 => {
-                tracing::error!(
-                    peer = %by,
-                    "this data directory is empty, but the cluster already has data, so this node will not take \
-                     part. If its disk was lost, start it under a new id with --join, run `cluster add` for that \
-                     id, and remove the old id"
-                );
+            BootstrapDecision::Excluded { by } => {
+                self.is_excluded.store(true, Ordering::Relaxed);
+                if rounds % LOG_EVERY == 1 {
+                    tracing::error!(peer = %by, "{EXCLUDED}");
+                }
             }
-            BootstrapDecision::Wait | BootstrapDecision::Excluded { .. } => {}
+            BootstrapDecision::Wait => {}
         }
     }
 

@@ -459,6 +459,11 @@ impl Replica {
         self.node.self_check.all_draining()
     }
 
+    /// Returns why this node can never take part in its cluster, if it has found that.
+    pub fn exclusion(&self) -> Option<&'static str> {
+        self.node.bootstrap.exclusion()
+    }
+
     /// Whether this node knows that it was removed from the cluster.
     pub fn is_removed(&self) -> bool {
         self.node.heartbeats.is_removed()

@@ -7,16 +7,20 @@ use campanile_seam::sometimes;
 use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob};
+use campanile_model::api::RetryAsked;
 
 /// Returns the reply to a completion for an attempt that the worker no longer holds.
 pub(crate) fn reply(read: &dyn Read, run: &Run, item: &CompleteItem) -> StoreResult<CompleteReply> {
     sometimes!(CompletionRefused);
     let record = run.attempts.iter().find(|record| record.token == item.token);
+    let was_released = run.work.as_ref().is_some_and(|work| work.released == Some(item.token));
     let reported = match item.result {
         Completion::Succeeded { .. } => AttemptResult::Succeeded,
+        Completion::Failed { retry: RetryAsked::Unreadable, .. } if was_released => {
+            return Ok(CompleteReply::Taken(RunState::Pending));
+        }
         Completion::Failed { .. } => AttemptResult::Failed,
         Completion::Released | Completion::Declined | Completion::Postponed(_) | Completion::Unhandled => {
-            let was_released = run.work.as_ref().is_some_and(|work| work.released == Some(item.token));
             // A released attempt has a record only if the run ended with it: the run had been cancelled, or may start
             // only once.
             let state = if record.is_some() { run.state } else { RunState::Pending };

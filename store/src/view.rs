@@ -275,6 +275,7 @@ impl View {
                 Some(run) => {
                     run.retry_at == Some(row.key.wake_at)
                         || run.expires_at().is_some_and(|at| at <= row.key.wake_at)
+                        || run.refusals_expire_at().is_some_and(|at| at <= row.key.wake_at)
                         || run.has_immediate_step()
                         || self.workflow_wake_at(&run)? == Some(row.key.wake_at)
                         || self.is_rate_wakeup(&run, row.key.wake_at)?

@@ -23,11 +23,9 @@ use campanile::{FileToken, FileTokens, HandlerContext, Listen, Node, NodeConfig,
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tower::ServiceExt;
 
-const DRAIN: Duration = Duration::from_secs(10);
+use crate::support::with_timeout;
 
-async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), future).await.expect("timed out")
-}
+const DRAIN: Duration = Duration::from_secs(10);
 
 async fn send(router: &Router, method: &str, path: &str) -> (StatusCode, String) {
     let request = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();

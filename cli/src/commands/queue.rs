@@ -121,6 +121,9 @@ pub struct Set {
     /// Minimum time to keep dead letters, such as 30d; `none` to keep them as long as their tasks' other runs
     #[arg(long, value_name = "TIME", value_parser = limit::<Millis>)]
     retention: Option<Limit<Millis>>,
+    /// Whether a higher priority always goes first, however long other runs have waited
+    #[arg(long, value_name = "BOOL")]
+    strict_priority: Option<bool>,
     /// Stop workers from claiming
     #[arg(long, conflicts_with = "resume")]
     pause: bool,
@@ -221,6 +224,7 @@ impl Set {
             lost_after: self.lost_after.unwrap_or(current.lost_after),
             weak_after: self.weak_after.unwrap_or(current.weak_after),
             retention: self.retention.unwrap_or(current.retention),
+            strict_priority: self.strict_priority.unwrap_or(current.strict_priority),
         };
         let queue = client.put_queue(&self.name, &settings).await?;
         output.notes(&definition::diff_settings(&current, &queue.settings()));

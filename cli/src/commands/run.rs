@@ -127,6 +127,8 @@ pub enum Run {
         #[command(flatten)]
         runs: Selection,
     },
+    /// Move the live runs that match a filter to the queue that their task has now
+    Move(Selection),
     /// Change when a delayed job is due
     Reschedule {
         /// The run's id, such as r81923
@@ -199,6 +201,7 @@ impl Run {
             Self::Cancel { runs, .. } if runs.dry_run => {
                 return Err(Failure::usage("--dry-run cannot be used with the id of a run to cancel"));
             }
+            Self::Move(runs) => return runs.apply(Action::Move, client, output).await,
             Self::RetryNow { id } => client.retry_run_now(id).await?,
             Self::Cancel { id: Some(id), force: true, .. } => client.force_cancel_run(id).await?,
             Self::Cancel { id: Some(id), grace, force: false, .. } => client.cancel_run_within(id, grace).await?,

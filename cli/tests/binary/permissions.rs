@@ -97,6 +97,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("run retry-now", "r1"),
     ("run settle", "r1 --made"),
     ("run cancel", "r1"),
+    ("run move", "--task a --yes"),
     ("run reschedule", "r1 --delay 1h"),
     ("run prioritize", "r1 5"),
     ("workflow graph", "r1"),

@@ -1,6 +1,7 @@
 //! Runs the handler of one attempt in its own tokio task, for as long as the worker holds the lease.
 //!
-//! A handler may panic, hang or never end. None of that may affect the worker or outlive the lease.
+//! A handler may panic, hang or never end. None of that may affect the worker, and only a blocked thread may outlive
+//! the lease.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -29,21 +30,27 @@ pub(super) async fn run_handler(
     mut work: HandlerFuture,
     lease: watch::Receiver<Lease>,
     log: Arc<AttemptLog>,
+    threads: watch::Sender<()>,
     exits: mpsc::Sender<HandlerExit>,
 ) {
-    let outcome = CURRENT.scope(log.clone(), drive_handler(&mut work, lease)).await;
+    let outcome = CURRENT.scope(log.clone(), drive_handler(&mut work, lease, &threads)).await;
     // Drop the handler before its slot is freed. Its destructors may panic too, which no longer matters.
     let _ = catch_unwind(AssertUnwindSafe(|| drop(work)));
+    threads.closed().await;
     log.end().await;
     let _ = exits.send((held, outcome)).await;
 }
 
-async fn drive_handler(work: &mut HandlerFuture, mut lease: watch::Receiver<Lease>) -> Option<Outcome> {
+async fn drive_handler(
+    work: &mut HandlerFuture,
+    mut lease: watch::Receiver<Lease>,
+    threads: &watch::Sender<()>,
+) -> Option<Outcome> {
     let current_lease = lease.clone();
     // Catch panics here instead of at the join: in the simulator, a panicking task aborts all other tasks.
     let mut outcome = std::future::poll_fn(|cx| {
         // After the process was suspended, the handler may wake before the lease timer fires.
-        if current_lease.borrow().drop_at() <= Instant::now() {
+        if current_lease.borrow().drop_at() <= Instant::now() && threads.is_closed() {
             return Poll::Pending;
         }
         let polled = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx)));
@@ -51,9 +58,13 @@ async fn drive_handler(work: &mut HandlerFuture, mut lease: watch::Receiver<Leas
     });
     loop {
         let drop_at = lease.borrow_and_update().drop_at();
+        let dropping = async {
+            tokio::time::sleep_until(drop_at).await;
+            threads.closed().await;
+        };
         tokio::select! {
             biased;
-            () = tokio::time::sleep_until(drop_at) => return None,
+            () = dropping => return None,
             outcome = &mut outcome => return Some(outcome),
             renewed = lease.changed() => if renewed.is_err() {
                 return None;
@@ -85,7 +96,8 @@ mod tests {
             Poll::Pending
         }));
         // Use a separate task, which the runtime polls again before it checks timers.
-        let ended = tokio::spawn(async move { drive_handler(&mut work, lease).await }).await.unwrap();
+        let ended =
+            tokio::spawn(async move { drive_handler(&mut work, lease, &watch::Sender::new(())).await }).await.unwrap();
         assert!(ended.is_none() && !resumed.load(Ordering::SeqCst));
     }
 }

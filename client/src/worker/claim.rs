@@ -7,7 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::api::{BeatRequest, BeatRun, ClaimRequest, ClaimedRun, Held, Holding, RefusedQueue};
+use campanile_model::api::{
+    BeatRequest, BeatRun, ClaimRequest, ClaimResponse, ClaimedAttempt, Held, Holding, RefusedQueue,
+};
 use campanile_model::{Millis, WorkerOrder};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -24,7 +26,7 @@ pub(super) const HEARTBEAT_RETRY_DELAY: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub(super) struct ConfirmedClaim {
     /// Runs whose leases the heartbeat confirmed, with their timeouts if the worker enforces those.
-    pub runs: Vec<(ClaimedRun, Lease, Option<Millis>)>,
+    pub runs: Vec<(ClaimedAttempt, Lease, Option<Millis>)>,
     /// Runs claimed earlier that have since been cancelled.
     pub cancelled: Vec<Held>,
     pub order: WorkerOrder,
@@ -45,7 +47,7 @@ pub(super) async fn claim_and_confirm(
         biased;
         // If the abandoned claim gets runs, the cluster takes them back when they are not confirmed.
         () = drain_requested(drain) => return Ok(ConfirmedClaim::default()),
-        claimed = client.claim_and_report(&request) => claimed?,
+        claimed = client.send_claim(&request) => claimed?.json::<ClaimResponse<ClaimedAttempt>>()?,
     };
     let confirmed = ConfirmedClaim {
         runs: Vec::new(),
@@ -57,7 +59,7 @@ pub(super) async fn claim_and_confirm(
     let Some(give_up_at) = (!claimed.runs.is_empty()).then(|| Instant::now() + request.lease.to_std()) else {
         return Ok(confirmed);
     };
-    let item = |run: &ClaimedRun| BeatRun { run: run.run, token: run.token, progress: None, checkpoint: None };
+    let item = |run: &ClaimedAttempt| BeatRun { run: run.run, token: run.token, progress: None, checkpoint: None };
     let heartbeat = BeatRequest { worker: request.worker, runs: claimed.runs.iter().map(item).collect() };
     loop {
         let sent_at = Instant::now();

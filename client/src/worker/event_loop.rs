@@ -4,19 +4,20 @@
 //! The loop must never block on a single call: leases are renewed while a claim waits for runs and while a completion
 //! gets no response. Handlers run in their own tasks ([`super::attempt`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use campanile_model::api::{
-    BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimedRun, CompleteRun, Completed, Held, Holding, RefusedQueue,
+    BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimedAttempt, CompleteRun, Completed, Held, Holding, RefusedQueue,
     RetryAsked, RunReport, WorkResult,
 };
-use campanile_model::{Code, Json, Millis, WorkerOrder, limits, text};
+use campanile_model::{Code, Json, Millis, RunId, Token, WorkerOrder, limits, text};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
+use tracing::Instrument;
 
 use super::Worker;
 use super::attempt::{HandlerExit, Outcome, run_handler};
@@ -24,6 +25,7 @@ use super::claim::{ConfirmedClaim, HEARTBEAT_RETRY_DELAY, claim_and_confirm};
 use super::job::{Job, JobError, PendingUpdate};
 use super::lease::Lease;
 use super::log::{AttemptLog, Outbox};
+use super::report::{decline_completion, outcome_completion, release_completion};
 use crate::error::{Error, ErrorKind, Result};
 
 /// How long a claim long-polls for runs.
@@ -34,6 +36,8 @@ const SHORT_CLAIM_WAIT: Millis = Millis::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a worker uses only the fields of release 0.3 after it has met such a node.
 const OLD_NODE_RECHECK: Duration = Duration::from_secs(300);
+/// A handler is hung if it still runs this long after its lease has ended.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// The maximum number of completions in one call.
 const MAX_COMPLETION_BATCH: usize = 250;
 /// The maximum bytes of checkpoints or outputs in one call. The other half of the body limit is for the remaining
@@ -53,6 +57,8 @@ pub(super) struct EventLoop {
     /// The queues that the cluster rejected in the last claim.
     refused_queues: Vec<RefusedQueue>,
     attempts: BTreeMap<Held, Attempt>,
+    /// The runs of hung handlers, which have no slot any more.
+    hung: BTreeSet<RunId>,
     /// Carries handler exits. Its capacity is the worker's, so a send never waits.
     exits: (mpsc::Sender<HandlerExit>, mpsc::Receiver<HandlerExit>),
     /// Notified when a handler saves a checkpoint.
@@ -116,6 +122,11 @@ impl Attempt {
         if self.update.has_checkpoint() { now } else { self.lease.borrow().heartbeat_at() }
     }
 
+    /// Returns when a handler that has lost its run counts as hung.
+    fn hung_at(&self) -> Option<Instant> {
+        (self.ownership == Ownership::Lost).then(|| self.lease.borrow().drop_at() + HUNG_AFTER)
+    }
+
     fn stop(&mut self, ownership: Ownership) {
         self.ownership = ownership;
         self.lease.send_modify(|lease| lease.cancel(Instant::now()));
@@ -142,6 +153,7 @@ impl EventLoop {
             claim_id: ClaimIds { process: RandomState::new().hash_one(()), number: 0 },
             refused_queues: Vec::new(),
             attempts: BTreeMap::new(),
+            hung: BTreeSet::new(),
             exits,
             checkpoint_saved: Arc::default(),
             claim_call: None,
@@ -164,6 +176,7 @@ impl EventLoop {
                 self.release_running();
             }
             let times_out_at = self.stop_timed_out(now);
+            let hung_at = self.give_up_hung(now);
             self.update_room(now);
             self.start_claim(now, drain_until.is_some());
             self.start_heartbeat(now);
@@ -177,6 +190,7 @@ impl EventLoop {
                 Some(self.complete_at),
                 drain_until,
                 times_out_at,
+                hung_at,
                 self.admission_at,
             ];
             // Deadlines in the past were handled above.
@@ -212,6 +226,33 @@ impl EventLoop {
         next.min()
     }
 
+    /// Frees the slots of hung handlers. Returns when the next one will be hung.
+    fn give_up_hung(&mut self, now: Instant) -> Option<Instant> {
+        let mut next = None;
+        self.attempts.retain(|held, attempt| {
+            let Some(at) = attempt.hung_at() else { return true };
+            if at <= now {
+                self.hung.insert(held.run);
+                let message = format!("the handler of run {} has not stopped after its attempt ended", held.run);
+                (self.worker.on_error)(&Error::new(ErrorKind::Refused, message));
+            } else if next.is_none_or(|next| at < next) {
+                next = Some(at);
+            }
+            at > now
+        });
+        next
+    }
+
+    /// Returns whether an earlier attempt of this run blocks a thread.
+    fn is_still_running(&self, held: Held) -> bool {
+        let blocks = |attempt: &Attempt| {
+            attempt.completion.is_none()
+                && (!attempt.update.threads.is_closed() || attempt.lease.borrow().drop_at() <= Instant::now())
+        };
+        let mut earlier = self.attempts.range(Held { token: Token::default(), ..held }..held);
+        self.hung.contains(&held.run) || earlier.any(|(_, attempt)| blocks(attempt))
+    }
+
     fn update_room(&mut self, now: Instant) {
         if let Some((room, interval)) = &self.worker.admission
             && self.admission_at.is_some_and(|at| at <= now)
@@ -236,6 +277,7 @@ impl EventLoop {
             grace: self.worker.claim.grace.filter(|_| is_current),
             busy: self.room.clone().err().map(|reason| text::shorten(reason, limits::LABEL_BYTES)),
             max: free,
+            queues: self.worker.queues_in_turn(self.claim_id.number),
             wait: if self.worker.admission.is_some() { SHORT_CLAIM_WAIT } else { CLAIM_WAIT },
             ..self.worker.claim.clone()
         };
@@ -290,7 +332,7 @@ impl EventLoop {
 
     fn start_attempt(
         &mut self,
-        run: ClaimedRun,
+        run: ClaimedAttempt,
         cluster_tag: Option<Arc<str>>,
         mut lease: Lease,
         times_out: Option<(Instant, Millis)>,
@@ -310,13 +352,17 @@ impl EventLoop {
         };
         if self.worker.drain.borrow().is_some() {
             attempt.completion = Some(decline_completion(held));
+        } else if self.is_still_running(held) {
+            attempt.completion = Some(outcome_completion(held, Err(JobError::release(RETRY_DELAY))));
         } else if let Some(handler) = self.worker.handler(&run) {
+            let span = tracing::info_span!("attempt", task = run.task, run = %run.run, attempt = run.attempt);
+            let threads = update.threads.clone();
             let job = Job::new(run, cluster_tag, lease_receiver.clone(), update, log.clone());
             // Call the handler inside its task, because it may also panic before its first `await`.
-            let work = Box::pin(async move { handler(job).await });
-            tokio::spawn(run_handler(held, work, lease_receiver, log, self.exits.0.clone()));
+            let work = Box::pin(async move { handler(job).await }.instrument(span));
+            (self.worker.spawn)(Box::pin(run_handler(held, work, lease_receiver, log, threads, self.exits.0.clone())));
         } else {
-            let (worker, ClaimedRun { task, queue, .. }) = (&self.worker.claim.worker, run);
+            let (worker, ClaimedAttempt { task, queue, .. }) = (&self.worker.claim.worker, run);
             let error =
                 format!("worker {worker:?} has no handler for task {task:?} of queue {queue:?}; leaving it to others");
             (self.worker.on_error)(&Error::new(ErrorKind::Refused, error));
@@ -328,12 +374,17 @@ impl EventLoop {
     }
 
     fn on_handler_exit(&mut self, held: Held, outcome: Option<Outcome>) {
+        self.hung.remove(&held.run);
         let Some(attempt) = self.attempts.get_mut(&held) else { return };
+        if let Some(Err(JobError { retry: RetryAsked::Unreadable, message, .. })) = &outcome {
+            (self.worker.on_error)(&Error::new(ErrorKind::Refused, format!("run {}: {message}", held.run)));
+        }
         attempt.completion = match (attempt.ownership, outcome) {
             (Ownership::Leased, Some(outcome)) => Some(outcome_completion(held, outcome)),
-            (Ownership::Releasing | Ownership::TimedOut(_), Some(Ok(output))) => {
-                Some(outcome_completion(held, Ok(output)))
-            }
+            (
+                Ownership::Releasing | Ownership::TimedOut(_),
+                Some(outcome @ (Ok(_) | Err(JobError { retry: RetryAsked::Never, .. }))),
+            ) => Some(outcome_completion(held, outcome)),
             (Ownership::TimedOut(timeout), _) => {
                 let error = JobError::new(format!("the attempt took longer than {timeout}"));
                 Some(outcome_completion(held, Err(JobError { retry: RetryAsked::TimedOut, ..error })))
@@ -486,15 +537,15 @@ impl EventLoop {
             }
         };
         self.completion_batch = MAX_COMPLETION_BATCH;
-        for (RunReport { run, token, result, unhandled, output_tail, .. }, item_result) in
+        for (RunReport { run, token, result, unhandled, unreadable, output_tail, .. }, item_result) in
             runs.into_iter().zip(completed.runs)
         {
-            // The node is of release 0.3.
+            // The node is of release 0.4 or, for the other fields, 0.3.
             let is_too_new = item_result.code.as_deref() == Some(Code::UnknownField.as_str());
-            if output_tail.is_some() && is_too_new {
+            if (unreadable || output_tail.is_some()) && is_too_new {
                 let completion =
                     self.attempts.get_mut(&Held { run, token }).and_then(|attempt| attempt.completion.as_mut());
-                completion.into_iter().for_each(|completion| completion.output_tail = None);
+                completion.into_iter().for_each(|it| (it.unreadable, it.output_tail) = (false, None));
                 continue;
             }
             if unhandled && is_too_new {
@@ -553,30 +604,6 @@ impl EventLoop {
         let running = |attempt: &&mut Attempt| attempt.ownership == Ownership::Leased && attempt.completion.is_none();
         self.attempts.values_mut().filter(running).for_each(|attempt| attempt.stop(Ownership::Releasing));
     }
-}
-
-fn release_completion(Held { run, token }: Held) -> CompleteRun {
-    CompleteRun { run, token, result: WorkResult::Release, output: None, error: None, retry: None }
-}
-
-fn decline_completion(held: Held) -> RunReport {
-    CompleteRun { result: WorkResult::Decline, ..release_completion(held) }.into()
-}
-
-fn outcome_completion(held: Held, outcome: Outcome) -> RunReport {
-    RunReport::from(match outcome {
-        Ok(output) => CompleteRun { result: WorkResult::Succeed, output, ..release_completion(held) },
-        Err(JobError { retry, is_release: true, .. }) => CompleteRun { retry: Some(retry), ..release_completion(held) },
-        Err(JobError { mut message, retry, .. }) => {
-            message = text::shorten(message, limits::ERROR_BYTES);
-            CompleteRun {
-                result: WorkResult::Fail,
-                error: Some(message),
-                retry: Some(retry),
-                ..release_completion(held)
-            }
-        }
-    })
 }
 
 /// Waits for the call in flight and clears it. Never resolves if there is none.

@@ -5,11 +5,14 @@
 
 use std::any::Any;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use campanile_model::api::{BeatRun, ClaimedRun, Held, RetryAsked, StepContext};
-use campanile_model::{Json, Millis, OccurrenceId, Part, Ratio, RunId, Timestamp, Token, json, limits, with_causes};
+use campanile_model::api::{BeatRun, ClaimedAttempt, ClaimedRun, Held, RetryAsked, StepContext};
+use campanile_model::{
+    Json, Labels, Millis, OccurrenceId, Part, Ratio, RunId, Timestamp, Token, json, limits, with_causes,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
@@ -29,24 +32,37 @@ const ENVELOPE_LEVELS: usize = 3;
 #[derive(Clone, Debug)]
 pub struct Job {
     run: Arc<ClaimedRun>,
+    details: Arc<Details>,
     cluster_tag: Option<Arc<str>>,
     lease: watch::Receiver<Lease>,
     update: Arc<PendingUpdate>,
     log: Arc<AttemptLog>,
 }
 
+#[derive(Debug)]
+struct Details {
+    labels: Labels,
+    is_last_attempt: bool,
+    has_seen_stop: AtomicBool,
+}
+
 impl Job {
     pub(super) fn new(
-        run: ClaimedRun,
+        mut run: ClaimedAttempt,
         cluster_tag: Option<Arc<str>>,
         lease: watch::Receiver<Lease>,
         update: Arc<PendingUpdate>,
         log: Arc<AttemptLog>,
     ) -> Self {
-        Self { run: Arc::new(run), cluster_tag, lease, update, log }
+        let details = Details {
+            labels: std::mem::take(&mut run.labels),
+            is_last_attempt: run.last_attempt,
+            has_seen_stop: AtomicBool::new(false),
+        };
+        Self { run: Arc::new(run.into()), details: Arc::new(details), cluster_tag, lease, update, log }
     }
 
-    /// Returns all that the cluster has sent about the run.
+    /// Returns what the cluster has sent about the run.
     pub fn claimed(&self) -> &ClaimedRun {
         &self.run
     }
@@ -75,6 +91,16 @@ impl Job {
     /// Returns the attempt's number, starting at 1.
     pub fn attempt(&self) -> u32 {
         self.run.attempt
+    }
+
+    /// Returns whether the task allows no further attempt if this one fails. Nodes of release 0.4 never say so.
+    pub fn is_last_attempt(&self) -> bool {
+        self.details.is_last_attempt
+    }
+
+    /// Returns the run's own labels.
+    pub fn labels(&self) -> &Labels {
+        &self.details.labels
     }
 
     /// Returns the time at which the run was due.
@@ -170,13 +196,46 @@ impl Job {
         let mut lease = self.lease.clone();
         // An error means that the worker is gone, which is also a reason to stop.
         let _ = lease.wait_for(Lease::is_cancelled).await;
+        self.details.has_seen_stop.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the handler should stop, including because its lease has expired. Poll this from work that
     /// cannot be dropped, such as a thread.
     pub fn is_cancelled(&self) -> bool {
         let lease = *self.lease.borrow();
-        lease.is_cancelled() || lease.expires_at() <= Instant::now() || self.lease.has_changed().is_err()
+        let is_cancelled =
+            lease.is_cancelled() || lease.expires_at() <= Instant::now() || self.lease.has_changed().is_err();
+        self.details.has_seen_stop.fetch_or(is_cancelled, Ordering::Relaxed);
+        is_cancelled
+    }
+
+    #[cfg(not(madsim))]
+    pub(crate) fn has_seen_stop(&self) -> bool {
+        self.details.has_seen_stop.load(Ordering::Relaxed)
+    }
+
+    /// Calls a function that blocks, on a thread for such work. Fails if it panics.
+    ///
+    /// A thread cannot be dropped, so the function should check [`is_cancelled`](Self::is_cancelled). Until it returns,
+    /// the handler is not dropped either, and this worker starts no other attempt of the run.
+    #[cfg(not(madsim))]
+    pub async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> std::result::Result<T, JobError> {
+        if self.deadline() <= Instant::now() {
+            return Err(JobError::new("the handler was told to stop"));
+        }
+        let (sender, result) = tokio::sync::oneshot::channel();
+        let thread = self.update.threads.subscribe();
+        let span = tracing::Span::current();
+        let log = self.log.clone();
+        tokio::task::spawn_blocking(move || {
+            let work = std::panic::AssertUnwindSafe(|| span.in_scope(|| super::log::CURRENT.sync_scope(log, work)));
+            // The thread counts as running until the handler has its result.
+            drop(sender.send((std::panic::catch_unwind(work), thread)));
+        });
+        result.await?.0.map_err(|panic| JobError::panicked(panic.as_ref()))
     }
 }
 
@@ -186,6 +245,8 @@ pub(super) struct PendingUpdate {
     state: Mutex<UpdateState>,
     /// Wakes the worker when there is a checkpoint to send. Several notifications collapse into one.
     checkpoint_saved: Arc<Notify>,
+    /// Has a receiver for each blocking call of the handler.
+    pub threads: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -196,7 +257,7 @@ struct UpdateState {
 
 impl PendingUpdate {
     pub fn new(checkpoint_saved: Arc<Notify>) -> Self {
-        Self { state: Mutex::default(), checkpoint_saved }
+        Self { state: Mutex::default(), checkpoint_saved, threads: watch::Sender::new(()) }
     }
 
     fn lock(&self) -> MutexGuard<'_, UpdateState> {
@@ -260,6 +321,21 @@ impl JobError {
         Self { is_release: true, ..Self::new("released").after(delay) }
     }
 
+    /// Says that the handler cannot read the payload, and has done nothing. The run is left to the queue's other workers,
+    /// and fails without a retry once all have refused it.
+    pub fn unreadable(message: impl Into<String>) -> Self {
+        Self { retry: RetryAsked::Unreadable, ..Self::new(message) }
+    }
+
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Returns whether the run goes back to its queue instead of failing.
+    pub fn is_release(&self) -> bool {
+        self.is_release
+    }
+
     /// Makes the failure permanent: the run is not retried.
     pub fn never(self) -> Self {
         Self { retry: RetryAsked::Never, is_release: false, ..self }
@@ -303,7 +379,7 @@ fn to_json(value: &impl Serialize) -> Result<Json> {
 
 /// Converts a handler's return value to the run's output. `()` and other values that serialize to `null` mean no
 /// output.
-pub(super) fn to_output(value: &impl Serialize) -> std::result::Result<Option<Json>, JobError> {
+pub(crate) fn to_output(value: &impl Serialize) -> std::result::Result<Option<Json>, JobError> {
     // Do not retry: the work is done, and another attempt would repeat it.
     let json = to_json(value).map_err(|error| JobError::new(format!("invalid output: {}", error.message())).never())?;
     Ok(Some(json).filter(|json| json.as_str() != "null"))

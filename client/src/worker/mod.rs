@@ -10,20 +10,28 @@ mod event_loop;
 mod job;
 mod lease;
 mod log;
+mod report;
+#[cfg(not(madsim))]
+mod running;
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::api::{ClaimRequest, ClaimedRun};
+use campanile_model::api::{ClaimRequest, ClaimedAttempt};
 use campanile_model::limits;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+#[cfg(not(madsim))]
+pub(crate) use job::to_output;
 pub use job::{Job, JobError};
 pub use log::JobLog;
+#[cfg(not(madsim))]
+pub use running::RunningWorker;
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -31,9 +39,11 @@ use crate::error::{Error, ErrorKind, Result};
 /// How long the lease outlasts the grace period of a run that has timed out, so that the worker can report that.
 const REPORT_MARGIN: Duration = Duration::from_secs(2);
 const MIN_ADMISSION_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_WEIGHT: u32 = 100;
 
 type Handler = Arc<dyn Fn(Job) -> attempt::HandlerFuture + Send + Sync>;
 type Admission = Box<dyn Fn(u32) -> std::result::Result<u32, String> + Send + Sync>;
+type Spawn = Box<dyn Fn(Pin<Box<dyn Future<Output = ()> + Send>>) + Send + Sync>;
 type OnError = Arc<dyn Fn(&Error) + Send + Sync>;
 
 /// Claims runs from queues and passes them to handlers, up to its capacity at a time.
@@ -60,13 +70,17 @@ type OnError = Arc<dyn Fn(&Error) + Send + Sync>;
 /// the handler is dropped at its current `await`; see [`Job::cancelled`]. Tasks that it has spawned keep running unless
 /// it stops them.
 ///
-/// Put blocking or CPU-heavy work in `spawn_blocking`, so that it does not delay heartbeats.
+/// Put blocking or CPU-heavy work in [`Job::blocking`], so that it does not delay heartbeats.
 pub struct Worker {
     client: Client,
     /// The template for all of this worker's claims.
     claim: ClaimRequest,
     by_task: BTreeMap<String, Handler>,
     by_queue: BTreeMap<String, Handler>,
+    /// Empty unless the queues take turns.
+    weights: BTreeMap<String, u32>,
+    /// Starts the task of a handler.
+    spawn: Spawn,
     on_error: OnError,
     grace: Option<Duration>,
     /// The function that limits claims, and how often it is called.
@@ -83,7 +97,18 @@ impl Worker {
         let on_error = Arc::new(|error: &Error| tracing::warn!(%error, "worker error; continuing"));
         let drain = watch::Sender::new(None);
         WorkerBuilder {
-            worker: Worker { client, claim, by_task, by_queue, on_error, grace: None, admission: None, drain },
+            worker: Worker {
+                client,
+                claim,
+                by_task,
+                by_queue,
+                weights: BTreeMap::new(),
+                spawn: Box::new(|handler| drop(tokio::spawn(handler))),
+                on_error,
+                grace: None,
+                admission: None,
+                drain,
+            },
         }
     }
 
@@ -115,7 +140,19 @@ impl Worker {
         (self.by_queue.len() < self.claim.queues.len()).then(|| format!("{:016x}", hash.finish()))
     }
 
-    fn handler(&self, run: &ClaimedRun) -> Option<Handler> {
+    /// Returns the queues in the order of the claim with this number.
+    fn queues_in_turn(&self, number: u64) -> Vec<String> {
+        let mut queues = self.claim.queues.clone();
+        if !self.weights.is_empty() {
+            let weights = queues.iter().map(|queue| self.weights.get(queue).map_or(1, |weight| *weight as usize));
+            let mut turns = weights.clone().enumerate().flat_map(|(index, weight)| std::iter::repeat_n(index, weight));
+            let first = turns.nth(number as usize % weights.sum::<usize>()).unwrap_or(0);
+            queues.rotate_left(first);
+        }
+        queues
+    }
+
+    fn handler(&self, run: &ClaimedAttempt) -> Option<Handler> {
         self.by_task.get(&run.task).or_else(|| self.by_queue.get(&run.queue)).cloned()
     }
 }
@@ -182,6 +219,14 @@ impl WorkerBuilder {
             }
         }
         self
+    }
+
+    /// Claims from this queue, and makes all queues take turns: each is first in a share of the claims that follows its
+    /// weight, from 1 to 100. The other queues have the weight 1.
+    pub fn weight(mut self, queue: impl Into<String>, weight: u32) -> Self {
+        let queue = queue.into();
+        self.worker.weights.insert(queue.clone(), weight);
+        self.queues([queue])
     }
 
     /// Sets how many runs the worker processes at a time. It never claims more than it has free slots for. Default: 1.
@@ -261,6 +306,8 @@ impl WorkerBuilder {
             format!("a worker needs 1 to {} queues, got {}", limits::CLAIM_QUEUES, queues.len())
         } else if !(1..=limits::CLAIM_RUNS).contains(&capacity) {
             format!("a worker's capacity must be from 1 to {}, got {capacity}", limits::CLAIM_RUNS)
+        } else if let Some(weight) = self.worker.weights.values().find(|weight| !(1..=MAX_WEIGHT).contains(*weight)) {
+            format!("a queue's weight must be from 1 to {MAX_WEIGHT}, got {weight}")
         } else if !leases.contains(&lease) {
             format!("a worker's lease must be from {} to {}, got {lease}", leases.start(), leases.end())
         } else {

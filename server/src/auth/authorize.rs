@@ -112,6 +112,7 @@ fn concerns_backups(view: &View, command: &Command) -> StoreResult<bool> {
         Command::CancelRun { namespace, run }
         | Command::StopRun { namespace, run, .. }
         | Command::RescheduleRun { namespace, run, .. }
+        | Command::MoveRun { namespace, run }
         | Command::PrioritizeRun { namespace, run, .. }
         | Command::RetryNow { namespace, run } => is_run(namespace, *run),
         Command::OrderWorker { worker, order, .. } if !view.level().has(Rule::OrdersSpareBackups) => {
@@ -192,6 +193,7 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
         | Command::StopRun { .. }
         | Command::PrioritizeRun { .. }
         | Command::RescheduleRun { .. }
+        | Command::MoveRun { .. }
         | Command::By(_)
         | Command::RevokeToken { .. }
         | Command::PutSecret { .. }

@@ -12,7 +12,8 @@ use std::time::Instant;
 
 use campanile_model::api::RetryAsked;
 use campanile_model::{
-    BackupTarget, Completion, ExecTarget, HandlerTarget, Json, PublishTarget, RunId, limits, unanswered,
+    BackupTarget, Completion, Delivery, ExecTarget, HandlerTarget, Json, Millis, PublishTarget, RunId, limits,
+    unanswered,
 };
 use campanile_runner::{self as runner, End, Program, Rules, Stream};
 use campanile_seam::{Clock, Threads, panic_message, sometimes};
@@ -27,6 +28,9 @@ use crate::executor::output::capture::Captured;
 use crate::executor::output::{HandlerLog, Logs};
 use crate::service::claims::described_run;
 use crate::service::{LocalRun, Service};
+use tracing::Instrument;
+
+const MAX_RELEASE_DELAY: Millis = Millis::from_days(7);
 
 /// Which programs a node runs, and how.
 #[derive(Clone, Debug)]
@@ -288,10 +292,18 @@ impl Backends {
             event: run.event().cloned(),
             cancel_rx,
             log: None,
+            released: Arc::default(),
         };
+        let released = context.released.clone();
+        let release = || {
+            let delay = released.get().filter(|_| claimed.spec.delivery != Delivery::AtMostOnce)?;
+            // A delay tells the log that the run has started.
+            Some(Completion::Postponed(Millis::from(*delay).clamp(Millis(1), MAX_RELEASE_DELAY)))
+        };
+        let span = tracing::info_span!("attempt", task = claimed.task, run = %run.id, attempt = run.attempt);
         let (own_name, payload) = (name.to_owned(), claimed.payload.clone());
         // Call the handler inside the future: its synchronous part can panic or block too.
-        let work = AssertUnwindSafe(async move { handler(context, payload).await }).catch_unwind();
+        let work = AssertUnwindSafe(async move { handler(context, payload).await }).catch_unwind().instrument(span);
         let (result_tx, mut result_rx) = oneshot::channel();
         let (abort_tx, abort_rx) = oneshot::channel::<()>();
         let expiry = lease_expired(deadline.clone(), self.clock.clone());
@@ -331,9 +343,11 @@ impl Backends {
                 biased;
                 result = &mut result_rx => return Some(match (result, stop_result) {
                     (Ok(Ok(output)), _) => succeeded(output),
+                    (Ok(Err(HandlerError::Refused(error))), _) => failed(error, RetryAsked::Never),
+                    (_, Some(timed_out @ Completion::Failed { retry: RetryAsked::TimedOut, .. })) => timed_out,
+                    (Ok(Err(_)), _) if let Some(release) = release() => release,
                     (_, Some(stop_result)) => stop_result,
                     (Ok(Err(HandlerError::Failed(error))), _) => failed(error, RetryAsked::Auto),
-                    (Ok(Err(HandlerError::Refused(error))), _) => failed(error, RetryAsked::Never),
                     (Err(_), None) => return None,
                 }),
                 // Another node has the run, or soon will.
@@ -393,7 +407,7 @@ fn program(service: &Service, claimed: &LocalRun, exec: &ExecTarget) -> Program 
 
 fn variables(service: &Service, LocalRun { run, task, lease_duration, .. }: &LocalRun) -> BTreeMap<String, String> {
     let cluster_tag = service.replica.cluster_id().map(|id| id.tag());
-    runner::variables(&described_run(run, task, *lease_duration), cluster_tag.as_deref())
+    runner::variables(&described_run(run, task, *lease_duration).into(), cluster_tag.as_deref())
 }
 
 #[cfg(all(test, not(madsim)))]

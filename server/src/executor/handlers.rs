@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
-use campanile_model::{Json, OccurrenceId, Origin, Part, RunId, TaskId, Timestamp, Token, with_causes};
+use campanile_model::{Json, OccurrenceId, Origin, Part, RunId, TaskId, Timestamp, Token, unanswered, with_causes};
 use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -35,6 +36,8 @@ pub struct HandlerContext {
     pub event: Option<campanile_model::CloudEvent>,
     pub(super) cancel_rx: watch::Receiver<bool>,
     pub(super) log: Option<Arc<HandlerLog>>,
+    /// The delay with which the handler has released its run.
+    pub(super) released: Arc<OnceLock<Duration>>,
 }
 
 impl HandlerContext {
@@ -57,6 +60,7 @@ impl HandlerContext {
                 event: None,
                 cancel_rx,
                 log: None,
+                released: Arc::default(),
             },
             cancel_tx,
         )
@@ -72,6 +76,15 @@ impl HandlerContext {
     /// Adds a line to the attempt's log, which `campanile run logs` and the console show.
     pub fn log(&self, line: impl std::fmt::Display) {
         self.log.iter().for_each(|log| log.add(format!("{line}\n").as_bytes()));
+    }
+
+    /// Returns the error with which a handler gives its run back, for example when the node shuts down. The run can start
+    /// again after the delay, at most a week, and no attempt is counted. An at-most-once run fails instead, and an
+    /// attempt that has timed out still counts.
+    #[must_use = "the handler must return it"]
+    pub fn release(&self, delay: Duration) -> HandlerError {
+        self.released.get_or_init(|| delay);
+        HandlerError::Failed("the handler released a run that may start only once".to_owned())
     }
 
     pub fn is_cancelled(&self) -> bool {
@@ -128,7 +141,10 @@ impl Handlers {
             let future: BoxFuture<'static, _> = Box::pin(async move {
                 let started = started
                     .map_err(|error| HandlerError::Refused(format!("cannot deserialize the payload: {error}")))?;
-                let output = Json::of(&started.await?)?;
+                // The work is done, and another attempt would repeat it.
+                let output = Json::of(&started.await?).map_err(|error| {
+                    HandlerError::Refused(format!("{} no JSON form: {error}", unanswered::LARGE_OUTPUT))
+                })?;
                 Ok(Some(output).filter(|output| output.as_str() != "null"))
             });
             future

@@ -24,8 +24,8 @@ use std::time::{Duration, Instant};
 
 use campanile_model::api::{BeatRequest, BeatRun, Holding, RetryAsked};
 use campanile_model::{
-    Claim, CompleteItem, Completion, EXEC_QUEUE, Labels, Millis, NodeId, PLUGIN_QUEUE, Rule, RunId, Target, Token,
-    labels_match, limits, private_queue,
+    Claim, CompleteItem, Completion, EXEC_QUEUE, HANDLER_QUEUE, Labels, Millis, NodeId, PLUGIN_QUEUE, Rule, RunId,
+    Target, Token, labels_match, limits, private_queue,
 };
 use campanile_raft::{EffectEvent, EffectStream};
 use campanile_runner as runner;
@@ -53,8 +53,8 @@ use unrunnable::Unrunnable;
 pub const EFFECT_BUFFER: usize = 4096;
 /// Length of a lease after each heartbeat. This is also how long other nodes wait to take over the runs of a dead node.
 const LEASE: Millis = Millis::from_secs(10);
-/// Maximum handlers that run concurrently.
-const MAX_CONCURRENT_HANDLERS: usize = 1024;
+/// Maximum messages and backups in progress.
+const OTHER_SLOTS: usize = 1024;
 /// Maximum runs in one claim.
 const MAX_CLAIM_BATCH: usize = 256;
 
@@ -76,6 +76,7 @@ enum SlotKind {
     Handler,
     Command,
     Plugin,
+    Other,
 }
 
 impl SlotKind {
@@ -83,7 +84,8 @@ impl SlotKind {
         match queue {
             EXEC_QUEUE => Self::Command,
             PLUGIN_QUEUE => Self::Plugin,
-            _ => Self::Handler,
+            _ if queue.starts_with(HANDLER_QUEUE) => Self::Handler,
+            _ => Self::Other,
         }
     }
 }
@@ -92,6 +94,7 @@ impl SlotKind {
 struct ActiveRun {
     namespace: String,
     token: Token,
+    queue: String,
     slot: SlotKind,
     next_heartbeat: Instant,
     deadline: watch::Sender<AttemptDeadline>,
@@ -355,7 +358,8 @@ impl Executor {
         let mut next = self.next_load_check.map_or(self.next_registration, |at| at.min(self.next_registration));
         let max_commands = *self.command_slots.as_ref().unwrap_or(&0);
         // Slots in use, by kind. Claims in flight count at their maximum.
-        let (mut in_use, slots) = ([0_usize; 3], [MAX_CONCURRENT_HANDLERS, max_commands, limits::PLUGIN_CALLS]);
+        let mut in_use = [0_usize; 4];
+        let slots = [self.settings.borrow().handler_slots, max_commands, limits::PLUGIN_CALLS, OTHER_SLOTS];
         self.running.values().for_each(|running| in_use[running.slot as usize] += 1);
         self.claiming.iter().for_each(|((_, queue), max_runs)| in_use[SlotKind::of(queue) as usize] += max_runs);
         // Namespaces share the slots: the queue that has waited longest goes first.
@@ -363,7 +367,7 @@ impl Executor {
         candidates.sort_by_key(|(_, at)| *at);
         for (queue, at) in candidates {
             let kind = SlotKind::of(&queue.1) as usize;
-            let free = slots[kind].saturating_sub(in_use[kind]);
+            let free = slots[kind].saturating_sub(in_use[kind]).min(self.free_slots_of(&queue.1));
             if at > now || free == 0 || self.claiming.contains_key(&queue) {
                 if at > now && free > 0 {
                     next = next.min(at);
@@ -562,13 +566,14 @@ impl Executor {
         let expires_in = claimed.lease_duration.to_std();
         let until = if planted!(CommandsOutlive) { sent_at + expires_in * 60 } else { sent_at + expires_in };
         let (deadline, deadline_rx) = watch::channel(AttemptDeadline::new(until));
-        let slot = SlotKind::of(&claimed.spec.target.queue().unwrap_or_default());
+        let queue = claimed.spec.target.queue().unwrap_or_default();
+        let slot = SlotKind::of(&queue);
         let (namespace, secret_namespace) = (namespace.to_owned(), namespace.to_owned());
         // The claim was sent before the shutdown, and its response came late.
         let completion = self.shutting_down.then_some(Completion::Released);
         self.running.insert(
             run,
-            ActiveRun { namespace, token, slot, next_heartbeat: sent_at + expires_in / 3, deadline, completion },
+            ActiveRun { namespace, token, queue, slot, next_heartbeat: sent_at + expires_in / 3, deadline, completion },
         );
         if self.shutting_down {
             return;

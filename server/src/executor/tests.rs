@@ -57,8 +57,15 @@ async fn pending_heartbeat_does_not_block_other_namespaces() {
     for (run, namespace) in [(1, "a"), (2, "b")] {
         let (namespace, token, deadline) =
             (namespace.to_owned(), Token(run), watch::channel(AttemptDeadline::new(next_heartbeat)).0);
-        let running =
-            ActiveRun { namespace, token, slot: SlotKind::Command, next_heartbeat, deadline, completion: None };
+        let running = ActiveRun {
+            namespace,
+            token,
+            queue: String::new(),
+            slot: SlotKind::Command,
+            next_heartbeat,
+            deadline,
+            completion: None,
+        };
         executor.running.insert(RunId(run), running);
     }
     executor.start_due_calls();
@@ -73,7 +80,8 @@ fn heartbeat_response_renews_or_stops_the_attempt() {
     let respond = |holding: Holding, expires_in: Option<u64>| {
         let (deadline, deadline_rx) = watch::channel(AttemptDeadline::new(sent_at + secs(6)));
         let (namespace, token, slot, completion) = (String::new(), Token(1), SlotKind::Command, None);
-        let mut running = ActiveRun { namespace, token, slot, next_heartbeat: sent_at, deadline, completion };
+        let mut running =
+            ActiveRun { namespace, token, queue: String::new(), slot, next_heartbeat: sent_at, deadline, completion };
         let by = (holding != Holding::Ok).then_some(sent_at + secs(30));
         running.on_heartbeat(sent_at, holding, expires_in.map(secs), by);
         let AttemptDeadline { lease_end: until, stop_by, .. } = *deadline_rx.borrow();

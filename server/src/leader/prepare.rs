@@ -192,6 +192,7 @@ impl Preparer {
             | Command::StopRun { .. }
             | Command::PrioritizeRun { .. }
             | Command::RescheduleRun { .. }
+            | Command::MoveRun { .. }
             | Command::CreateToken { .. }
             | Command::RevokeToken { .. }
             | Command::DeleteSecret { .. }
@@ -287,7 +288,7 @@ impl Preparer {
             let kind = match retry {
                 // If no other node can take the run, this is an ordinary failure.
                 RetryAsked::Auto | RetryAsked::Elsewhere => ResultKind::Failed { wait: None },
-                RetryAsked::Never => ResultKind::Permanent,
+                RetryAsked::Never | RetryAsked::Unreadable => ResultKind::Permanent,
                 RetryAsked::After(wait) => ResultKind::RetryAfter { wait: *wait },
                 RetryAsked::TimedOut => ResultKind::TimedOut,
             };

@@ -59,6 +59,7 @@ async fn record(replica: &Replica, info: &NodeInfo, beat: Duration) -> StoreResu
             commands: info.commands.clone().filter(|_| level.has(Rule::NodeCommands)),
             disk_full: info.disk_full && has_health,
             lacks_keys: info.lacks_keys && has_health,
+            writes_backups: info.writes_backups && has_health,
             labels: info.labels.clone().filter(|_| has_health),
             ..info.clone()
         };

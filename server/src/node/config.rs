@@ -62,6 +62,10 @@ pub struct NodeConfig {
     pub run_log: Option<std::path::PathBuf>,
     /// The in-process functions that this node calls for tasks.
     pub handlers: Handlers,
+    /// How many runs of handlers this node does at once: 1,024 by default.
+    pub handler_slots: usize,
+    /// How many of those slots a handler may use, by its name.
+    pub slots_by_handler: std::collections::BTreeMap<String, usize>,
     /// The clients for message brokers. Without them, the node publishes nothing, and the sources that it holds fail.
     pub connector: Option<std::sync::Arc<dyn campanile_seam::broker::Connector>>,
     /// Writes the backups of `backup` tasks. Without it, the node claims none of their runs.
@@ -113,6 +117,8 @@ impl NodeConfig {
             logs: None,
             run_log: None,
             handlers: Handlers::default(),
+            handler_slots: 1024,
+            slots_by_handler: Default::default(),
             connector: None,
             backups: None,
             spans: None,

@@ -93,8 +93,8 @@ impl Node {
         self.local_router.own_router()
     }
 
-    /// Waits until the node can accept writes and is registered in the cluster. Fails if the node fails or has been
-    /// removed.
+    /// Waits until the node can accept writes and is registered in the cluster. Fails if the node fails, has been
+    /// removed, or has lost its data.
     pub async fn ready(&self) -> Result<(), NodeError> {
         let mut leadership = self.replica.leadership();
         let ready = async {
@@ -104,6 +104,9 @@ impl Node {
             {
                 if self.replica.is_removed() {
                     return Err(NodeError::Removed);
+                }
+                if let Some(reason) = self.replica.exclusion() {
+                    return Err(Failure::Fatal(reason.to_owned()).into());
                 }
                 let _ = seam::timeout(READY_POLL_INTERVAL, leadership.changed()).await;
             }
@@ -116,8 +119,8 @@ impl Node {
         }
     }
 
-    /// Takes over `delivery_weight`, `labels`, `commands` and `load_check` from a configuration, and ignores the rest.
-    /// Running commands are not affected.
+    /// Takes over `delivery_weight`, `labels`, `commands`, `load_check` and the slots from a configuration, and ignores
+    /// the rest. Running commands are not affected.
     pub fn reload(&self, config: &NodeConfig) -> Result<(), NodeError> {
         crate::definition::check_node_labels(&config.labels).map_err(|why| NodeError::Labels(why.message))?;
         self.settings.set(config);

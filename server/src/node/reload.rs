@@ -18,13 +18,21 @@ pub(super) struct Reloadable {
 impl Reloadable {
     pub fn new(config: &NodeConfig) -> Self {
         let (api, preferred_zone) = (config.replica.api_advertise.clone(), config.preferred_zone.clone());
-        let info = watch::Sender::new(NodeInfo { api, preferred_zone, ..NodeInfo::default() });
+        let info = watch::Sender::new(NodeInfo {
+            api,
+            preferred_zone,
+            writes_backups: config.backups.is_some(),
+            ..NodeInfo::default()
+        });
         let settings = Self { delivery_weight: Arc::default(), executor: watch::Sender::default(), info };
         settings.set(config);
         settings
     }
 
-    pub fn set(&self, NodeConfig { delivery_weight, labels, commands, load_check, .. }: &NodeConfig) {
+    pub fn set(
+        &self,
+        NodeConfig { delivery_weight, labels, commands, load_check, handler_slots, slots_by_handler, .. }: &NodeConfig,
+    ) {
         self.delivery_weight.store(*delivery_weight, Ordering::Relaxed);
         self.info.send_modify(|info| {
             info.zone = labels.get(ZONE_LABEL).cloned();
@@ -35,6 +43,12 @@ impl Reloadable {
             }));
         });
         let (labels, commands, load_check) = (labels.clone(), commands.clone(), load_check.clone());
-        self.executor.send_replace(ExecutorSettings { labels, commands, load_check });
+        self.executor.send_replace(ExecutorSettings {
+            labels,
+            commands,
+            load_check,
+            handler_slots: *handler_slots,
+            slots_by_handler: slots_by_handler.clone(),
+        });
     }
 }

@@ -9,12 +9,12 @@ use std::time::Duration;
 use campanile_model::api::Warning;
 use campanile_model::{
     AlertRule, DELETED_KEPT, FanOut, Need, Overlap, Rule, RunId, RunPolicy, TaskChange, TaskMatches, TaskName,
-    TaskReply, TaskSpec, TaskState, TaskStatus, limits,
+    TaskReply, TaskSpec, TaskState, TaskStatus, limits, templates,
 };
 use campanile_seam as seam;
 use campanile_store::{TaskQuery, View};
 
-use super::{Consistency, Service, ServiceResult, calls};
+use super::{Consistency, Service, ServiceResult, calls, old_queues};
 
 /// The longest that advice may delay a response.
 const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,9 +41,24 @@ impl Service {
         let calls = workflow.map(calls::of).unwrap_or_default();
         let (id, change) = (reply.id, reply.change);
         let mut advice = Advice::default();
+        let key_problem = spec
+            .filter(|spec| change != TaskChange::Unchanged && !spec.is_one_shot())
+            .and_then(templates::not_in_outcome);
+        let has_old_queue = |spec: &TaskSpec| {
+            let view = self.view();
+            view.task(id)
+                .ok()
+                .flatten()
+                .is_some_and(|task| old_queues::may_have_runs(&view, &task, spec).unwrap_or(true))
+        };
+        let requeued = spec
+            .filter(|spec| change == TaskChange::Updated || (change == TaskChange::Unchanged && has_old_queue(spec)))
+            .cloned();
         if matches!(change, TaskChange::Updated | TaskChange::Paused | TaskChange::Resumed | TaskChange::Deleted)
             || !successors.is_empty()
             || !calls.is_empty()
+            || requeued.is_some()
+            || key_problem.is_some()
         {
             let reading = async {
                 self.barrier(Consistency::Linearizable).await?;
@@ -51,6 +66,15 @@ impl Service {
                     Some(task) => {
                         let mut advice = consequences(view, &task, change, &successors)?;
                         advice.warnings.extend(calls::warnings(view, &task.namespace, &calls)?);
+                        if let Some(spec) = &requeued {
+                            advice.warnings.extend(old_queues::warning(view, &task, spec)?);
+                        }
+                        if let Some(why) = key_problem.filter(|_| !task.name.is_empty())
+                            && let Some(users) = predecessors(view, &task)?
+                        {
+                            let message = format!("it will fail as a successor of {users}: {why}");
+                            advice.warnings.push(Warning::new("successor_key", message));
+                        }
                         Ok(advice)
                     }
                     None => Ok(Advice::default()),
@@ -200,13 +224,17 @@ fn users(view: &View, namespace: &str, is_wanted: impl Fn(Need<'_>) -> bool) -> 
     Ok((!names.is_empty()).then(|| names.join(", ") + others))
 }
 
+fn predecessors(view: &View, task: &TaskState) -> ServiceResult<Option<String>> {
+    users(view, &task.namespace, |need| matches!(need, Need::Successor(name) if is_named(task, name)))
+}
+
 fn is_named(task: &TaskState, name: &str) -> bool {
     name == task.name || name == task.id.to_string()
 }
 
 /// Warns that other tasks name a paused task as their successor.
 fn still_triggered(view: &View, paused: &TaskState) -> ServiceResult<Option<Warning>> {
-    let users = users(view, &paused.namespace, |need| matches!(need, Need::Successor(name) if is_named(paused, name)))?;
+    let users = predecessors(view, paused)?;
     let message = |users| format!("it is a successor of {users}, and is triggered even while paused");
     Ok(users.map(|users| Warning::new("successor_paused", message(users))))
 }
@@ -218,7 +246,7 @@ fn still_needed(view: &View, deleted: &TaskState) -> ServiceResult<Vec<Warning>>
     }
     let namespace = &deleted.namespace;
     let steps = users(view, namespace, |need| matches!(need, Need::Step(name) if is_named(deleted, name)))?;
-    let predecessors = users(view, namespace, |need| matches!(need, Need::Successor(name) if is_named(deleted, name)))?;
+    let predecessors = predecessors(view, deleted)?;
     let mut rules = view.all_named::<AlertRule>(Some(namespace))?.into_iter();
     let rule = rules.find(|(_, _, rule)| rule.spec.selector.task.as_ref() == Some(&deleted.name));
     let warnings = [

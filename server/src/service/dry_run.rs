@@ -47,6 +47,9 @@ impl Service {
                     let successors: Vec<_> = put.spec.successors().map(|(field, name)| (field, name.clone())).collect();
                     warnings.extend(successor_warnings(view, &name, &successors)?);
                 }
+                if let Some(task) = view.task(reply.id)? {
+                    warnings.extend(super::old_queues::warning(view, &task, &put.spec)?);
+                }
                 Ok(TaskWritten { warnings, ..write_response(&put.task, reply) })
             };
             Ok(puts.into_iter().map(|put| check(put?).map_err(|error| error.0)).collect())

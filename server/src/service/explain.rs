@@ -6,9 +6,10 @@ use std::sync::atomic::Ordering;
 
 use campanile_model::api::{EndedRun, Why, WhyView};
 use campanile_model::{
-    Admission, AttemptResult, BlockedOn, Code, Concurrency, EXCLUDED_HANDLERS_LABEL, EXCLUDED_NODES_LABEL, EXEC_QUEUE,
-    HANDLER_QUEUE, Labels, NodeId, OnEndState, QueueBinding, QueueStage, Run, RunId, RunPolicyState, RunState,
-    TaskName, TaskSpec, Timestamp, WorkerName, effective_wait_start, excluded_nodes, labels_match, limits, templates,
+    Admission, AttemptResult, BlockedOn, Code, Concurrency, EXCLUDED_HANDLERS_LABEL, EXCLUDED_NODES_LABEL,
+    EXCLUDED_WORKERS_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, NodeId, OnEndState, QueueBinding, QueueStage, Run,
+    RunId, RunPolicyState, RunState, TaskName, TaskSpec, Timestamp, WorkerName, effective_wait_start, excluded_nodes,
+    labels_match, limits, templates,
 };
 use campanile_raft::RunQuery;
 use campanile_store::{RunBlob, View, WorkerQuery};
@@ -192,6 +193,10 @@ impl Service {
                     let busy = row.as_ref().and_then(|row| row.about.busy());
                     let busy = busy.map(|reason| format!(", and it has no room ({reason})")).unwrap_or_default();
                     (Why::InLine, format!("only worker {worker:?} can claim it{busy}"), None)
+                } else if let Some(refusals) = run.details.refusals.as_ref().filter(|it| !it.workers.is_empty()) {
+                    let workers = super::advice::pluralize(refusals.workers.len(), "worker");
+                    let until = refusals.since.saturating_add(limits::UNREADABLE_WAIT);
+                    (Why::InLine, format!("{workers} cannot read its payload, so it waits for another"), Some(until))
                 } else if let Some(detail) = describe_unrunnable(view, (namespace, name), &work.route.labels, now)? {
                     (Why::InLine, detail, None)
                 } else if let Some(missing) = describe_no_workers(view, namespace, name, &work.route.labels, now)? {
@@ -468,6 +473,9 @@ pub(super) fn describe_no_workers(
             workers.truncate(MAX_LISTED);
             return Ok(Some(format!("the matching workers {state}: {}{others}", workers.join(", "))));
         }
+    }
+    if labels.contains_key(EXCLUDED_WORKERS_LABEL) {
+        return Ok(Some("the workers of its queue cannot read its payload".into()));
     }
     if labels.contains_key(EXCLUDED_HANDLERS_LABEL) {
         return Ok(Some("the workers of its queue have no handler for it; it waits for one that has".into()));

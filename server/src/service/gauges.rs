@@ -27,14 +27,22 @@ fn fullest_queues(view: &View, now: Timestamp) -> StoreResult<Vec<QueueGauges>> 
     // The private queues of workers are short-lived. Failed webhooks have a queue without a row.
     let rows = view.first_queues(usize::MAX)?.into_iter();
     let rows = rows.filter(|(_, queue, _)| parse_private_queue(queue).is_none() && queue != HTTP_QUEUE);
-    let webhooks = view.namespaces()?.into_keys().map(|namespace| (namespace, HTTP_QUEUE.to_owned(), 0, 0));
+    let webhooks = view.namespaces()?.into_keys().map(|namespace| (namespace, HTTP_QUEUE.to_owned(), 0, 0, 0));
     let (mut queues, mut budget) = (Vec::new(), DEAD_LETTER_BUDGET);
-    for (namespace, queue, waiting, claimed) in
-        webhooks.chain(rows.map(|(namespace, queue, row)| (namespace, queue, row.waiting, row.leased)))
+    for (namespace, queue, waiting, claimed, demand) in
+        webhooks.chain(rows.map(|(namespace, queue, row)| (namespace, queue, row.waiting, row.leased, row.demand())))
     {
         let dead = view.count_dead_letters(&namespace, &queue, budget.clamp(MIN_DEAD_LETTERS, MAX_DEAD_LETTERS))?;
         budget = budget.saturating_sub(dead);
-        queues.push(QueueGauges { namespace, queue, waiting, claimed, dead: dead as u64, oldest: Default::default() });
+        queues.push(QueueGauges {
+            namespace,
+            queue,
+            waiting,
+            claimed,
+            demand,
+            dead: dead as u64,
+            oldest: Default::default(),
+        });
     }
     queues.sort_by_key(|queue| Reverse(queue.waiting + queue.claimed + queue.dead));
     queues.truncate(MAX_QUEUES);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use campanile_model::api::{EndedRun, JobRequest, RescheduleRequest, RunView, Triggered};
 use campanile_model::{
-    Code, Command, Idempotency, JobOptions, Millis, Rejection, Right, Rule, RunContext, RunId, RunSource, RunState,
-    StartRun, TaskName, Timestamp, TriggerTask, limits,
+    APP_NAME_LABEL, Code, Command, Idempotency, JobOptions, Level, Millis, Rejection, Right, Rule, RunContext, RunId,
+    RunSource, RunState, StartRun, TaskName, Timestamp, TriggerTask, limits,
 };
 use campanile_seam as seam;
 
@@ -31,6 +31,8 @@ pub struct JobContext {
     pub trace: Option<String>,
     /// How long their idempotency keys are remembered.
     pub key_ttl: Option<Millis>,
+    /// The name of the app that takes the task for its own.
+    pub app: Option<String>,
 }
 
 impl JobContext {
@@ -52,8 +54,8 @@ impl JobContext {
     }
 
     /// Validates a request, and builds its command.
-    fn command(&self, request: &JobRequest, fingerprint: u128, now: Timestamp) -> ServiceResult<Command> {
-        let JobRequest { payload, delay, at, priority, labels, key, .. } = request.clone();
+    fn command(&self, request: &JobRequest, fingerprint: u128, now: Timestamp, level: Level) -> ServiceResult<Command> {
+        let JobRequest { payload, delay, at, priority, labels, key, content_key, .. } = request.clone();
         check_payload(payload.as_ref())?;
         check_labels("labels", &labels)?;
         priority.map_or(Ok(()), check_priority)?;
@@ -64,8 +66,18 @@ impl JobContext {
                 "there is no idempotency key to keep",
             ));
         }
-        let options =
-            JobOptions { due: RescheduleRequest::new(delay, at).due(now)?, priority, labels, key_ttl: self.key_ttl };
+        if key.is_none() && content_key.is_some() {
+            return Err(ServiceError::field(Code::InvalidField, "content_key", "it needs a `key` as well"));
+        }
+        let hash = |key: String| xxhash_rust::xxh3::xxh3_128(format!("{}\n{key}", self.task.name).as_bytes());
+        let content_key = content_key.filter(|_| level.has(Rule::ContentKeys)).map(hash);
+        let options = JobOptions {
+            due: RescheduleRequest::new(delay, at).due(now)?,
+            priority,
+            labels,
+            key_ttl: self.key_ttl,
+            content_key,
+        };
         let options = (options != JobOptions::default()).then(|| Box::new(options));
         let idempotency = key.map(|key| Idempotency { key, fingerprint });
         if payload.is_none() && self.trace.is_none() && options.is_none() {
@@ -97,12 +109,15 @@ impl Service {
         let namespace = &context.task.namespace;
         self.authorize(&op::TRIGGER_TASK, by, Some(namespace)).await?;
         context.check()?;
+        self.check_app(&context).await?;
+        let level = self.replica.levels().current();
         wait.map_or(Ok(()), check_wait)?;
-        let submit =
-            async |fingerprint| self.write(by, context.command(&job.request, fingerprint, self.clock.now())?).await;
+        let submit = async |fingerprint| {
+            self.write(by, context.command(&job.request, fingerprint, self.clock.now(), level)?).await
+        };
         // A key may have been stored with either fingerprint: before the upgrade, or after it.
         let mut fingerprints = [context.fingerprint(&job.request), job.released_fingerprint];
-        if !self.replica.levels().current().has(Rule::Jobs) {
+        if !level.has(Rule::Jobs) {
             fingerprints.reverse();
         }
         let reply = match submit(fingerprints[0]).await {
@@ -117,6 +132,28 @@ impl Service {
             }
         }
         Ok(started)
+    }
+
+    /// Refuses the jobs of an app if another app has a task of that name, because its function would do them.
+    async fn check_app(&self, JobContext { task, app, .. }: &JobContext) -> ServiceResult<()> {
+        let Some(app) = app else { return Ok(()) };
+        // `None` if there is no such task.
+        let other_app = || -> ServiceResult<Option<Option<String>>> {
+            let view = self.view();
+            let spec = view.find_task(task)?.map(|task| view.spec(task.id, task.version)).transpose()?.flatten();
+            Ok(spec.map(|mut spec| spec.labels.remove(APP_NAME_LABEL).filter(|owner| owner != app)))
+        };
+        if other_app()? == Some(None) {
+            return Ok(());
+        }
+        // This node may be behind.
+        self.barrier(Consistency::Linearizable).await?;
+        let Some(owner) = other_app()?.flatten() else { return Ok(()) };
+        let message = format!(
+            "task {:?} belongs to the app {owner:?}, not to {app:?}; give one of the two tasks another name",
+            task.name
+        );
+        Err(ServiceError::field(Code::InvalidField, "Campanile-App", message))
     }
 
     /// Adds the run's state to the response to its trigger, and its result if the caller may read that.
@@ -182,6 +219,8 @@ impl Service {
     ) -> ServiceResult<Vec<Result<Triggered, Rejection>>> {
         self.authorize(&op::TRIGGER_BATCH, by, Some(&context.task.namespace)).await?;
         context.check()?;
+        self.check_app(&context).await?;
+        let level = self.replica.levels().current();
         if jobs.len() > limits::BATCH_TASKS {
             return Err(batch_too_long());
         }
@@ -193,7 +232,8 @@ impl Service {
                 checked.push(job.and_then(|job| {
                     bytes += job.payload.as_ref().map_or(0, |payload| payload.len());
                     bytes += job.labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
-                    commands.push(context.command(&job, context.fingerprint(&job), now).map_err(|error| error.0)?);
+                    commands
+                        .push(context.command(&job, context.fingerprint(&job), now, level).map_err(|error| error.0)?);
                     Ok(())
                 }));
             }

@@ -225,7 +225,7 @@ impl Service {
         let mut completed = Vec::new();
         if !unanswered.is_empty() {
             let worker = WorkerName { namespace, name: worker };
-            if unanswered.iter().any(|line| line.result.gives_back()) {
+            if unanswered.iter().any(|line| line.result.gives_back() || line.result.is_unreadable()) {
                 self.probation.record_release(&worker);
             }
             completed =
@@ -360,7 +360,11 @@ fn completion_item(run: RunReport, level: Level) -> CompleteItem {
         WorkResult::Succeed => Completion::Succeeded { output: run.output },
         WorkResult::Fail => Completion::Failed {
             error: run.error.unwrap_or_default(),
-            retry: run.retry.unwrap_or_default(),
+            retry: match run.unreadable {
+                true if level.has(Rule::UnreadablePayloads) => RetryAsked::Unreadable,
+                true => RetryAsked::Never,
+                false => run.retry.unwrap_or_default(),
+            },
             prepared: None,
         },
         WorkResult::Decline if run.unhandled && level.has(Rule::WorkerDetails) => Completion::Unhandled,
@@ -396,6 +400,7 @@ fn check_completion(run: &RunReport) -> ServiceResult<()> {
         }
         result if result != WorkResult::Fail && run.stack.is_some() => invalid("stack", "only with `fail`"),
         result if result != WorkResult::Fail && run.output_tail.is_some() => invalid("output_tail", "only with `fail`"),
+        result if result != WorkResult::Fail && run.unreadable => invalid("unreadable", "only with `fail`"),
         result if result != WorkResult::Decline && run.unhandled => invalid("unhandled", "only with `decline`"),
         result if result != WorkResult::Succeed && run.output.is_some() => invalid("output", "only with `succeed`"),
         _ => match run.retry {

@@ -34,6 +34,7 @@ mod local_worker;
 mod logs;
 mod matches;
 mod namespaces;
+mod old_queues;
 pub mod operations;
 mod partitioning;
 mod permit_cycles;

@@ -181,6 +181,7 @@ operations! {
     RESCHEDULE_RUN = new("reschedule_run", "POST", "/v1/namespaces/{ns}/runs/{id}/reschedule", Permission(Run));
     CANCEL_RUNS = new("cancel_runs", "POST", "/v1/namespaces/{ns}/runs:cancel", Permission(Run)).class(Control);
     RETRY_RUNS = new("retry_runs", "POST", "/v1/namespaces/{ns}/runs:retry", Permission(Run));
+    MOVE_RUNS = new("move_runs", "POST", "/v1/namespaces/{ns}/runs:move", Permission(Write));
     RETRY_RUN = new("retry_run", "POST", "/v1/namespaces/{ns}/runs/{id}/retry", Permission(Run));
     PLAN_RETRY = new("plan_retry", "POST", "/v1/namespaces/{ns}/runs/{id}/retry-plan", Permission(Read));
     SETTLE_RUN = new("settle_run", "POST", "/v1/namespaces/{ns}/runs/{id}/settle", Permission(Write));

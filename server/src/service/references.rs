@@ -20,20 +20,31 @@ pub(super) struct Offered<'a> {
     pub new_tasks: BTreeSet<String>,
     /// The commands that each member allows. `None` if a member has not reported them.
     commands: Option<Vec<Rules>>,
+    /// Whether a member writes backups, or has not reported that.
+    may_write_backups: bool,
 }
 
 impl<'a> Offered<'a> {
     pub fn new(service: &Service, view: &'a View, namespace: &'a str) -> StoreResult<Self> {
         let mut commands = Vec::new();
+        let mut may_write_backups = false;
         for member in service.replica.status().nodes {
-            let allowed = view.named::<NodeInfo>("", &member.id.to_string())?.and_then(|info| info.commands);
+            let info = view.named::<NodeInfo>("", &member.id.to_string())?;
+            may_write_backups |= info.as_ref().is_none_or(|info| info.writes_backups || info.labels.is_none());
+            let allowed = info.and_then(|info| info.commands);
             commands.push(allowed.map(|allowed| Rules {
                 programs: allowed.programs,
                 users: Vec::new(),
                 shell: allowed.shell,
             }));
         }
-        Ok(Self { view, namespace, new_tasks: BTreeSet::new(), commands: commands.into_iter().collect() })
+        Ok(Self {
+            view,
+            namespace,
+            new_tasks: BTreeSet::new(),
+            commands: commands.into_iter().collect(),
+            may_write_backups,
+        })
     }
 
     fn meets(&self, need: Need<'_>) -> StoreResult<bool> {
@@ -48,6 +59,7 @@ impl<'a> Offered<'a> {
             Need::Command(exec) => {
                 self.commands.as_ref().is_none_or(|all| all.iter().any(|rules| rules.may_allow(exec)))
             }
+            Need::Backups => self.may_write_backups,
             Need::Queue(_) | Need::Calendar(_) => true,
         })
     }
@@ -56,6 +68,15 @@ impl<'a> Offered<'a> {
     pub fn unmet(&self, spec: &TaskSpec) -> StoreResult<Vec<Warning>> {
         let mut warnings = Vec::<Warning>::new();
         for reference in spec.references() {
+            if let Need::Successor(name) = reference.need
+                && !self.new_tasks.contains(name)
+                && let Some(next) =
+                    self.view.find_task(&TaskName { namespace: self.namespace.to_owned(), name: name.to_owned() })?
+            {
+                warnings.extend(
+                    self.view.spec(next.id, next.version)?.and_then(|next| reference.unusable_successor(&next)),
+                );
+            }
             if !self.meets(reference.need)?
                 && let Some(warning) = reference.unmet()
                 && warnings.iter().all(|other| other.message != warning.message)

@@ -116,6 +116,7 @@ fn adds_data(command: &Command) -> bool {
         | Command::StopRun { .. }
         | Command::PrioritizeRun { .. }
         | Command::RescheduleRun { .. }
+        | Command::MoveRun { .. }
         | Command::By(_)
         | Command::RevokeToken { .. }
         | Command::DeleteSecret { .. }

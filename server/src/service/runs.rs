@@ -175,7 +175,12 @@ pub fn run_view(view: &View, namespace: &str, id: RunId) -> ServiceResult<RunVie
 /// Returns a run of this namespace, and the name of its task.
 pub fn find_run(view: &View, namespace: &str, id: RunId) -> ServiceResult<(Run, String)> {
     check_namespace(view, namespace)?;
-    let missing = || ServiceError::new(Code::RunNotFound, format!("there is no run {id}"));
+    let missing = || {
+        ServiceError::new(
+            Code::RunNotFound,
+            format!("there is no run {id}; if it has ended, its task's retention may have removed it"),
+        )
+    };
     let run = view.run_or_delayed(id)?.ok_or_else(missing)?;
     // A leftover task may belong to an earlier namespace of the same name.
     let current = view.namespace(namespace)?;

@@ -1,4 +1,4 @@
-//! Cancels or retries the runs that match a filter, a page at a time.
+//! Cancels, retries or moves the runs that match a filter, a page at a time.
 //!
 //! Repeating a request is safe: a cancelled run no longer matches, and a run is retried only while nobody has done so.
 
@@ -19,6 +19,8 @@ use crate::error::unexpected_reply;
 pub enum RunAction {
     Cancel,
     Retry,
+    /// Moves them to the queue that their task has now.
+    Move,
 }
 
 impl RunAction {
@@ -27,6 +29,7 @@ impl RunAction {
         use RunState::{Cancelled, Failed, Missed, Pending, Retrying, Running, TimedOut};
         let (default, verb) = match self {
             Self::Cancel => ([Pending, Running, Retrying], "cancelled"),
+            Self::Move => ([Pending, Running, Retrying], "moved"),
             Self::Retry => ([Failed, TimedOut, Missed], "retried by a filter"),
         };
         match asked.iter().find(|state| !default.contains(state) && (self, **state) != (Self::Retry, Cancelled)) {
@@ -42,6 +45,7 @@ impl RunAction {
         let (namespace, run) = (namespace.to_owned(), item.run);
         match self {
             Self::Cancel => Command::CancelRun { namespace, run },
+            Self::Move => Command::MoveRun { namespace, run },
             Self::Retry => Command::StartRun(Box::new(StartRun {
                 namespace,
                 what: RunSource::Letter(run),
@@ -55,7 +59,7 @@ impl RunAction {
 }
 
 impl Service {
-    /// Cancels or retries one page of the selected runs, from the cursor `after`.
+    /// Cancels, retries or moves one page of the selected runs, from the cursor `after`.
     pub async fn change_runs(
         &self,
         by: &Principal,
@@ -64,7 +68,11 @@ impl Service {
         selection: RunSelection,
         after: Option<Vec<u8>>,
     ) -> ServiceResult<Listed<SelectedRun>> {
-        let operation = if action == RunAction::Cancel { &op::CANCEL_RUNS } else { &op::RETRY_RUNS };
+        let operation = match action {
+            RunAction::Cancel => &op::CANCEL_RUNS,
+            RunAction::Retry => &op::RETRY_RUNS,
+            RunAction::Move => &op::MOVE_RUNS,
+        };
         self.authorize(operation, by, Some(&namespace)).await?;
         let dry_run = selection.dry_run;
         let filter = filter_of(namespace.clone(), action, selection, after)?;
@@ -117,7 +125,8 @@ fn filter_of(
         labels,
         run_labels,
         task,
-        delayed,
+        // A delayed job is in no queue yet.
+        delayed: delayed.or((action == RunAction::Move).then_some(false)),
         after,
         max,
     })
@@ -130,10 +139,12 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<(
     if let Some(name) = filter.task.clone() {
         find_task(view, &TaskName { namespace: filter.namespace.clone(), name })?;
     }
-    // Retries keep the order of their runs. A cancel begins with the newest, so that it lets no waiting run start.
-    let (runs, next) = if action == RunAction::Retry {
+    // Retries and moves keep the order of their runs. A cancel begins with the newest, and so lets no waiting run start.
+    let (runs, next) = if action != RunAction::Cancel {
         let mut page = view.list_oldest_runs(filter)?;
-        if let Some(max) = runs_within_bytes(view, &filter.namespace, &page.items)? {
+        if action == RunAction::Retry
+            && let Some(max) = runs_within_bytes(view, &filter.namespace, &page.items)?
+        {
             page = view.list_oldest_runs(&RunFilter { max, ..filter.clone() })?;
         }
         page.items.sort_by_key(Run::turn);
@@ -144,7 +155,12 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<(
     };
     let (mut items, mut commands) = (Vec::new(), Vec::new());
     for run in runs {
-        if action == RunAction::Cancel || view.awaits_retry(&filter.namespace, &run)? {
+        let is_selected = match action {
+            RunAction::Cancel => true,
+            RunAction::Retry => view.awaits_retry(&filter.namespace, &run)?,
+            RunAction::Move => view.task(run.task)?.and_then(|task| run.old_queue(&task.route?.queue)).is_some(),
+        };
+        if is_selected {
             let mut item = SelectedRun::new(run.id);
             let has_failed = run.is_workflow() && run.state == RunState::Failed && view.level().has(Rule::WorkRecords);
             let was_cancelled = has_failed && view.workflow_run(run.id)?.is_some_and(|state| state.is_cancelled());
@@ -181,7 +197,7 @@ fn runs_within_bytes(view: &View, namespace: &str, runs: &[Run]) -> ServiceResul
 fn refusal(view: &View, action: RunAction, run: &Run) -> ServiceResult<Option<Rejection>> {
     let message = "running it again would repeat its parts that succeeded; retry it by its id, from `failed`";
     match action {
-        RunAction::Cancel => Ok(None),
+        RunAction::Cancel | RunAction::Move => Ok(None),
         RunAction::Retry if run.shards().is_some() => Ok(Some(Rejection::new(Code::NoDeadLetter, message))),
         RunAction::Retry => super::dead_letters::replay_refusal(view, run, None),
     }

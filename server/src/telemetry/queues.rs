@@ -21,6 +21,7 @@ pub struct QueueGauges {
     pub queue: String,
     pub waiting: u64,
     pub claimed: u64,
+    pub demand: u64,
     pub dead: u64,
     /// How long its oldest run has waited.
     pub oldest: Millis,
@@ -29,6 +30,7 @@ pub struct QueueGauges {
 pub struct QueueMetrics {
     waiting: Family<QueueLabels, Gauge>,
     claimed: Family<QueueLabels, Gauge>,
+    demand: Family<QueueLabels, Gauge>,
     dead: Family<QueueLabels, Gauge>,
     oldest: Family<QueueLabels, Gauge<f64, AtomicU64>>,
 }
@@ -38,6 +40,7 @@ impl QueueMetrics {
         Self {
             waiting: register(registry, "queue_waiting_runs", "Runs waiting for a worker"),
             claimed: register(registry, "queue_claimed_runs", "Runs claimed by workers"),
+            demand: register(registry, "queue_demand", "Worker slots that a queue could use now"),
             dead: register(registry, "queue_dead_letters", "Dead letters of a queue; those of webhooks are in @http"),
             oldest: register(registry, "queue_oldest_waiting_seconds", "How long the oldest run of a queue has waited"),
         }
@@ -45,14 +48,15 @@ impl QueueMetrics {
 
     /// Replaces all gauges.
     pub fn set(&self, queues: Vec<QueueGauges>) {
-        [&self.waiting, &self.claimed, &self.dead].into_iter().for_each(Family::clear);
+        [&self.waiting, &self.claimed, &self.demand, &self.dead].into_iter().for_each(Family::clear);
         self.oldest.clear();
-        for QueueGauges { namespace, queue, waiting, claimed, dead, oldest } in queues {
+        for QueueGauges { namespace, queue, waiting, claimed, demand, dead, oldest } in queues {
             let labels = QueueLabels { namespace, queue };
             self.dead.get_or_create(&labels).set(dead as i64);
             if labels.queue != HTTP_QUEUE {
                 self.waiting.get_or_create(&labels).set(waiting as i64);
                 self.claimed.get_or_create(&labels).set(claimed as i64);
+                self.demand.get_or_create(&labels).set(demand as i64);
                 self.oldest.get_or_create(&labels).set(oldest.to_std().as_secs_f64());
             }
         }

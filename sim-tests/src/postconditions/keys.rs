@@ -15,7 +15,12 @@ pub(super) fn check(step: &Step) {
         let key = schema::namespaced_key(PARTITION, namespace, key);
         let ttl = ttl_of(step.command).unwrap_or(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL));
         let expires_at = step.time.saturating_add(ttl);
-        let row = IdempotencyRow { fingerprint: *fingerprint, expires_at, reply: step.reply.clone() };
+        let row = IdempotencyRow {
+            fingerprint: *fingerprint,
+            expires_at,
+            reply: step.reply.clone(),
+            has_content_key: content_key_of(step.command).is_some(),
+        };
         step.require_all([
             ("the reply is stored under the idempotency key", step.new_rows().get(IDEM, &key) == Some(row)),
             (
@@ -79,10 +84,16 @@ pub(super) fn ttl_of(command: &Command) -> Option<Millis> {
     if let Command::StartRun(start) = command { start.options.as_ref()?.key_ttl } else { None }
 }
 
-/// Returns the unexpired row stored under the command's idempotency key.
+/// Returns the unexpired row stored under the command's content key or idempotency key.
 pub(super) fn stored_reply(step: &Step) -> Option<IdempotencyRow> {
     let (namespace, idempotency) = idempotency_of(step.command)?;
-    unexpired_row(step, &schema::namespaced_key(PARTITION, namespace, &idempotency.key))
+    let by_content = content_key_of(step.command)
+        .and_then(|key| unexpired_row(step, &schema::content_key(PARTITION, namespace, key)));
+    by_content.or_else(|| unexpired_row(step, &schema::namespaced_key(PARTITION, namespace, &idempotency.key)))
+}
+
+fn content_key_of(command: &Command) -> Option<u128> {
+    if let Command::StartRun(start) = command { start.options.as_ref()?.content_key } else { None }
 }
 
 fn unexpired_row(step: &Step, key: &[u8]) -> Option<IdempotencyRow> {

@@ -142,6 +142,11 @@ fn check_changed(step: &Step, before: &Run, run: &Run) {
                 false => ("the run is cancelled", is_cancelled),
             }
         }
+        Command::MoveRun { .. } => {
+            let route = step.task(run.task).and_then(|task| task.route.as_ref());
+            let is_moved = route.is_none_or(|route| run.old_queue(&route.queue).is_none());
+            ("the run is in its task's queue, and keeps its state", is_moved && run.state == before.state)
+        }
         Command::PrioritizeRun { priority, .. } => {
             ("the run has the requested priority", run.priority().is_none_or(|actual| actual == *priority))
         }

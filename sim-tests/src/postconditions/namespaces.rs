@@ -88,7 +88,9 @@ fn check_quota(step: &Step) {
             step.new_rows().namespace(&task.namespace).is_some_and(fits),
         )]);
     }
-    let is_manual = |run: &&Run| matches!(run.origin, Origin::Manual(_)) && run.details.submitted_at.is_none();
+    let is_manual = |run: &&Run| {
+        matches!(run.origin, Origin::Manual(_)) && run.details.submitted_at.is_none() && run.details.error.is_none()
+    };
     for run in step.new_runs().filter(is_manual).filter(|run| run.step().is_none()) {
         let row = step.task(run.task).and_then(|task| step.new_rows().namespace(&task.namespace));
         let fits = |row: Namespace| row.quota().live_runs.is_none_or(|limit| row.counts.live_runs <= limit);

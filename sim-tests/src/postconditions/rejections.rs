@@ -167,6 +167,7 @@ fn target_run(command: &Command) -> Option<(&str, RunId)> {
         | Command::StopRun { namespace, run, .. }
         | Command::PrioritizeRun { namespace, run, .. }
         | Command::RescheduleRun { namespace, run, .. }
+        | Command::MoveRun { namespace, run }
         | Command::RetryNow { namespace, run } => Some((namespace, *run)),
         Command::RetryRun(retry) => Some((&retry.namespace, retry.run)),
         Command::StartRun(start) => match start.what {

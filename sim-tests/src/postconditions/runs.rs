@@ -109,8 +109,9 @@ fn check_against_spec(step: &Step, run: &Run, spec: &TaskSpec) {
     let route = run.work.as_ref().map(|work| &work.route);
     let flow = run.flow.as_deref().map(|flow| flow.flow.clone()).unwrap_or_default();
     let keys = [flow.concurrency.is_some(), flow.rate.is_some(), flow.dedup.is_some()];
-    // A delayed job that ends as soon as it has a run takes no `dedup` key.
-    let is_dropped = run.details.submitted_at.is_some() && step.run(run.id).is_some_and(|run| run.state.is_finished());
+    // A delayed job or a successor that ends as soon as it has a run takes no `dedup` key.
+    let is_dropped = (run.details.submitted_at.is_some() || run.details.error.is_some())
+        && step.run(run.id).is_some_and(|run| run.state.is_finished());
     let expected_keys = [spec.concurrency.is_some(), spec.rate_limit.is_some(), spec.dedup.is_some() && !is_dropped];
     // Priorities do not reorder an ordered key.
     let priority = if flow.is_ordered() && route.is_none() { 0 } else { run.details.priority.unwrap_or(spec.priority) };

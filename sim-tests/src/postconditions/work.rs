@@ -248,6 +248,10 @@ fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, befor
                 )],
             );
         }
+        Completion::Failed { retry: RetryAsked::Unreadable, .. } if run.state == RunState::Pending => {
+            let is_uncounted = run.attempt + 1 == before.attempt && run.attempts == before.attempts;
+            step.require_of_run(run, [("a refused payload costs no attempt", is_uncounted)]);
+        }
         Completion::Failed { error, prepared, .. } => {
             check_attempt_ended(step, before, prepared.unwrap_or(Outcome::Failed), (None, error));
         }

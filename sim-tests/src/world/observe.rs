@@ -291,6 +291,7 @@ fn writes_unrecorded_rows(command: &Command) -> bool {
             | Command::ClusterStep(_)
             | Command::StartDelayed { .. }
             | Command::RescheduleRun { .. }
+            | Command::MoveRun { .. }
     )
 }
 

@@ -69,6 +69,7 @@ impl<'a> Apply<'a> {
             Command::ClusterStep(step) => self.handle_cluster_step(step),
             Command::CompactLedger { task, entries, before } => self.compact_entries(*task, entries, *before),
             Command::StartDelayed { timers } => self.start_delayed(timers),
+            Command::MoveRun { namespace, run } => self.move_run(namespace, *run),
             Command::RescheduleRun { namespace, run, due } => self.reschedule_run(namespace, *run, *due),
             Command::By(request) => return self.apply_authenticated(request),
             Command::CreateToken { name, token } => self.create_token(name, token),

@@ -29,6 +29,17 @@ pub enum TtlKeyKind {
     Rate = 1,
     /// Stores the run that holds a `dedup` key.
     Dedup = 2,
+    /// Stores the reply to a job of a batch. Each has an idempotency key too, whose limit therefore bounds both.
+    Content = 3,
+}
+
+impl TtlKeyKind {
+    pub const ALL: [Self; 3] = [Self::Rate, Self::Dedup, Self::Content];
+}
+
+/// Returns the key in `idem` for a [`campanile_model::JobOptions::content_key`].
+pub fn content_key(partition: Partition, namespace: &str, key: u128) -> Vec<u8> {
+    ttl_key(partition, TtlKeyKind::Content, namespace, &format!("{key:032x}"))
 }
 
 /// Returns the key in `idem` for a `rate_limit` or `dedup` key.
@@ -42,7 +53,7 @@ pub fn ttl_key(partition: Partition, kind: TtlKeyKind, namespace: &str, key: &st
 /// Returns the kind of a key in `idem`, or `None` for an idempotency key.
 pub fn ttl_key_kind(key: &[u8]) -> Option<TtlKeyKind> {
     let kind = *key.get(parse_key_namespace(key)?.len() + 2)?;
-    [TtlKeyKind::Rate, TtlKeyKind::Dedup].into_iter().find(|candidate| *candidate as u8 == kind)
+    TtlKeyKind::ALL.into_iter().find(|candidate| *candidate as u8 == kind)
 }
 
 /// Returns the key in `idem_expiry` for a key of `idem`.

@@ -3,16 +3,23 @@
 //! An entry goes if it is old and not among the last `retention.runs`, or if the task has more than
 //! [`limits::LEDGER_LINES`] entries. The entries of live runs and of failed work neither go nor count towards that
 //! limit. The search continues from a cursor, so its cost does not depend on how many of those there are.
+//!
+//! A job that has just succeeded stays beyond the limit for [`limits::RESULT_KEPT`].
 
 use std::ops::Bound;
 
-use campanile_model::{LedgerRow, Millis, Origin, Run, TaskId, TaskState, Timestamp, limits};
+use campanile_model::{LedgerRow, Millis, Origin, Run, RunState, TaskId, TaskState, Timestamp, limits};
 use campanile_seam::knob;
 
 use super::View;
 use crate::dead_letters;
 use crate::error::StoreResult;
-use crate::schema::{self, LedgerKey};
+use crate::schema::{self, LedgerKey, RunBlob};
+
+/// How many of a task's oldest runs, and of its newest, estimate the size of all.
+const SIZE_SAMPLES: usize = 8;
+/// What a run counts beside its payload and its output.
+const RUN_BYTES: u64 = 2048;
 
 /// Where a search continues, and what it has left behind. The default is the start of the ledger.
 ///
@@ -47,6 +54,8 @@ pub struct LedgerExcess {
     pub has_more: bool,
     /// When the entry at which the search has ended becomes old.
     pub old_at: Option<Timestamp>,
+    /// When that entry goes, if it stays only because its result is new.
+    pub result_expires_at: Option<Timestamp>,
 }
 
 impl View {
@@ -89,6 +98,8 @@ impl View {
         // The last `retention.runs` runs are kept, however many entries of skipped occurrences lie between them.
         let fired = task.tally.fired.saturating_sub(task.folded.fired + u64::from(task.one_shot_run.is_some()));
         let mut older_runs = fired.saturating_sub(from.passed() + kept);
+        let max_results =
+            if over_limit > 0 { limits::RESULTS_KEPT_BYTES / self.mean_run_bytes(task.id, from)? } else { 0 };
         for (scanned, row) in schema::ledger_rows_after(self.read(), task.id, from.after).enumerate() {
             found.has_more = found.entries.len() == max || scanned == knob!(ScanRows, limits::SCAN_ROWS);
             if found.has_more || (over_limit, over_retention) == (0, 0) {
@@ -103,6 +114,12 @@ impl View {
             let is_old = ended.unwrap_or(last) < now.saturating_sub(task.retention.age);
             if over_limit == 0 && (!is_old || (is_fired && older_runs == 0)) {
                 found.old_at = (!is_old).then(|| ended.unwrap_or(last).saturating_add(task.retention.age));
+                break;
+            }
+            let succeeded_at = ended.filter(|_| run.as_ref().is_some_and(|run| run.state == RunState::Succeeded));
+            let expires_at = succeeded_at.map(|at| at.saturating_add(limits::RESULT_KEPT.min(task.retention.age)));
+            if over_limit <= max_results && expires_at > Some(now) {
+                found.result_expires_at = expires_at;
                 break;
             }
             over_retention = over_retention.saturating_sub(1);
@@ -129,6 +146,18 @@ impl View {
             }
         }
         Ok(found)
+    }
+
+    fn mean_run_bytes(&self, task: TaskId, from: TrimCursor) -> StoreResult<u64> {
+        let oldest = schema::ledger_rows_after(self.read(), task, from.after).take(SIZE_SAMPLES);
+        let mut bytes = 0;
+        for row in oldest.chain(schema::newest_ledger_rows(self.read(), task).take(SIZE_SAMPLES)) {
+            let Some(run) = row?.1.run() else { continue };
+            for blob in [RunBlob::Payload, RunBlob::Output] {
+                bytes += self.run_blob(run, blob)?.map_or(0, |json| json.len());
+            }
+        }
+        Ok(RUN_BYTES + (bytes / (2 * SIZE_SAMPLES)) as u64)
     }
 
     fn is_kept_failure(&self, run: &Run, task: &TaskState, now: Timestamp) -> StoreResult<bool> {

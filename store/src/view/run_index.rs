@@ -102,7 +102,7 @@ impl View {
         Ok(Page { next: builder.page.next.filter(|_| !sources.is_empty()), ..builder.page })
     }
 
-    /// Lists finished runs in the order in which they were created. The first page decides which run is the last,
+    /// Lists runs in the order in which they were created. The first page decides which run is the last,
     /// so the retries of listed runs are never listed. Each page reads the whole index of the selected states.
     pub fn list_oldest_runs(&self, filter: &RunFilter) -> StoreResult<Page<Run>> {
         let mut page = Page { items: Vec::new(), next: None };
@@ -131,7 +131,7 @@ impl View {
         }
         page.next = oldest.last().filter(|id| **id < newest).map(|id| [*id, newest].map(schema::run_key).concat());
         for id in oldest {
-            page.items.push(schema::required_finished_run(self.read(), id)?);
+            page.items.extend(self.run_or_delayed(id)?);
         }
         Ok(page)
     }

@@ -45,7 +45,14 @@ impl Validate {
         let Definitions { tasks, queues, calendars, resources, mut faults, notes, .. } = definitions;
         let mut needs = BTreeSet::new();
         for Defined { value, document } in tasks.values() {
-            let own = campanile_server::definition_warnings(&value.spec);
+            let mut own = campanile_server::definition_warnings(&value.spec);
+            own.extend(
+                value
+                    .spec
+                    .references()
+                    .iter()
+                    .filter_map(|it| it.unusable_successor(&tasks.get(it.task()?)?.value.spec)),
+            );
             warnings.extend(own.iter().map(|warning| document.describe(warning)));
             needs.extend(value.spec.references().iter().filter_map(|reference| match reference.need {
                 Need::Secret(name) => Some(format!("secret {name:?}")),

@@ -1,4 +1,4 @@
-//! Cancels or retries all runs that match a filter, after a preview and a confirmation.
+//! Cancels, retries or moves all runs that match a filter, after a preview and a confirmation.
 
 use std::io::{self, IsTerminal};
 
@@ -16,7 +16,7 @@ use super::super::words::{self, plural, words};
 /// The most runs that the text output lists.
 const MAX_LISTED: usize = 20;
 
-/// The conditions on runs that `list`, `cancel` and `retry` share.
+/// The conditions on runs that `list`, `cancel`, `retry` and `move` share.
 #[derive(Debug, Args)]
 #[group(id = "filter", multiple = true)]
 pub struct Filter {
@@ -58,7 +58,7 @@ impl Filter {
 
 /// The runs that a command acts on if it is given no id.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Instead of an id")]
+#[command(next_help_heading = "By a filter")]
 pub struct Selection {
     #[command(flatten)]
     filter: Filter,
@@ -74,11 +74,16 @@ pub struct Selection {
 pub enum Action {
     Cancel,
     Retry,
+    Move,
 }
 
 impl Selection {
     pub async fn apply(self, action: Action, client: &Client, output: &mut Output) -> Result<(), Failure> {
-        let (verb, past) = if action == Action::Cancel { ("cancel", "cancelled") } else { ("retry", "retried") };
+        let (verb, past) = match action {
+            Action::Cancel => ("cancel", "cancelled"),
+            Action::Retry => ("retry", "retried"),
+            Action::Move => ("move", "moved"),
+        };
         let mut selection = RunSelection::default();
         (selection.since, selection.until) = self.filter.times()?;
         let Filter { task, state, delayed, label, run_label, .. } = self.filter;
@@ -137,6 +142,7 @@ impl Action {
             let page = match self {
                 Self::Cancel => client.cancel_runs(&selection).await?,
                 Self::Retry => client.retry_runs(&selection).await?,
+                Self::Move => client.move_runs(&selection).await?,
             };
             items.extend(page.runs);
             selection.page_token = page.next_page_token;

@@ -1,11 +1,11 @@
 //! The command `task trigger`, which submits a job, or a file of jobs.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use campanile_client::{Client, SubmitOptions};
 use campanile_model::api::{JobLine, JobRequest, RunView, Triggered};
 use campanile_model::json::{MAX_DEPTH, check};
-use campanile_model::{Code, Millis, RunId, RunState, limits};
+use campanile_model::{Code, ContentKeys, Millis, RunId, RunState, limits};
 use clap::Args;
 
 use super::super::definition::parse_payload;
@@ -16,9 +16,6 @@ use super::super::words::{self, plural};
 use super::bulk::{Action, Selection};
 use super::{batch, print_triggered, random_key, show};
 use crate::files;
-
-/// The pause between two requests that wait for a run.
-const WAIT_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 pub struct Trigger {
@@ -147,6 +144,7 @@ async fn submit_file(
 
 /// Parses the lines that are not blank, and returns their numbers too. A job without a key gets one from `key`.
 fn read_jobs(file: &str, text: &str, key: &str) -> Result<(Vec<usize>, Vec<JobRequest>), Failure> {
+    let mut contents = ContentKeys::default();
     let read = |(line, number): (&str, usize)| {
         let job = check(line.as_bytes(), MAX_DEPTH).map_err(|error| error.to_string());
         let job = job.and_then(|job| job.fields().map(|_| job).ok_or_else(|| "a job must be a JSON object".to_owned()));
@@ -154,7 +152,10 @@ fn read_jobs(file: &str, text: &str, key: &str) -> Result<(Vec<usize>, Vec<JobRe
         let mut job = job.map_err(|error| {
             Failure::rejected(Code::InvalidField, format!("{file}:{number}: {error}; nothing was submitted"))
         })?;
-        job.key.get_or_insert_with(|| format!("{key}-{number}"));
+        if job.key.is_none() {
+            job.key = Some(format!("{key}-{number}"));
+            job.content_key = Some(contents.next(key, &job));
+        }
         Ok((number, job))
     };
     let jobs: (Vec<_>, Vec<_>) =
@@ -172,17 +173,10 @@ fn describe_line(result: &JobLine) -> String {
 
 /// Returns a run once it has ended, or as it is after `wait`.
 pub async fn wait_for_end(client: &Client, id: RunId, wait: Millis) -> Result<RunView, Failure> {
-    let started = Instant::now();
-    loop {
-        let left = Millis::from(wait.to_std().saturating_sub(started.elapsed()));
-        if left == Millis(0) {
-            return Ok(client.get_run(id).await?);
-        }
-        let run = client.wait_for_run(id, left.min(limits::RUN_WAIT)).await?;
-        if run.state.is_finished() {
-            return Ok(run);
-        }
-        // A busy node answers at once.
-        tokio::time::sleep(WAIT_PAUSE.min(wait.to_std().saturating_sub(started.elapsed()))).await;
+    if wait > Millis(0)
+        && let Ok(ended) = tokio::time::timeout(wait.to_std(), client.wait_for_end(id)).await
+    {
+        return Ok(ended?);
     }
+    Ok(client.get_run(id).await?)
 }

@@ -29,6 +29,10 @@ pub struct JobRequest {
     /// The job's idempotency key, like the header `Idempotency-Key` of a single trigger.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
+    /// For a job whose `key` is made from its position in a list: a second key, made from the list's key, the job's
+    /// content and its count among equal jobs. If the list is sent again, a job that has moved gets its first run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub content_key: Option<String>,
 }
 
 impl JobRequest {
@@ -91,7 +95,7 @@ pub enum JobLine {
     Refused { line: usize, status: u16, error: Problem },
 }
 
-/// The body of `POST …/runs:cancel` and `…/runs:retry`: selects the runs that meet all given conditions.
+/// The body of `POST …/runs:cancel`, `…/runs:retry` and `…/runs:move`: selects the runs that meet all given conditions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
@@ -100,8 +104,8 @@ pub struct RunSelection {
     /// The name or id of the runs' task.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task: Option<String>,
-    /// Default: to cancel, all that have not ended; to retry, `failed`, `timed_out` and `missed`. A retry may also name
-    /// `cancelled`.
+    /// Default: to cancel or move, all that have not ended; to retry, `failed`, `timed_out` and `missed`. A retry may
+    /// also name `cancelled`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub states: Vec<RunState>,
     /// The runs' own labels.
@@ -133,7 +137,7 @@ pub struct RunSelection {
     pub page_token: Option<String>,
 }
 
-/// The result of cancelling or retrying one page of selected runs.
+/// The result of cancelling, retrying or moving one page of selected runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]

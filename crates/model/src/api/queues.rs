@@ -27,6 +27,9 @@ pub struct QueueView {
     /// The minimum time that dead letters are kept, whatever their tasks' retention.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Millis>,
+    /// A higher priority always goes first. By default, a run gains a point for each 5 s that it has waited.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict_priority: bool,
     /// The set of definition files that the queue belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set: Option<String>,
@@ -35,6 +38,10 @@ pub struct QueueView {
     pub waiting: u64,
     /// The number of runs that workers hold.
     pub leased: u64,
+    /// How many worker slots the queue could use: its leased runs, and the waiting runs that its pause, its concurrency
+    /// and a second of its rate allow.
+    #[serde(default)]
+    pub demand: u64,
     /// When the oldest waiting run fired. Present only with `include=age`, and only if that run is among the cluster's
     /// 10,000 oldest live runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,11 +49,13 @@ pub struct QueueView {
 }
 
 /// The fields of a [`QueueView`] that the cluster sets. They are ignored when a client sends them back.
-pub const QUEUE_READ_ONLY_FIELDS: [&str; 6] = ["name", "set", "created_at", "waiting", "leased", "oldest_waiting"];
+pub const QUEUE_READ_ONLY_FIELDS: [&str; 7] =
+    ["name", "set", "created_at", "waiting", "leased", "demand", "oldest_waiting"];
 
 impl QueueView {
     pub fn new(name: String, row: &crate::Queue) -> Self {
-        let QueueSettings { paused, rate, concurrency, lost_after, weak_after, retention } = row.settings;
+        let QueueSettings { paused, rate, concurrency, lost_after, weak_after, retention, strict_priority } =
+            row.settings;
         let crate::Queue { created_at, waiting, leased, .. } = *row;
         let set = row.set.0.clone();
         Self {
@@ -57,16 +66,18 @@ impl QueueView {
             lost_after,
             weak_after,
             retention,
+            strict_priority,
             set,
             created_at,
             waiting,
             leased,
+            demand: row.demand(),
             oldest_waiting: None,
         }
     }
 
     pub fn settings(&self) -> QueueSettings {
-        let Self { paused, rate, concurrency, lost_after, weak_after, retention, .. } = *self;
-        QueueSettings { paused, rate, concurrency, lost_after, weak_after, retention }
+        let Self { paused, rate, concurrency, lost_after, weak_after, retention, strict_priority, .. } = *self;
+        QueueSettings { paused, rate, concurrency, lost_after, weak_after, retention, strict_priority }
     }
 }

@@ -3,9 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    AboutWorker, Code, Json, Labels, Millis, OccurrenceId, Part, Ratio, RunId, RunState, Timestamp, Token, WorkerOrder,
-};
+use super::attempts::ClaimedRun;
+use crate::{AboutWorker, Code, Json, Labels, Millis, Ratio, RunId, RunState, Timestamp, Token, WorkerOrder};
 
 /// The body of `POST …/claims`: a worker's request for runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,17 +112,33 @@ pub struct Claimed {
 
 impl From<Claimed> for ClaimResponse {
     fn from(Claimed { runs, beat_within, cancelled, order, refused }: Claimed) -> Self {
-        let (timeouts, completions, heartbeats) = (Vec::new(), Vec::new(), Vec::new());
-        Self { runs, beat_within, cancelled, order, refused, timeouts, completions, heartbeats, cluster_tag: None }
+        Self { cancelled, order, refused, ..Self::new(runs, beat_within) }
+    }
+}
+
+impl<R> ClaimResponse<R> {
+    pub fn new(runs: Vec<R>, beat_within: Millis) -> Self {
+        Self {
+            runs,
+            beat_within,
+            cancelled: Vec::new(),
+            order: WorkerOrder::Work,
+            refused: Vec::new(),
+            timeouts: Vec::new(),
+            completions: Vec::new(),
+            heartbeats: Vec::new(),
+            cluster_tag: None,
+        }
     }
 }
 
 /// The response to a claim. `runs` is empty if none became available in time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Claimed))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Claimed, bound = ""))]
 #[non_exhaustive]
-pub struct ClaimResponse {
-    pub runs: Vec<ClaimedRun>,
+pub struct ClaimResponse<R = ClaimedRun> {
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<super::attempts::ClaimedAttempt>))]
+    pub runs: Vec<R>,
     /// The first heartbeat must arrive within this time. It confirms that the worker received this response; without it
     /// the runs return to their queues.
     pub beat_within: Millis,
@@ -162,42 +177,6 @@ pub struct RefusedQueue {
 
 fn is_default_order(order: &WorkerOrder) -> bool {
     *order == WorkerOrder::Work
-}
-
-/// A run that is now leased to the worker.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct ClaimedRun {
-    pub run: RunId,
-    /// The fencing token. Send it with every call about the run, and to any system that the run changes.
-    pub token: Token,
-    /// The task's name.
-    pub task: String,
-    pub queue: String,
-    pub attempt: u32,
-    pub scheduled_at: Timestamp,
-    /// The run's idempotency key, the same for all attempts.
-    pub occurrence: OccurrenceId,
-    pub payload: Option<Json>,
-    /// The checkpoint that an earlier attempt saved.
-    pub checkpoint: Option<Json>,
-    /// The time left on the lease, counted from when the request was sent.
-    pub expires_in: Millis,
-    /// The `traceparent` of the request that caused the run (W3C Trace Context).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub traceparent: Option<String>,
-    /// The `tracestate` that came with it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tracestate: Option<String>,
-    /// If the run is a part of another run, which part.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub part: Option<Part>,
-    /// The workflow step that started the run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub workflow: Option<super::workflows::StepContext>,
-    /// The attributes of the event that started the run, or the run that this one descends from.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub event: Option<crate::CloudEvent>,
 }
 
 /// A leased run and its fencing token.
@@ -316,7 +295,18 @@ pub struct CompleteRun {
 
 impl From<CompleteRun> for RunReport {
     fn from(CompleteRun { run, token, result, output, error, retry }: CompleteRun) -> Self {
-        Self { run, token, result, output, error, retry, stack: None, output_tail: None, unhandled: false }
+        Self {
+            run,
+            token,
+            result,
+            output,
+            error,
+            retry,
+            stack: None,
+            output_tail: None,
+            unhandled: false,
+            unreadable: false,
+        }
     }
 }
 
@@ -349,6 +339,10 @@ pub struct RunReport {
     /// With `decline`: the worker has no handler for the run. See `handlers` in the claim.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unhandled: bool,
+    /// With `fail`: the worker cannot read the payload, and has not started the run. The run is left to the queue's
+    /// other workers, and fails without a retry once all have refused it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unreadable: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -376,13 +370,15 @@ pub enum RetryAsked {
     /// This node cannot execute the run, but another might. No attempt is counted while a node remains to be tried.
     /// Only nodes send this.
     Elsewhere,
+    /// Like `Never`, for a report that is [`RunReport::unreadable`].
+    Unreadable,
 }
 
 impl Serialize for RetryAsked {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Auto => serializer.serialize_str("auto"),
-            Self::Never => serializer.serialize_str("never"),
+            Self::Never | Self::Unreadable => serializer.serialize_str("never"),
             Self::After(after) => after.serialize(serializer),
             Self::TimedOut => serializer.serialize_str("timed_out"),
             Self::Elsewhere => serializer.serialize_str("elsewhere"),

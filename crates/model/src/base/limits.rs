@@ -53,6 +53,8 @@ pub const DESCRIPTION_BYTES: usize = 1024;
 pub const STACK_BYTES: usize = 16 << 10;
 /// How long a run waits that a worker has no handler for, if it cannot be kept from that worker.
 pub const UNHANDLED_DELAY: Millis = Millis::from_secs(5);
+/// How long a run waits for a worker that can read its payload, while some live worker has not refused it.
+pub const UNREADABLE_WAIT: Millis = Millis::from_hours(1);
 /// Bytes of the id of a worker's set of handlers.
 pub const HANDLERS_BYTES: usize = 16;
 /// Active `dedup` keys in one namespace, and separately `rate_limit` keys.
@@ -133,6 +135,10 @@ pub const RETIRED_SECRETS: usize = 1000;
 pub const TRACESTATE_BYTES: usize = 512;
 /// Ledger entries kept of one task, whatever its retention says. Those of live runs and dead letters do not count.
 pub const LEDGER_LINES: u32 = 10_000;
+/// How long a job's result stays beyond [`LEDGER_LINES`], so that its caller can read it.
+pub const RESULT_KEPT: Millis = Millis::from_mins(10);
+/// The estimated size of such runs of one task.
+pub const RESULTS_KEPT_BYTES: u64 = 256 << 20;
 /// Event streams and long polls on one node. One caller may use three quarters of them.
 pub const EVENT_STREAMS: usize = 1000;
 /// Direct and indirect successors of a task (`on_success`, `on_failure`, `on_end`).

@@ -90,6 +90,7 @@ impl Command {
             }
             Self::PrioritizeRun { namespace, run, .. } => ("prioritize_run", Run, namespace, run.to_string()),
             Self::RescheduleRun { namespace, run, .. } => ("reschedule_run", Run, namespace, run.to_string()),
+            Self::MoveRun { namespace, run } => ("move_run", Write, namespace, run.to_string()),
             Self::RetryNow { namespace, run } => ("retry_run_now", Run, namespace, run.to_string()),
             Self::Workflow(command) => {
                 let (namespace, run) = (&command.namespace, command.run);

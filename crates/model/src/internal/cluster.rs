@@ -133,9 +133,10 @@ pub struct NodeInfo {
     pub problems: Option<std::collections::BTreeMap<String, String>>,
     /// Whether some secrets are sealed with a key that the node does not have.
     pub lacks_keys: bool,
+    pub writes_backups: bool,
 }
 
-extended_layout! { NodeInfo, [api, zone, preferred_zone], [commands], [disk_full, labels, problems, lacks_keys] }
+extended_layout! { NodeInfo, [api, zone, preferred_zone], [commands], [disk_full, labels, problems, lacks_keys], [writes_backups] }
 
 impl Versioned for NodeInfo {
     const NAME: &'static str = "node info";

@@ -12,7 +12,7 @@ use crate::{
 pub const DELAYED_STEP: usize = 250;
 
 /// What a trigger chooses beside its payload. All of it needs level 17.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JobOptions {
     pub due: Option<Due>,
     /// Overrides the task's priority.
@@ -20,7 +20,11 @@ pub struct JobOptions {
     pub labels: Labels,
     /// How long the idempotency key is remembered, instead of [`crate::limits::IDEMPOTENCY_TTL`].
     pub key_ttl: Option<Millis>,
+    /// A hash of the task's name and the [`crate::api::JobRequest::content_key`]. It needs level 18.
+    pub content_key: Option<u128>,
 }
+
+super::codec::extended_layout! { JobOptions, [due, priority, labels, key_ttl], [content_key] }
 
 /// When a job is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -91,6 +95,7 @@ pub struct RunDetails {
     pub in_doubt: u32,
     pub owes_undo: bool,
     pub parts: Option<Box<PartRecords>>,
+    pub refusals: Option<Box<crate::Refusals>>,
 }
 
 super::codec::extended_layout! {
@@ -100,6 +105,7 @@ super::codec::extended_layout! {
         occurrence, retries, extension, may_delay, has_tagged_id, has_output_tail, grace, restarts,
     ],
     [work_id, work_state, for_step, is_detached, in_doubt, owes_undo, parts],
+    [refusals],
 }
 
 /// What a fan-out records about its parts for a retry.

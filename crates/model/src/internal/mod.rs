@@ -10,6 +10,7 @@ pub(crate) mod calendar;
 pub(crate) mod cluster;
 pub mod codec;
 pub(crate) mod command;
+pub(crate) mod content_keys;
 pub(crate) mod doubt;
 pub(crate) mod event_chain;
 #[cfg(feature = "fixtures")]

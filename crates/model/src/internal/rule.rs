@@ -162,6 +162,14 @@ rules! {
         ApprovalEvents,
         /// A resume reaches the child workflows below runs that are stopping.
         ResumeWhileStopping,
+        /// A payload that a worker cannot read is left to the others.
+        UnreadablePayloads,
+        /// A batch knows a job by its content as well as by its position.
+        ContentKeys,
+        /// A handler can release a run that it has started, and runs that may kill nodes are kept apart.
+        HandlersAsWorkers,
+        /// A successor that cannot start becomes a dead letter.
+        FailedSuccessors,
     }
 }
 

@@ -266,6 +266,18 @@ impl Run {
         self.work.as_ref().is_some_and(|work| matches!(work.stage, QueueStage::Waiting { .. }))
     }
 
+    /// Returns when a queued run is offered again to the workers that could not read its payload.
+    pub fn refusals_expire_at(&self) -> Option<Timestamp> {
+        let refusals = self.details.refusals.as_ref().filter(|refusals| !refusals.workers.is_empty())?;
+        self.is_in_queue().then_some(refusals.until)
+    }
+
+    /// Returns the run's queue, if the run can move from there to `current`, the queue that its task has now.
+    pub fn old_queue(&self, current: &str) -> Option<&str> {
+        let queue = self.work.as_ref().filter(|_| self.is_listed())?.route.queue.as_str();
+        (queue != current && !queue.starts_with('@') && !current.starts_with('@')).then_some(queue)
+    }
+
     /// Returns whether the run waits for a concurrency permit or a rate slot.
     pub fn waits_for_limit(&self) -> bool {
         self.flow.as_ref().is_some_and(|flow| {

@@ -480,13 +480,17 @@ pub struct ShardOwner {
 }
 
 /// A remembered `Idempotency-Key`.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdempotencyRow {
     /// A hash of the request that first used the key. For a `dedup` key: how many milliseconds late its run fired.
     pub fingerprint: u128,
     pub expires_at: Timestamp,
     pub reply: crate::Reply,
+    /// The reply is also stored under a [`crate::JobOptions::content_key`].
+    pub has_content_key: bool,
 }
+
+super::codec::extended_layout! { IdempotencyRow, [fingerprint, expires_at, reply], [has_content_key] }
 
 impl Versioned for IdempotencyRow {
     const NAME: &'static str = "idempotency key";

@@ -7,6 +7,8 @@ use crate::{ExecTarget, PluginTarget, Target, TaskSpec, Workflow};
 
 /// The label that names the set of a definition.
 pub const SET_LABEL: &str = "campanile/set";
+/// The label that names the app of a task.
+pub const APP_NAME_LABEL: &str = "campanile/app-name";
 
 /// Something that a definition needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +22,8 @@ pub enum Need<'a> {
     Plugin(&'a PluginTarget),
     /// A node that runs this command.
     Command(&'a ExecTarget),
+    /// A node that writes backups.
+    Backups,
 }
 
 /// A need, and the field that has it.
@@ -33,6 +37,14 @@ impl<'a> Reference<'a> {
     /// Returns the task that is triggered.
     pub fn task(&self) -> Option<&'a str> {
         if let Need::Successor(name) | Need::Step(name) = self.need { Some(name) } else { None }
+    }
+
+    /// Warns if this names a successor, with the definition `next`, whose keys cannot be made from a run's outcome.
+    pub fn unusable_successor(&self, next: &TaskSpec) -> Option<Warning> {
+        let Need::Successor(name) = self.need else { return None };
+        let why = crate::templates::not_in_outcome(next)?;
+        let message = format!("task {name:?} will fail as a successor: {why}");
+        Some(Warning::new("successor_key", message).with_field(self.field.clone()))
     }
 
     /// Returns the warning for a need that is not met. A queue is created by its first task, and a task without its
@@ -63,6 +75,11 @@ impl<'a> Reference<'a> {
                     format!("no node allows {what}, so the command cannot run; start a node with {flag}"),
                 )
             }
+            Need::Backups => (
+                "no_backup_node",
+                "no node writes backups, so its runs will wait; an embedded node needs the crate's feature `backup`"
+                    .to_owned(),
+            ),
             Need::Queue(_) | Need::Calendar(_) => return None,
         };
         Some(Warning::new(code, message).with_field(self.field.clone()))
@@ -92,6 +109,7 @@ impl TaskSpec {
                 Target::Queue(queue) => all.push(reference(Need::Queue(&queue.name), "target")),
                 Target::Plugin(plugin) => all.push(reference(Need::Plugin(plugin), "target")),
                 Target::Exec(exec) => all.push(reference(Need::Command(exec), "target")),
+                Target::Backup(_) => all.push(reference(Need::Backups, "target")),
                 _ => {}
             }
         }

@@ -55,6 +55,34 @@ pub fn check_static_placeholders(spec: &TaskSpec, task: &TaskName, _level: Level
     Ok(())
 }
 
+/// The fields of [`crate::api::EndedRun`].
+const OUTCOME_FIELDS: [&str; 11] = [
+    "run",
+    "task",
+    "occurrence",
+    "state",
+    "attempts",
+    "scheduled_at",
+    "finished_at",
+    "status",
+    "error",
+    "output",
+    "payload",
+];
+
+/// Describes a key that reads a field which the payload of a successor never has.
+#[doc(hidden)]
+pub fn not_in_outcome(spec: &TaskSpec) -> Option<String> {
+    templates(spec).into_iter().find_map(|(field, text)| {
+        let is_missing =
+            |path: &&str| path.strip_prefix("payload.").is_some_and(|rest| !OUTCOME_FIELDS.contains(&root(rest)));
+        let path = paths(text?).find(is_missing)?;
+        Some(format!(
+            "its {field} reads `{path}`, but a successor's payload is the outcome of a run; use `payload.{path}`"
+        ))
+    })
+}
+
 /// Returns the paths inside a well-formed template's placeholders.
 fn paths(template: &str) -> impl Iterator<Item = &str> {
     template.split("{{").skip(1).filter_map(|placeholder| placeholder.split_once("}}")).map(|(path, _)| path.trim())

@@ -276,7 +276,7 @@ pub(crate) fn decide_retry(
     // Leases have no run timer. A leased run gets here only when an earlier decision is redone.
     let expired_at = now.max(wake_at);
     let is_due = |row: &Run| {
-        let is_late = row.expires_at().is_some_and(|at| at <= expired_at);
+        let is_late = row.expires_at().into_iter().chain(row.refusals_expire_at()).any(|at| at <= expired_at);
         row.retry_at.is_some() || row.waits_for_rate() || row.lease().is_some() || is_late || row.has_immediate_step()
     };
     let mut items = [None, None];

@@ -173,16 +173,16 @@ async fn collect_garbage(
 /// Removes the entries of a task's ledger that its retention no longer keeps. Returns when to trim it again.
 async fn trim_ledger(context: &Context, task: TaskId, cursors: &mut Cursors) -> StoreResult<Option<Timestamp>> {
     let (mut cursor, since) = cursors.remove(&task).unwrap_or((TrimCursor::default(), context.clock.now()));
-    let (is_done, old_at) = loop {
+    let (is_done, old_at, result_expires_at) = loop {
         let (view, now) = (context.replica.store().view(), context.replica.retention_time());
         let max = knob!(RemovedPerEntry, REMOVED_PER_ENTRY) as usize;
         let found = seam::run_blocking(move || view.ledger_excess(task, cursor, now, max)).await??;
-        let LedgerExcess { entries, before, next, again, has_more, old_at } = found;
+        let LedgerExcess { entries, before, next, again, has_more, old_at, result_expires_at } = found;
         let count = entries.len() as u32;
         let is_done = count == 0 || propose(context, Command::CompactLedger { task, entries, before }).await == count;
         cursor = if is_done { next } else { again };
         if !(is_done && has_more) {
-            break (is_done, old_at);
+            break (is_done, old_at, result_expires_at);
         }
     };
     // A running backfill adds entries behind the cursor.
@@ -199,7 +199,7 @@ async fn trim_ledger(context: &Context, task: TaskId, cursors: &mut Cursors) -> 
     Ok(Some(match old_at.map(|at| at.saturating_add(Millis(task.retention.age.0 / SLACK_DIVISOR))) {
         Some(at) if is_done && cursor.passed() == 0 => at,
         Some(at) => at.min(recheck),
-        None => recheck,
+        None => result_expires_at.map_or(recheck, |at| at.min(recheck)),
     }))
 }
 
@@ -353,6 +353,8 @@ mod tests {
         end_all(&node, early, Outcome::Succeeded).await;
         assert_eq!(trim(&node, &mut cursors, [failed, early]).await, [300, 10], "live runs do not count");
         end_all(&node, backlog, Outcome::Succeeded).await;
+        assert_eq!(trim(&node, &mut cursors, [early, backlog]).await, [10, backlog.len()], "new results stay");
+        node.clock.shift(limits::RESULT_KEPT.0 as i64);
         let left = trim(&node, &mut cursors, [stuck, failed, early, backlog]).await;
         assert_eq!(left, [1100, 300, 0, limits::LEDGER_LINES as usize]);
         assert_eq!(cursors.values().map(|(cursor, _)| cursor.passed()).sum::<u64>(), 1400, "they are not read again");

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::time::{Duration, Instant};
 
-use campanile_model::api::{BeatRequest, ClaimRequest, ClaimResponse, Claimed, ClaimedRun, Held, RefusedQueue};
+use campanile_model::api::{BeatRequest, ClaimRequest, ClaimResponse, ClaimedAttempt, Held, RefusedQueue};
 use campanile_model::codec::encoded_len;
 use campanile_model::{
-    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey, Json, Labels,
-    Millis, Rejection, Reply, Rule, Run, RunId, TaskId, Timestamp, WorkerDetails, WorkerName, WorkerOrder, limits,
-    private_queue,
+    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey, Delivery, Json,
+    Labels, Millis, Rejection, Reply, Rule, Run, RunId, TaskId, Timestamp, WORKER_LABEL, WorkerDetails, WorkerName,
+    WorkerOrder, limits, private_queue, worker_tag,
 };
 use campanile_seam::{self as seam, knob};
 use campanile_store::{RunBlob, View};
@@ -41,8 +41,15 @@ const PROBATION_DELAY: Duration = Duration::from_millis(200);
 /// Claimed runs read at a time: few enough for their payloads to fit in memory beside the response.
 const READ_BATCH: usize = 32;
 
-/// The name and payload of each task version.
-type Definitions = BTreeMap<DefinitionKey, (String, Option<Json>)>;
+type Claimed = ClaimResponse<ClaimedAttempt>;
+type Definitions = BTreeMap<DefinitionKey, Definition>;
+
+/// What a claim needs of a task's version.
+struct Definition {
+    name: String,
+    payload: Option<Json>,
+    max_attempts: u32,
+}
 
 /// How hard a claim looks for runs before it returns without any.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,12 +64,7 @@ impl Service {
     ///
     /// A claim that carries completions or heartbeats does not wait. Its three parts are proposed at the same time, so
     /// that they can share a log entry, and each is carried out even if another fails.
-    pub async fn claim(
-        &self,
-        by: &Principal,
-        namespace: String,
-        mut request: ClaimRequest,
-    ) -> ServiceResult<ClaimResponse> {
+    pub async fn claim(&self, by: &Principal, namespace: String, mut request: ClaimRequest) -> ServiceResult<Claimed> {
         self.authorize(&op::CLAIM, by, Some(&namespace)).await?;
         check_claim(&request)?;
         let (completions, heartbeats) = (take(&mut request.completions), take(&mut request.heartbeats));
@@ -90,15 +92,18 @@ impl Service {
         namespace: String,
         mut request: ClaimRequest,
         effort: Effort,
-    ) -> ServiceResult<ClaimResponse> {
+    ) -> ServiceResult<Claimed> {
         let is_current = self.replica.levels().current().has(Rule::WorkerDetails);
         let grace = request.grace.filter(|_| is_current);
         let handlers = request.handlers.take().filter(|_| is_current);
         WorkerDetails { handlers, grace, busy: request.busy.clone() }.store_in(&mut request.labels);
+        if self.replica.levels().current().has(Rule::UnreadablePayloads) {
+            request.labels.insert(WORKER_LABEL.to_owned(), worker_tag(&request.worker));
+        }
         let started = self.clock.instant();
         let refused = self.filter_queues(by, &namespace, &mut request.queues).await?;
-        let claimed = self.wait_for_runs(by, namespace, request, started, effort).await?;
-        let mut response = ClaimResponse::from(Claimed { refused, ..claimed });
+        let mut response = self.wait_for_runs(by, namespace, request, started, effort).await?;
+        response.refused = refused;
         response.cluster_tag = self.replica.cluster_id().filter(|_| !response.runs.is_empty()).map(|id| id.tag());
         for claimed in response.runs.iter().filter(|_| grace.is_some()) {
             let work = self.view().run(claimed.run)?.and_then(|run| run.work);
@@ -172,7 +177,9 @@ impl Service {
                         self.load_claimed_runs(by, &worker, &handle, reply, &request, waited).await?;
                     // This node has applied the claim by now.
                     self.probation.record_claim(&worker, first.0, first.1, self.clock.instant());
-                    return Ok(Claimed { beat_within, ..response(runs, &handle) });
+                    let mut response = Claimed::new(runs, beat_within);
+                    response.cancelled = handle.take_cancelled();
+                    return Ok(response);
                 }
                 // This node's state is stale, or its clock is ahead of the leader's.
                 let again_in = reply.again_in.map_or(RECHECK_DELAY, Millis::to_std);
@@ -186,11 +193,11 @@ impl Service {
             let left = deadline.saturating_duration_since(self.clock.instant());
             let cancelled = handle.take_cancelled();
             if !cancelled.is_empty() || left.is_zero() || mode == WorkerOrder::Drain {
-                return self.empty_response(&handle, cancelled, mode);
+                return self.empty_response(cancelled, mode);
             }
             if seam::timeout(left, handle.woken()).await.is_none() {
                 // A run or a mode change would have woken the waiter, so there is no need to check again.
-                return self.empty_response(&handle, handle.take_cancelled(), mode);
+                return self.empty_response(handle.take_cancelled(), mode);
             }
         }
     }
@@ -230,12 +237,14 @@ impl Service {
     }
 
     /// Builds the response to a claim that got no runs. Fails if there is no leader.
-    fn empty_response(&self, handle: &WaitHandle, cancelled: Vec<Held>, mode: WorkerOrder) -> ServiceResult<Claimed> {
+    fn empty_response(&self, cancelled: Vec<Held>, mode: WorkerOrder) -> ServiceResult<Claimed> {
         // A removed node may still remember a leader, but will never see another run.
         if self.replica.leadership().borrow().leader.is_none() || self.replica.is_removed() {
             return Err(ServiceError::new(Code::NoLeader, "this node knows of no leader"));
         }
-        Ok(Claimed { cancelled, order: mode, ..response(Vec::new(), handle) })
+        let mut response = Claimed::new(Vec::new(), knob!(ConfirmWithin, limits::CONFIRM_WITHIN));
+        (response.cancelled, response.order) = (cancelled, mode);
+        Ok(response)
     }
 
     fn until_next_barrier(&self) -> Duration {
@@ -350,7 +359,7 @@ impl Service {
         reply: ClaimReply,
         request: &ClaimRequest,
         waited: Duration,
-    ) -> ServiceResult<(Vec<ClaimedRun>, Millis)> {
+    ) -> ServiceResult<(Vec<ClaimedAttempt>, Millis)> {
         let last = reply.runs.iter().map(|claimed| claimed.token.index()).max().unwrap_or_default();
         if !self.replica.wait_applied(last, APPLY_TIMEOUT).await {
             let message =
@@ -394,6 +403,7 @@ impl Service {
                 let length = |json: &Option<Json>| json.as_ref().map_or(0, |json| json.len());
                 bytes += length(&run.payload)
                     + length(&run.checkpoint)
+                    + run.labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
                     + run.event.as_ref().map_or(0, |event| encoded_len(&[event]));
                 runs.push(run);
             }
@@ -444,11 +454,6 @@ pub(super) fn with_private_queues(view: &View, worker: &WorkerName, queues: &[St
     Ok(all)
 }
 
-fn response(runs: Vec<ClaimedRun>, handle: &WaitHandle) -> Claimed {
-    let beat_within = knob!(ConfirmWithin, limits::CONFIRM_WITHIN);
-    Claimed { runs, beat_within, cancelled: handle.take_cancelled(), order: WorkerOrder::Work, refused: Vec::new() }
-}
-
 /// Adds the definitions of these runs to `definitions`, unless they are already there.
 fn read_definitions(view: &View, runs: &[Run], definitions: &mut Definitions) -> ServiceResult<()> {
     let keys = runs.iter().map(Run::definition_key).filter(|key| !definitions.contains_key(key));
@@ -459,7 +464,9 @@ fn read_definitions(view: &View, runs: &[Run], definitions: &mut Definitions) ->
         let missing =
             || ServiceError::new(Code::Internal, format!("version {version} of task {task} has no definition"));
         let name = state.map_or_else(|| task.to_string(), |state| state.display_name());
-        definitions.insert(key, (name, spec.ok_or_else(missing)?.payload));
+        let spec = spec.ok_or_else(missing)?;
+        let max_attempts = if spec.delivery == Delivery::AtMostOnce { 1 } else { spec.retry.max_attempts };
+        definitions.insert(key, Definition { name, payload: spec.payload, max_attempts });
     }
     Ok(())
 }
@@ -467,10 +474,10 @@ fn read_definitions(view: &View, runs: &[Run], definitions: &mut Definitions) ->
 fn claimed_run(
     view: &View,
     run: Run,
-    definition: &(String, Option<Json>),
+    definition: &Definition,
     now: Timestamp,
     waited: Millis,
-) -> ServiceResult<ClaimedRun> {
+) -> ServiceResult<ClaimedAttempt> {
     // The lease applies after the first heartbeat; until then `beat_within` does. For a repeated claim, this node may
     // not have applied the latest renewal yet.
     let remaining = run.lease().map_or(Millis(0), |lease| {
@@ -478,17 +485,28 @@ fn claimed_run(
         lease.period.min(lease.times_out.since(since))
     });
     let expires_in = Millis(remaining.0 + waited.0);
-    let payload = view.own_payload(&run)?.or_else(|| definition.1.clone());
+    let payload = view.own_payload(&run)?.or_else(|| definition.payload.clone());
     let checkpoint = match &run.work {
         Some(work) if work.checkpoint => view.run_blob(run.id, RunBlob::Checkpoint)?,
         _ => None,
     };
-    Ok(ClaimedRun { payload, checkpoint, ..described_run(&run, &definition.0, expires_in) })
+    let times_out_in = run.lease().zip(run.work.as_ref()).map(|(lease, work)| {
+        // The lease's limit includes the worker's grace period.
+        Millis(lease.times_out.since(lease.renewed_at).min(work.route.timeout).0 + waited.0)
+    });
+    let last_attempt = run.attempt >= definition.max_attempts;
+    Ok(ClaimedAttempt {
+        payload,
+        checkpoint,
+        last_attempt,
+        times_out_in,
+        ..described_run(&run, &definition.name, expires_in)
+    })
 }
 
-/// Describes a leased run of this task, without its payload and checkpoint.
-pub(crate) fn described_run(run: &Run, task: &str, expires_in: Millis) -> ClaimedRun {
-    ClaimedRun {
+/// Describes a leased run of this task, without its payload, checkpoint and limits.
+pub(crate) fn described_run(run: &Run, task: &str, expires_in: Millis) -> ClaimedAttempt {
+    ClaimedAttempt {
         run: run.id,
         token: run.token,
         task: run.task_name(task).to_owned(),
@@ -504,6 +522,9 @@ pub(crate) fn described_run(run: &Run, task: &str, expires_in: Millis) -> Claime
         part: run.part(),
         workflow: run.step().map(Into::into),
         event: run.event().cloned(),
+        labels: run.details.labels.clone(),
+        last_attempt: false,
+        times_out_in: None,
     }
 }
 

@@ -10,7 +10,12 @@ use crate::service::{Job, JobContext, ServiceError, ServiceResult};
 use crate::transport::common::extract::{check_idempotency_key, fingerprint};
 
 pub fn read_context(call: &Call, name: String, ttl: Option<prost_types::Duration>) -> ServiceResult<JobContext> {
-    Ok(JobContext { task: call.task(name), trace: call.trace.clone(), key_ttl: read_duration("idempotency_ttl", ttl)? })
+    Ok(JobContext {
+        task: call.task(name),
+        trace: call.trace.clone(),
+        key_ttl: read_duration("idempotency_ttl", ttl)?,
+        app: None,
+    })
 }
 
 /// Reads the job of a call that has only one.

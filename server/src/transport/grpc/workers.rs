@@ -1,7 +1,8 @@
 //! The service `Workers`.
 
 use campanile_model::api::{
-    BeatRun, BeatenRun, ClaimRequest, ClaimedRun, CompleteRun, CompletedRun, Holding, RetryAsked, RunReport, WorkResult,
+    BeatRun, BeatenRun, ClaimRequest, ClaimedAttempt, CompleteRun, CompletedRun, Holding, RetryAsked, RunReport,
+    WorkResult,
 };
 use campanile_model::{Code, Ratio, RunId, Token, WorkerOrder, limits};
 use campanile_proto::v1::{self as pb, completion::Retry, workers_server::Workers};
@@ -122,7 +123,7 @@ fn read_completion(run: RunId, item: &pb::Completion) -> ServiceResult<RunReport
     Ok(report)
 }
 
-fn claimed_run(run: ClaimedRun) -> pb::ClaimedRun {
+fn claimed_run(run: ClaimedAttempt) -> pb::ClaimedRun {
     pb::ClaimedRun {
         run: run.run.to_string(),
         fencing_token: run.token.0,

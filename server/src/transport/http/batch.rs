@@ -126,7 +126,7 @@ type NumberedLines<T> = (Vec<usize>, Vec<Result<T, Rejection>>);
 pub(super) fn parse_lines<T>(
     bytes: &[u8],
     what: &str,
-    parse: impl Fn(usize, &[u8]) -> Result<T, Rejection>,
+    mut parse: impl FnMut(usize, &[u8]) -> Result<T, Rejection>,
 ) -> ServiceResult<NumberedLines<T>> {
     let (mut numbers, mut items) = (Vec::new(), Vec::new());
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);

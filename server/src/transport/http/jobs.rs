@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use campanile_model::api::{JobLine, JobRequest, RescheduleRequest, RunSelection, RunView, SelectedRuns, Triggered};
-use campanile_model::{Code, Millis, Rejection, TaskName, limits};
+use campanile_model::{Code, ContentKeys, Millis, Rejection, TaskName, limits};
 use futures::future::Either;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
@@ -75,9 +75,13 @@ pub async fn trigger_batch(
     let namespace = context.task.namespace.clone();
     let (bytes, _permit) = read_batch(&api, &caller, &namespace, request).await?;
     api.service.check_namespace(&namespace).await?;
+    let mut contents = ContentKeys::default();
     let parse = move |number, text: &[u8]| {
         let mut job = read_job(text).map_err(|error| error.0)?;
-        job.key = job.key.or_else(|| key.as_deref().map(|key| line_key(key, number)));
+        if let Some(key) = key.as_deref().filter(|_| job.key.is_none()) {
+            job.key = Some(line_key(key, number));
+            job.content_key = Some(contents.next(key, &job));
+        }
         Ok(job)
     };
     let (numbers, jobs) = api.batches.compute_on(bytes.len(), move || parse_lines(&bytes, "job", parse)).await??;
@@ -112,12 +116,14 @@ fn context_of(api: &Api, task: TaskName, headers: &HeaderMap) -> ServiceResult<J
     let key_ttl = key_ttl.transpose();
     let key_ttl =
         key_ttl.map_err(|error| ServiceError::field(Code::InvalidField, "Idempotency-TTL", error.to_string()))?;
-    Ok(JobContext { task, trace: trace(api, headers), key_ttl })
+    let app = headers.get("campanile-app").map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());
+    Ok(JobContext { task, trace: trace(api, headers), key_ttl, app })
 }
 
 fn read_job(text: &[u8]) -> ServiceResult<JobRequest> {
     let job: JobRequest = read_json(text, &[])?;
     job.key.as_ref().map(|key| check_idempotency_key("key", key.as_bytes())).transpose()?;
+    job.content_key.as_ref().map(|key| check_idempotency_key("content_key", key.as_bytes())).transpose()?;
     Ok(job)
 }
 
@@ -169,4 +175,18 @@ pub async fn retry_runs(
     request: Body,
 ) -> ServiceResult<Json<SelectedRuns>> {
     change_runs(&api, &caller, ns, RunAction::Retry, json(request, &[]).await?).await.map(Json)
+}
+
+/// Moves the live runs that match a filter to the queue that their task has now, a page at a time.
+#[utoipa::path(post, path = op::MOVE_RUNS.route, operation_id = op::MOVE_RUNS.name, tag = "runs", request_body = RunSelection,
+    params(("ns" = String, Path, description = "Namespace")),
+    responses((status = 200, body = SelectedRuns)))]
+pub async fn move_runs(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(ns): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<Json<SelectedRuns>> {
+    change_runs(&api, &caller, ns, RunAction::Move, json(request, &[]).await?).await.map(Json)
 }

@@ -112,6 +112,7 @@ handlers! {
         PRIORITIZE_RUN => runs::prioritize,
         RESCHEDULE_RUN => jobs::reschedule,
         CANCEL_RUNS => jobs::cancel_runs,
+        MOVE_RUNS => jobs::move_runs,
         RETRY_RUNS => jobs::retry_runs,
         RETRY_RUN => work::retry,
         PLAN_RETRY => workflows::plan_retry,

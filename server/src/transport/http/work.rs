@@ -5,9 +5,9 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::{Extension, Json};
 use campanile_model::api::{
-    AppendLogsRequest, BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimResponse, CompleteRequest, Completed,
-    DeadAnswer, DeadRequest, LogsAppended, Page, Problem, QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunReport,
-    RunView, Triggered, WhyView, WorkerView,
+    AppendLogsRequest, BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimResponse, ClaimedAttempt, CompleteRequest,
+    Completed, DeadAnswer, DeadRequest, LogsAppended, Page, Problem, QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest,
+    RunReport, RunView, Triggered, WhyView, WorkerView,
 };
 use campanile_model::{Code, QueueSettings, WorkerName, WorkerOrder, limits};
 use campanile_store::WorkerQuery;
@@ -46,7 +46,7 @@ pub async fn claim(
     Segments(ns): Segments<String>,
     Params(Empty {}): Params<Empty>,
     request: Body,
-) -> ServiceResult<PartialResponse<ClaimResponse>> {
+) -> ServiceResult<PartialResponse<ClaimResponse<ClaimedAttempt>>> {
     let claimed = api.service.claim(&caller, ns, json(request, &[]).await?).await?;
     let completions = claimed.completions.iter().filter_map(|run| run.code.as_deref());
     let heartbeats = claimed.heartbeats.iter().filter_map(|run| run.code.as_deref());

@@ -80,7 +80,7 @@ fn a_full_audit_log_drops_the_busiest_callers_oldest_row() {
 #[test]
 fn only_expired_keys_are_removed() {
     let key = |name, expires_at| {
-        let row = IdempotencyRow { fingerprint: 1, expires_at, reply: Reply::Done };
+        let row = IdempotencyRow { fingerprint: 1, expires_at, reply: Reply::Done, has_content_key: false };
         stored(IDEM, schema::namespaced_key(PARTITION, "default", name), &row)
     };
     let rows = [key("old", NOW.saturating_sub(Millis(1))), key("young", after(1))];

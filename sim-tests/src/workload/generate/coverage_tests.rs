@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 123] = [
+const UNPLANNED_ROUTES: [(&str, &str); 124] = [
     ("get /v1/namespaces/{ns}/plugins", "the simulated build has no sandbox"),
     ("get /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
     ("put /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
@@ -140,6 +140,7 @@ const UNPLANNED_ROUTES: [(&str, &str); 123] = [
     ("post /v1/namespaces/{ns}/runs/{id}/reschedule", "job workload"),
     ("post /v1/namespaces/{ns}/runs:cancel", "job workload"),
     ("post /v1/namespaces/{ns}/runs:retry", "job workload"),
+    ("post /v1/namespaces/{ns}/runs:move", "job workload"),
 ];
 
 /// Query parameters that no plan uses, each with the reason.

@@ -1,6 +1,6 @@
 //! The job workload. In a namespace of its own, one client submits jobs, alone and in batches, at once and with delays.
-//! It reschedules, cancels and retries some, and updates their tasks, which keep very few runs. Two workers do the
-//! jobs. At the end the client waits until none is live, lists the dead letters, and deletes the namespace.
+//! It reschedules, cancels, moves and retries some, and updates their tasks, which keep very few runs. Two workers do
+//! the jobs. At the end the client waits until none is live, lists the dead letters, and deletes the namespace.
 //!
 //! The history has only what the client and the workers saw, as [`JobEvent`]s.
 
@@ -21,7 +21,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use self::worker::Worker;
+use self::worker::{EARLY_TASK, Worker};
 use super::generate::QUEUE;
 use super::nodes::{Nodes, RETRY_DELAY, is_transient, unless};
 use super::recorder::Recorder;
@@ -30,8 +30,6 @@ use crate::history::{Event, Job, JobEvent};
 pub const NAMESPACE: &str = "jobs";
 /// Tasks whose jobs run in any order, in order for each key, and all in order.
 const TASKS: [&str; 3] = ["plain", "ordered", "serial"];
-/// The task of the jobs from before an upgrade.
-const EARLY_TASK: &str = "early";
 const MAX_ATTEMPTS: u32 = 3;
 /// A delay that outlasts the simulation and its clock faults.
 const FAR: Millis = Millis::from_days(300);
@@ -49,6 +47,7 @@ pub async fn run(nodes: Vec<String>, rng: SmallRng, payload_bytes: usize, record
         submitted: 0,
         far: Vec::new(),
         one_shots: Vec::new(),
+        has_old_queue: false,
     };
     if let Err(error) = driver.run(&stop).await {
         let (what, error) = ("the result of the job workload".to_owned(), error.to_string());
@@ -78,6 +77,7 @@ struct Driver {
     /// The jobs that are still delayed by [`FAR`].
     far: Vec<(u64, RunId)>,
     one_shots: Vec<String>,
+    has_old_queue: bool,
 }
 
 impl Driver {
@@ -135,9 +135,9 @@ impl Driver {
         let retention = self.rng.random_bool(0.3).then_some(Millis::from_secs(10));
         let settings = &QueueSettings { retention, ..QueueSettings::default() };
         self.nodes.call_with_retry(|client| async move { client.put_queue(QUEUE, settings).await }).await?;
-        for (name, unknown_task) in [("old", Some("ordered")), ("new", None)] {
+        for (name, unknown_task, unreadable) in [("old", Some("ordered"), 3), ("new", None, 15)] {
             let (rng, recorder) = (SmallRng::from_rng(&mut self.rng), self.recorder.clone());
-            campanile_seam::spawn(Worker { name, unknown_task, rng, recorder }.run(self.nodes.clone()));
+            campanile_seam::spawn(Worker { name, unknown_task, unreadable, rng, recorder }.run(self.nodes.clone()));
         }
         Ok(())
     }
@@ -152,6 +152,8 @@ impl Driver {
     async fn act(&mut self) -> Result<(), Error> {
         let task = *TASKS.choose(&mut self.rng).expect("there are tasks");
         match self.rng.random_range(0..20) {
+            0 if self.nodes.has(Rule::ContentKeys).await? => self.submit_to_old_queue(task).await,
+            1 if self.nodes.has(Rule::ContentKeys).await? => self.submit_list_again().await,
             0..9 => self.submit(task, 1).await,
             9..12 => self.submit(task, 4).await,
             12..14 => self.put_task(task, json!({ "description": self.submitted.to_string() })).await,
@@ -197,10 +199,9 @@ impl Driver {
             let near = Some(Millis(self.rng.random_range(1..6000)));
             let delay = *[None, None, None, near, near, Some(FAR)].choose(&mut self.rng).expect("there are choices");
             let job = self.next_job(task, delay.is_some());
-            let mut request = JobRequest::new(self.payload(&job));
+            let mut request = self.request(&job);
             (request.delay, request.key) = (delay, Some(job.number.to_string()));
             request.priority = self.rng.random_bool(0.2).then_some(5);
-            request.labels.insert(NUMBER_LABEL.to_owned(), job.number.to_string());
             waiting.push((job.number, request));
         }
         while !waiting.is_empty() {
@@ -218,6 +219,47 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    /// Submits jobs while their task has a queue without workers, and then moves them.
+    async fn submit_to_old_queue(&mut self, task: &str) -> Result<(), Error> {
+        self.has_old_queue = true;
+        self.put_task(task, json!({"target": {"queue": {"name": "old"}}})).await?;
+        self.submit(task, 2).await?;
+        self.move_back(task).await
+    }
+
+    async fn move_back(&mut self, task: &str) -> Result<(), Error> {
+        self.put_task(task, json!({})).await?;
+        let mut selection = RunSelection::default();
+        selection.task = Some(task.to_owned());
+        let selection = &selection;
+        self.nodes.call_with_retry(|client| async move { client.move_runs(selection).await }).await.map(drop)
+    }
+
+    /// Submits a list under one key, and then the same list with another job in front.
+    async fn submit_list_again(&mut self) -> Result<(), Error> {
+        let jobs = [(); 3].map(|()| self.next_job(TASKS[0], false));
+        let mut options = SubmitOptions::default();
+        options.idempotency_key = Some(format!("list-{}", self.submitted));
+        options.idempotency_ttl = Some(limits::IDEMPOTENCY_TTL_MAX);
+        let options = &options;
+        for jobs in [&jobs[1..], &jobs[..]] {
+            let requests: &Vec<_> = &jobs.iter().map(|job| self.request(job)).collect();
+            let submit = |client: Client| async move { client.submit_jobs(TASKS[0], requests, options).await };
+            for (job, line) in jobs.iter().zip(self.nodes.call_with_retry(submit).await?) {
+                if let JobLine::Accepted { job: started, .. } = line {
+                    self.record(JobEvent::Accepted { job: job.number, run: Some(started.run) });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn request(&self, job: &Job) -> JobRequest {
+        let mut request = JobRequest::new(self.payload(job));
+        request.labels.insert(NUMBER_LABEL.to_owned(), job.number.to_string());
+        request
     }
 
     /// Creates a one-time task that any outage makes miss its time.
@@ -271,6 +313,12 @@ impl Driver {
             let counts = self.nodes.call_with_retry(read_counts).await?;
             if (counts.live_runs, counts.delayed_runs) == (0, self.far.len() as u64) {
                 break;
+            }
+            // A write that had timed out may have taken effect after a move.
+            if self.has_old_queue {
+                for task in TASKS {
+                    self.move_back(task).await?;
+                }
             }
             sleep(RETRY_DELAY).await;
         }

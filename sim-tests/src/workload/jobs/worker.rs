@@ -12,11 +12,16 @@ use crate::workload::generate::QUEUE;
 use crate::workload::nodes::{Nodes, RETRY_DELAY};
 use crate::workload::recorder::Recorder;
 
+/// The task of the jobs from before an upgrade.
+pub const EARLY_TASK: &str = "early";
+
 pub struct Worker {
     /// It also names the worker's set of handlers.
     pub name: &'static str,
     /// A task for which the worker has no handler.
     pub unknown_task: Option<&'static str>,
+    /// The worker cannot read the payloads of jobs whose number is a multiple of this.
+    pub unreadable: u64,
     pub rng: SmallRng,
     pub recorder: Recorder,
 }
@@ -67,11 +72,12 @@ impl Worker {
         let (run, token) = (claimed.run, claimed.token);
         self.recorder.record(Event::Job(JobEvent::Claimed { job: job.clone(), run, token }));
         let is_unhandled = self.unknown_task == Some(claimed.task.as_str());
+        let is_unreadable = !is_unhandled && claimed.task != EARLY_TASK && job.number.is_multiple_of(self.unreadable);
         let result = if is_unhandled {
             WorkResult::Decline
         } else if self.rng.random_bool(0.02) {
             return None;
-        } else if claimed.attempt <= job.failures {
+        } else if is_unreadable || claimed.attempt <= job.failures {
             WorkResult::Fail
         } else {
             self.recorder.record(Event::Job(JobEvent::Done { job: job.number }));
@@ -79,6 +85,7 @@ impl Worker {
         };
         let mut report = RunReport::from(CompleteRun { run, token, result, output: None, error: None, retry: None });
         report.unhandled = is_unhandled;
+        report.unreadable = is_unreadable;
         report.stack = (result == WorkResult::Fail).then(|| "in the handler".to_owned());
         report.output_tail = report.stack.as_ref().map(|_| "the last line\n".to_owned());
         Some((job.number, report))

@@ -114,7 +114,7 @@ impl Apply<'_> {
     fn dedup_row(&self, holder: &RunReply, ttl: Millis, due_at: Timestamp) -> IdempotencyRow {
         let lateness = if self.level().has(Rule::DedupFollowsRuns) { self.time.since(due_at).0 } else { 0 };
         let (expires_at, reply) = (self.time.saturating_add(ttl), Reply::Run(holder.clone()));
-        IdempotencyRow { fingerprint: lateness.into(), expires_at, reply }
+        IdempotencyRow { fingerprint: lateness.into(), expires_at, reply, has_content_key: false }
     }
 
     /// Returns whether a new run of the task would be skipped or rejected even if `run` were cancelled.

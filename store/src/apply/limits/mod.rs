@@ -372,7 +372,7 @@ impl Apply<'_> {
                 self.block_in_wait_queue(run, &key, queue, gate)?;
             }
         }
-        self.set_priority_in_queue(run, priority)
+        self.change_route(run, |route| route.priority = priority)
     }
 
     /// Arms the timer that gives up on a waiting run: see [`Run::expires_at`].

@@ -201,7 +201,10 @@ impl Apply<'_> {
         let free = slot + interval;
         // After its expiry the row would no longer delay any run.
         let (fingerprint, expires_at) = (free | (interval << 64), instant(free + burst));
-        self.put_expiring_key(row_key, &IdempotencyRow { fingerprint, expires_at, reply: Reply::Done })?;
+        self.put_expiring_key(
+            row_key,
+            &IdempotencyRow { fingerprint, expires_at, reply: Reply::Done, has_content_key: false },
+        )?;
         Ok(None)
     }
 }

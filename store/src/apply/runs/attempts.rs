@@ -39,6 +39,9 @@ impl Apply<'_> {
         if item.action == AttemptAction::Retry && run.waits_for_limit() {
             return self.recheck_waiting_run(run).map_err(Into::into);
         }
+        if item.action == AttemptAction::Retry && run.refusals_expire_at().is_some() {
+            return Ok(self.expire_refusals(run)?);
+        }
         let awaits_retry = run.retry_at.is_some();
         let may_give_up = awaits_retry || run.expires_at().is_some() || run.is_in_queue();
         let leased_until = run.lease().map(|lease| lease.until);

@@ -228,14 +228,23 @@ impl Apply<'_> {
         Ok(input)
     }
 
-    /// Makes a run of a job, and ends it before it has started.
-    fn end_job(&mut self, mut task: TaskState, job: &DelayedJob, input: RunInput, state: RunState) -> ApplyResult<()> {
+    fn end_job(&mut self, task: TaskState, job: &DelayedJob, input: RunInput, state: RunState) -> ApplyResult<()> {
+        self.end_unstarted(task, (job.number, job.due_at), input, state)
+    }
+
+    /// Makes a run of a trigger, and ends it before it has started.
+    pub(super) fn end_unstarted(
+        &mut self,
+        mut task: TaskState,
+        (number, due_at): (u32, Timestamp),
+        input: RunInput,
+        state: RunState,
+    ) -> ApplyResult<()> {
         let input = RunInput { takes_no_dedup_key: true, ..input };
         // A ledger entry is never in the future.
-        let scheduled_at = job.due_at.min(self.time);
-        self.start_run(&mut task, scheduled_at, job.due_at, Origin::Manual(job.number), true, &input)?;
+        let id = self.start_run(&mut task, due_at.min(self.time), due_at, Origin::Manual(number), true, &input)?.run;
         self.save_task(&task);
-        let run = self.end_run(schema::required_live_run(&self.read(), job.id)?, state, &task.namespace)?;
+        let run = self.end_run(schema::required_live_run(&self.read(), id)?, state, &task.namespace)?;
         self.on_run_ended(task, &run, false)
     }
 }

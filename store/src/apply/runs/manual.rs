@@ -73,11 +73,11 @@ impl Apply<'_> {
     pub fn handle_start_run(&mut self, start: &StartRun) -> ApplyResult {
         let StartRun { namespace, what: source, payload, carried: context, idempotency, options } = start;
         self.check_namespace(namespace)?;
-        if let Some(reply) = self.stored_reply(namespace, idempotency.as_ref())? {
-            return Ok(reply);
-        }
         let none = JobOptions::default();
         let options = options.as_deref().unwrap_or(&none);
+        if let Some(reply) = self.stored_job_reply(namespace, idempotency.as_ref(), options.content_key)? {
+            return Ok(reply);
+        }
         self.check_payload(namespace, payload.as_ref())?;
         self.check_key_ttl(namespace, options.key_ttl)?;
         let details =
@@ -93,7 +93,7 @@ impl Apply<'_> {
             RunSource::Letter(run) => self.start_retry_run(namespace, *run, input, RetryKind::Replay)?,
             RunSource::Forced(run) => self.start_retry_run(namespace, *run, input, RetryKind::Forced)?,
         };
-        self.store_reply_for(options.key_ttl, namespace, idempotency.as_ref(), &reply)?;
+        self.store_reply_for(options, namespace, idempotency.as_ref(), &reply)?;
         Ok(reply)
     }
 
@@ -160,6 +160,23 @@ impl Apply<'_> {
             self.recheck_waiting_run(run)?;
         }
         Ok(())
+    }
+
+    /// Moves a run to its task's current queue, where it keeps its turn and gets the current worker labels.
+    pub fn move_run(&mut self, namespace: &str, id: RunId) -> ApplyResult {
+        let (mut run, task) = self.unfinished_run(namespace, id)?;
+        if let Some(current) = task.route.filter(|current| run.old_queue(&current.queue).is_some()) {
+            if let Some(lease) = run.lease() {
+                return reject(
+                    Code::RunLive,
+                    format!("worker {:?} holds run {id}; move it if it returns", lease.worker),
+                );
+            }
+            run.details.refusals = None;
+            self.change_route(&mut run, |route| (route.queue, route.labels) = (current.queue, current.labels))?;
+            schema::put_live_run(self.overlay, &run);
+        }
+        Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }))
     }
 
     /// Cancels a run. A workflow run stops its steps first.

@@ -90,21 +90,29 @@ impl Apply<'_> {
         Ok(true)
     }
 
-    /// Starts a successor with the outcome as its payload. Returns `None` if the start is rejected or deduplicated: for
-    /// example, over quota, or because a key template does not resolve.
+    /// Starts a successor with the outcome as its payload. Returns `None` if it is deduplicated, or if it becomes a
+    /// dead letter: for example, over quota, or because a key template does not resolve.
     fn trigger_successor(&mut self, run: &Run, task: TaskState, outcome: Json) -> ApplyResult<Option<RunId>> {
-        let (payload, caused_by) = (Some(outcome), Some(run.id));
-        let started = self.resolve_run_keys(&task, payload.as_ref()).and_then(|context| {
+        let id = task.id;
+        let mut input = RunInput { payload: Some(outcome), caused_by: Some(run.id), ..RunInput::default() };
+        input.details.starters.clone_from(&run.details.starters);
+        input.details.occurrence = self.derived_id(id, WorkCause::Successor { of: run.occurrence(), state: run.state });
+        let started = self.resolve_run_keys(&task, input.payload.as_ref()).and_then(|context| {
             let RunContext { trace, cause, .. } = run.passed_on();
-            let context = Some(RunContext { trace, cause, ..context });
-            let mut input = RunInput { payload, caused_by, carried: context, ..RunInput::default() };
-            input.details.starters.clone_from(&run.details.starters);
-            input.details.occurrence =
-                self.derived_id(task.id, WorkCause::Successor { of: run.occurrence(), state: run.state });
+            input.carried = Some(RunContext { trace, cause, ..context });
             self.start_manual_run(task, &input)
         });
         match started {
             Ok(Reply::Run(started)) => Ok(Some(started.run)),
+            Err(ApplyError::Rejected(Rejection { field, message, .. })) if self.level().has(Rule::FailedSuccessors) => {
+                let field = field.map(|field| field + ": ").unwrap_or_default();
+                input.details.error = Some(format!("it could not start after run {}: {field}{message}", run.id));
+                let mut task = schema::required_task(&self.read(), id)?;
+                task.triggers = task.triggers.wrapping_add(1);
+                let trigger = (task.triggers, self.time);
+                self.end_unstarted(task, trigger, RunInput { caused_by: None, ..input }, RunState::Failed)?;
+                Ok(None)
+            }
             Ok(_) | Err(ApplyError::Rejected(_)) => Ok(None),
             Err(failed) => Err(failed),
         }

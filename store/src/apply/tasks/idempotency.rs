@@ -3,7 +3,9 @@
 
 use std::ops::Bound;
 
-use campanile_model::{Code, Idempotency, IdempotencyRow, Millis, Partition, Reply, Rule, Timestamp, limits};
+use campanile_model::{
+    Code, Idempotency, IdempotencyRow, JobOptions, Millis, Partition, Reply, Rule, Timestamp, limits,
+};
 use campanile_seam::{knob, planted, sometimes};
 
 use crate::apply::CachedNamespace;
@@ -13,17 +15,18 @@ use crate::error::StoreResult;
 use crate::legacy;
 use crate::schema::{self, TtlKeyKind};
 
-/// How many rate keys and dedup keys a namespace has.
+/// How many rate keys, dedup keys and content keys a namespace has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunKeyCounts {
     rates: u64,
     dedups: u64,
+    contents: u64,
 }
 
 impl RunKeyCounts {
     pub fn load(read: &dyn Read, partition: Partition, namespace: &str) -> StoreResult<Self> {
         let mut counts = Self::default();
-        for kind in [TtlKeyKind::Rate, TtlKeyKind::Dedup] {
+        for kind in TtlKeyKind::ALL {
             let prefix = schema::ttl_key(partition, kind, namespace, "");
             let end = schema::prefix_end(&prefix);
             let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -39,6 +42,7 @@ impl RunKeyCounts {
         match kind {
             TtlKeyKind::Rate => &mut self.rates,
             TtlKeyKind::Dedup => &mut self.dedups,
+            TtlKeyKind::Content => &mut self.contents,
         }
     }
 }
@@ -82,6 +86,33 @@ impl Apply<'_> {
         }
     }
 
+    /// Like [`Self::stored_reply`], for a job. With a content key, `idempotency` stands for a position in a list.
+    pub fn stored_job_reply(
+        &mut self,
+        namespace: &str,
+        idempotency: Option<&Idempotency>,
+        content_key: Option<u128>,
+    ) -> ApplyResult<Option<Reply>> {
+        if let Some((position, content_key)) = idempotency.zip(content_key) {
+            let unexpired = |key: Vec<u8>| -> StoreResult<_> {
+                Ok(schema::idempotency(&self.read(), &key)?.filter(|row| row.expires_at > self.time))
+            };
+            if let Some(row) = unexpired(schema::content_key(self.partition, namespace, content_key))? {
+                self.is_repeated = true;
+                return Ok(Some(row.reply));
+            }
+            let earlier = unexpired(schema::namespaced_key(self.partition, namespace, &position.key))?;
+            if earlier.is_some_and(|row| row.has_content_key || row.fingerprint != position.fingerprint) {
+                return reject(
+                    Code::IdempotencyMismatch,
+                    "an earlier call with this idempotency key had another job at this position; if this job is new, \
+                     submit it with a key of its own, or at the end of the list",
+                );
+            }
+        }
+        self.stored_reply(namespace, idempotency)
+    }
+
     /// Stores the reply to an accepted request under its idempotency key.
     pub fn store_reply(
         &mut self,
@@ -89,20 +120,28 @@ impl Apply<'_> {
         idempotency: Option<&Idempotency>,
         reply: &Reply,
     ) -> ApplyResult<()> {
-        self.store_reply_for(None, namespace, idempotency, reply)
+        self.store_reply_for(&JobOptions::default(), namespace, idempotency, reply)
     }
 
-    /// Like [`Self::store_reply`], for a key that may have asked for another life than the default.
+    /// Like [`Self::store_reply`], for a job, which may have a content key and choose how long its keys last.
     pub fn store_reply_for(
         &mut self,
-        ttl: Option<Millis>,
+        &JobOptions { key_ttl: ttl, content_key, .. }: &JobOptions,
         namespace: &str,
         idempotency: Option<&Idempotency>,
         reply: &Reply,
     ) -> ApplyResult<()> {
         let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(()) };
         let expires_at = self.time.saturating_add(ttl.unwrap_or(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL)));
-        let row = IdempotencyRow { fingerprint: *fingerprint, expires_at, reply: reply.clone() };
+        let row = IdempotencyRow {
+            fingerprint: *fingerprint,
+            expires_at,
+            reply: reply.clone(),
+            has_content_key: content_key.is_some(),
+        };
+        if let Some(content_key) = content_key {
+            self.put_expiring_key(schema::content_key(self.partition, namespace, content_key), &row)?;
+        }
         let row_key = schema::namespaced_key(self.partition, namespace, key);
         let long_key = is_long(ttl).then(|| schema::expiry_key(expires_at, &row_key));
         self.put_expiring_key(row_key, &row)?;
@@ -127,7 +166,7 @@ impl Apply<'_> {
     /// Returns whether a namespace has `limit` idempotency keys of at most the default life.
     fn has_too_many_keys(&self, namespace: &str, limit: u64) -> StoreResult<bool> {
         let CachedNamespace { row, run_keys, .. } = &self.cached.namespaces[namespace];
-        let all = row.counts.idempotency_keys - run_keys.rates - run_keys.dedups;
+        let all = row.counts.idempotency_keys - run_keys.rates - run_keys.dedups - run_keys.contents;
         Ok(all >= limit && all.saturating_sub(self.job_counts(namespace)?.long_keys) >= limit)
     }
 
@@ -205,7 +244,7 @@ mod tests {
         for (all, rejected) in cases {
             let mut m = Machine::new();
             m.create("a", manual_task(), None);
-            set_key_counts(&mut m, RunKeyCounts { rates: 2, dedups: 3 }, all);
+            set_key_counts(&mut m, RunKeyCounts { rates: 2, dedups: 3, contents: 0 }, all);
             assert_eq!(code(&m.run(trigger(Some("new")))), rejected, "{all} keys");
         }
     }
@@ -217,7 +256,7 @@ mod tests {
         for (rates, dedups, rejected) in cases {
             let mut m = Machine::new();
             m.create("a", with_keys(), None);
-            set_key_counts(&mut m, RunKeyCounts { rates, dedups }, rates + dedups);
+            set_key_counts(&mut m, RunKeyCounts { rates, dedups, contents: 0 }, rates + dedups);
             let actual = code(&m.run(trigger(None)));
             let expected = rejected.then_some(Code::QuotaExceeded);
             assert_eq!(actual, expected, "{rates} rates, {dedups} dedups");
@@ -225,7 +264,7 @@ mod tests {
         let mut m = Machine::new();
         m.create("a", with_keys(), None);
         m.run(trigger(None));
-        set_key_counts(&mut m, RunKeyCounts { rates: limit, dedups: limit }, 2 * limit);
+        set_key_counts(&mut m, RunKeyCounts { rates: limit, dedups: limit, contents: 0 }, 2 * limit);
         assert_eq!(code(&m.run(trigger(None))), None, "existing keys need no quota");
     }
 
@@ -241,7 +280,7 @@ mod tests {
             assert_eq!(RunKeyCounts::load(m.view().read(), Partition::FIRST, "default").unwrap(), counts.0);
             counts
         };
-        assert_eq!(counts(&mut m), (RunKeyCounts { rates: 1, dedups: 1 }, 3));
+        assert_eq!(counts(&mut m), (RunKeyCounts { rates: 1, dedups: 1, contents: 0 }, 3));
         m.now = at(3600);
         assert_eq!(m.run(Command::ExpireKeys { before: at(3600), max_keys: 9 }), Reply::Lines { done: 3 });
         assert_eq!(counts(&mut m), (RunKeyCounts::default(), 0));

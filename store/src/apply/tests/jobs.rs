@@ -156,6 +156,7 @@ pub(super) fn script_jobs() -> Machine {
         priority: Some(5),
         labels: gpu(),
         key_ttl: Some(Millis::from_days(1)),
+        content_key: None,
     };
     m.run(start("1", Some("k"), options));
     let run = delay(&mut m, "2", 50).run;

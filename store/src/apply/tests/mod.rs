@@ -4,6 +4,7 @@ mod alerts;
 mod backfills;
 mod calendars;
 mod chain_scripts;
+mod deploys;
 mod effects;
 mod encoding;
 mod event_formats;

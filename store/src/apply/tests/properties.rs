@@ -370,7 +370,15 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             let lost_after = (limits == 4).then(|| Millis::from_secs(30));
             let weak_after = (limits == 4).then(|| Millis::from_secs(9));
             let retention = (limits > 1).then(|| Millis::from_secs(30));
-            let settings = QueueSettings { paused: limits == 0, rate, concurrency, lost_after, weak_after, retention };
+            let settings = QueueSettings {
+                paused: limits == 0,
+                rate,
+                concurrency,
+                lost_after,
+                weak_after,
+                retention,
+                strict_priority: false,
+            };
             let queue = if limits == 2 { HTTP_QUEUE } else { "mail" };
             Command::PutQueue { namespace: DEFAULT_NAMESPACE.into(), queue: queue.into(), settings }
         }

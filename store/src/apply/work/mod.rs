@@ -22,6 +22,7 @@ use crate::duplicate_completion::reply;
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob, TimerKey};
+use unreadable::{LiveWorkers, take_refusals};
 
 /// Leased runs grouped by expiry time, so that leases that expire together share one timer.
 type LeaseExpiries = BTreeMap<Timestamp, Vec<RunId>>;
@@ -263,9 +264,15 @@ impl Apply<'_> {
         let tasks: Vec<TaskId> = runs.iter().flatten().map(|run| run.task).collect();
         let mut tasks = schema::tasks(self.base, &tasks)?.into_iter();
         let mut results = Vec::with_capacity(complete.lines.len());
+        let is_unreadable = |item: &CompleteItem| item.result.is_unreadable();
+        let workers = if complete.lines.iter().any(is_unreadable) {
+            self.live_workers(&complete.worker.namespace)?
+        } else {
+            None
+        };
         for (item, run) in complete.lines.iter().zip(runs) {
             let task = run.as_ref().and_then(|_| tasks.next()).flatten();
-            results.push(self.apply_completion_item(item, run, task, &complete.worker)?);
+            results.push(self.apply_completion_item(item, run, task, &complete.worker, &workers)?);
         }
         Ok(Reply::Completed { lines: results })
     }
@@ -277,6 +284,7 @@ impl Apply<'_> {
         run: Option<Run>,
         task: Option<TaskState>,
         worker: &WorkerName,
+        workers: &LiveWorkers,
     ) -> ApplyResult<CompleteReply> {
         let mut live = schema::overlaid_live_run(self.overlay, run, item.run)?;
         let Some(mut run) = live.take_if(|run| self.holds_lease(run, item.token, worker)) else {
@@ -289,6 +297,15 @@ impl Apply<'_> {
                 None => CompleteReply::Lost,
             });
         };
+        // Any worker that has started the run could read its payload.
+        let is_declined = matches!(item.result, Completion::Declined | Completion::Unhandled);
+        let refusals = if is_declined { None } else { take_refusals(&mut run) };
+        if item.result.is_unreadable()
+            && let Some(delay) = self.refuse_payload(&mut run, refusals, worker, workers)
+        {
+            self.requeue_after(run, delay)?;
+            return Ok(CompleteReply::Taken(RunState::Pending));
+        }
         if item.result.gives_back() {
             let released = Some(item.token);
             run.work.iter_mut().for_each(|work| work.released = released);
@@ -308,8 +325,9 @@ impl Apply<'_> {
                 self.finish_attempt(run, task, Outcome::Failed, None, error)?
             }
             Completion::Released | Completion::Declined | Completion::Postponed(_) | Completion::Unhandled => {
-                let is_declined = matches!(item.result, Completion::Declined | Completion::Unhandled);
-                let has_started = !is_declined && self.has_worker_started(&run);
+                let is_from_handler =
+                    run.node().is_some() && item.result.delay().is_some() && self.level().has(Rule::HandlersAsWorkers);
+                let has_started = is_from_handler || (!is_declined && self.has_worker_started(&run));
                 run.work.iter_mut().for_each(|work| work.begun |= has_started);
                 if has_started && self.level().has(Rule::CrashLoopGuard) {
                     let restarts = run.details.restarts_of(run.attempt).saturating_add(1);
@@ -339,7 +357,7 @@ impl Apply<'_> {
                     (store(RunBlob::Stack, &item.stack), store(RunBlob::OutputTail, &item.output_tail));
                 run.details.has_stack |= has_stack;
                 run.details.has_output_tail |= has_output_tail;
-                if *retry == RetryAsked::Never {
+                if matches!(retry, RetryAsked::Never | RetryAsked::Unreadable) {
                     self.set_work_state(&mut run, WorkState::Refused);
                 }
                 let not_reassigned =
@@ -355,8 +373,8 @@ impl Apply<'_> {
         Ok(CompleteReply::Taken(state))
     }
 
-    /// Whether the worker has started the run, which its first heartbeat shows. A node releases only runs that it has
-    /// not started.
+    /// Whether the worker has started the run, which its first heartbeat shows. A node releases a run that it has
+    /// started only with a delay, and only if it may start again.
     fn has_worker_started(&self, run: &Run) -> bool {
         run.node().is_none() && run.lease().is_some_and(|lease| lease.confirmed)
     }
@@ -439,5 +457,6 @@ mod suspects;
 #[cfg(test)]
 mod tests;
 mod unhandled;
+mod unreadable;
 mod unrunnable;
 pub(crate) mod workers;

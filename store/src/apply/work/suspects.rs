@@ -1,7 +1,7 @@
 //! Keeps apart the runs that were lost with their workers twice in a row. One of them may be what kills the worker, and
 //! would otherwise take the others with it until all are dead letters. So a worker holds only one such run at a time.
 
-use campanile_model::{Millis, Rule, Run, RunState, WorkerName};
+use campanile_model::{HANDLER_QUEUE, Millis, Rule, Run, RunState, WorkerName};
 
 use crate::apply::context::Apply;
 use crate::error::StoreResult;
@@ -13,7 +13,9 @@ const SUSPECT_DELAY: Millis = Millis::from_secs(1);
 impl Apply<'_> {
     /// Returns a dequeued run if the worker may have it. Otherwise the run waits, and then returns to its queue.
     pub(super) fn admit_suspect(&mut self, run: Run, worker: &WorkerName) -> StoreResult<Option<Run>> {
-        let queue = run.work.as_ref().map(|work| &work.route.queue).filter(|queue| !queue.starts_with('@'));
+        let queue = run.work.as_ref().map(|work| &work.route.queue).filter(|queue| {
+            !queue.starts_with('@') || (queue.starts_with(HANDLER_QUEUE) && self.level().has(Rule::HandlersAsWorkers))
+        });
         let Some(queue) = queue.filter(|_| run.may_kill_workers() && self.level().has(Rule::CrashLoopGuard)) else {
             return Ok(Some(run));
         };

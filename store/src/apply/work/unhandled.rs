@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use campanile_model::{EXCLUDED_HANDLERS_LABEL, Run, WorkerName, limits};
+use campanile_model::{EXCLUDED_HANDLERS_LABEL, QueueBinding, Run, WorkerName, limits};
 
 use crate::apply::context::Apply;
 use crate::error::StoreResult;
@@ -15,17 +15,21 @@ const MAX_EXCLUDED: usize = 8;
 const MAX_SELECTORS: usize = 4 * limits::QUEUE_LABELS;
 
 impl Apply<'_> {
+    pub(super) fn has_room_for_exclusion(&self, route: &QueueBinding) -> bool {
+        let queue = self.cached.queues.get(&self.queue_key(&route.namespace, &route.queue));
+        let selectors = queue.iter().flat_map(|queue| queue.row.selectors()).filter(|selector| selector.waiting > 0);
+        selectors.count() < MAX_SELECTORS
+    }
+
     /// Keeps the run from workers with the same handlers as this one. Returns whether it could.
     pub(super) fn exclude_handlers(&self, run: &mut Run, worker: &WorkerName) -> StoreResult<bool> {
         let key = schema::subspace_key(self.partition, Subspace::Worker, &worker.namespace, &worker.name);
         let row = schema::worker(&self.read(), &key)?;
         let handlers = row.as_ref().and_then(|row| row.about.handlers());
         let (Some(handlers), Some(work)) = (handlers, &mut run.work) else { return Ok(false) };
-        let queue = self.cached.queues.get(&self.queue_key(&worker.namespace, &work.route.queue));
-        let selectors = queue.iter().flat_map(|queue| queue.row.selectors()).filter(|selector| selector.waiting > 0);
         let listed = work.route.labels.get(EXCLUDED_HANDLERS_LABEL);
         let mut excluded: BTreeSet<&str> = listed.iter().flat_map(|list| list.split(',')).collect();
-        if !excluded.insert(handlers) || excluded.len() > MAX_EXCLUDED || selectors.count() >= MAX_SELECTORS {
+        if !excluded.insert(handlers) || excluded.len() > MAX_EXCLUDED || !self.has_room_for_exclusion(&work.route) {
             return Ok(false);
         }
         let list = Vec::from_iter(excluded).join(",");

@@ -26,7 +26,11 @@ impl Plan {
             let mut is_sample = false;
             for reference in task.value.spec.references() {
                 match reference.task() {
-                    Some(other) if definitions.tasks.contains_key(other) || current.task(other).is_some() => {}
+                    Some(other) if let Some(next) = definitions.tasks.get(other) => {
+                        let warning = reference.unusable_successor(&next.value.spec);
+                        warnings.extend(warning.map(|warning| task.document.describe(&warning)));
+                    }
+                    Some(other) if current.task(other).is_some() => {}
                     Some(_) => warnings.extend(reference.unmet().map(|warning| task.document.describe(&warning))),
                     None => is_sample |= reference.unmet().is_some_and(|warning| asked.insert(warning.message)),
                 }

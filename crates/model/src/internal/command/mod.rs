@@ -344,6 +344,11 @@ pub enum Command {
         run: RunId,
         due: crate::Due,
     },
+    /// Moves a live run to the queue that its task has now. A no-op unless it has a [`crate::Run::old_queue`].
+    MoveRun {
+        namespace: String,
+        run: RunId,
+    },
 }
 
 impl Command {
@@ -382,6 +387,9 @@ impl Command {
             }
             Self::ResumeCluster | Self::ClusterStep(_) => Level::V16,
             Self::CompactLedger { .. } | Self::StartDelayed { .. } | Self::RescheduleRun { .. } => Level::V17,
+            Self::MoveRun { .. } => Level::V18,
+            Self::PutQueue { settings, .. } if settings.strict_priority => Level::V18,
+            Self::StartRun(start) if start.options.as_ref().is_some_and(|it| it.content_key.is_some()) => Level::V18,
             Self::StartRun(start) if start.options.is_some() || matches!(start.what, RunSource::Forced(_)) => {
                 Level::V17
             }
@@ -523,6 +531,7 @@ impl Command {
             | Self::AddQueueToSet { .. }
             | Self::SetBroker { .. }
             | Self::Workflow(_)
+            | Self::MoveRun { .. }
             | Self::RescheduleRun { .. }
             | Self::ReplaceFileToken { .. } => 2,
         }

@@ -103,6 +103,7 @@ impl CompleteItem {
     /// Returns the lowest feature level at which the item may be written to the log.
     pub(super) fn since(&self) -> Level {
         match self.result {
+            Completion::Failed { retry: RetryAsked::Unreadable, .. } => Level::V18,
             Completion::Unhandled => Level::V17,
             _ if self.stack.is_some() || self.output_tail.is_some() => Level::V17,
             Completion::Postponed(_) => Level::V16,
@@ -139,6 +140,10 @@ impl Completion {
     /// Returns whether the worker released or declined the run.
     pub fn gives_back(&self) -> bool {
         matches!(self, Self::Released | Self::Declined | Self::Postponed(_) | Self::Unhandled)
+    }
+
+    pub fn is_unreadable(&self) -> bool {
+        matches!(self, Self::Failed { retry: RetryAsked::Unreadable, .. })
     }
 
     /// Returns how long a released run must wait.

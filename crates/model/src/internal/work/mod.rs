@@ -31,6 +31,8 @@ pub const NODE_LABEL: &str = "node";
 pub const EXCLUDED_NODES_LABEL: &str = "node!=";
 /// An internal selector key. Its value lists the sets of handlers that lack one for a run, separated by commas.
 pub const EXCLUDED_HANDLERS_LABEL: &str = "handlers!=";
+/// An internal selector key. Its value lists the [`worker_tag`]s of those that cannot read a run's payload.
+pub const EXCLUDED_WORKERS_LABEL: &str = "worker!=";
 
 /// Returns whether a worker with `labels` satisfies `selector`.
 pub fn labels_match(selector: &Labels, labels: &Labels) -> bool {
@@ -39,13 +41,16 @@ pub fn labels_match(selector: &Labels, labels: &Labels) -> bool {
     selector.iter().all(|(key, value)| match key.as_str() {
         EXCLUDED_NODES_LABEL => labels.get(key) == Some(value) || is_not_among(NODE_LABEL, value),
         EXCLUDED_HANDLERS_LABEL => is_not_among(HANDLERS_LABEL, value),
+        EXCLUDED_WORKERS_LABEL => is_not_among(WORKER_LABEL, value),
         _ => labels.get(key) == Some(value),
     })
 }
 
 /// Returns whether a selector excludes nodes or workers that have refused a run. No task has such a selector.
 pub fn has_exclusions(selector: &Labels) -> bool {
-    selector.contains_key(EXCLUDED_NODES_LABEL) || selector.contains_key(EXCLUDED_HANDLERS_LABEL)
+    [EXCLUDED_NODES_LABEL, EXCLUDED_HANDLERS_LABEL, EXCLUDED_WORKERS_LABEL]
+        .iter()
+        .any(|key| selector.contains_key(*key))
 }
 
 /// Returns the default `weak_after` for a given `lost_after`.
@@ -240,6 +245,16 @@ impl<Context> Decode<Context> for QueuedRun {
 }
 
 bincode::impl_borrow_decode!(QueuedRun);
+
+/// The workers that cannot read a run's payload.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Refusals {
+    /// When the first one said so.
+    pub since: Timestamp,
+    /// Their [`worker_tag`]s, and when they are asked again.
+    pub workers: BTreeSet<String>,
+    pub until: Timestamp,
+}
 
 /// Where a run is relative to its queue.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -77,12 +77,19 @@ impl Queue {
 
     /// Returns how many runs the rate and concurrency limits allow to be claimed now; 0 if the queue is paused.
     pub fn allows(&self, now: Timestamp) -> u64 {
-        if self.settings.paused {
-            return 0;
-        }
-        let free = self.settings.concurrency.map_or(u64::MAX, |max| u64::from(max).saturating_sub(self.leased));
         let by_rate = self.settings.rate.map_or(u64::MAX, |rate| self.bucket.filled(rate, now).available(rate));
-        free.min(by_rate)
+        self.free_slots().min(by_rate)
+    }
+
+    /// See [`crate::api::QueueView::demand`].
+    pub fn demand(&self) -> u64 {
+        let by_rate = self.settings.rate.map_or(u64::MAX, |rate| (u64::from(rate.count) * 1000).div_ceil(rate.per.0));
+        self.leased + self.waiting.min(self.free_slots()).min(by_rate)
+    }
+
+    fn free_slots(&self) -> u64 {
+        let limit = if self.settings.paused { Some(0) } else { self.settings.concurrency };
+        limit.map_or(u64::MAX, |max| u64::from(max).saturating_sub(self.leased))
     }
 
     /// Returns how long until the rate limit allows a claim, if nothing else blocks the queue.
@@ -116,14 +123,19 @@ pub struct QueueSettings {
     /// The minimum time that dead letters are kept. Default: their tasks' retention.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<Millis>,
+    /// A higher priority always goes first. By default, a run gains a point for each 5 s that it has waited.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub strict_priority: bool,
 }
 
 impl Encode for QueueSettings {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { paused, rate, concurrency, lost_after, weak_after, retention } = self;
-        // Zero encodes `None`, because it is not a valid `lost_after` or `retention`.
-        let last = Extended(retention.unwrap_or_default(), weak_after.as_ref());
-        let has_last = retention.is_some() || weak_after.is_some();
+        let Self { paused, rate, concurrency, lost_after, weak_after, retention, strict_priority } = self;
+        // Zero encodes `None`, because it is not valid for any of the times.
+        let newest = Extended(weak_after.unwrap_or_default(), strict_priority.then_some(()));
+        let has_newest = weak_after.is_some() || *strict_priority;
+        let last = Extended(retention.unwrap_or_default(), has_newest.then_some(newest));
+        let has_last = retention.is_some() || has_newest;
         let extra = Extended(lost_after.unwrap_or_default(), has_last.then_some(last));
         let has_extra = lost_after.is_some() || has_last;
         encode_extended(encoder, &(paused, rate, concurrency), has_extra.then_some(&extra))
@@ -133,10 +145,13 @@ impl Encode for QueueSettings {
 impl<Context> Decode<Context> for QueueSettings {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let ((paused, rate, concurrency), extra) = decode_extended(decoder)?;
-        let Extended(lost_after, last): Extended<Millis, Extended<Millis, Millis>> = extra.unwrap_or_default();
-        let Extended(retention, weak_after) = last.unwrap_or_default();
-        let [lost_after, retention] = [lost_after, retention].map(|span| Some(span).filter(|span| *span > Millis(0)));
-        Ok(Self { paused, rate, concurrency, lost_after, weak_after, retention })
+        let Extended(lost_after, last): Extended<Millis, Extended<Millis, Extended<Millis, ()>>> =
+            extra.unwrap_or_default();
+        let Extended(retention, newest) = last.unwrap_or_default();
+        let Extended(weak_after, strict) = newest.unwrap_or_default();
+        let [lost_after, retention, weak_after] =
+            [lost_after, retention, weak_after].map(|span| Some(span).filter(|span| *span > Millis(0)));
+        Ok(Self { paused, rate, concurrency, lost_after, weak_after, retention, strict_priority: strict.is_some() })
     }
 }
 
@@ -174,6 +189,7 @@ mod tests {
         encode(QueueSettings { lost_after: span, retention: span, ..defaults });
         let weak = encode(QueueSettings { weak_after: span, ..defaults });
         assert_eq!(weak, [255, 0, 0, 0, 255, 0, 255, 0, 251, 35, 40]);
+        assert_eq!(encode(QueueSettings { strict_priority: true, ..defaults }), [255, 0, 0, 0, 255, 0, 255, 0, 255, 0]);
         encode(QueueSettings { lost_after: span, weak_after: Some(Millis(7)), retention: span, ..defaults });
     }
 

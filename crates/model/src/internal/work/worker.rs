@@ -45,6 +45,14 @@ pub const HANDLERS_LABEL: &str = "handlers=";
 pub const GRACE_LABEL: &str = "grace=";
 pub const BUSY_LABEL: &str = "busy=";
 
+/// The label with a worker's [`worker_tag`], which selectors match.
+pub const WORKER_LABEL: &str = "worker=";
+
+/// Returns a short hash of a worker's name. It is stored, so it must never change.
+pub fn worker_tag(name: &str) -> String {
+    format!("{:08x}", xxhash_rust::xxh3::xxh3_64(name.as_bytes()) >> 32)
+}
+
 /// The values of a [`crate::api::ClaimRequest`] that are stored among the worker's labels.
 #[derive(Default)]
 pub struct WorkerDetails {
@@ -65,8 +73,9 @@ impl AboutWorker {
     /// Returns the labels that the worker has given itself.
     pub(crate) fn own_labels(&self) -> Labels {
         let mut labels = self.labels.clone();
-        labels
-            .retain(|key, _| ![EXCLUDED_NODES_LABEL, HANDLERS_LABEL, GRACE_LABEL, BUSY_LABEL].contains(&key.as_str()));
+        labels.retain(|key, _| {
+            ![EXCLUDED_NODES_LABEL, HANDLERS_LABEL, GRACE_LABEL, BUSY_LABEL, WORKER_LABEL].contains(&key.as_str())
+        });
         labels
     }
 

@@ -186,8 +186,10 @@ impl Apply<'_> {
             // The next slot, or the lateness of the holder.
             Some(TtlKeyKind::Rate | TtlKeyKind::Dedup) => row.fingerprint = 0,
             // A key that has expired only by the wrong clock must still stop a repeat.
-            None if before <= clock.wrong => return Ok(()),
-            None => row.expires_at = before.min(row.expires_at.max(clock.now.saturating_add(limits::IDEMPOTENCY_TTL))),
+            None | Some(TtlKeyKind::Content) if before <= clock.wrong => return Ok(()),
+            None | Some(TtlKeyKind::Content) => {
+                row.expires_at = before.min(row.expires_at.max(clock.now.saturating_add(limits::IDEMPOTENCY_TTL)))
+            }
         }
         let expiry_key = schema::expiry_key(before, &key);
         let kind = self.read().get(schema::IDEM_EXPIRY, &expiry_key).map_err(StoreError::from)?;

@@ -88,6 +88,10 @@ impl Apply<'_> {
             self.remove_live_run(&mut run, &task.namespace)?;
             return Ok(self.take_back(&run, task, report)?);
         }
+        if let Some(refusals) = &mut run.details.refusals {
+            refusals.since = refusals.since.min(clock.now);
+            refusals.until = refusals.until.min(clock.now);
+        }
         if let Some(retry_at) = &mut run.retry_at {
             let failed_at = run.attempts.last().filter(|_| run.state == RunState::Retrying).map(|last| last.ended_at);
             *retry_at = clock.restart(*retry_at, failed_at.unwrap_or(clock.wrong));
@@ -110,6 +114,7 @@ impl Apply<'_> {
             _ => {}
         }
         self.arm_deadline(&run);
+        self.arm_refusals(&run);
         schema::put_live_run(self.overlay, &run);
         Ok(())
     }

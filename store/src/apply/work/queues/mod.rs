@@ -236,6 +236,7 @@ impl Apply<'_> {
         work.stage = QueueStage::Waiting { since };
         let route = work.route.clone();
         self.arm_deadline(run);
+        self.arm_refusals(run);
         self.emit_run_changed(run);
         let name = route.queue_name();
         if route.worker.is_some() {
@@ -258,15 +259,15 @@ impl Apply<'_> {
         self.emit(Effect::QueueReady { namespace, queue, selectors: wanted });
     }
 
-    /// Sets the priority of a run for workers. A queued run moves to its new position and keeps its waiting time. The
+    /// Changes the route of a run for workers. A queued run moves to its new position and keeps its waiting time. The
     /// caller writes the run.
-    pub fn set_priority_in_queue(&mut self, run: &mut Run, priority: i8) -> StoreResult<()> {
+    pub fn change_route(&mut self, run: &mut Run, change: impl FnOnce(&mut QueueBinding)) -> StoreResult<()> {
         let Some(stage) = run.work.as_ref().map(|work| work.stage.clone()) else { return Ok(()) };
         if let QueueStage::Waiting { .. } = stage {
             self.leave_queue(run)?;
         }
         if let Some(work) = &mut run.work {
-            work.route.priority = priority;
+            change(&mut work.route);
         }
         if let QueueStage::Waiting { since } = stage {
             self.enqueue(run, since);
@@ -365,6 +366,7 @@ impl Apply<'_> {
             key: &key,
             queue: cached,
             unmatched,
+            is_strict: limits.settings.strict_priority,
             changed_heads: BTreeMap::new(),
             last_served: turns,
         };

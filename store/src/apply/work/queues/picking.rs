@@ -27,6 +27,8 @@ pub(super) struct Picker<'a> {
     pub queue: &'a CachedQueue,
     /// Indexes of the label selectors that the worker does not match.
     pub unmatched: BTreeSet<u16>,
+    /// See [`campanile_model::QueueSettings::strict_priority`].
+    pub is_strict: bool,
     /// The new head of each rank that runs were picked from, or `None` if the rank is now empty.
     pub changed_heads: BTreeMap<Rank, Option<RankHead>>,
     /// For each priority, the fairness bucket that was served last.
@@ -69,7 +71,8 @@ impl Picker<'_> {
                 && let Some(next) = self.peek(rank)
             {
                 let priority = rank.priority();
-                let since = effective_wait_start(priority, next.since);
+                let since =
+                    effective_wait_start(priority, if self.is_strict { Timestamp::default() } else { next.since });
                 if best.is_none_or(|(earliest, _)| since < earliest) {
                     best = Some((since, rank));
                 }

@@ -1,20 +1,19 @@
-//! The worker that `tests/conformance` drives. The payload's `do` field selects what the handler does.
-//!
-//! ```sh
-//! conformance ENDPOINTS QUEUE LEASE_SECONDS CONCURRENCY [TOKEN_FILE]
-//! ```
+//! The program that `tests/conformance` drives. Its README describes the arguments and the variables.
+
+mod app;
 
 use std::error::Error;
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use campanile_client::{Client, Job, JobError, Worker};
+use campanile::client::{Client, Job, Worker, WorkerBuilder};
+use campanile::{App, JobError, Listen, Node};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
-const USAGE: &str = "usage: conformance ENDPOINTS QUEUE LEASE_SECONDS CONCURRENCY [TOKEN_FILE]";
+const USAGE: &str = "usage: conformance ENDPOINTS QUEUE LEASE_SECONDS CONCURRENCY [TOKEN_FILE], or ENDPOINTS SCRIPT";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Deserialize)]
@@ -28,31 +27,70 @@ enum Action {
     Checkpoint,
 }
 
+/// The node that the program embeds. It waits to be added to its peers' cluster, if it has any.
+#[derive(Deserialize)]
+struct Embedded {
+    id: u64,
+    data: PathBuf,
+    peers: Vec<(u64, String)>,
+    listen: String,
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
+    tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_ansi(false).with_writer(std::io::stderr).init();
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [endpoints, queue, lease, concurrency, optional @ ..] = arguments.as_slice() else {
-        return Err(USAGE.into());
+    let mut terminate = signal(SignalKind::terminate())?;
+    let node = match std::env::var("CONFORMANCE_NODE") {
+        Ok(node) => Some(embed(serde_json::from_str(&node)?).await?),
+        Err(_) => None,
     };
-    let mut client = Client::builder(endpoints.split(','));
-    if let Some(token_file) = optional.first().cloned() {
+    let mut client = Client::builder(arguments.first().ok_or(USAGE)?.split(','));
+    if let Some(token_file) = arguments.get(4).cloned() {
         client = client.token_source(move || std::future::ready(std::fs::read_to_string(&token_file)));
     }
-    let worker = Worker::builder(client.build()?, format!("conformance-{:016x}", RandomState::new().hash_one(())))
-        .capacity(concurrency.parse()?)
-        .lease(Duration::try_from_secs_f64(lease.parse()?)?)
-        .on_queue(queue.as_str(), handle_job)
-        .on_error(|error| eprintln!("{error}"))
-        .build()?;
-
-    let handle = worker.handle();
-    let mut terminate = signal(SignalKind::terminate())?;
-    tokio::spawn(async move {
-        terminate.recv().await;
-        handle.drain(Duration::MAX);
-    });
-    worker.run().await;
+    let client = node.as_ref().map_or_else(|| client.build(), |node| Ok(node.client()))?;
+    let (worker, drain) = match arguments.as_slice() {
+        [_, script] => (
+            app::run(client, script).await?.map(|app| app.worker()).transpose()?.map(|it| it.capacity(1)),
+            Duration::ZERO,
+        ),
+        [_, queue, lease, slots, ..] => {
+            let worker = worker(client, queue)?.capacity(slots.parse()?);
+            (Some(worker.lease(Duration::try_from_secs_f64(lease.parse()?)?)), Duration::MAX)
+        }
+        _ => return Err(USAGE.into()),
+    };
+    if let Some(worker) = worker.map(WorkerBuilder::spawn).transpose()? {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            () = worker.drained() => {}
+        }
+        worker.shutdown(drain).await;
+    }
+    if let Some(node) = node {
+        node.shutdown(Duration::from_secs(1)).await?;
+    }
     Ok(())
+}
+
+async fn embed(Embedded { id, data, peers, listen }: Embedded) -> Result<Node, Box<dyn Error>> {
+    let node = Node::builder().id(id).data(data).listen(Listen::Tcp(listen));
+    let node = if peers.is_empty() { node } else { node.peers(peers).join() }.start().await?;
+    node.ready().await?;
+    Ok(node)
+}
+
+fn worker(client: Client, queue: &str) -> campanile::client::Result<WorkerBuilder> {
+    let Ok(tasks) = std::env::var("CONFORMANCE_TASKS") else {
+        let name = format!("conformance-{:016x}", RandomState::new().hash_one(()));
+        return Ok(Worker::builder(client, name).on_queue(queue, handle_job));
+    };
+    let mut app = App::new("conformance", client);
+    for task in tasks.split(',') {
+        app.task(task).queue(queue).handler(|job, _: Action| handle_job(job.clone()));
+    }
+    app.worker()
 }
 
 async fn handle_job(job: Job) -> Result<Value, JobError> {
@@ -67,7 +105,7 @@ async fn handle_job(job: Job) -> Result<Value, JobError> {
         Action::Fail { times } if attempt <= times => return Err(JobError::new("asked to fail")),
         Action::Fail { .. } => {}
         Action::Fatal => return Err(JobError::new("asked to stop").never()),
-        Action::Block { file } => tokio::task::spawn_blocking(move || block_until_exists(&file)).await?,
+        Action::Block { file } => job.blocking(move || block_until_exists(&file)).await?,
         Action::Wait { file } => wait_until_exists(&job, &file).await?,
         Action::Checkpoint => return resume_or_fail(&job),
     }

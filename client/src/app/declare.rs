@@ -1,0 +1,155 @@
+//! Declares an app's task: its definition, and its function as a handler of the worker.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use campanile_model::{APP_NAME_LABEL, Dst, Json, QueueTarget, Schedule, Target, TaskSpec};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::middleware::BoxFuture;
+use super::task::{Producer, Task};
+use crate::worker::{Job, JobError, to_output};
+
+/// Marks the tasks that a sync may replace.
+pub(super) const APP_LABEL: &str = "campanile/app";
+
+/// How an attempt ends: with the run's output, or with an error.
+pub type JobResult = Result<Option<Json>, JobError>;
+
+/// What an app's handler gets beside its payload: the methods of [`Job`], and the app's state.
+pub struct Context<S = ()> {
+    job: Job,
+    state: Arc<S>,
+}
+
+impl<S> Context<S> {
+    pub fn state(&self) -> &S {
+        &self.state
+    }
+}
+
+impl<S> Deref for Context<S> {
+    type Target = Job;
+
+    fn deref(&self) -> &Job {
+        &self.job
+    }
+}
+
+pub(super) struct Declared {
+    pub name: String,
+    pub former_names: Vec<String>,
+    pub spec: TaskSpec,
+    pub handler: Arc<dyn Fn(Job) -> BoxFuture<JobResult> + Send + Sync>,
+    /// Why the declaration cannot work.
+    pub problem: Option<String>,
+}
+
+impl Declared {
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.former_names.iter().chain([&self.name])
+    }
+}
+
+/// Declares a task. Created by [`App::task`](crate::App::task).
+#[must_use = "a task is declared by `handler` or `blocking_handler`"]
+pub struct TaskBuilder<'a, S> {
+    producer: Arc<Producer>,
+    state: Arc<S>,
+    tasks: &'a mut Vec<Declared>,
+    name: String,
+    former_names: Vec<String>,
+    spec: TaskSpec,
+}
+
+impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
+    pub(super) fn new(producer: Arc<Producer>, state: Arc<S>, tasks: &'a mut Vec<Declared>, name: String) -> Self {
+        let spec = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(producer.app.as_str())));
+        Self { producer, state, tasks, name, former_names: Vec::new(), spec }
+    }
+
+    /// Sets the task's queue. Default: the app's name.
+    pub fn queue(mut self, name: &str) -> Self {
+        if let Target::Queue(queue) = &mut self.spec.target {
+            name.clone_into(&mut queue.name);
+        }
+        self
+    }
+
+    /// Adds a cron schedule in a time zone such as `UTC` or `Europe/Berlin`.
+    pub fn cron(self, expression: &str, time_zone: &str) -> Self {
+        let cron = Schedule::Cron { expression: expression.into(), time_zone: time_zone.into(), dst: Dst::default() };
+        self.configure(|spec| spec.schedules.push(cron))
+    }
+
+    /// Adds a schedule with a fixed interval.
+    pub fn every(self, interval: Duration) -> Self {
+        self.configure(|spec| spec.schedules.push(Schedule::Every(interval.into())))
+    }
+
+    /// Adds a name that the task had before. The handler also does that task's runs, and a sync removes its schedules.
+    pub fn former_name(mut self, name: impl Into<String>) -> Self {
+        self.former_names.push(name.into());
+        self
+    }
+
+    /// Changes any other field of the definition, such as `timeout`, `retry` or `concurrency`.
+    pub fn configure(mut self, change: impl FnOnce(&mut TaskSpec)) -> Self {
+        change(&mut self.spec);
+        self
+    }
+
+    /// Declares the task with this function. A payload that is no `P` is left to workers with other code.
+    pub fn handler<P, R, F>(self, function: impl Fn(Context<S>, P) -> F + Send + Sync + 'static) -> Task<P, R>
+    where
+        P: DeserializeOwned,
+        R: Serialize + 'static,
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+    {
+        let Self { producer, state, tasks, name, former_names, mut spec } = self;
+        let handler = Arc::new(move |job: Job| -> BoxFuture<JobResult> {
+            let work =
+                job.payload().map(|payload| function(Context { job: job.clone(), state: state.clone() }, payload));
+            Box::pin(async move {
+                let output = work.map_err(|error| JobError::unreadable(format!("cannot read the payload: {error}")))?;
+                let output = output.await?;
+                if job.has_seen_stop() {
+                    return Err(JobError::new("the handler returned after it was told to stop"));
+                }
+                to_output(&output)
+            })
+        });
+        spec.labels.insert(APP_LABEL.to_owned(), "true".to_owned());
+        spec.labels.insert(APP_NAME_LABEL.to_owned(), producer.app.clone());
+        let problem = match serde_json::from_str::<P>(spec.payload.as_ref().map_or("null", Json::as_str)) {
+            _ if !matches!(spec.target, Target::Queue(_)) => {
+                Some(format!("the target of task {name:?} must be a queue"))
+            }
+            Err(error) if !spec.schedules.is_empty() => {
+                Some(format!("task {name:?} has a schedule, so its definition needs a payload of its type: {error}"))
+            }
+            _ => None,
+        };
+        let task = Task::new(producer, &name, spec.payload.is_some());
+        tasks.push(Declared { name, former_names, spec, handler, problem });
+        task
+    }
+
+    /// Like [`Self::handler`], for a function that blocks its thread. See [`Job::blocking`].
+    pub fn blocking_handler<P, R>(
+        self,
+        function: impl Fn(Context<S>, P) -> Result<R, JobError> + Send + Sync + 'static,
+    ) -> Task<P, R>
+    where
+        P: DeserializeOwned + Send + 'static,
+        R: Serialize + Send + 'static,
+    {
+        let function = Arc::new(function);
+        self.handler(move |context, payload| {
+            let function = function.clone();
+            async move { context.job.clone().blocking(move || function(context, payload)).await? }
+        })
+    }
+}

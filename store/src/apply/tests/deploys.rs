@@ -1,0 +1,101 @@
+//! Tests of what a deploy meets: unreadable payloads, strict priorities, and runs that kill their node.
+
+use campanile_model::api::RetryAsked;
+use campanile_model::*;
+
+use crate::apply::testing::*;
+
+fn about(name: &str) -> AboutWorker {
+    let labels = [(WORKER_LABEL.to_owned(), worker_tag(name))].into();
+    AboutWorker { queues: vec!["mail".into()], labels, ..AboutWorker::default() }
+}
+
+fn hear(m: &mut Machine, names: &[&str]) {
+    m.run(Command::HearWorkers { workers: names.iter().map(|name| (worker(name), about(name))).collect() });
+}
+
+fn claim(m: &mut Machine, name: &str) -> Option<(RunId, Token)> {
+    m.claim(Claim { about: about(name), ..claim_of(name, None, 1) }).first().map(|it| (it.run, it.token))
+}
+
+/// Claims a run and cannot read it. Returns the run's state, after checking that a repeated report gets the same.
+fn refuse(m: &mut Machine, name: &str) -> RunState {
+    let held = claim(m, name).expect("a run");
+    m.heartbeat(name, held, None);
+    let result =
+        Completion::Failed { error: "no sms".into(), retry: RetryAsked::Unreadable, prepared: Some(Outcome::Failed) };
+    let replies = [(); 2].map(|()| m.complete(name, held, result.clone()));
+    let state = m.get_run(held.0).state;
+    assert_eq!(replies, [CompleteReply::Taken(state); 2]);
+    assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
+    state
+}
+
+fn with_job(workers: &[&str]) -> (Machine, RunId) {
+    let mut m = Machine::new();
+    m.create("a", TaskSpec { delivery: Delivery::AtMostOnce, ..queue_task() }, None);
+    hear(&mut m, workers);
+    let run = m.trigger("a");
+    (m, run)
+}
+
+#[test]
+fn an_unreadable_payload_waits_for_another_worker() {
+    let (mut m, run) = with_job(&["old", "new"]);
+    assert_eq!(refuse(&mut m, "old"), RunState::Pending);
+    let mut m = m.reloaded();
+    assert_eq!(claim(&mut m, "old"), None);
+    let held = claim(&mut m, "new").unwrap();
+    m.complete("new", held, Completion::Succeeded { output: None });
+    assert_eq!((m.get_run(run).state, m.get_run(run).attempts.len()), (RunState::Succeeded, 1));
+}
+
+#[test]
+fn it_fails_when_all_workers_have_refused_it() {
+    let (mut m, run) = with_job(&["a", "b"]);
+    assert_eq!(["a", "b"].map(|name| refuse(&mut m, name)), [RunState::Pending, RunState::Failed]);
+    assert_eq!(m.get_run(run).attempts[0].error, "no sms");
+    assert_eq!(refuse(&mut with_job(&[]).0, "alone"), RunState::Failed);
+}
+
+#[test]
+fn it_fails_when_the_other_worker_is_gone_or_has_had_an_hour() {
+    for (others, fails_within) in [(&[][..], 60..=75), (&["busy"], 3600..=3615)] {
+        let (mut m, run) = with_job(&["busy"]);
+        while refuse(&mut m, "old") == RunState::Pending {
+            assert!(!m.attempt(run, Token::default(), AttemptAction::Retry), "the refusal still holds");
+            m.now = m.get_run(run).refusals_expire_at().unwrap();
+            hear(&mut m, others);
+            assert!(m.attempt(run, Token::default(), AttemptAction::Retry));
+        }
+        assert!(fails_within.contains(&(m.now.since(at(0)).0 / 1000)), "{}", m.now);
+    }
+}
+
+#[test]
+fn a_strict_queue_does_not_age_its_runs() {
+    for strict_priority in [false, true] {
+        let (mut m, old) = with_job(&[]);
+        let settings = QueueSettings { strict_priority, ..QueueSettings::default() };
+        m.run(Command::PutQueue { namespace: "default".into(), queue: "mail".into(), settings });
+        m.create("urgent", TaskSpec { priority: 10, ..queue_task() }, None);
+        m.now = at(56);
+        let urgent = m.trigger("urgent");
+        assert_eq!(claim(&mut m, "w").unwrap().0, if strict_priority { urgent } else { old });
+    }
+}
+
+#[test]
+fn a_node_holds_one_of_the_handler_runs_that_it_lost_twice() {
+    for (level, third) in [(Level::V17, 3), (Level::V18, 1)] {
+        let mut m = Machine::at_level(level).with_node();
+        m.create("a", TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("h"))), None);
+        (0..3).for_each(|_| _ = m.trigger("a"));
+        let counts = [100, 200, 300].map(|crash| {
+            let held = m.claim(Claim { queues: vec!["@handler.h".into()], ..claim_of("node-1", None, 9) });
+            m.now = at(crash);
+            held.iter().filter(|it| m.attempt(it.run, it.token, AttemptAction::Repeat)).count()
+        });
+        assert_eq!(counts, [3, 3, third]);
+    }
+}
