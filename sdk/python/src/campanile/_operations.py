@@ -1240,6 +1240,19 @@ class Operations:
         )
         return cast("types.SelectedRuns", self._sender.send(call))
 
+    def move_runs(self, body: types.RunSelection, *, headers: Mapping[str, str] | None = None) -> types.SelectedRuns:
+        """Moves the live runs that match a filter to the queue that their task has now, a page at a time."""
+        call = build_call(
+            "move_runs",
+            "POST",
+            "/v1/namespaces/{}/runs:move",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
+        )
+        return cast("types.SelectedRuns", self._sender.send(call))
+
     def retry_runs(self, body: types.RunSelection, *, headers: Mapping[str, str] | None = None) -> types.SelectedRuns:
         """Retries the runs that match a filter, a page at a time. Those that were already retried or purged are
         left out."""
@@ -3362,6 +3375,21 @@ class AsyncOperations:
             "cancel_runs",
             "POST",
             "/v1/namespaces/{}/runs:cancel",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
+        )
+        return cast("types.SelectedRuns", await self._sender.send(call))
+
+    async def move_runs(
+        self, body: types.RunSelection, *, headers: Mapping[str, str] | None = None
+    ) -> types.SelectedRuns:
+        """Moves the live runs that match a filter to the queue that their task has now, a page at a time."""
+        call = build_call(
+            "move_runs",
+            "POST",
+            "/v1/namespaces/{}/runs:move",
             self._sender.settings.namespace,
             body=body,
             headers=headers,

@@ -97,6 +97,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
     "list_audit.query": {"after": "time", "before": "time"},
     "list_events.query": {"wait": "duration"},
     "list_tasks.query": {"due_after": "time", "due_before": "time"},
+    "move_runs.body": {"since": "time", "until": "time"},
     "preview.body": {
         "catch_up": "CatchUp",
         "deadline": "duration",

@@ -731,6 +731,10 @@ class ClaimedRun(TypedDict):
     event: NotRequired[CloudEvent | None]
     expires_in: Millis
     """The time left on the lease, counted from when the request was sent."""
+    labels: NotRequired[BTreeMap]
+    """The run's own labels."""
+    last_attempt: NotRequired[bool]
+    """The task allows no further attempt if this one fails."""
     occurrence: OccurrenceId
     """The run's idempotency key, the same for all attempts."""
     part: NotRequired[Part | None]
@@ -740,6 +744,7 @@ class ClaimedRun(TypedDict):
     scheduled_at: Timestamp
     task: str
     """The task's name."""
+    times_out_in: NotRequired[Millis | None]
     token: Token
     """The fencing token. Send it with every call about the run, and to any system that the run changes."""
     traceparent: NotRequired[str | None]
@@ -865,6 +870,9 @@ class CompleteRun(TypedDict):
     token: Token
     unhandled: NotRequired[bool]
     """With `decline`: the worker has no handler for the run. See `handlers` in the claim."""
+    unreadable: NotRequired[bool]
+    """With `fail`: the worker cannot read the payload, and has not started the run. The run is left to the queue's
+    other workers, and fails without a retry once all have refused it."""
     delay: NotRequired[RetryAsked | float | timedelta | None]
 
 
@@ -1999,6 +2007,8 @@ class QueueSettings(TypedDict):
     """No runs can be claimed from the queue."""
     rate: NotRequired[Rate | None]
     retention: NotRequired[Millis | None]
+    strict_priority: NotRequired[bool]
+    """A higher priority always goes first. By default, a run gains a point for each 5 s that it has waited."""
     weak_after: NotRequired[Millis | None]
 
 
@@ -2012,6 +2022,8 @@ class QueueSettingsSentBack(TypedDict):
     """No runs can be claimed from the queue."""
     rate: NotRequired[Rate | None]
     retention: NotRequired[Millis | None]
+    strict_priority: NotRequired[bool]
+    """A higher priority always goes first. By default, a run gains a point for each 5 s that it has waited."""
     weak_after: NotRequired[Millis | None]
     name: NotRequired[Any]
     """Read-only: ignored in requests"""
@@ -2022,6 +2034,8 @@ class QueueSettingsSentBack(TypedDict):
     waiting: NotRequired[Any]
     """Read-only: ignored in requests"""
     leased: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    demand: NotRequired[Any]
     """Read-only: ignored in requests"""
     oldest_waiting: NotRequired[Any]
     """Read-only: ignored in requests"""
@@ -2043,6 +2057,9 @@ class QueueView(TypedDict):
     concurrency: NotRequired[int | None]
     """The maximum number of runs that workers hold at once."""
     created_at: Timestamp
+    demand: NotRequired[int]
+    """How many worker slots the queue could use: its leased runs, and the waiting runs that its pause, its
+    concurrency and a second of its rate allow."""
     leased: int
     """The number of runs that workers hold."""
     lost_after: NotRequired[Millis | None]
@@ -2054,6 +2071,8 @@ class QueueView(TypedDict):
     retention: NotRequired[Millis | None]
     set: NotRequired[str | None]
     """The set of definition files that the queue belongs to."""
+    strict_priority: NotRequired[bool]
+    """A higher priority always goes first. By default, a run gains a point for each 5 s that it has waited."""
     waiting: int
     """The number of runs that wait for a worker."""
     weak_after: NotRequired[Millis | None]
@@ -2338,7 +2357,8 @@ class RunLog(TypedDict):
 
 
 class RunSelection(TypedDict):
-    """The body of `POST …/runs:cancel` and `…/runs:retry`: selects the runs that meet all given conditions."""
+    """The body of `POST …/runs:cancel`, `…/runs:retry` and `…/runs:move`: selects the runs that meet all given
+    conditions."""
 
     all: NotRequired[bool]
     """Confirms that a selection without any condition is meant."""
@@ -2354,8 +2374,8 @@ class RunSelection(TypedDict):
     run_labels: NotRequired[BTreeMap]
     since: NotRequired[Timestamp | datetime | None]
     states: NotRequired[list[RunState]]
-    """Default: to cancel, all that have not ended; to retry, `failed`, `timed_out` and `missed`. A retry may also
-    name `cancelled`."""
+    """Default: to cancel or move, all that have not ended; to retry, `failed`, `timed_out` and `missed`. A retry
+    may also name `cancelled`."""
     task: NotRequired[str | None]
     """The name or id of the runs' task."""
     until: NotRequired[Timestamp | datetime | None]
@@ -2490,7 +2510,7 @@ class SelectedRun(TypedDict):
 
 
 class SelectedRuns(TypedDict):
-    """The result of cancelling or retrying one page of selected runs."""
+    """The result of cancelling, retrying or moving one page of selected runs."""
 
     next_page_token: NotRequired[str | None]
     """More runs may match, even if this page is empty."""
@@ -3241,6 +3261,9 @@ class TriggerRequest(TypedDict):
     """The body of `POST …/tasks/{name}/trigger`, and a line of `…/trigger:batch`."""
 
     at: NotRequired[Timestamp | datetime | None]
+    content_key: NotRequired[str | None]
+    """For a job whose `key` is made from its position in a list: a second key, made from the list's key, the job's
+    content and its count among equal jobs. If the list is sent again, a job that has moved gets its first run."""
     delay: NotRequired[Millis | float | timedelta | None]
     key: NotRequired[str | None]
     """The job's idempotency key, like the header `Idempotency-Key` of a single trigger."""

@@ -93,6 +93,7 @@ export type CompleteRun = {
   stack?: string | null;
   token: T.Token;
   unhandled?: boolean;
+  unreadable?: boolean;
   delay?: null | RetryAsked;
 };
 export type CreateToken = { expires_in?: null | Millis; grants: T.Grant[]; name: string };
@@ -146,12 +147,14 @@ export type QueueSettingsSentBack = {
   paused?: boolean;
   rate?: null | T.Rate;
   retention?: null | Millis;
+  strict_priority?: boolean;
   weak_after?: null | Millis;
   name?: unknown;
   set?: unknown;
   created_at?: unknown;
   waiting?: unknown;
   leased?: unknown;
+  demand?: unknown;
   oldest_waiting?: unknown;
 };
 export type Quota = {
@@ -312,6 +315,7 @@ export type Trigger = {
 };
 export type TriggerRequest = {
   at?: null | Timestamp;
+  content_key?: string | null;
   delay?: null | Millis;
   key?: string | null;
   labels?: T.BTreeMap;

@@ -1080,6 +1080,18 @@ export class Operations {
     return this.#send(operation, {}, body, options);
   }
 
+  /** `POST /v1/namespaces/{ns}/runs:move` */
+  moveRuns(body: I.RunSelection, options?: CallOptions): Promise<T.SelectedRuns> {
+    const operation = {
+      id: 'move_runs',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs:move',
+      times: { body: 'RunSelection' },
+      fields: ['runs'],
+    };
+    return this.#send(operation, {}, body, options);
+  }
+
   /** `POST /v1/namespaces/{ns}/runs:retry` */
   retryRuns(body: I.RunSelection, options?: CallOptions): Promise<T.SelectedRuns> {
     const operation = {

@@ -238,6 +238,8 @@ export type ClaimedRun = {
   checkpoint?: null | Json;
   event?: null | CloudEvent;
   expires_in: Millis;
+  labels?: BTreeMap;
+  last_attempt?: boolean;
   occurrence: OccurrenceId;
   part?: null | Part;
   payload?: null | Json;
@@ -245,6 +247,7 @@ export type ClaimedRun = {
   run: RunId;
   scheduled_at: Timestamp;
   task: string;
+  times_out_in?: null | Millis;
   token: Token;
   traceparent?: string | null;
   tracestate?: string | null;
@@ -304,6 +307,7 @@ export type CompleteRun = {
   stack?: string | null;
   token: Token;
   unhandled?: boolean;
+  unreadable?: boolean;
   delay?: null | RetryAsked;
 };
 export type Completed = { runs: CompletedRun[] };
@@ -649,12 +653,14 @@ export type QueueSettings = {
   paused?: boolean;
   rate?: null | Rate;
   retention?: null | Millis;
+  strict_priority?: boolean;
   weak_after?: null | Millis;
 };
 export type QueueTarget = { fair_key?: string | null; labels?: BTreeMap; name: string };
 export type QueueView = {
   concurrency?: number | null;
   created_at: Timestamp;
+  demand?: number;
   leased: number;
   lost_after?: null | Millis;
   name: string;
@@ -663,6 +669,7 @@ export type QueueView = {
   rate?: null | Rate;
   retention?: null | Millis;
   set?: string | null;
+  strict_priority?: boolean;
   waiting: number;
   weak_after?: null | Millis;
 };
@@ -1184,6 +1191,7 @@ export type Trigger = {
 };
 export type TriggerRequest = {
   at?: null | Timestamp;
+  content_key?: string | null;
   delay?: null | Millis;
   key?: string | null;
   labels?: BTreeMap;
@@ -1438,12 +1446,14 @@ export type QueueSettingsSentBack = {
   paused?: boolean;
   rate?: null | Rate;
   retention?: null | Millis;
+  strict_priority?: boolean;
   weak_after?: null | Millis;
   name?: unknown;
   set?: unknown;
   created_at?: unknown;
   waiting?: unknown;
   leased?: unknown;
+  demand?: unknown;
   oldest_waiting?: unknown;
 };
 export type PutNamespaceSentBack = {
