@@ -52,6 +52,8 @@ def grow(mebibytes: int):
 
 @app.task()
 def wait(should: bool, job):
+    with open("starts", "a") as starts:
+        print(job.run_id, file=starts)
     if should:
         job.set_progress(0.5)
         started()
@@ -88,3 +90,5 @@ def block(should: bool):
 
 app.task("block", concurrency=ORDERED)(block)
 app.task("time_out", concurrency=ORDERED, timeout=2, retry=ONCE)(block)
+app.task("block_once", delivery="at_most_once")(block)
+app.task("wait_once", delivery="at_most_once")(wait.function)

@@ -9,13 +9,14 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 from pathlib import Path
 from unittest import mock
 
 from campanile.__main__ import main
 from command_app import exists
 from harness import DEADLINE_SECONDS, HOST, wait_for
-from sdk_support import SDK, Case, problem
+from sdk_support import SDK, Case, problem, wait
 
 
 class CommandCase(Case):
@@ -117,10 +118,10 @@ class Command(CommandCase):
         self.assertEqual(self.started(), [worker.pid])
         self.assertEqual(self.health("/readyz"), (200, "ok"))
         worker.terminate()
-        self.logged("the worker drains")
-        self.assertEqual(self.health("/readyz"), (503, "the worker is draining"))
+        wait_for("the drain", lambda: self.health("/readyz") == (503, "the worker is draining"))
         (self.directory / "proceed").touch()
         self.assertEqual(worker.wait(DEADLINE_SECONDS), 0)
+        self.assertIn("the worker drains; running jobs: 1", self.log.read_text())
         self.ended(run)
 
     def test_reload_drains_and_survives_a_syntax_error(self):
@@ -185,9 +186,13 @@ class Processes(CommandCase):
         run = self.client.get_run(run)
         self.assertEqual((run["state"], run["attempts"]), ("pending", []))
 
-    def check_end_after(self, number, arguments):
+    def test_a_drain_fails_an_at_most_once_job_that_it_kills(self):
+        _, run = self.check_end_after(signal.SIGTERM, "--drain-timeout 0", "block_once")
+        self.assertEqual(len(self.ended(run, "failed")["attempts"]), 1)
+
+    def check_end_after(self, number, arguments, task="block"):
         worker = self.work(f"--processes 1 {arguments}")
-        run = self.enqueue("block", True)
+        run = self.enqueue(task, True)
         pids = self.started()
         worker.send_signal(number)
         wait_for("the end of the processes", lambda: not any(map(exists, pids)))
@@ -212,30 +217,57 @@ class Processes(CommandCase):
         self.assertEqual(list(map(pids.index, pids)), [0, 0, 2, 3])
         wait_for("the end of the old processes", lambda: not any(map(exists, pids[:3])))
 
-    def test_runs_that_are_claimed_ahead_get_no_heartbeat_and_do_not_wait_for_a_long_job(self):
-        def rule(path, body, forward):
-            status, answer = forward()
-            for run in answer.get("runs", ()) if path.endswith("/claims") else ():
-                run.setdefault("times_out_in", "1d")
-                run["last_attempt"] = run["run"] == runs[4]
-            return status, answer
 
-        def sent(route):
-            items = [body.get("runs" if path.endswith(route) else route, ()) for path, body in requests if body]
-            return {item["run"]: item.get("result") for some in items for item in some}
-
+class ClaimingAhead(CommandCase):
+    def setUp(self):
+        super().setUp()
         self.assertEqual(self.command("sync jobs:app").wait(DEADLINE_SECONDS), 0)
-        # The claims take 1, 2, 4 and 8 runs, however slow the machine is.
-        runs = [self.enqueue("wait", number == 8) for number in range(15)]
-        patient = "import campanile._pool_protocol as p; p.SHORT_JOB = p.HOLD_SECONDS = 1; p.AHEAD_SECONDS = 60"
-        url, requests = self.proxy(rule)
-        self.work("--processes 1", endpoint=url, program=("-c", f"{patient}; import campanile.__main__ as m; m.main()"))
+
+    def work_ahead(self, hold, endpoint=None):
+        """The claims take 1, 2, 4 and 8 runs, however slow the machine is."""
+        program = (
+            "import campanile.__main__ as m, campanile._pool_protocol as p;"
+            f"p.SHORT_JOB = p.AHEAD_SECONDS = 60; p.HOLD_SECONDS = {hold}; m.main()"
+        )
+        return self.work("--processes 1 --lease 60", endpoint=endpoint, program=("-c", program))
+
+    def test_held_runs_do_not_wait_for_a_long_job_and_a_last_attempt_is_not_confirmed(self):
+        runs = [self.enqueue("wait_once" if number in (9, 13) else "wait", number == 10) for number in range(15)]
+        url, requests = self.proxy()
+        self.work_ahead(2, url)
         self.started()
         other = self.worker(concurrency=8)
         other.default(lambda job: job.attempt)
         self.start(other)
-        self.assertEqual([self.ended(run)["output"] for run in runs[:8] + runs[9:]], [1] * 14)
-        self.assertEqual(sent("completions")[runs[9]], "decline")
-        self.assertFalse(sent("heartbeats").keys() & runs[9:])
-        self.assertIn(runs[4], sent("heartbeats"))
-        wait_for("the long job's heartbeat", lambda: runs[8] in sent("heartbeats"))
+        self.assertEqual([self.ended(run)["output"] for run in runs[:10] + runs[11:]], [1] * 14)
+        beats = [[item["run"] for item in body["runs"]] for path, body in requests if path.endswith("/heartbeats")]
+        self.assertIn(runs[3:7], beats)
+        self.assertEqual({run for beat in beats for run in beat}, set(runs[:13]))
+
+    def test_an_outage_after_a_claim_repeats_no_job(self):
+        self.check_outage_after("/claims", done=7)
+
+    def test_an_outage_after_the_heartbeat_repeats_no_job(self):
+        self.check_outage_after("/heartbeats", done=15)
+
+    def check_outage_after(self, route, done):
+        def rule(path, _, forward):
+            if began.is_set() and not ended.is_set():
+                return problem(503, "unavailable")
+            status, answer = forward()
+            if path.endswith(route) and runs[-1] in [run["run"] for run in answer["runs"]]:
+                began.set()
+            return status, answer
+
+        began, ended, starts = threading.Event(), threading.Event(), self.directory / "starts"
+        runs = [self.enqueue("wait", False) for _ in range(15)]
+        self.work_ahead(60, self.proxy(rule)[0])
+        wait(began)
+        # The outage lasts until the cluster takes back a later run that nobody has confirmed.
+        witness = self.submit(queue="witness")
+        self.client.claim({"worker": "silent", "queues": ["witness"]})
+        wait_for("the run's return", lambda: self.client.get_run(witness).get("returns"))
+        wait_for("the confirmed jobs", lambda: starts.read_text().split() == runs[:done])
+        ended.set()
+        self.assertEqual([self.ended(run)["output"] for run in runs], [1] * 15)
+        self.assertCountEqual(starts.read_text().split(), runs)

@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from ._encode import encode_json
 from ._log_buffer import LogBuffer
@@ -140,7 +140,7 @@ class Attempt:
     def _why_expired(self) -> str:
         """No lease reaches beyond the timeout, so the last one shows how long that is."""
         lasted = self.expires_at + self.lease * 0.1 - self.started_at
-        limit = seconds(cast(Any, self.run).get("times_out_in") or math.inf)
+        limit = seconds(self.run.get("times_out_in") or math.inf)
         if self.lease >= SHORTEST_LEASE and limit > lasted + 0.5:
             return "the lease has expired"
         self.has_timed_out = True

@@ -22,6 +22,7 @@ from ._handlers import Handler, Handlers
 from ._job import Cancelled, Job, Release, UnreadablePayload
 from ._log import log
 from ._log_handler import current_job
+from ._middleware import enter_middleware
 
 
 class Runner(Protocol):
@@ -91,7 +92,7 @@ class Executor:
         self._on_exit(attempt, completion)
 
     def _call_in_middleware(self, attempt: Attempt, job: Job, handler: Handler) -> Any:
-        with self._handlers.around(job):
+        with enter_middleware(self._handlers.middleware, job):
             output = handler(job)
             # The middleware must end on the thread and in the context where it began.
             return self._wait_for(attempt, output) if inspect.isawaitable(output) else output
@@ -132,7 +133,7 @@ class Executor:
             adopt_trace(job.traceparent, job.tracestate)
             current_job.set(job)
             if self._handlers.middleware:
-                with self._handlers.around(job):
+                with enter_middleware(self._handlers.middleware, job):
                     output = await handler(job)
             else:
                 output = await handler(job)

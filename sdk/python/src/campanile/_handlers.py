@@ -1,17 +1,15 @@
 """A worker's handlers, and which of them gets a run. An undo must never reach a handler that does a step's work."""
 
 import hashlib
-import inspect
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
 from ._job import Job
 from ._log import log
+from ._middleware import Middleware
 from .types import ClaimedRun
 
 Handler: TypeAlias = Callable[[Job], Any]
-JobMiddleware: TypeAlias = Callable[[Job], AbstractContextManager[Any] | Iterator[Any]]
 
 
 class Key(NamedTuple):
@@ -37,7 +35,7 @@ class Handlers:
         self._fingerprint: tuple[object, str] = (None, "")
         """The dictionary that was hashed last, and its hash."""
         self._warned: set[Key] = set()
-        self.middleware: list[JobMiddleware] = []
+        self.middleware: list[Middleware[Job]] = []
 
     def __bool__(self) -> bool:
         return bool(self._handlers)
@@ -69,13 +67,6 @@ class Handlers:
                 workflow["task"],
             )
 
-    def around(self, job: Job) -> ExitStack:
-        """Enters the middleware."""
-        with ExitStack() as stack:
-            for middleware in self.middleware:
-                stack.enter_context(_passing_errors(middleware, job))
-            return stack.pop_all()
-
     def fingerprint(self) -> str | None:
         """The same for workers that handle the same runs, and None for one that handles all."""
         if _DEFAULT in (handlers := self._handlers):
@@ -83,24 +74,6 @@ class Handlers:
         if self._fingerprint[0] is not handlers:
             self._fingerprint = handlers, hashlib.sha256(repr(sorted(map(tuple, handlers))).encode()).hexdigest()[:16]
         return self._fingerprint[1]
-
-
-@contextmanager
-def _passing_errors(middleware: JobMiddleware, job: Job) -> Iterator[None]:
-    """Middleware may replace an error with another, but not turn it into a success."""
-    made: Any = middleware(job)
-    manager = contextmanager(lambda: made)() if inspect.isgenerator(made) else made
-    if not isinstance(manager, AbstractContextManager):
-        raise TypeError(f"the middleware {middleware!r} must yield once or return a context manager, got {made!r}")
-    swallowed = None
-    with manager:
-        try:
-            yield
-        except BaseException as error:
-            swallowed = error
-            raise
-    if swallowed is not None:
-        raise swallowed
 
 
 def keys_of(run: ClaimedRun) -> list[Key]:

@@ -7,7 +7,7 @@ import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from datetime import datetime
-from typing import Any, cast
+from typing import Any
 
 from ._attempt import Attempt
 from ._encode import encode_json
@@ -83,7 +83,7 @@ class Job:
     @property
     def labels(self) -> dict[str, str]:
         """The labels that the job was enqueued with."""
-        return dict(cast(Any, self._attempt.run).get("labels", {}))
+        return dict(self._attempt.run.get("labels", {}))
 
     @property
     def is_last_attempt(self) -> bool:

@@ -1,8 +1,7 @@
 """The worker protocol for a pool of processes, which can stop a handler and must not idle during each commit.
 
-While jobs are short, a claim takes more runs than there are idle processes. A run that waits for one must never get a
-heartbeat: without it the cluster counts no attempt, even if the worker dies. So a short job that may be repeated starts
-under the lease of its claim, and gets its first heartbeat only if it lasts. All others are confirmed as they start.
+While jobs are short, a claim takes more runs than there are idle processes, and one heartbeat confirms them. A run that
+the worker's death would then fail must not be confirmed before a process is free for it.
 """
 
 import asyncio
@@ -41,8 +40,6 @@ class PoolProtocol(Protocol):
         self._executor = self._pool = ProcessPool(
             options, self._concurrency, self._claim["queues"], self._on_exit, self._slot_freed.set
         )
-        self._short_tasks: set[str] = set()
-        """Those whose last job was short."""
         self._short_exits: deque[float] = deque(maxlen=MAX_AHEAD)
         self._timeouts: dict[Attempt, float] = {}
         self._has_open_claim = False
@@ -109,48 +106,50 @@ class PoolProtocol(Protocol):
             self._has_open_claim = False
 
     async def _begin(self, work: list[tuple[ClaimedRun, Handler]], claimed: Claimed) -> None:
-        timeouts = dict(zip((run["run"] for run in claimed["runs"]), claimed.get("timeouts", ()), strict=False))
+        granted = zip(claimed["runs"], claimed.get("timeouts", ()), strict=False)
+        timeouts = {run["run"]: seconds(timeout) for run, timeout in granted}
         beat_within = seconds(claimed["beat_within"])
-        is_ahead = len(work) > len(self._pool.idle) and bool(timeouts)
-        # A new run may have the key of a running one that was cancelled, so those are checked first.
-        unchecked = list(self._executing.values())
-        if unchecked and is_ahead:
-            await self._confirm([], beat_within, unchecked)
-            unchecked = []
-        waiting = deque(work)
+        unconfirmed = deque(work)
+        confirmed = await self._confirm_next(unconfirmed, beat_within, timeouts)
         hold_until = time.monotonic() + HOLD_SECONDS
         # uvloop's timers can fire early.
         timer = self._loop.call_later(HOLD_SECONDS * 1.1, self._slot_freed.set)
-        while waiting and self._control.drain_until is None and time.monotonic() < hold_until:
-            if not self._pool.idle:
-                await self._wait(self._slot_freed, will_carry=True)
-                continue
-            if is_ahead and (attempt := self._without_heartbeat(waiting[0][0], beat_within)):
-                starting = [(attempt, waiting.popleft()[1])]
-            else:
-                self._completion_ready.set()
-                turn = [waiting.popleft() for _ in range(min(len(waiting), len(self._pool.idle)))]
-                starting = await self._confirm(turn, beat_within, unchecked)
-                for attempt, _ in starting:
-                    attempt.heartbeat_at = min(attempt.heartbeat_at, attempt.started_at + HEARTBEAT_INTERVAL)
-            await self._pool.wait_for_kills()
+        while True:
+            starting = [confirmed.popleft() for _ in range(min(len(confirmed), len(self._pool.idle)))]
             for attempt, _ in starting:
+                attempt.heartbeat_at = min(attempt.heartbeat_at, attempt.started_at + HEARTBEAT_INTERVAL)
                 if timeout := timeouts.get(attempt.run["run"]):
                     attempt.started_at = time.monotonic()
-                    self._timeouts[attempt] = seconds(timeout)
+                    self._timeouts[attempt] = timeout
             self._start(starting)
+            if not (confirmed or unconfirmed) or time.monotonic() >= hold_until:
+                break
+            if not self._pool.idle:
+                await self._wait(self._slot_freed, will_carry=True)
+            if self._control.drain_until is not None or time.monotonic() >= hold_until:
+                break
+            confirmed = confirmed or await self._confirm_next(unconfirmed, beat_within, timeouts)
         timer.cancel()
-        for run, _ in waiting:
+        for run in [attempt.run for attempt, _ in confirmed] + [run for run, _ in unconfirmed]:
             self._give_back(run, claimed, DECLINE)
 
-    def _without_heartbeat(self, run: ClaimedRun, beat_within: float) -> Attempt | None:
-        now = time.monotonic()
-        lease = min(seconds(run["expires_in"]), beat_within)
-        if run["task"] not in self._short_tasks or not _may_repeat(run) or now >= self._claimed_at + lease / 3:
-            return None
-        attempt = Attempt(run, self._claimed_at, lease, self._request_heartbeat, self._logs.post)
-        attempt.heartbeat_at = now + SHORT_JOB
-        return attempt
+    async def _confirm_next(
+        self, unconfirmed: deque[tuple[ClaimedRun, Handler]], beat_within: float, timeouts: dict[str, float]
+    ) -> deque[tuple[Attempt, Handler]]:
+        """Takes a run for each idle process, and those after them that may wait."""
+        turn: list[tuple[ClaimedRun, Handler]] = []
+        while unconfirmed:
+            run, _ = unconfirmed[0]
+            if len(turn) >= len(self._pool.idle) and not _may_wait(run, timeouts.get(run["run"])):
+                break
+            turn.append(unconfirmed.popleft())
+        if not turn:
+            return deque()
+        self._completion_ready.set()
+        # A new run may have the key of a running one that was cancelled, so those are checked too.
+        confirmed = await self._confirm(turn, beat_within, list(self._executing.values()))
+        await self._pool.wait_for_kills()
+        return deque(confirmed)
 
     def _on_heartbeat(self, attempt: Attempt, checkpoint_count: int, result: BeatenRun, sent_at: float) -> None:
         super()._on_heartbeat(attempt, checkpoint_count, result, sent_at)
@@ -159,23 +158,19 @@ class PoolProtocol(Protocol):
 
     def _on_exit(self, attempt: Attempt, completion: Completion) -> None:
         now = time.monotonic()
-        has_timeout = self._timeouts.pop(attempt, None)
+        timeout = self._timeouts.pop(attempt, None)
         is_short = now < attempt.started_at + SHORT_JOB and completion.result == "succeed"
-        if is_short and has_timeout and _may_repeat(attempt.run):
-            self._short_tasks.add(attempt.run["task"])
+        if is_short and _may_wait(attempt.run, timeout):
             self._short_exits.append(now)
-            # Its completion will probably make the heartbeat needless.
-            attempt.heartbeat_at += HOLD_SECONDS
-        else:
-            self._short_tasks.discard(attempt.run["task"])
         self._exits.append((attempt, completion))
         self._collect_exits()
         self._slot_freed.set()
 
 
-def _may_repeat(run: ClaimedRun) -> bool:
-    """Whether an uncounted start is harmless. A workflow undoes only steps that it knows to have started.
+def _may_wait(run: ClaimedRun, timeout: float | None) -> bool:
+    """Whether the run can afford to lose an attempt that never began. A workflow would take its step for started.
 
     An `at_most_once` attempt is always the last. A node that does not send `times_out_in` marks no last attempt.
     """
-    return "times_out_in" in run and not run.get("last_attempt") and not run.get("workflow")
+    is_far_from_deadline = timeout is not None and seconds(run.get("times_out_in") or 0) >= timeout
+    return is_far_from_deadline and not run.get("last_attempt") and not run.get("workflow")

@@ -2,7 +2,6 @@
 
 It runs on the heartbeat thread's own event loop. It must never start a run before its first heartbeat has succeeded,
 report a run whose handler still runs, run two attempts of one run at once, or stop because the cluster is unreachable.
-`_pool_protocol` makes one exception to the first rule.
 """
 
 import asyncio
@@ -10,7 +9,7 @@ import logging
 import math
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence, Sized
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
@@ -63,6 +62,14 @@ class Control:
     connected_until: float = -math.inf
     has_handlers: bool = True
     """False while no process of a pool can import them."""
+    running: Sized = ()
+    running_at_drain: int = 0
+
+    def drain(self, until: float) -> None:
+        if self.drain_until is None:
+            # Jobs may end before the protocol notices the drain.
+            self.running_at_drain = len(self.running)
+        self.drain_until = until
 
 
 class Protocol:
@@ -93,6 +100,7 @@ class Protocol:
         """Those that occupy a slot."""
         self._executing: dict[str, Attempt] = {}
         """Those whose handler has not ended, by run."""
+        control.running = self._executing
         self._exits: deque[tuple[Attempt, Completion]] = deque()
         self._has_posted_exits = False
         self._slot_freed = asyncio.Event()
@@ -132,7 +140,7 @@ class Protocol:
                     claims.cancel()
                     if self._draining_since == math.inf:
                         self._draining_since = time.monotonic()
-                        log.info("the worker drains; running jobs: %d", len(self._executing))
+                        log.info("the worker drains; running jobs: %d", self._control.running_at_drain)
                     if not self._attempts:
                         await self._logs.flush()
                         break
@@ -304,7 +312,7 @@ class Protocol:
 
     def _obey_drain(self) -> None:
         if self._control.drain_until is None:
-            self._control.drain_until = math.inf
+            self._control.drain(math.inf)
 
     async def _claim_alone(self, request: dict[str, object], wait: float) -> Claimed | None:
         try:

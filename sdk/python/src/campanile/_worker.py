@@ -1,7 +1,6 @@
 """The worker: its options, its handlers, and how it starts and stops. `_protocol` talks to the cluster."""
 
 import asyncio
-import inspect
 import logging
 import math
 import os
@@ -18,9 +17,11 @@ from typing import TypeVar
 
 from typing_extensions import Unpack
 
-from ._handlers import Handler, Handlers, JobMiddleware, Key
+from ._handlers import Handler, Handlers, Key
 from ._hung import HungHandlers
+from ._job import Job
 from ._log import log
+from ._middleware import Middleware, checked_middleware
 from ._protocol import IDLE_TICK, Control, Protocol
 from ._sender import AsyncSender
 from ._settings import ClientOptions, Endpoints, Settings
@@ -31,7 +32,7 @@ from ._turns import check_weights, turns
 from .types import ClaimRequest
 
 H = TypeVar("H", bound=Handler)
-M = TypeVar("M", bound=JobMiddleware)
+M = TypeVar("M", bound=Middleware[Job])
 
 _QUEUE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/-]*")
 
@@ -113,11 +114,7 @@ class Worker:
 
         The first is outermost. It runs on the handler's thread and in its context, and cannot suppress an error.
         """
-        if not callable(middleware) or any(
-            test(middleware) for test in (inspect.iscoroutinefunction, inspect.isasyncgenfunction)
-        ):
-            raise TypeError(f"middleware must be a plain function, also around async handlers, got {middleware!r}")
-        self._handlers.middleware.append(middleware)
+        self._handlers.middleware.append(checked_middleware(middleware))
         return middleware
 
     def run(self) -> None:
@@ -160,7 +157,7 @@ class Worker:
 
         Handlers that still run after `timeout` seconds are cancelled, and their runs are released when they have ended.
         """
-        self._control.drain_until = time.monotonic() + _checked_timeout(timeout)
+        self._control.drain(time.monotonic() + _checked_timeout(timeout))
 
     def _decorator(self, *keys: Key) -> Callable[[H], H]:
         if not isinstance(keys[0].name, str):
