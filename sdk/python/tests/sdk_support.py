@@ -37,9 +37,9 @@ def shared_node():
     return stack.enter_context(running_node())
 
 
-def guide_example(text):
+def guide_example(text, files="python*.md"):
     """Returns the one example in the guides that contains this text."""
-    pages = "".join(page.read_text() for page in (SDK / "../../docs/guide").glob("python*.md"))
+    pages = "".join(page.read_text() for page in (SDK / "../../docs/guide").glob(files))
     [example] = [code for code in re.findall(r"```python\n(.*?)```", pages, re.DOTALL) if text in code]
     return example
 

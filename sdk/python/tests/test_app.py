@@ -197,7 +197,7 @@ class Apps(Case):
 
     def test_the_guides_middleware(self):
         app, _ = self.app()
-        exec(guide_example("def send_tenant"), names := {"app": app})
+        exec(guide_example("def pass_tenant", "middleware.md").replace("app = App(", "App("), names := {"app": app})
         who = app.task("who")(lambda: names["tenant"].get())
         self.assertEqual(call(who, job=FakeJob(labels={"tenant": "a"})), "a")
         self.assertEqual(asyncio.run(call_async(who, job=FakeJob(labels={"tenant": "b"}))), "b")
