@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
 import campanile
-from harness import BINARY, HOST, KEY_ARGUMENTS, free_ports, highest_level, wait_for
+from harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, highest_level, wait_for
 from scaling_support import block, shell
 from support import QUEUE, Case
 
@@ -131,3 +131,25 @@ class Handover(Case):
         left = self.steps(5)
         assert left.returncode == 0 and not re.search("pending|active", left.stdout), left
         assert "T must be in the future" in self.steps(2).stderr
+
+    def test_a_task_that_could_lose_an_occurrence_is_refused_or_left_alone(self):
+        self.namespace, self.instant = "default", datetime.now(UTC) + timedelta(days=1)
+        self.old.call("PUT", f"{DEFAULT}/calendars/workdays", {"weekdays": ["mon-fri"]})
+        monthly = {"cron": "0 9 25 * *"}
+        for name, fields in [
+            ("all", {"overlap": "buffer_all"}),
+            ("one", {"overlap": "buffer_one"}),
+            ("plain", {}),
+            ("shifted", {"schedules": [monthly | {"only_in": ["workdays"], "shift": "next"}]}),
+        ]:
+            self.old.call("PUT", f"{DEFAULT}/tasks/{name}", {"target": QUEUE, "schedules": [monthly], **fields})
+        split = self.steps(2)
+        assert split.returncode == 1 and "all, one, shifted: a split could lose" in split.stderr, split
+        assert not (self.directory / "new.json").exists()
+
+        assert shell(split.stderr.splitlines()[-1], self.directory).stdout.count("move it by hand") == 3
+        applied = self.steps(3)
+        assert applied.returncode == 0, applied.stderr
+        for node, field in [(self.old, "end_at"), (self.new, "schedules")]:
+            tasks = [node.get(f"{DEFAULT}/tasks/{name}") for name in ("all", "one", "plain", "shifted")]
+            assert [task["name"] for task in tasks if task.get(field)] == ["plain"]
