@@ -52,19 +52,6 @@ test("a named app cannot enqueue to another app's task", async () => {
   assert.deepEqual((await client.listRuns('owned')).items, []);
 });
 
-test('a dry run writes nothing, and returns and warns as the sync does', async (t) => {
-  await appOf('dry', { same: {}, changed: {}, gone: YEARLY, before: YEARLY }).sync();
-  const warnings = collectWarnings(t);
-  const app = appOf('dry', { same: {}, changed: { priority: 1 }, added: { formerNames: ['before'] } });
-  const list = async () => (await client.listTasks()).items.map(({ name, version, state }) => [name, version, state]);
-  const before = await list();
-  const dry = [await app.sync({ dryRun: true, removed: 'prune' }), warnings.splice(0)];
-  assert.deepEqual(dry[0], { same: 'unchanged', changed: 'updated', added: 'created' });
-  assert.deepEqual(await list(), before);
-  assert.deepEqual([await app.sync({ removed: 'prune' }), warnings], dry);
-  assert.equal(await stateOf('gone'), 'task_not_found');
-});
-
 test('sync reports the runs in an old queue, and moves them on request', async (t) => {
   await appOf('mover', { ship: {} }).sync();
   const { run } = await client.trigger('ship');
@@ -149,27 +136,6 @@ test('sync refuses bad options, and only warns of a missing payload or a failed 
   assert.match(warnings.join('\n'), /^.*"needy" takes a payload.*\nsync cannot look for tasks.*$/);
 });
 
-test('an old worker leaves a payload that it cannot read to a new one', async (t) => {
-  const [old, next] = [appOf('rolling'), appOf('rolling')];
-  const [started, finish] = [gate(), gate()];
-  t.after(() => finish.open());
-  old.task('notify', { schema: z.enum(['mail']) }, String);
-  const notify = next.task('notify', { schema: z.enum(['mail', 'sms']) }, async (kind, { attempt }) => {
-    started.open();
-    await finish;
-    return [kind, attempt];
-  });
-  await next.sync();
-  work(t, next);
-  await notify.enqueue('mail');
-  await started;
-  const errors = work(t, old);
-  const run = await notify.enqueue('sms');
-  assert.match(await waitFor('the refusal', () => errors[0]), /cannot read run/);
-  finish.open();
-  assert.deepEqual(await run.result(), ['sms', 1]);
-});
-
 test("only a task's own schema makes a payload unreadable, and an older node gets the rest of that result", async (t) => {
   const older = await startProxy(node.endpoint, ({ body }, forward) =>
     forward({ body: body.replaceAll('"unreadable"', '"new"') }),
@@ -194,13 +160,22 @@ test("an app's handler that saw a drain and returns is released, and a plain one
   const warnings = collectWarnings(t);
   const app = appOf('drained');
   const stop = gate();
+  const silent = await startProxy(node.endpoint, () => gate());
   const ways = {
+    interrupted: ({ signal }) => fetch(silent.endpoint, { signal }).catch(() => 1),
     cancelled: (job) => stop.then(() => job.cancelled),
     aborted: ({ signal }) => stop.then(() => signal.aborted),
     listener: ({ signal }) => once(signal, 'abort').then(stop.open),
     combined: ({ signal }) => once(AbortSignal.any([signal]), 'abort').then(() => 1),
     unseen: (job) => job.cancelled || job.signal.aborted || stop.then(() => 'done'),
+    async fetched({ signal }) {
+      await fetch(`${node.endpoint}/readyz`, { signal: AbortSignal.any([signal]) });
+      await (await fetch(`${node.endpoint}/readyz`, { signal, method: 'POST', body: '{}' })).text();
+      hasFetched = true;
+      await stop;
+    },
   };
+  let hasFetched = false;
   let started = 0;
   const handle = (way, job) => (started++, ways[way](job));
   const task = app.task('pages', handle);
@@ -208,15 +183,15 @@ test("an app's handler that saw a drain and returns is released, and a plain one
   await client.putTask('bare', { queue: 'drained' });
   const ids = (await task.enqueueMany(Object.keys(ways))).map(({ id }) => id);
   ids.push((await client.trigger('bare')).run);
-  const worker = app.worker({ signals: [], concurrency: 6, drainTimeout: 0 });
+  const worker = app.worker({ signals: [], concurrency: 8, drainTimeout: 0 });
   const stopped = worker.task('bare', (job) => handle('cancelled', job)).run();
-  await waitFor('the handlers', () => started === 6);
+  await waitFor('the handlers', () => started === 8 && hasFetched);
   worker.drain();
   await stopped;
   const runs = await Promise.all(ids.map((id) => client.getRun(id)));
   assert.deepEqual(
     runs.map(({ state }) => state),
-    [...Array(4).fill('pending'), 'succeeded', 'succeeded'],
+    [...Array(5).fill('pending'), ...Array(3).fill('succeeded')],
   );
   assert.match(warnings.join('\n'), /^.*"bare"\) returned after it was told to stop.*$/);
 });

@@ -123,8 +123,7 @@ async function write(
 /** Returns false if the cluster is too old for it. */
 async function moveRuns(client: Client, task: string): Promise<boolean> {
   try {
-    const mover = client as Client & { moveRuns: Client['cancelRuns'] };
-    const left = (await changeMatching({ task }, (selection) => mover.moveRuns(selection))).filter(({ code }) => code);
+    const left = (await changeMatching({ task }, (selection) => client.moveRuns(selection))).filter(({ code }) => code);
     if (left[0]) warn(`task "${task}": ${left.length} of its runs did not move: ${left[0].detail ?? left[0].code}`);
     return true;
   } catch (error) {

@@ -205,8 +205,7 @@ export class Attempt {
   }
 
   #job(): RunningJob {
-    const claimed: ClaimedRun & { labels?: Record<string, string> | null; last_attempt?: boolean | null } =
-      this.claimed;
+    const { claimed } = this;
     const signal = (): AbortSignal => this.signal;
     const cancelled = (): boolean => (this.#hasSeenStop = this.cancelled);
     return {
