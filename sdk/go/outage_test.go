@@ -73,27 +73,6 @@ func TestHeartbeatsKeepTheirOwnConnection(t *testing.T) {
 	f.equal([]any{last[0], strings.Contains(strings.Join(others.all(), " "), last[0])}, []any{last[1], false})
 }
 
-func TestAWorkerOutlastsSlowOrFailingDNS(t *testing.T) {
-	f := setUp(t)
-	closing := f.proxy(func(e *exchange) { e.Header().Set("Connection", "close"); e.forward() })
-	client := f.connect(strings.Replace(closing, "127.0.0.1", "localhost", 1))
-	var lookups atomic.Int32
-	client.dialer.lookUpHost = func(context.Context, string) ([]string, error) {
-		switch count := lookups.Add(1); {
-		case count == 1:
-			return []string{"127.0.0.1"}, nil
-		case count%2 == 0:
-			<-f.Context().Done()
-		}
-		return nil, errors.New("no answer")
-	}
-	must(client.GetTask(f.ctx, "job"))
-	f.start(&Worker{Client: client, Default: func(_ context.Context, job *Job) (any, error) {
-		return nil, job.SaveCheckpoint(1)
-	}})
-	f.equal([]any{len(f.ended(f.enqueue(nil), "succeeded").Attempts), lookups.Load() > 4}, []any{1, true})
-}
-
 func TestASlowLookupStillChangesTheAddress(t *testing.T) {
 	f := setUp(t)
 	answered := make(chan struct{})

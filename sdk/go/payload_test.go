@@ -44,28 +44,6 @@ func echo[P any]() Handler {
 	return Typed(func(_ context.Context, _ *Job, payload P) (P, error) { return payload, nil })
 }
 
-func TestAnUnreadablePayloadIsLeftToAWorkerThatCanReadIt(t *testing.T) {
-	f := setUp(t)
-	started, resume := make(chan string, 2), make(chan struct{})
-	f.start(&Worker{Default: Typed(func(_ context.Context, _ *Job, text string) (string, error) {
-		started <- text
-		select {
-		case <-resume:
-		case <-f.Context().Done():
-		}
-		return text, nil
-	})})
-	f.enqueue("keeps the new worker busy")
-	receive(f, started)
-	f.start(&Worker{Default: echo[int]()})
-	id := f.enqueue("sms")
-	f.waitForError("cannot read run " + id)
-	close(resume)
-	run := f.ended(id, "succeeded")
-	f.equal([]any{string(run.Output), len(run.Attempts)}, []any{`"sms"`, 1})
-	f.contains(&RunError{f.ended(f.enqueue(true), "failed")}, "invalid payload")
-}
-
 func TestOnlyAHandlerThatHasNotStartedReportsAnUnreadablePayload(t *testing.T) {
 	f := setUp(t)
 	var refused list[string]

@@ -15,10 +15,13 @@ from harness import DEADLINE_SECONDS, HOST, Json
 @dataclass
 class Call:
     kind: str
-    """`claims`, `heartbeats` or `completions`."""
+    """The end of the path, or `heartbeats`."""
     request: Json
     token: str
     received_at: float
+    path: str
+    is_first: bool
+    """Whether it opened its connection."""
     status: int | None = None
     """The node's status, once the node has responded."""
 
@@ -35,6 +38,9 @@ class Proxy(ThreadingHTTPServer):
         """The next successful response to a call of this kind is dropped, if it lists a run."""
         self.dropped = None
         """The call whose response was dropped."""
+        self.failures = []
+        """The proxy answers the next calls itself with these statuses. `None` cuts the connection."""
+        self.keeps_connections = True
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def __exit__(self, *_):
@@ -48,6 +54,7 @@ class Proxy(ThreadingHTTPServer):
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
+    is_first = True
 
     def handle(self):
         # Tests kill workers and nodes in the middle of calls.
@@ -55,24 +62,35 @@ class Handler(BaseHTTPRequestHandler):
             super().handle()
 
     def do_POST(self):
-        body = self.rfile.read(int(self.headers["content-length"]))
+        body = self.rfile.read(int(self.headers.get("content-length", 0)))
         if not self.forward(body):
             self.close_connection = True
+
+    def do_GET(self):
+        self.do_POST()
 
     def forward(self, body):
         """Returns whether the worker got a response."""
         proxy = self.server
-        if len(body) < int(self.headers["content-length"]):
+        if len(body) < int(self.headers.get("content-length", 0)):
             return False
         kind = self.path.rpartition("/")[2]
         token = self.headers.get("authorization", "").removeprefix("Bearer ")
-        call = Call("heartbeats" if kind == "beats" else kind, json.loads(body), token, time.monotonic())
+        kind = "heartbeats" if kind == "beats" else kind
+        call = Call(kind, json.loads(body or "null"), token, time.monotonic(), self.path, self.is_first)
+        self.is_first = False
         proxy.recorded.append(call)
+        if proxy.failures:
+            if status := proxy.failures.pop(0):
+                self.respond(status, [], b"the proxy has no answer")
+            return bool(status)
         if call.kind in proxy.drop_requests:
             return False
-        headers = {name: value for name, value in self.headers.items() if name.lower() != "accept-encoding"}
+        headers = {
+            name: value for name, value in self.headers.items() if name.lower() not in ("accept-encoding", "host")
+        }
         with closing(http.client.HTTPConnection(HOST, proxy.node.port, timeout=DEADLINE_SECONDS)) as upstream:
-            upstream.request("POST", self.path, body, headers)
+            upstream.request(self.command, self.path, body, headers)
             # If the worker abandons a waiting claim, the node must see its connection close too.
             if upstream.sock not in select.select([upstream.sock, self.connection], [], [])[0]:
                 return False
@@ -82,11 +100,16 @@ class Handler(BaseHTTPRequestHandler):
         if call.kind == proxy.drop_response and response.status == 200 and json.loads(content)["runs"]:
             proxy.drop_response, proxy.dropped = None, call
             return False
-        self.send_response_only(response.status)
-        for name, value in response.getheaders():
+        self.respond(response.status, response.getheaders(), content)
+        return True
+
+    def respond(self, status, headers, content):
+        self.send_response_only(status)
+        if not self.server.keeps_connections:
+            self.send_header("connection", "close")
+        for name, value in headers:
             if name.lower() not in ("content-length", "transfer-encoding", "connection"):
                 self.send_header(name, value)
         self.send_header("content-length", str(len(content)))
         self.end_headers()
         self.wfile.write(content)
-        return True

@@ -1,7 +1,10 @@
 """A cluster for each test class, and a queue, a task and workers for each language in each test."""
 
 import functools
+import itertools
+import json
 import tempfile
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -9,71 +12,105 @@ from pathlib import Path
 
 import pytest
 
-import support
-from harness import DEFAULT, HOST, expect, unique, wait_for
+from harness import (
+    BINARY,
+    DEFAULT,
+    HOST,
+    KEY_ARGUMENTS,
+    Node,
+    create_keys,
+    expect,
+    free_ports,
+    highest_level,
+    unique,
+    wait_for,
+)
 from proxy import Proxy
-from worker import LANGUAGES, Worker, worker_command
+from worker import EMBEDDED, LANGUAGES, REMOTE, Worker, worker_command
 
 SHORT_LEASE = 6
 """Seconds, for tests that wait for heartbeats or for a lease's end. A worker survives a stall of half of that."""
 LONG_LEASE = 30
+EMBEDDED_IDS = itertools.count(4)
 
 
 @pytest.mark.long
 class ClusterCase(unittest.TestCase):
-    """Its tests share a three-node cluster with authentication."""
+    """Its tests share a cluster."""
+
+    size = 3
+    has_tokens = False
 
     @classmethod
     def setUpClass(cls):
-        cluster = support.Case()
-        cls.addClassCleanup(cluster.doCleanups)
-        cluster.setUp()
-        # With the default timeouts, a busy machine causes elections.
-        cluster.start("--election-min", "1s", "--election-max", "2s", count=3)
-        cls.nodes = cluster.nodes
+        directory = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        ports = {n + 1: free_ports(2) for n in range(cls.size)}
+        cls.peers = [(n, f"{HOST}:{peer}") for n, (_, peer) in ports.items()]
+        common = ["--cluster", ",".join(f"{n}={peer}" for n, peer in cls.peers)]
+        if cls.size > 1:
+            # With the default timeouts, a busy machine causes elections.
+            common += ["--election-min", "1s", "--election-max", "2s"]
+        if cls.has_tokens:
+            common += KEY_ARGUMENTS
+        token = create_keys(BINARY, directory)
+        cls.nodes = [
+            Node(directory, ["--node", str(n), "--data", f"data{n}", *common], own, token, directory / f"{n}.log")
+            for n, own in ports.items()
+        ]
+        for node in cls.nodes:
+            cls.addClassCleanup(node.kill)
+            node.start(BINARY)
+        for node in cls.nodes:
+            node.wait_until_ready()
+        wait_for("the newest level", lambda: cls.nodes[0].get("/v1/cluster")["level"] == highest_level(BINARY))
 
-    def side_by_side(self, test):
+    def side_by_side(self, test, languages=LANGUAGES):
         """Calls `test(scenario)` on a thread for each language, and reports each result as a subtest."""
 
         def run(language):
-            with Scenario(language, self.nodes) as scenario:
+            with Scenario(language, self.nodes, self.peers) as scenario:
                 test(scenario)
 
-        with ThreadPoolExecutor(len(LANGUAGES)) as threads:
-            results = {language: threads.submit(run, language) for language in available_languages()}
+        with ThreadPoolExecutor(len(languages)) as threads:
+            results = {language: threads.submit(run, language) for language in available_languages(languages)}
         for language, result in results.items():
             with self.subTest(language):
                 result.result()
         # A missing worker skips or fails the whole test, because pytest's summary leaves out skipped subtests.
-        for language in LANGUAGES:
+        for language in languages:
             worker_command(language)
 
 
-def available_languages():
+def available_languages(languages=LANGUAGES):
     available = []
-    for language in LANGUAGES:
+    for language in languages:
         with suppress(pytest.skip.Exception, pytest.fail.Exception):
             worker_command(language)
             available.append(language)
     return available
 
 
-def in_every_language(test):
-    """Turns a method that takes a `Scenario` into a test of all languages."""
-    return functools.wraps(test)(lambda self: self.side_by_side(functools.partial(test, self)))
+def only_in(*languages):
+    """Turns a method that takes a `Scenario` into a test of these languages."""
+    return lambda test: functools.wraps(test)(lambda self: self.side_by_side(functools.partial(test, self), languages))
+
+
+in_every_language = only_in(*LANGUAGES)
+over_the_network = only_in(*REMOTE)
 
 
 class Scenario(ExitStack):
     """One language's part of a test. On exit it kills its workers, and adds their output to a failure."""
 
-    def __init__(self, language, nodes):
+    def __init__(self, language, nodes, peers):
         super().__init__()
         self.language = language
-        self.nodes = nodes
+        self.nodes, self.peers = nodes, peers
         self.node = nodes[0]
         """The node that gets the test's own requests."""
         self.queue, self.task = f"queue-{unique()}", f"task-{unique()}"
         self.has_task = False
+        self.variables = {"CONFORMANCE_TASKS": self.task} if language in ("rust-app", EMBEDDED) else {}
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
         self.token_file = self.directory / "token"
         self.write_token(self.node.token)
@@ -97,7 +134,31 @@ class Scenario(ExitStack):
         """Starts a worker for the queue. By default it connects to all nodes."""
         endpoints = ",".join(endpoints or map(endpoint, self.nodes))
         arguments = [endpoints, self.queue, lease, concurrency, self.token_file]
-        worker = Worker(worker_command(self.language), arguments, self.directory)
+        return self.start_embedded(arguments) if self.language == EMBEDDED else self.start_program(arguments)
+
+    def start_embedded(self, arguments):
+        """The program's node joins the cluster as a learner, so that killing it costs no vote."""
+        number, (listen, peer) = next(EMBEDDED_IDS), (f"{HOST}:{port}" for port in free_ports(2))
+        data, peers = str(self.directory / f"data{number}"), [*self.peers, (number, peer)]
+        node = json.dumps({"id": number, "data": data, "peers": peers, "listen": listen})
+        self.callback(lambda: self.node.call("DELETE", f"/v1/cluster/nodes/{number}"))
+        worker = self.start_program(arguments, CONFORMANCE_NODE=node)
+        self.node.call("POST", "/v1/cluster/nodes", {"id": number, "peer": peer, "votes": False})
+        return worker
+
+    def start_script(self, action, tasks=None, through=None, **fields):
+        """Starts an app that is named after the queue. `tasks` has the options of each task, by name."""
+        declared = [{"name": name, "queue": self.queue, **options} for name, options in (tasks or {}).items()]
+        script = {"name": self.queue, "tasks": declared, "do": action, "task": self.task, **fields}
+        return self.start_program([through.endpoint if through else endpoint(self.node), json.dumps(script)])
+
+    def sync(self, tasks, **options):
+        """Returns the changes and the warnings."""
+        program = self.start_script("sync", tasks, **options)
+        return program.answer(), program.stderr.read_text()
+
+    def start_program(self, arguments, **variables):
+        worker = Worker(worker_command(self.language), arguments, self.directory, self.variables | variables)
 
         @self.push
         def stop(_type, error, _traceback):
@@ -109,16 +170,30 @@ class Scenario(ExitStack):
 
     def trigger(self, action, headers=None, **fields):
         """Starts a run with this `do` in its payload, and returns its id. The first call creates task and queue."""
-        path = f"{DEFAULT}/tasks/{self.task}"
         if not self.has_task:
-            self.node.call("PUT", path, {"target": {"queue": {"name": self.queue}}, "retry": {"initial": "100ms"}})
-            self.has_task = True
-        body = {"payload": {"do": action, **fields}}
-        return self.node.call("POST", f"{path}/trigger", body, {"idempotency-key": unique(), **(headers or {})})["run"]
+            self.put_task()
+        return self.submit({"do": action, **fields}, headers)
 
-    def trigger_held(self, action, until="finish"):
+    def put_task(self, **fields):
+        task = {"target": {"queue": {"name": self.queue}}, "retry": {"initial": "100ms"}, **fields}
+        self.node.call("PUT", f"{DEFAULT}/tasks/{self.task}", task)
+        self.has_task = True
+
+    def submit(self, payload, headers=None, **options):
+        body, headers = {"payload": payload, **options}, {"idempotency-key": unique(), **(headers or {})}
+        return self.node.call("POST", f"{DEFAULT}/tasks/{self.task}/trigger", body, headers)["run"]
+
+    def finish_by_hand(self, output):
+        """Does the queue's next run without a worker program."""
+        leases = wait_for("a run to claim", lambda: self.node.claim(DEFAULT, self.queue, self.task))
+        self.node.complete(DEFAULT, self.task, leases, {"result": "succeed", "output": output})
+
+    def runs(self):
+        return [run["id"] for run in self.node.items(f"{DEFAULT}/tasks/{self.task}/runs")]
+
+    def trigger_held(self, action, until="finish", **fields):
         """Starts a `block` or `wait` run, whose handler returns after `let_finish(until)`."""
-        return self.trigger(action, file=str(self.directory / until))
+        return self.trigger(action, file=str(self.directory / until), **fields)
 
     def let_finish(self, name="finish"):
         (self.directory / name).touch()
@@ -136,12 +211,15 @@ def endpoint(node):
     return f"http://{HOST}:{node.port}"
 
 
-def wait_for_heartbeats(proxy, worker, leases):
+def wait_for_heartbeats(scenario, proxy, worker, leases):
     """Waits until the heartbeats that the node accepts from now on span this many short leases."""
-    earlier = len(proxy.calls("heartbeats"))
+    earlier, since = len(proxy.calls("heartbeats")), time.monotonic()
 
     def is_long_enough():
         expect(worker.process.poll() is None, f"the worker exited with status {worker.process.returncode}")
+        if scenario.language == EMBEDDED:
+            # Its heartbeats pass no proxy. Without them, the lease would have ended by then.
+            return time.monotonic() - since >= max(leases * SHORT_LEASE, 1)
         times = [call.received_at for call in proxy.calls("heartbeats")[earlier:] if call.status == 200]
         return times and times[-1] - times[0] >= leases * SHORT_LEASE
 

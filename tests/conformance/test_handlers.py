@@ -2,6 +2,7 @@
 
 from harness import DEFAULT, wait_for
 from scenario import SHORT_LEASE, ClusterCase, in_every_language, results
+from worker import EMBEDDED
 
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
 
@@ -17,6 +18,17 @@ class Handlers(ClusterCase):
         self.assertRegex(output.pop("traceparent"), f"^00-{TRACE_ID}-[0-9a-f]{{16}}-01$")
         self.assertEqual(output, {"payload": {"do": "echo", **fields}, "task": scenario.task, "attempt": 1})
         self.assertIsNone(scenario.ended(untraced)["output"]["traceparent"])
+
+    @in_every_language
+    def test_a_worker_waits_for_a_queue_that_does_not_exist_yet(self, scenario):
+        proxy = scenario.start_proxy()
+        worker = scenario.start_worker(proxy.endpoint)
+        if scenario.language == EMBEDDED:
+            wait_for("a rejected claim", lambda: scenario.queue in worker.stderr.read_text())
+        else:
+            wait_for("two rejected claims", lambda: sum(call.status == 404 for call in proxy.calls("claims")) >= 2)
+        run = scenario.trigger("echo")
+        self.assertEqual((results(scenario.ended(run)), worker.events("start")), (["succeeded"], [(run, 1)]))
 
     @in_every_language
     def test_a_failed_attempt_is_retried(self, scenario):

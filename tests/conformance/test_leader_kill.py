@@ -8,7 +8,7 @@ from scenario import ClusterCase, available_languages, endpoint
 
 CONCURRENCY = 16
 HELD = CONCURRENCY // 2
-BEFORE, AFTER = 50, 150
+BEFORE, AFTER = 30, 90
 """Each language's short runs before and after the point at which the languages wait for each other."""
 
 

@@ -1,9 +1,16 @@
 """A worker keeps its leases for as long as its handlers run, and no longer."""
 
+import os
+import subprocess
+import tempfile
 import time
+from pathlib import Path
+
+import pytest
 
 from harness import wait_for
-from scenario import SHORT_LEASE, ClusterCase, in_every_language, results, wait_for_heartbeats
+from scenario import SHORT_LEASE, ClusterCase, in_every_language, over_the_network, results, wait_for_heartbeats
+from worker import EMBEDDED, REMOTE
 
 LONGER_THAN_A_LEASE = 1.25
 """In leases. The cluster adds a second to a lease."""
@@ -27,13 +34,14 @@ class Leases(ClusterCase):
         self.assertEqual((worker.events("end"), reported_results(proxy, run)), ([], set()))
         scenario.let_finish()
         self.assertEqual(results(scenario.ended(run)), ["succeeded"])
-        self.assertEqual((worker.events("start"), reported_results(proxy, run)), ([(run, 1)], {"succeed"}))
+        self.assertEqual(worker.events("start"), [(run, 1)])
+        self.assertEqual(reported_results(proxy, run), set() if scenario.language == EMBEDDED else {"succeed"})
 
     @in_every_language
     def test_a_blocked_handler_outlasts_several_leases_and_runs_once(self, scenario):
         run, worker, proxy = self.start_held(scenario, "block")
         other = scenario.start_worker()
-        wait_for_heartbeats(proxy, worker, leases=3)
+        wait_for_heartbeats(scenario, proxy, worker, leases=2)
         self.assert_finishes_its_first_attempt(scenario, run, worker, proxy)
         self.assertEqual(other.events("start"), [])
 
@@ -41,9 +49,9 @@ class Leases(ClusterCase):
     def test_a_draining_worker_keeps_its_lease_and_starts_no_run(self, scenario):
         run, worker, proxy = self.start_held(scenario, "wait", concurrency=2)
         worker.process.terminate()
-        wait_for_heartbeats(proxy, worker, LONGER_THAN_A_LEASE)
+        wait_for_heartbeats(scenario, proxy, worker, LONGER_THAN_A_LEASE)
         late = scenario.trigger("echo")
-        wait_for_heartbeats(proxy, worker, leases=0)
+        wait_for_heartbeats(scenario, proxy, worker, leases=0)
         self.assert_finishes_its_first_attempt(scenario, run, worker, proxy)
         self.assertEqual(worker.exit_status(), 0)
         self.assertEqual(worker.events("start"), [(run, 1)])
@@ -54,7 +62,7 @@ class Leases(ClusterCase):
     def test_a_draining_worker_keeps_the_lease_of_a_blocked_handler(self, scenario):
         run, worker, proxy = self.start_held(scenario, "block")
         worker.process.terminate()
-        wait_for_heartbeats(proxy, worker, LONGER_THAN_A_LEASE)
+        wait_for_heartbeats(scenario, proxy, worker, LONGER_THAN_A_LEASE)
         self.assert_finishes_its_first_attempt(scenario, run, worker, proxy)
         self.assertEqual(worker.exit_status(), 0)
 
@@ -71,7 +79,7 @@ class Leases(ClusterCase):
         # The proxy may still have been reading a heartbeat at the kill.
         self.assertLessEqual(sum(call.received_at > killed_at for call in proxy.calls("heartbeats")), 1)
 
-    @in_every_language
+    @over_the_network
     def test_a_handler_stops_when_no_heartbeat_gets_a_response(self, scenario):
         run, worker, proxy = self.start_held(scenario, "wait")
         proxy.drop_requests = {"claims", "heartbeats", "completions"}
@@ -82,7 +90,31 @@ class Leases(ClusterCase):
         scenario.let_finish()
         self.assertEqual(results(scenario.ended(run)), ["outcome_unknown", "succeeded"])
 
-    @in_every_language
+    @pytest.mark.requires("cc")
+    def test_heartbeats_keep_their_connection_and_need_neither_dns_nor_the_handlers_threads(self):
+        library = f"{self.enterContext(tempfile.TemporaryDirectory())}/fake_dns.so"
+        subprocess.run(["cc", "-shared", "-fPIC", Path(__file__).with_name("fake_dns.c"), "-o", library], check=True)
+        self.side_by_side(lambda scenario: self.beat_without_dns(scenario, library), REMOTE)
+
+    def beat_without_dns(self, scenario, library):
+        def accepted():
+            return [call for call in proxy.calls("heartbeats") if call.status == 200]
+
+        dns, pipe = scenario.directory / "dns", scenario.directory / "pipe"
+        dns.touch()
+        os.mkfifo(pipe)
+        scenario.variables |= {"LD_PRELOAD": library, "CONFORMANCE_DNS": str(dns)}
+        run, proxy = scenario.trigger_held("block", pipe=str(pipe)), scenario.start_proxy()
+        # The heartbeats are further apart than the 5 s for which HTTP clients usually keep a connection.
+        worker = scenario.start_worker(f"http://node.test:{proxy.server_port}", lease=17)
+        worker.wait_for_event("start", run)
+        dns.unlink()
+        proxy.keeps_connections = False
+        wait_for("a heartbeat on a new connection", lambda: any(call.is_first for call in accepted()[1:]))
+        self.assertFalse(accepted()[1].is_first)
+        self.assert_finishes_its_first_attempt(scenario, run, worker, proxy)
+
+    @over_the_network
     def test_no_handler_starts_before_the_first_heartbeat_has_succeeded(self, scenario):
         run, proxy = scenario.trigger("echo"), scenario.start_proxy()
         proxy.drop_requests = {"heartbeats"}

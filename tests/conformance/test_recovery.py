@@ -1,27 +1,22 @@
-"""A worker recovers by itself from a missing queue, a revoked token, a dead endpoint and lost responses."""
+"""A worker recovers by itself from a revoked token, a dead endpoint and lost responses."""
 
 import socket
 
 from harness import HOST, wait_for
-from scenario import SHORT_LEASE, ClusterCase, endpoint, in_every_language, results
+from scenario import SHORT_LEASE, ClusterCase, endpoint, over_the_network, results
 
 REJECTED_TOKEN = (401, 429)
 """A node returns 429 after many invalid tokens from one address, which all workers here share."""
 
 
 class Recovery(ClusterCase):
+    has_tokens = True
+
     def assert_runs_once(self, scenario, worker, run):
         self.assertEqual(results(scenario.ended(run)), ["succeeded"])
         self.assertEqual([event for event in worker.events("start") if event[0] == run], [(run, 1)])
 
-    @in_every_language
-    def test_a_worker_waits_for_a_queue_that_does_not_exist_yet(self, scenario):
-        proxy = scenario.start_proxy()
-        worker = scenario.start_worker(proxy.endpoint)
-        wait_for("two rejected claims", lambda: sum(call.status == 404 for call in proxy.calls("claims")) >= 2)
-        self.assert_runs_once(scenario, worker, scenario.trigger("echo"))
-
-    @in_every_language
+    @over_the_network
     def test_a_result_and_later_claims_wait_for_a_new_token(self, scenario):
         (name, old), (_, new) = scenario.create_token(), scenario.create_token()
         scenario.write_token(old)
@@ -35,7 +30,7 @@ class Recovery(ClusterCase):
         self.assert_runs_once(scenario, worker, run)
         self.assert_runs_once(scenario, worker, scenario.trigger("echo"))
 
-    @in_every_language
+    @over_the_network
     def test_heartbeats_get_a_new_token_while_the_handler_blocks(self, scenario):
         (name, old), (_, new) = scenario.create_token(), scenario.create_token()
         scenario.write_token(old)
@@ -48,7 +43,7 @@ class Recovery(ClusterCase):
         scenario.let_finish()
         self.assert_runs_once(scenario, worker, run)
 
-    @in_every_language
+    @over_the_network
     def test_a_worker_skips_a_dead_first_endpoint(self, scenario):
         # A bound socket that does not listen refuses connections, and keeps other programs off its port.
         dead = scenario.enter_context(socket.socket())
@@ -67,17 +62,17 @@ class Recovery(ClusterCase):
         self.assert_runs_once(scenario, worker, run)
         return lost.request, later[0].request
 
-    @in_every_language
+    @over_the_network
     def test_a_lost_claim_response_loses_no_run_and_costs_no_attempt(self, scenario):
         lost, repeated = self.lose_response(scenario, "claims")
         self.assertEqual(repeated["claim_id"], lost["claim_id"])
 
-    @in_every_language
+    @over_the_network
     def test_a_first_heartbeat_is_repeated_if_its_response_is_lost(self, scenario):
         lost, repeated = self.lose_response(scenario, "heartbeats")
         self.assertEqual(repeated, lost)
 
-    @in_every_language
+    @over_the_network
     def test_a_completion_is_repeated_if_its_response_is_lost(self, scenario):
         lost, repeated = self.lose_response(scenario, "completions")
         self.assertEqual(repeated, lost)

@@ -10,7 +10,10 @@ from harness import BINARY, ROOT, environment, expect, unique, wait_for
 from javascript import typescript_sdk
 from programs import CACHE, go_environment, missing
 
-LANGUAGES = ("rust", "python", "typescript", "go")
+SDKS = ("rust", "python", "typescript", "go")
+REMOTE = (*SDKS, "rust-app")
+EMBEDDED = "rust-embedded"
+LANGUAGES = (*REMOTE, EMBEDDED)
 
 
 @functools.cache
@@ -45,13 +48,13 @@ def worker_command(language):
 class Worker:
     """A worker process. Its output goes to files, so that a full pipe never blocks it."""
 
-    def __init__(self, command, arguments, directory):
+    def __init__(self, command, arguments, directory, variables):
         name = unique()
         self.stdout, self.stderr = directory / f"{name}.out", directory / f"{name}.err"
         with self.stdout.open("wb") as stdout, self.stderr.open("wb") as stderr:
             self.process = subprocess.Popen(
                 [*command, *map(str, arguments)],
-                env=environment(),
+                env=environment() | variables,
                 stdin=subprocess.DEVNULL,
                 stdout=stdout,
                 stderr=stderr,
@@ -75,6 +78,11 @@ class Worker:
         """Waits until the process has exited."""
         wait_for("the worker to exit", lambda: self.process.poll() is not None)
         return self.process.returncode
+
+    def answer(self, kind="result"):
+        """Waits for the end of a script, and returns its `result` or its `error`."""
+        expect(self.exit_status() == 0, f"the program exited with status {self.process.returncode}")
+        return json.loads(self.stdout.read_text())[kind]
 
     def kill(self):
         self.process.kill()

@@ -1,5 +1,6 @@
-"""The worker that tests/conformance drives. Arguments: ENDPOINTS QUEUE LEASE_SECONDS CONCURRENCY [TOKEN_FILE]"""
+"""The program that tests/conformance drives. Its README describes the arguments."""
 
+import asyncio
 import json
 import os
 import sys
@@ -7,6 +8,7 @@ import time
 from typing import Any
 
 from campanile import Job, PermanentError, Worker
+from conformance_app import run_script
 
 POLL_SECONDS = 0.02
 
@@ -26,6 +28,8 @@ async def act(job: Job) -> dict[str, Any]:
         case "fatal":
             raise PermanentError("asked to stop")
         case "block":
+            for _ in range(32 if "pipe" in payload else 0):
+                asyncio.get_running_loop().run_in_executor(None, os.open, payload["pipe"], os.O_RDONLY)
             # This blocks the event loop, which the heartbeats must survive.
             while not os.path.exists(payload["file"]):
                 time.sleep(POLL_SECONDS)
@@ -63,4 +67,7 @@ def main(endpoints: str, queue: str, lease: str, concurrency: str, token_file: s
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    if len(sys.argv) == 3:
+        run_script(sys.argv[1], json.loads(sys.argv[2]))
+    else:
+        main(*sys.argv[1:])

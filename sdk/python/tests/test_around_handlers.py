@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from unittest import mock
@@ -63,28 +62,6 @@ class AroundHandlers(Case):
         self.assertEqual("".join(order), "babbabaa")
         self.assertRaisesRegex(ValueError, "not one of the worker's queues", self.worker, weights={"b": 1})
 
-    def test_a_job_has_its_labels_and_knows_its_last_attempt(self):
-        worker, seen = self.worker(), []
-        worker.default(lambda job: seen.append((job.labels, job.is_last_attempt)) or 1 / 0)
-        self.client.put_task("job", queue="q", retry={"max_attempts": 2, "initial": "10ms"})
-        self.start(worker)
-        self.ended(self.client.trigger("job", labels={"tenant": "ann"})["run"], "failed")
-        self.assertEqual(seen, [({"tenant": "ann"}, False), ({"tenant": "ann"}, True)])
-
-    def test_an_unreadable_payload_is_left_to_another_worker(self):
-        old, new, is_busy = self.worker(), self.worker(), threading.Event()
-        refuse = old.default(mock.Mock(side_effect=UnreadablePayload("no such channel")))
-        new.default(lambda job: is_busy.set() or (gate.wait() and job.attempt))
-        self.start(new)
-        gate = self.gate()
-        self.submit()
-        wait_for("the new worker", is_busy.is_set)
-        self.start(old)
-        run = self.submit()
-        wait_for("the refusal", lambda: refuse.called)
-        gate.set()
-        self.assertEqual(self.ended(run)["output"], 1)
-
     def test_an_old_node_gets_an_unreadable_payload_as_a_failure_with_its_stack(self):
         url, requests = self.proxy(
             lambda _, body, forward: problem(400, "unknown_field", False) if "'unreadable'" in str(body) else forward()
@@ -95,17 +72,6 @@ class AroundHandlers(Case):
         for run in runs:
             self.assertIn("no such channel", self.ended(run, "failed")["stack"])
         self.assertEqual(str(requests).count("'unreadable': True"), 4)
-
-    def test_the_name_of_a_step_that_gives_another_tasks_job_is_reported_once(self):
-        worker = self.worker()
-        worker.task("notify")(lambda job: None)
-        self.client.put_task("sms", queue="q")
-        self.client.put_task("order", target={"workflow": {"steps": {"notify": {"task": "sms"}}}})
-        with self.assertLogs("campanile") as logs:
-            self.start(worker)
-            for _ in range(2):
-                self.ended(self.client.trigger("order")["run"])
-        self.assertEqual(str(logs.output).count("'notify' gets a job of the task 'sms'"), 1)
 
     def test_a_timeout_is_named(self):
         worker = self.worker()

@@ -75,19 +75,6 @@ class Lookups(Case):
         self.ports = lambda: time.sleep(0.4) or [self.node.port]
         self.assertEqual([read() for read in self.readers()], [[], []])
 
-    @mock.patch("campanile._connections.KEEP_ALIVE", 0)
-    def test_a_worker_keeps_its_run_while_lookups_hang(self):
-        worker, never = self.worker(URL), self.gate()
-
-        @worker.default
-        def handler(job):
-            self.ports = lambda: wait(never) or []
-            job.save_checkpoint(1)
-            return job.attempt
-
-        self.start(worker)
-        self.assertEqual(self.ended(self.submit())["output"], 1)
-
     def test_a_connection_lasts_from_one_heartbeat_to_the_next(self):
         for is_repeatable in (True, False):
             idle, connection = IdleConnections(), mock.Mock()

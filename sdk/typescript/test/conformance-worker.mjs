@@ -1,10 +1,13 @@
 // The worker that tests/conformance drives. `payload.do` selects what the handler does.
 //
 //     node conformance-worker.mjs ENDPOINTS QUEUE LEASE_SECONDS CONCURRENCY [TOKEN_FILE]
-import { existsSync, writeSync } from 'node:fs';
+//     node conformance-worker.mjs ENDPOINTS SCRIPT
+import { existsSync, readFile, writeSync } from 'node:fs';
 import { setTimeout } from 'node:timers/promises';
 
 import { PermanentError, Worker } from 'campanile';
+
+import { runScript } from './conformance-app.mjs';
 
 const POLL_MS = 20;
 
@@ -23,6 +26,7 @@ const actions = {
     throw new PermanentError('asked to stop');
   },
   block({ payload, attempt }) {
+    for (let thread = 0; payload.pipe && thread < 32; thread++) readFile(payload.pipe, () => undefined);
     const cell = new Int32Array(new SharedArrayBuffer(4));
     while (!existsSync(payload.file)) Atomics.wait(cell, 0, 0, POLL_MS);
     return { attempt };
@@ -43,14 +47,18 @@ const actions = {
   },
 };
 
-const [endpoints, queue, lease, concurrency, tokenFile] = process.argv.slice(2);
-const worker = new Worker(endpoints, { queues: [queue], lease: +lease, concurrency: +concurrency, tokenFile });
-worker.default(async (job) => {
-  print('start', job);
-  try {
-    return await actions[job.payload.do](job);
-  } finally {
-    print('end', job);
-  }
-});
-await worker.run();
+function work(endpoints, queue, lease, concurrency, tokenFile) {
+  const worker = new Worker(endpoints, { queues: [queue], lease: +lease, concurrency: +concurrency, tokenFile });
+  worker.default(async (job) => {
+    print('start', job);
+    try {
+      return await actions[job.payload.do](job);
+    } finally {
+      print('end', job);
+    }
+  });
+  return worker.run();
+}
+
+const [endpoints, ...rest] = process.argv.slice(2);
+await (rest.length === 1 ? runScript(endpoints, JSON.parse(rest[0])) : work(endpoints, ...rest));

@@ -5,7 +5,7 @@ import { after, test } from 'node:test';
 
 import { PermanentError, Release, RetryLater, Worker } from 'campanile';
 
-import { aborted, collectWarnings, createQueue, gate, ONCE } from './support/jobs.mjs';
+import { aborted, createQueue, gate, ONCE } from './support/jobs.mjs';
 import { startNode, waitFor } from './support/node.mjs';
 import { startOlderNode } from './support/proxy.mjs';
 
@@ -327,14 +327,4 @@ test('bad options and registrations are rejected', async () => {
   }
   assert.throws(() => create().task('a', String).task('a', String), /already a handler/);
   await assert.rejects(create().run(), /has no handler/);
-});
-
-test("a worker warns once if a step's name alone gives it another task's job", async (t) => {
-  const queue = await createQueue(t, node.endpoint);
-  const warnings = collectWarnings(t);
-  const steps = { greet: { task: queue.name }, own: { target: { queue: { name: queue.name } } } };
-  await queue.client.putTask('greeting', { target: { workflow: { steps } } });
-  queue.work(undefined, { register: (worker) => worker.task('greet', () => 1).task('own', () => 2) });
-  for (const { run } of await queue.client.triggerMany('greeting', [{}, {}])) await queue.reach(run, 'succeeded');
-  assert.match(warnings.join('\n'), new RegExp(`^the handler for "greet" gets a job of the task "${queue.name}".*$`));
 });

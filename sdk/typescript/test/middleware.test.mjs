@@ -57,20 +57,6 @@ test('a faulty middleware fails only its attempt, and makes no false success', a
     await assert.rejects(run.result(), faults[index][1]);
 });
 
-test('a job has its labels, and knows its last attempt', async (t) => {
-  const { app, task } = await appOf('labelled', TWICE, assert.fail);
-  const seen = [];
-  work(
-    t,
-    app.aroundJob(({ labels, isLastAttempt }, next) => (seen.push([labels.tenant, isLastAttempt]), next())),
-  );
-  await assert.rejects((await task.enqueue(1, { labels: { tenant: 'acme' } })).result());
-  assert.deepEqual(seen, [
-    ['acme', false],
-    ['acme', true],
-  ]);
-});
-
 test('enqueue middleware changes options and sees the runs, and nothing is stored if it throws first', async () => {
   const { app, task } = await appOf('changed', {}, String);
   const seen = [];

@@ -1,10 +1,6 @@
 // Waits, calls and heartbeats through outages, impatient proxies and slow DNS.
 import assert from 'node:assert/strict';
-import { execFileSync } from 'node:child_process';
 import dns from 'node:dns';
-import { closeSync, openSync } from 'node:fs';
-import { open } from 'node:fs/promises';
-import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 import { promisify } from 'node:util';
@@ -12,7 +8,7 @@ import { promisify } from 'node:util';
 import { Client } from 'campanile';
 
 import { lookup } from '../dist/worker/addresses.js';
-import { collectWarnings, createQueue, gate, ONCE } from './support/jobs.mjs';
+import { collectWarnings, createQueue, gate } from './support/jobs.mjs';
 import { startNode } from './support/node.mjs';
 import { problem, startProxy } from './support/proxy.mjs';
 
@@ -67,29 +63,6 @@ test('a wait shortens its polls after a 504 or a cut, and ends at a final error 
     code: 'wait_timeout',
     detail: /no_leader/,
   });
-});
-
-test("heartbeats reconnect by name while a handler occupies all of libuv's threads", async (t) => {
-  const queue = await createQueue(t, node.endpoint, ONCE);
-  const proxy = await startProxy(node.endpoint, async (_, forward) => ({
-    ...(await forward()),
-    headers: { connection: 'close' },
-  }));
-  const fifo = join(node.directory, 'fifo');
-  execFileSync('mkfifo', [fifo]);
-  const handler = async (job) => {
-    // Each of these holds a thread until the pipe has a writer.
-    const readers = Array.from({ length: 16 }, () => open(fifo));
-    try {
-      for (const step of [1, 2]) await job.saveCheckpoint(step);
-    } finally {
-      const writer = openSync(fifo, 'r+');
-      for (const reader of readers) await (await reader).close();
-      closeSync(writer);
-    }
-  };
-  queue.work(handler, { endpoints: proxy.endpoint.replace('127.0.0.1', 'localhost') });
-  assert.equal((await queue.client.waitForRun(await queue.trigger())).state, 'succeeded');
 });
 
 test('a slow or failed lookup gives the last good address, and a late answer counts', async (t) => {

@@ -85,18 +85,6 @@ test('a list and a key of the wrong type are converted, reported or refused', as
   assert.match(warnings.join(), /each entry of a Map/);
 });
 
-test('a job that has moved in a repeated batch gets its first run', async () => {
-  const task = await taskOf();
-  const options = { idempotencyKey: 'news' };
-  const first = (await task.enqueueMany(['b', { x: 1, y: 2 }], options)).map(({ id }) => id);
-  const { results } = await task.enqueueMany(['a', 'b', { y: 2, x: 1 }], options).catch((error) => error);
-  assert.deepEqual(
-    results.map(({ id, code }) => id ?? code),
-    ['idempotency_mismatch', ...first],
-  );
-  assert.deepEqual(await task.stored(), first);
-});
-
 test('an older node gets a batch without content keys, in order', async () => {
   const older = await startOlderNode(node.endpoint);
   const task = await taskOf(undefined, older.endpoint);

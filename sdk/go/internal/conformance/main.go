@@ -1,6 +1,7 @@
 // Conformance is the worker that tests/conformance drives. The payload's "do" selects what the handler does.
 //
 //	conformance ENDPOINTS QUEUE LEASE_SECONDS CONCURRENCY [TOKEN_FILE]
+//	conformance ENDPOINTS SCRIPT
 package main
 
 import (
@@ -8,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"net"
 	"os"
 	"os/signal"
 	"strconv"
@@ -73,7 +75,7 @@ func waitForFile(ctx context.Context, path string) bool {
 	return false
 }
 
-func main() {
+func run(ctx context.Context) error {
 	config := campanile.Config{Endpoints: os.Args[1:2]}
 	if len(os.Args) > 5 {
 		config.TokenSource = func(context.Context) (string, error) {
@@ -81,17 +83,30 @@ func main() {
 			return string(token), err
 		}
 	}
-	client, clientErr := campanile.NewClient(config)
+	client, err := campanile.NewClient(config)
+	if err != nil {
+		return err
+	}
+	if len(os.Args) == 3 {
+		return runScript(ctx, client, os.Args[2])
+	}
 	lease, leaseErr := time.ParseDuration(os.Args[3] + "s")
 	concurrency, concurrencyErr := strconv.Atoi(os.Args[4])
-	if err := errors.Join(clientErr, leaseErr, concurrencyErr); err != nil {
-		log.Fatal(err)
+	if err := errors.Join(leaseErr, concurrencyErr); err != nil {
+		return err
 	}
 	worker := campanile.Worker{Client: client, Queues: os.Args[2:3], Lease: lease, Concurrency: concurrency}
 	worker.Default = campanile.Typed(handle)
+	return worker.Run(ctx)
+}
+
+func main() {
+	if file := os.Getenv("CONFORMANCE_DNS"); file != "" {
+		net.DefaultResolver = fakeDNS(file)
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	if err := worker.Run(ctx); err != nil {
+	if err := run(ctx); err != nil {
 		log.Fatal(err)
 	}
 }

@@ -1,0 +1,82 @@
+"""What an app's sync does to the tasks of its earlier versions, and of other apps."""
+
+from harness import DEFAULT, unique
+from scenario import ClusterCase, only_in
+
+with_every_app = only_in("rust", "python", "typescript")
+YEAR = 365 * 86400
+
+
+def of_tasks(scenario, *names, field="state"):
+    """A field of each task, or `None` if it does not exist."""
+    tasks = {task["name"]: task.get(field) for task in scenario.node.items(f"{DEFAULT}/tasks")}
+    return [tasks.get(name) for name in names]
+
+
+class Sync(ClusterCase):
+    size = 1
+
+    @with_every_app
+    def test_a_dry_run_writes_nothing_and_reports_as_the_sync_does(self, scenario):
+        names = same, changed, added, gone = [unique() for _ in range(4)]
+        scenario.sync({same: {}, changed: {}, gone: {}})
+        code = {same: {}, changed: {"every": YEAR}, added: {}}
+        changes, warnings = scenario.sync(code, removed="prune", dry_run=True)
+        self.assertEqual(changes, {same: "unchanged", changed: "updated", added: "created"})
+        self.assertRegex(warnings, f"{gone}.*deletes it")
+        self.assertEqual(of_tasks(scenario, *names, field="version"), [1, 1, None, 1])
+        self.assertEqual(of_tasks(scenario, gone), ["active"])
+        self.assertEqual(scenario.sync(code, removed="prune")[0], changes)
+        self.assertEqual(of_tasks(scenario, *names, field="version"), [1, 2, 1, None])
+
+    @with_every_app
+    def test_only_force_takes_the_task_of_another_named_app(self, scenario):
+        task, labels = scenario.task, {"campanile/app": "true", "campanile/app-name": "billing"}
+        scenario.put_task(labels=labels)
+        changes, warnings = scenario.sync({task: {}})
+        self.assertEqual((changes, of_tasks(scenario, task, field="labels")), ({task: "skipped"}, [labels]))
+        self.assertRegex(warnings, f"{task}.*billing.*{scenario.queue}.*force")
+        self.assertIn("billing", scenario.start_script("enqueue", payloads=[1]).answer("error"))
+        self.assertEqual(scenario.runs(), [])
+        self.assertEqual(scenario.sync({task: {}}, force=True)[0], {task: "updated"})
+        self.assertEqual(of_tasks(scenario, task, field="labels"), [labels | {"campanile/app-name": scenario.queue}])
+
+    @with_every_app
+    def test_a_task_that_left_the_code_is_reported_and_keeps_its_runs(self, scenario):
+        left, stays = scenario.task, unique()
+        old, new = {left: {"every": YEAR}, stays: {}}, {stays: {}}
+        scenario.sync(old)
+        runs = [scenario.submit(1), scenario.submit(2, delay="1h")]
+        changes, warnings = scenario.sync(new)
+        self.assertEqual((changes, of_tasks(scenario, left)), ({stays: "unchanged"}, ["active"]))
+        self.assertRegex(warnings, f"{left}.*no longer in the code.*still fires.*(2 runs|runs: 2)")
+        scenario.sync(new, removed="prune")
+        self.assertEqual(of_tasks(scenario, left), ["paused"])
+        self.assertEqual([scenario.get(run)["state"] for run in runs], ["pending"] * 2)
+        scenario.sync(old)
+        self.assertEqual(of_tasks(scenario, left), ["active"])
+
+    @with_every_app
+    def test_runs_in_an_old_queue_are_reported_and_move_on_request(self, scenario):
+        def queued(queue):
+            return [run["id"] for run in scenario.node.items(f"{DEFAULT}/queues/{queue}/runs")]
+
+        old, code = unique(), {scenario.task: {}}
+        scenario.sync({scenario.task: {"queue": old}})
+        run = scenario.submit(1)
+        self.assertRegex(scenario.sync(code)[1], f"{old}.*campanile run move --task {scenario.task}")
+        self.assertEqual((queued(old), queued(scenario.queue)), ([run], []))
+        self.assertEqual(scenario.sync(code, move=True), ({scenario.task: "unchanged"}, ""))
+        self.assertEqual((queued(old), queued(scenario.queue)), ([], [run]))
+
+    @with_every_app
+    def test_a_former_name_stops_firing_and_its_jobs_are_done(self, scenario):
+        former, name = scenario.task, unique()
+        scenario.sync({former: {"every": YEAR}})
+        waiting = scenario.submit("before")
+        code = {name: {"every": YEAR, "former_names": [former]}}
+        self.assertEqual(scenario.sync(code, removed="prune"), ({name: "created"}, ""))
+        self.assertEqual([bool(due) for due in of_tasks(scenario, former, name, field="next")], [False, True])
+        scenario.start_script("work", code)
+        outputs = [scenario.ended(run)["output"] for run in (waiting, scenario.submit("after"))]
+        self.assertEqual(outputs, ["before", "after"])
