@@ -56,19 +56,34 @@ func (t Task[P, R]) EnqueueMany(ctx context.Context, c *Client, payloads []P, op
 		if job.keyTTL != common.keyTTL {
 			return nil, errors.New("campanile: WithKeyTTL applies to a whole batch, so WithEach cannot return it")
 		}
+		if common.key != "" && job.key == "" {
+			// Without WithEach, only their payloads tell the jobs of a call apart.
+			content := jobSettings{value: payload}
+			if common.each != nil {
+				content = *job
+			}
+			encoded, err := content.encode()
+			if err != nil {
+				return nil, invalidJob(t.Name, index, err)
+			}
+			job.content = hashContent(encoded.body)
+		}
 	}
-	b := batchCall{client: c, key: cmp.Or(common.key, rand.Text()), isCallersKey: common.key != ""}
+	b := batchCall{client: c, key: cmp.Or(common.key, rand.Text())}
 	if c.enqueuer == nil {
 		return b.send(ctx, t.Name, jobs)
 	}
 	return c.throughMiddleware(ctx, &EnqueueCall{Task: t.Name, send: b.send}, jobs)
 }
 
+func invalidJob(task string, index int, err error) error {
+	return fmt.Errorf("campanile: invalid job at index %d for task %q: %w", index, task, err)
+}
+
 // A batchCall is one call of [Task.EnqueueMany].
 type batchCall struct {
-	client       *Client
-	key          string
-	isCallersKey bool
+	client *Client
+	key    string
 }
 
 // encode gives a job without a key of its own one by its position and, under the caller's key, one by its content.
@@ -80,15 +95,14 @@ func (b batchCall) encode(task string, settings []jobSettings) ([]*submission, e
 	for index := range settings {
 		job, err := settings[index].encode()
 		if err != nil {
-			return nil, fmt.Errorf("campanile: invalid job at index %d for task %q: %w", index, task, err)
+			return nil, invalidJob(task, index, err)
 		}
 		jobs[index] = job
 		if job.key != "" {
 			continue
 		}
 		job.key = prefix + strconv.Itoa(index)
-		if b.isCallersKey {
-			content := hashContent(job.body)
+		if content := settings[index].content; content != "" {
 			job.contentKey = prefix + content + "-" + strconv.Itoa(equals[content])
 			equals[content]++
 		}

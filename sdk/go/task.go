@@ -134,10 +134,11 @@ type jobSettings struct {
 	Priority *int              `json:"priority,omitempty"`
 	Labels   map[string]string `json:"labels,omitempty"`
 
-	value  any // The payload before it is encoded.
-	key    string
-	keyTTL duration
-	each   func(index int) []Option
+	value   any    // The payload before it is encoded.
+	content string // The hash that identifies the job in a repeated batch. Empty unless the caller gave a key.
+	key     string
+	keyTTL  duration
+	each    func(index int) []Option
 }
 
 func (s *jobSettings) apply(options []Option) {

@@ -211,3 +211,27 @@ func TestOnlyACallersKeyGivesContentKeysAndAnOldNodeGetsNone(t *testing.T) {
 	prefix, content := sha256.Sum256([]byte("news")), sha256.Sum256([]byte(`{"payload":{"A":1,"B":2}}`))
 	f.contains(refused.all()[1], fmt.Sprintf(`"key":"%.16x-1","content_key":"%.16x-%.16x-1"`, prefix, prefix, content))
 }
+
+func TestMiddlewareAndCommonOptionsDoubleNoJobOfARepeatedBatch(t *testing.T) {
+	f := setUp(t)
+	calls := 0
+	f.client.Use(func(next Enqueuer) Enqueuer {
+		return func(ctx context.Context, call *EnqueueCall) ([]*Triggered, error) {
+			calls++
+			for _, job := range call.Jobs {
+				job.Labels["request"] = fmt.Sprint(calls)
+				job.Payload = []any{calls, job.Payload}
+			}
+			return next(ctx, call)
+		}
+	})
+	first := must(anyJob.EnqueueMany(f.ctx, f.client, []any{"a", "b"}, WithKey("news"), WithPriority(1)))
+	again := must(anyJob.EnqueueMany(f.ctx, f.client, []any{"b", "a"}, WithKey("news"), WithPriority(2)))
+	f.equal(again, []*Triggered{first[1], first[0]})
+	sendTo := func(users ...string) []*Triggered {
+		each := WithEach(func(index int) []Option { return []Option{WithLabel("user", users[index])} })
+		return must(anyJob.EnqueueMany(f.ctx, f.client, []any{"hi", "hi"}, WithKey("greetings"), each))
+	}
+	first = sendTo("ann", "bo")
+	f.equal([]any{sendTo("bo", "ann"), f.countRuns()}, []any{[]*Triggered{first[1], first[0]}, 4})
+}
