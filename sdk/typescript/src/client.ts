@@ -24,7 +24,7 @@ export interface KeyOptions extends CallOptions {
 }
 
 /** Returns the caller's idempotency key, which may also be among the headers. */
-function keyOf({ idempotencyKey, headers = {} }: KeyOptions): string | undefined {
+export function keyOf({ idempotencyKey, headers = {} }: KeyOptions): string | undefined {
   const header = Object.entries(headers).find(([name]) => name.toLowerCase() === 'idempotency-key');
   return keyText(idempotencyKey ?? header?.[1]);
 }

@@ -26,6 +26,9 @@ export function toJson(value: unknown, onOpaque: (problem: string) => void = ref
   const json = JSON.stringify(value, function (this: Record<string, unknown>, key, item: unknown) {
     const problem = (what: string): string => `${what} is not JSON${key && ` (at "${key}")`}`;
     if (typeof item === 'number' && !Number.isFinite(item)) refuse(problem(String(item)));
+    if (!key.isWellFormed() || (typeof item === 'string' && !item.isWellFormed())) {
+      refuse(`${problem('text with an unpaired surrogate, such as half an emoji,')}. toWellFormed() replaces it`);
+    }
     if (typeof item === 'function' || typeof item === 'symbol') refuse(problem(`a ${typeof item}`));
     if (item === null && kindOf(this[key]) === 'Date') onOpaque(problem('an invalid Date'));
     if (typeof item !== 'object' || item === null) return item;
@@ -44,15 +47,14 @@ export function toStoredJson(value: unknown, onOpaque?: (problem: string) => voi
   if (bytes > MAX_STORED_BYTES) {
     throw new RangeError(`too large: ${bytes} bytes as JSON, the limit is ${MAX_STORED_BYTES}`);
   }
-  checkStored(JSON.parse(json), 1);
+  checkDepth(JSON.parse(json), 1);
   return json;
 }
 
-function checkStored(item: unknown, depth: number): void {
-  if (typeof item === 'string' && !item.isWellFormed()) refuse('a string has an unpaired surrogate');
+function checkDepth(item: unknown, depth: number): void {
   if (typeof item !== 'object' || item === null) return;
   if (depth > MAX_DEPTH) throw new RangeError(`nested deeper than ${MAX_DEPTH} levels`);
-  for (const part of [...Object.keys(item), ...Object.values(item)]) checkStored(part, depth + 1);
+  for (const part of Object.values(item)) checkDepth(part, depth + 1);
 }
 
 export function byteLength(text: string): number {

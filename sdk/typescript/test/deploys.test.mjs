@@ -118,6 +118,63 @@ test("a former name stops firing, keeps its jobs, and passes on a person's pause
   assert.equal(await schedules(), 1);
 });
 
+test('the rollback of a rename pauses the newer name, as its dry run says', async (t) => {
+  const warnings = collectWarnings(t);
+  const [old, app] = [{ early: YEARLY }, { late: { ...YEARLY, formerNames: ['early'] } }].map((code) =>
+    appOf('back', code),
+  );
+  await old.sync();
+  await app.sync();
+  await old.sync({ dryRun: true });
+  const expected = warnings.splice(0);
+  assert.equal(await stateOf('late'), 'active');
+  await old.sync();
+  assert.deepEqual([await stateOf('late'), warnings], ['paused', expected]);
+  await app.sync();
+  assert.equal(await stateOf('late'), 'active');
+});
+
+test('a rename repeats no limited runs, and warns of an interval and of overlap', async (t) => {
+  const warnings = collectWarnings(t);
+  const timing = { schedules: [{ delay: '1ms' }], every: '24h', overlap: 'skip' };
+  await appOf('limited', { launch: timing }).sync();
+  await waitFor('the run', async () => (await client.getTask('launch')).tally.fired > 0);
+  const app = appOf('limited', { liftoff: { ...timing, formerNames: ['launch'] } });
+  await app.sync();
+  await app.sync();
+  assert.equal(await stateOf('liftoff'), 'paused');
+  assert.match(
+    warnings.filter((text) => text.includes('formerly')).join('\n'),
+    /^.*created paused\n.*interval again\n.*overlap$/,
+  );
+});
+
+test("sync reports a changed queue although an older node's answer is lost", async (t) => {
+  await appOf('loser', { parcel: {} }).sync();
+  await client.trigger('parcel');
+  let puts = 0;
+  const older = await startProxy(node.endpoint, async ({ method }, forward) => {
+    const { status, body } = await forward();
+    if (method === 'PUT' && ++puts === 1) return undefined;
+    return { status, body: JSON.stringify({ ...JSON.parse(body), warnings: undefined }) };
+  });
+  const warnings = collectWarnings(t);
+  await appOf('loser', { parcel: { queue: 'post' } }, older).sync();
+  assert.match(warnings.join('\n'), /^.*from the queue "loser" to "post", so keep a worker on the old one.*$/);
+});
+
+test("a named app's worker leaves a run to the app that has its task", async (t) => {
+  const [owner, other] = ['sender', 'biller'].map((name) => appOf(name, {}, { queue: 'common' }));
+  const task = owner.task('send', () => 'owner');
+  other.task('send', () => 'other');
+  await owner.sync();
+  const run = await task.enqueue();
+  const errors = work(t, other);
+  await waitFor('the refusal', () => errors.some((text) => text.includes('task "send" of the app "sender"')));
+  work(t, owner);
+  assert.equal(await run.result({ timeout: 60 }), 'owner');
+});
+
 test('sync refuses bad options, and only warns of a missing payload or a failed search', async (t) => {
   assert.throws(() => appOf('my shop'), /name must have 1 to 63/);
   assert.throws(() => appOf('a', { a: {}, b: { formerNames: ['a'] } }), /"a" is defined twice/);

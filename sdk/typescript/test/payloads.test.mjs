@@ -6,7 +6,7 @@ import { App } from 'campanile';
 import { z } from 'zod';
 import { z as z3 } from 'zod/v3';
 
-import { collectWarnings } from './support/jobs.mjs';
+import { collectWarnings, work } from './support/jobs.mjs';
 import { startNode } from './support/node.mjs';
 import { startOlderNode } from './support/proxy.mjs';
 
@@ -14,13 +14,13 @@ const node = await startNode();
 after(node.stop);
 let tasks = 0;
 
-async function taskOf(schema, endpoint = node.endpoint) {
+async function taskOf(schema, { endpoint = node.endpoint, payload } = {}) {
   const name = `task-${++tasks}`;
   const app = new App(endpoint, { name, queue: name });
-  const task = app.task(name, { schema }, String);
+  const task = app.task(name, { schema, payload }, String);
   await app.sync();
   const stored = async () => (await app.client.listRuns(name)).items.map(({ id }) => id).reverse();
-  return Object.assign(task, { stored });
+  return Object.assign(task, { app, stored });
 }
 
 class Charge {
@@ -36,6 +36,8 @@ const nestedUnion = (z) =>
 
 test('enqueue refuses another member of a union, a masked secret and a value lost to an alias', async () => {
   for (const [schema, payload, message] of [
+    [undefined, { text: '😀'.slice(0, 1) }, /half an emoji.*at "text"/],
+    [undefined, { ['😀'.slice(1)]: 1 }, /half an emoji/],
     [Payment, new Refund(), /Refund loses its class.*union/],
     [nestedUnion(z), { all: [{}, { reason: 'broken' }] }, /at all.1.reason: .*union/],
     [nestedUnion(z3), { all: [{ reason: 'broken' }] }, /at all.0.reason: .*union/],
@@ -65,6 +67,14 @@ test('enqueue warns once of a lesser loss, and never of a conversion', async (t)
     [z.union([Order, z.unknown()]), { order: 1, note: 'x' }, /drops the field "note"/],
     [undefined, { at: new Date(), stars: '***', missing: undefined }],
     [Payment, new Charge()],
+    [z.union([z.date(), z.string()]), new Date(), /Date arrives as text/],
+    [
+      z.object({ a: z.string(), b: z.string().or(z.date()).array() }),
+      { a: new Date(), b: [new Date(), new Date()] },
+      /at b.0: the Date/,
+    ],
+    [z.union([z.coerce.date(), z.string()]), new Date()],
+    [z.number().nullable(), null],
     [Order.transform(({ order }) => ({ id: order })), { order: 1 }],
   ]) {
     const task = await taskOf(schema);
@@ -87,7 +97,7 @@ test('a list and a key of the wrong type are converted, reported or refused', as
 
 test('an older node gets a batch without content keys, in order', async () => {
   const older = await startOlderNode(node.endpoint);
-  const task = await taskOf(undefined, older.endpoint);
+  const task = await taskOf(undefined, older);
   const contentKeys = () =>
     older.requests.splice(0).flatMap(({ body }) => body.match(/(?<="content_key":")[^"]+/g) ?? []);
   const runs = await task.enqueueMany([1, 2, 3], {
@@ -109,4 +119,41 @@ test('an older node gets a batch without content keys, in order', async () => {
   assert.match(contentKeys().join(), /^(\w{32}-\w{32})-0,\1-1$/);
   await task.enqueueMany([1]);
   assert.deepEqual(contentKeys(), []);
+});
+
+test("a null that would arrive as the task's own payload is refused or reported", async (t) => {
+  const warnings = collectWarnings(t);
+  const nullable = await taskOf(z.number().nullable(), { payload: 30 });
+  await assert.rejects(nullable.enqueue(null), { name: 'TypeError', message: /task's own payload/ });
+  const { id } = await nullable.enqueue();
+  assert.deepEqual([await nullable.stored(), warnings], [[id], []]);
+  for (const schema of [undefined, z.number()]) {
+    await (await taskOf(schema, { payload: 30 })).enqueueMany([null, null]);
+    assert.match(warnings.splice(0).join('\n'), /^.*null arrives as the task's own payload.*$/);
+  }
+});
+
+test('a transform changes a payload once, even if it works in place', async (t) => {
+  const task = await taskOf(
+    z.any().transform((price) => (price.amount *= 100)),
+    { payload: { amount: 2 } },
+  );
+  work(t, task.app);
+  const runs = [await task.enqueue({ amount: 5 }), ...(await task.enqueueMany([{ amount: 7 }, undefined]))];
+  assert.deepEqual(await Promise.all(runs.map((run) => run.result())), ['500', '700', '200']);
+});
+
+test('middleware and common options double no job of a repeated batch', async () => {
+  const task = await taskOf();
+  task.app.aroundEnqueue(({ jobs }, next) => {
+    for (const job of jobs) job.labels.request = job.payload.request = crypto.randomUUID();
+    return next();
+  });
+  const ids = async (payloads, options) => (await task.enqueueMany(payloads, options)).map(({ id }) => id);
+  const [a, b] = await ids([{ a: 1 }, { b: 1 }], { idempotencyKey: 'news', delay: 60 });
+  assert.deepEqual(await ids([{ b: 1 }, { a: 1 }], { idempotencyKey: 'news', delay: 59 }), [b, a]);
+  const sendTo = (...users) =>
+    ids([{}, {}], { idempotencyKey: 'greetings', each: (_, index) => ({ labels: { user: users[index] } }) });
+  const [ann, bo] = await sendTo('ann', 'bo');
+  assert.deepEqual(await sendTo('bo', 'ann'), [bo, ann]);
 });

@@ -4,6 +4,7 @@ import { Client } from '../client.js';
 import { expand, type TaskInput } from '../definition.js';
 import { warn } from '../errors.js';
 import type { ClientOptions, Endpoints } from '../http/settings.js';
+import { appNames } from '../worker/handlers.js';
 import type { JobMiddleware } from '../worker/job.js';
 import type { WorkerOptions } from '../worker/options.js';
 import { Worker } from '../worker/worker.js';
@@ -174,17 +175,28 @@ export class App {
         warn(`the handler of task "${name}" takes a payload, but its scheduled runs have none: set the option payload`);
       }
     }
-    const sync = { client: this.client, app: this.#name, force, dryRun, move, removed };
+    const sync = {
+      client: this.client,
+      app: this.#name,
+      names: this.#names,
+      paused: new Set<string>(),
+      force,
+      dryRun,
+      move,
+      removed,
+    };
     const results: Record<string, SyncResult> = {};
     for (const entry of this.#entries) results[entry.name] = await syncTask(sync, entry);
-    await syncRemoved(sync, this.#names, [this.#queue, ...this.#taskQueues]);
+    await syncRemoved(sync, [this.#queue, ...this.#taskQueues]);
     return results;
   }
 
   /** Returns a worker with the handlers of the tasks defined so far. By default it claims from all their queues. */
   worker(options: Partial<WorkerOptions> = {}): Worker {
     const queues = options.queues ?? (this.#entries.length > 0 ? this.#taskQueues : [this.#queue]);
-    const worker = new Worker(this.#endpoints, { ...this.#clientOptions, ...options, queues });
+    const workerOptions = { ...this.#clientOptions, ...options, queues };
+    appNames.set(workerOptions, this.#name);
+    const worker = new Worker(this.#endpoints, workerOptions);
     if (queues.length > 1 && !options.queues && !options.weights) {
       warn(
         `the worker takes its queues in this order of preference: ${queues.join(', ')}. ` +

@@ -8,8 +8,11 @@ type Fields = Record<string, unknown>;
 type Union = StandardSchema & { options: StandardSchema[] };
 
 interface Loss {
-  /** `corrupt` is an error. `dropped` (a field, by the schema) and `class` are errors if a union is the cause. */
-  kind: 'corrupt' | 'dropped' | 'class' | 'changed';
+  /**
+   * `corrupt` is an error. `dropped` (a field, by the schema) and `class` are errors if a union is the cause. `text` is
+   * a loss only if the schema would keep the object.
+   */
+  kind: 'corrupt' | 'dropped' | 'class' | 'text' | 'changed';
   path: string[];
   problem: string;
 }
@@ -37,12 +40,26 @@ export function findLosses(sent: unknown, stored: unknown, received: unknown): L
   return losses;
 }
 
+/** The cluster takes `null` for no payload, and gives the job that of its task. */
+export async function lossOfNull(schema: StandardSchema | undefined): Promise<Loss> {
+  const isValue = schema && (await resultOf(schema, null));
+  const problem = "null arrives as the task's own payload. Pass nothing to get that, or put the null in an object";
+  return { kind: isValue ? 'corrupt' : 'changed', path: [], problem };
+}
+
 function compare(sent: unknown, stored: unknown, received: unknown, path: string[], losses: Loss[]): void {
   if (sent === stored) return;
   const add = (kind: Loss['kind'], problem: string, ...field: string[]): void =>
     void losses.push({ kind, problem, path: [...path, ...field] });
   if (typeof stored === 'string' && (stored === 'REDACTED' || MASK.test(stored))) {
     return add('corrupt', 'toJSON masks a secret, so the handler would get the mask. Pass a reference to the secret');
+  }
+  if (typeof stored === 'string' && received === stored && isObject(sent)) {
+    const field = path.findLast((key) => Number.isNaN(Number(key)));
+    return add(
+      'text',
+      `the ${sent.constructor?.name}${field ? ` in "${field}"` : ''} arrives as text. Make the schema convert it`,
+    );
   }
   if (!isObject(sent) || !isObject(stored)) return;
   if (Buffer.isBuffer(sent)) {
@@ -97,24 +114,32 @@ export class LossReporter {
       `${this.#subject}${path.length > 0 ? `, at ${path.join('.')}` : ''}: ${problem}`;
     for (const loss of losses) {
       if (loss.kind === 'corrupt') throw new TypeError(message(loss));
-      if (loss.kind !== 'changed' && (await this.#isWrongMember(loss, sent, stored, received))) {
+      if (
+        (loss.kind === 'dropped' || loss.kind === 'class') &&
+        (await this.#isWrongMember(loss, sent, stored, received))
+      ) {
         throw new TypeError(
           `${message(loss)}, because another member of a union matches first. Give each member a tag`,
         );
       }
     }
     for (const loss of losses) {
+      if (loss.kind === 'text' && !this.#schema) continue;
       if (this.#seen.has(loss.problem) || this.#seen.size === MAX_REMEMBERED) continue;
       this.#seen.add(loss.problem);
+      if (loss.kind === 'text' && !(await this.#keepsObject(loss.path, sent, stored))) continue;
       if (loss.kind !== 'dropped' || (await this.#ignores(loss.path, stored, received))) warn(message(loss));
     }
   }
 
   /** A field that the schema converts to another one is not lost. */
   async #ignores(path: string[], stored: unknown, received: unknown): Promise<boolean> {
-    const changed = structuredClone(stored);
-    (valueAt(changed, path.slice(0, -1)) as Fields)[path.at(-1) as string] = PROBE_VALUE;
-    return isDeepStrictEqual(await outputOf(this.#schema, changed), received);
+    return isDeepStrictEqual(await outputOf(this.#schema, replaced(stored, path, PROBE_VALUE)), received);
+  }
+
+  async #keepsObject(path: string[], sent: unknown, stored: unknown): Promise<boolean> {
+    const result = await resultOf(this.#schema, replaced(stored, path, valueAt(sent, path)));
+    return isObject(valueAt(result?.value, path));
   }
 
   /** Returns whether a union on the loss's path has chosen this output, although another member keeps the value. */
@@ -141,11 +166,24 @@ async function isCatchAll(schema: StandardSchema): Promise<boolean> {
   return PROBE in Object(await outputOf(schema, { [PROBE]: PROBE }));
 }
 
-/** Returns nothing for an invalid value. */
+/** Returns a copy of `stored` with `value` at `path`. */
+function replaced(stored: unknown, path: string[], value: unknown): unknown {
+  if (path.length === 0) return value;
+  const copy: unknown = JSON.parse(JSON.stringify(stored));
+  (valueAt(copy, path.slice(0, -1)) as Fields)[path.at(-1) as string] = value;
+  return copy;
+}
+
+/** Gives the schema a copy, because it may change its input. */
 async function outputOf(schema: StandardSchema | undefined, value: unknown): Promise<unknown> {
+  return value === undefined ? undefined : (await resultOf(schema, JSON.parse(JSON.stringify(value))))?.value;
+}
+
+/** Returns nothing for an invalid value. */
+async function resultOf(schema: StandardSchema | undefined, value: unknown): Promise<{ value: unknown } | undefined> {
   try {
-    const result = await schema?.['~standard'].validate(JSON.parse(JSON.stringify(value)));
-    return result?.issues ? undefined : result?.value;
+    const result = await schema?.['~standard'].validate(value);
+    return result?.issues ? undefined : result;
   } catch {
     return undefined;
   }

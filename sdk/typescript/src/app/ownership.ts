@@ -1,4 +1,4 @@
-// The labels by which a sync knows whose task it has found, and who paused it.
+// How a sync knows whose task it has found, and who paused it.
 import type { Client } from '../client.js';
 import { hasCode } from '../errors.js';
 import type { TaskView } from '../generated/types.js';
@@ -6,7 +6,9 @@ import type { TaskView } from '../generated/types.js';
 /** Marks the tasks that a sync may replace. An `apply` without a set leaves no mark, but removes this one. */
 export const APP_LABEL = 'campanile/app';
 export const NAME_LABEL = 'campanile/app-name';
-export const PAUSED_LABEL = 'campanile/app-paused';
+/** Names the task that has taken over the schedules of a former one. */
+export const RENAMED_LABEL = 'campanile/app-renamed-to';
+/** Marks a pause as a sync's, so that a rollback ends it. */
 export const PAUSE_REASON = "the task is no longer in its app's code";
 const SET_LABEL = 'campanile/set';
 /** The errors after which the task is read again: other processes may sync at the same time. */
@@ -26,12 +28,8 @@ export function reasonToSkip({ labels = {} }: TaskView, app: string | undefined,
   );
 }
 
-export async function isPausedBySync(client: Client, { name, state, labels, version }: TaskView): Promise<boolean> {
-  if (state !== 'paused' || !labels?.[PAUSED_LABEL]) return false;
-  const [latest, previous] = (await client.listPauses(name)).items;
-  if (latest?.reason === PAUSE_REASON || !previous?.resumed_at) return true;
-  // The label stays if a person resumes the task and pauses it again.
-  return previous.reason !== PAUSE_REASON && previous.resumed_at <= (await client.getVersion(name, version)).at;
+export async function isPausedBySync(client: Client, { name, state }: TaskView): Promise<boolean> {
+  return state === 'paused' && (await client.listPauses(name)).items[0]?.reason === PAUSE_REASON;
 }
 
 export function queueOf({ target }: TaskView): string | undefined {
@@ -42,19 +40,23 @@ export function ifUnchanged({ version }: { version: number }): { ifMatch: string
   return { ifMatch: `"${version}"` };
 }
 
-/** Reads a task and calls `change` with it, again if another process has changed it in between. */
+/**
+ * Reads a task and calls `change` with it, again if another process has changed it in between or an answer was lost.
+ * `first` is the task as it was first found.
+ */
 export async function withTask<Result>(
   client: Client,
   name: string,
-  change: (current: TaskView | undefined) => Promise<Result>,
+  change: (current: TaskView | undefined, first: TaskView | undefined) => Promise<Result>,
 ): Promise<Result> {
+  let first: TaskView | undefined;
   for (let tries = 1; ; tries++) {
     const current = await client.getTask(name).catch((error: unknown) => {
       if (hasCode(error, 'task_not_found')) return undefined;
       throw error;
     });
     try {
-      return await change(current);
+      return await change(current, (first ??= current));
     } catch (error) {
       if (tries === MAX_TRIES || !hasCode(error, ...LOST_RACE)) throw error;
     }

@@ -7,9 +7,9 @@ import {
   ifUnchanged,
   NAME_LABEL,
   PAUSE_REASON,
-  PAUSED_LABEL,
   queueOf,
   reasonToSkip,
+  RENAMED_LABEL,
   withTask,
 } from './ownership.js';
 import type { Sync } from './sync.js';
@@ -18,13 +18,14 @@ const LIVE_STATES = ['pending', 'running', 'retrying'] as const;
 const PAGE_SIZE = 1000;
 const MAX_COUNT = 10_000;
 
-/** `names` and `queues` are those in the code. */
-export async function syncRemoved(sync: Sync, names: Set<string>, queues: string[]): Promise<void> {
-  const { client, app, removed } = sync;
+/** `queues` are those in the code. */
+export async function syncRemoved(sync: Sync, queues: string[]): Promise<void> {
+  const { client, app, names, removed } = sync;
   const isOwn = (task: TaskView): boolean => NAME_LABEL in (task.labels ?? {}) && !reasonToSkip(task, app, false);
   try {
     for await (const task of client.paginate((page) => client.listTasks({ label: `${APP_LABEL}=true`, ...page }))) {
       if (names.has(task.name) || reasonToSkip(task, app, false)) continue;
+      if (sync.paused.has(task.name)) task.state = 'paused';
       if (!isOwn(task)) {
         const advice = 'An unnamed app wrote it. If no app has it, remove it with campanile task delete';
         if (queues.includes(queueOf(task) ?? '')) await report(client, task, advice);
@@ -40,28 +41,44 @@ export async function syncRemoved(sync: Sync, names: Set<string>, queues: string
   }
 }
 
+/** In the rollback of a rename, pauses the newer name of `task`, so that only one of the two fires. */
+export async function pauseNewerName(sync: Sync, task: TaskView): Promise<void> {
+  const name = task.labels?.[RENAMED_LABEL];
+  if (!name || sync.names.has(name) || sync.paused.has(name)) return;
+  await withTask(sync.client, name, async (newer) => {
+    if (newer?.state !== 'active' || reasonToSkip(newer, sync.app, false)) return;
+    await pause(sync, newer);
+    warn(`the task "${name}", formerly "${task.name}", is no longer in the code. Sync pauses it`);
+  });
+}
+
+async function pause({ client, dryRun, paused }: Sync, task: TaskView): Promise<void> {
+  if (!dryRun)
+    await client.pauseTask(task.name, { ...ifUnchanged(task), headers: { 'campanile-reason': PAUSE_REASON } });
+  paused.add(task.name);
+}
+
+export function countLiveRuns(client: Client, task: string, max: number): Promise<number> {
+  return count(client, max, (page) => client.findRuns({ task, state: LIVE_STATES.join(), limit: PAGE_SIZE, ...page }));
+}
+
 async function report(client: Client, task: TaskView, advice: string): Promise<void> {
-  const filter = { task: task.name, state: LIVE_STATES.join(), limit: PAGE_SIZE };
-  const runs = await count(client, MAX_COUNT, (page) => client.findRuns({ ...filter, ...page }));
+  const runs = await countLiveRuns(client, task.name, MAX_COUNT);
   const fires = task.state === 'active' && (task.next || task.triggers?.length) ? 'still fires' : 'does not fire';
   const waiting = runs === 1 ? '1 run waits' : `${runs === MAX_COUNT ? 'at least ' : ''}${runs} runs wait`;
   warn(`the task "${task.name}" is no longer in the code. It ${fires}, and ${waiting}. ${advice}`);
 }
 
-async function retire({ client, dryRun, removed }: Sync, task: TaskView): Promise<void> {
+async function retire(sync: Sync, task: TaskView): Promise<void> {
+  const { client, dryRun, removed } = sync;
   const { name } = task;
-  let condition = ifUnchanged(task);
   // The pause also comes before a delete, so that nothing fires after the search for work.
-  if (task.state === 'active' && !dryRun) {
-    const labels = { ...task.labels, [PAUSED_LABEL]: 'true' };
-    condition = ifUnchanged(await client.putTask(name, { ...task, labels }, condition));
-    await client.pauseTask(name, { ...condition, headers: { 'campanile-reason': PAUSE_REASON } });
-  }
+  if (task.state === 'active') await pause(sync, task);
   const paused = { ...task, state: 'paused' };
   if (removed === 'pause') return report(client, paused, 'Sync leaves it paused');
   try {
     if (!(await hasWork(client, name))) {
-      const deleted = dryRun ? undefined : await client.deleteTask(name, condition);
+      const deleted = dryRun ? undefined : await client.deleteTask(name, ifUnchanged(task));
       warn(`the task "${name}" is no longer in the code. Sync deletes it`);
       for (const { message } of deleted?.warnings ?? []) warn(`task "${name}": ${message}`);
       return;
@@ -77,7 +94,7 @@ async function retire({ client, dryRun, removed }: Sync, task: TaskView): Promis
 }
 
 async function hasWork(client: Client, task: string): Promise<boolean> {
-  if (await count(client, 1, (page) => client.findRuns({ task, state: LIVE_STATES.join(), ...page }))) return true;
+  if (await countLiveRuns(client, task, 1)) return true;
   // Only this list has the runs that a workflow's steps have started.
   for (const state of LIVE_STATES) {
     if (await count(client, 1, (page) => client.listRuns(task, { state, ...page }))) return true;

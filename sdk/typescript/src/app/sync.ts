@@ -9,11 +9,12 @@ import {
   ifUnchanged,
   isPausedBySync,
   NAME_LABEL,
-  PAUSED_LABEL,
   queueOf,
   reasonToSkip,
+  RENAMED_LABEL,
   withTask,
 } from './ownership.js';
+import { countLiveRuns, pauseNewerName } from './removed.js';
 
 export type SyncResult = Change | 'skipped';
 
@@ -32,6 +33,10 @@ export interface SyncOptions {
 export interface Sync extends Required<SyncOptions> {
   client: Client;
   app: string | undefined;
+  /** The names and former names in the code. */
+  names: ReadonlySet<string>;
+  /** The tasks that it has paused, or would have without `dryRun`. */
+  paused: Set<string>;
 }
 
 export interface Declared {
@@ -43,43 +48,56 @@ export interface Declared {
 
 export function syncTask(sync: Sync, task: Declared): Promise<SyncResult> {
   const { client } = sync;
-  return withTask(client, task.name, async (current) => {
+  return withTask(client, task.name, async (current, first) => {
     const reason = current && reasonToSkip(current, sync.app, sync.force);
     if (reason) {
       warn(`sync skips the task "${task.name}": ${reason}`);
       return 'skipped';
     }
     let { definition } = task;
-    // An invalid schedule must not stop that of a former name.
-    if (task.formerNames.length > 0) await tryOut(client, task.name, definition);
+    // An invalid schedule must not stop that of another name.
+    if (task.formerNames.length > 0 || current?.labels?.[RENAMED_LABEL]) await tryOut(client, task.name, definition);
+    if (current) await pauseNewerName(sync, current);
     for (const name of task.formerNames) {
-      if ((await syncFormer(sync, { ...task, name })) && !current) definition = { ...definition, state: 'paused' };
+      const former = await syncFormer(sync, task, name);
+      if (!former || current) continue;
+      if (wouldRepeat(task, former) || (former.state === 'paused' && !(await isPausedBySync(client, former)))) {
+        definition = { ...definition, state: 'paused' };
+      }
     }
-    // The write removes the label, so after a crash between the two, the other order would leave the task paused.
     if (current && !sync.dryRun && (await isPausedBySync(client, current))) {
       await client.resumeTask(task.name, ifUnchanged(current));
     }
-    return write(sync, { ...task, definition }, current);
+    return write(sync, { ...task, definition }, current, first);
   });
 }
 
-/** Stops a former name from firing, and returns whether a person had paused it. */
-function syncFormer(sync: Sync, task: Declared): Promise<boolean> {
-  return withTask(sync.client, task.name, async (current) => {
-    if (!current) return false;
+/** Stops a former name of `task` from firing. Returns that task as it was, if it is this app's. */
+function syncFormer(sync: Sync, task: Declared, name: string): Promise<TaskView | undefined> {
+  return withTask(sync.client, name, async (current, first) => {
+    if (!current) return undefined;
     if (reasonToSkip(current, sync.app, false)) {
-      warn(`sync skips the former name "${task.name}": that task is not this app's`);
-      return false;
+      warn(`sync skips the former name "${name}": that task is not this app's`);
+      return undefined;
     }
-    const isOurPause = await isPausedBySync(sync.client, current);
-    const labels = { ...task.definition.labels, ...(isOurPause && { [PAUSED_LABEL]: 'true' }) };
-    await write(
-      sync,
-      { ...task, definition: { ...task.definition, labels, schedules: [], triggers: undefined } },
-      current,
-    );
-    return current.state === 'paused' && !isOurPause;
+    await pauseNewerName(sync, current);
+    const labels = { ...task.definition.labels, [RENAMED_LABEL]: task.name };
+    const definition = { ...task.definition, labels, schedules: [], triggers: undefined };
+    await write(sync, { ...task, name, definition }, current, first);
+    return current;
   });
+}
+
+/** Warns of what a new name does not take over. Returns whether it would repeat a limited number of runs. */
+function wouldRepeat({ name, definition }: Declared, former: TaskView): boolean {
+  const { schedules, remaining, overlap } = definition;
+  const has = (kind: string): boolean => Boolean(schedules?.some((schedule) => kind in schedule));
+  const repeats = (typeof remaining === 'number' || has('at') || has('delay')) && former.tally.fired > 0;
+  const subject = `the task "${name}", formerly "${former.name}",`;
+  if (repeats) warn(`${subject} would repeat its limited runs, so it is created paused`);
+  if (has('every')) warn(`${subject} starts its interval again`);
+  if (overlap && overlap !== 'allow') warn(`${subject} may run beside the runs of its former name, despite overlap`);
+  return repeats;
 }
 
 async function tryOut(client: Client, name: string, definition: TaskSpecSentBack): Promise<TaskWritten> {
@@ -92,6 +110,7 @@ async function write(
   sync: Sync,
   { name, definition, queue }: Declared,
   current: TaskView | undefined,
+  first: TaskView | undefined,
 ): Promise<Change> {
   const { client, app, dryRun, move } = sync;
   const marked = {
@@ -101,21 +120,24 @@ async function write(
   const { change, warnings = [] } = await (dryRun
     ? tryOut(client, name, marked)
     : client.putTask(name, marked, current ? ifUnchanged(current) : { ifNoneMatch: '*' }));
-  const oldQueue = (current && queueOf(current)) ?? queue;
+  const oldQueue = (first && queueOf(first)) ?? queue;
   const changed = `task "${name}" changes from the queue "${oldQueue}" to "${queue}"`;
-  if (oldQueue !== queue && current?.labels?.[APP_LABEL] && !current.labels[NAME_LABEL]) {
+  if (oldQueue !== queue && first?.labels?.[APP_LABEL] && !first.labels[NAME_LABEL]) {
     warn(`${changed}. If two apps have a task of this name, name the apps: new App(endpoints, { name, queue })`);
   }
   const isMoved = move && current && (dryRun || (await moveRuns(client, name)));
-  const namesOldQueues = warnings.some(({ code }) => code === 'runs_in_old_queue');
   for (const { code, message } of warnings) {
     if (code === 'runs_in_old_queue') {
       if (!isMoved || dryRun) warn(`task "${name}": ${message}. sync({ move: true }) moves them`);
-    } else if (code === 'runs_keep_old_version') {
-      // Every deploy with live runs gets this one, but an older node has no other for a changed queue.
-      if (oldQueue !== queue && !namesOldQueues && !isMoved)
-        warn(`${changed}, so keep a worker on the old one: ${message}`);
-    } else warn(`task "${name}": ${message}`);
+    } else if (code !== 'runs_keep_old_version') warn(`task "${name}": ${message}`);
+  }
+  if (oldQueue !== queue && !isMoved && !warnings.some(({ code }) => code === 'runs_in_old_queue')) {
+    // Every deploy with live runs gets this one, but an older node has no other for a changed queue.
+    let detail = warnings.find(({ code }) => code === 'runs_keep_old_version')?.message;
+    // It is not repeated after a lost answer.
+    if (!detail && change === 'unchanged' && (await countLiveRuns(client, name, 1)))
+      detail = 'runs may still wait there';
+    if (detail) warn(`${changed}, so keep a worker on the old one: ${detail}`);
   }
   return change;
 }

@@ -1,12 +1,13 @@
 // A task of an `App`: it enqueues typed jobs, and has the handler that checks and does them.
-import type { Client, JobOptions, KeyOptions } from '../client.js';
+import { keyOf, type Client, type JobOptions, type KeyOptions } from '../client.js';
 import { BatchError, CampanileError, describe, warn } from '../errors.js';
 import type { Triggered } from '../generated/types.js';
 import { traces } from '../http/trace.js';
+import { setContent } from '../jobs/batch.js';
 import { runThrough, type Middleware } from '../middleware.js';
 import { kindOf } from '../values.js';
 import { PermanentError, taskHandlers, type JobHandler, type RunningJob } from '../worker/job.js';
-import { findLosses, LossReporter } from './losses.js';
+import { findLosses, lossOfNull, LossReporter } from './losses.js';
 import { Run } from './run.js';
 import { parse, throughJson, type StandardSchema } from './schema.js';
 
@@ -114,14 +115,23 @@ export class Task<Input = unknown, Result = unknown> {
     }
     const { each, delay, at, priority, labels, ...batchOptions } = options;
     const jobs: OutgoingJob[] = [];
+    const hasKey = keyOf(batchOptions) !== undefined;
     for (const input of payloads) {
       const index = jobs.length;
-      const payload = await this.#checked(input).catch((cause: unknown) => {
+      const refuse = (cause: unknown): never => {
         throw new TypeError(`the job at index ${index} is invalid: ${describe(cause)}`, { cause });
-      });
+      };
+      const payload = await this.#checked(input).catch(refuse);
       const { idempotencyKey: key, ...own } = each?.(input, index) ?? {};
       const due = own.delay === undefined && own.at === undefined ? { delay, at } : {};
-      jobs.push({ priority, ...own, ...due, labels: { ...labels, ...own.labels }, payload, key });
+      const job = { priority, ...own, ...due, labels: { ...labels, ...own.labels }, payload, key };
+      jobs.push(job);
+      try {
+        // Without `each`, only their payloads tell the jobs of a call apart.
+        if (hasKey) setContent(job, each ? { ...job, key: undefined } : { payload });
+      } catch (cause) {
+        refuse(cause);
+      }
     }
     return this.#throughMiddleware(jobs, batchOptions, (callOptions) => this.#sendMany(jobs, callOptions));
   }
@@ -185,6 +195,8 @@ export class Task<Input = unknown, Result = unknown> {
       ? await parse(schema, throughJson(payload ?? this.values.payload), `the payload for task "${this.name}"`)
       : payload;
     const losses = findLosses(input, payload, received);
+    if (payload === null && input !== undefined && (this.values.payload ?? null) !== null)
+      losses.push(await lossOfNull(schema));
     if (losses.length > 0) await this.#losses.report(losses, input, payload, received);
     return payload ?? undefined;
   }

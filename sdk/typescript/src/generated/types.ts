@@ -234,6 +234,7 @@ export type Claimed = {
   timeouts?: Millis[];
 };
 export type ClaimedRun = {
+  app?: string | null;
   attempt: number;
   checkpoint?: null | Json;
   event?: null | CloudEvent;

@@ -14,7 +14,19 @@ import { pause } from '../time.js';
 const CHUNK_JOBS = 5000;
 const CHUNK_BYTES = 4 << 20;
 
-type Line = { index: number; json: string; hasOwnKey: boolean; contentKey?: string };
+type Line = { index: number; json: string; hasOwnKey: boolean; content?: string; contentKey?: string };
+
+/** The JSON from which a job's content key is made, where that is not the job as it is sent. */
+const contents = new WeakMap<TriggerRequest, string>();
+
+/** Makes `content`, as it is now, identify the job in a repeated call. */
+export function setContent(job: TriggerRequest, content: TriggerRequest): void {
+  contents.set(job, encodeJob(content));
+}
+
+function encodeJob(job: TriggerRequest): string {
+  return toJson(formatTimes('job', job, 'TriggerRequest'));
+}
 
 export class Batch {
   readonly #key: string;
@@ -66,7 +78,7 @@ export class Batch {
           throw new TypeError('it is not an object such as { payload }');
         const key = keyText(job.key);
         const keyed = { ...job, key: key ?? `${prefix}-${index}` };
-        return { index, json: toJson(formatTimes('job', keyed, 'TriggerRequest')), hasOwnKey: key !== undefined };
+        return { index, json: encodeJob(keyed), hasOwnKey: key !== undefined, content: contents.get(job) };
       } catch (cause) {
         throw new TypeError(`the job at index ${index} is invalid: ${describe(cause)}`, { cause });
       }
@@ -148,7 +160,7 @@ async function shortHash(text: string): Promise<string> {
 async function addContentKeys(lines: Line[], prefix: string): Promise<void> {
   const counts = new Map<string, number>();
   for (const line of lines) {
-    const job = JSON.parse(line.json) as TriggerRequest;
+    const job = JSON.parse(line.content ?? line.json) as TriggerRequest;
     delete job.key;
     const hash = await shortHash(sortedJson(job));
     const count = counts.get(hash) ?? 0;

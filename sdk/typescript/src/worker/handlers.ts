@@ -32,15 +32,24 @@ function selectorsOf({ task, workflow: context }: ClaimedRun): [Selector, ...Sel
 
 /** Names what a run needs a handler for. */
 export function subjectOf(run: ClaimedRun): string {
-  return keyOf(selectorsOf(run)[0]);
+  return keyOf(selectorsOf(run)[0]) + (run.app ? ` of the app "${run.app}"` : '');
 }
+
+/** The name of the app that has made these options of a worker. */
+export const appNames = new WeakMap<object, string | undefined>();
 
 export class Handlers {
   readonly #handlers = new Map<string, JobHandler>();
   /** The first is outermost. */
   readonly middleware: JobMiddleware[] = [];
   readonly #warnedSteps = new Set<string>();
+  readonly #app: string | undefined;
   #id: string | undefined;
+
+  /** The handlers of a named app take no run of another one. */
+  constructor(app: string | undefined) {
+    this.#app = app;
+  }
 
   get isEmpty(): boolean {
     return this.#handlers.size === 0;
@@ -48,10 +57,11 @@ export class Handlers {
 
   /** The same in all workers that handle the same runs. A worker that handles every run has none. */
   get id(): string | undefined {
-    if (this.#handlers.has(keyOf('default'))) return undefined;
+    if (!this.#app && this.#handlers.has(keyOf('default'))) return undefined;
     const hash = (): string =>
       createHash('sha256')
         .update([...this.#handlers.keys()].sort().join('\n'))
+        .update(this.#app ? `\napp ${this.#app}` : '')
         .digest('hex');
     return (this.#id ??= hash().slice(0, 16));
   }
@@ -66,6 +76,7 @@ export class Handlers {
   }
 
   find(run: ClaimedRun): JobHandler | undefined {
+    if (this.#app && run.app && run.app !== this.#app) return undefined;
     for (const selector of [...selectorsOf(run), 'default' as const]) {
       const handler = this.#handlers.get(keyOf(selector));
       if (!handler) continue;

@@ -2,7 +2,7 @@
 import { checkHandler, rejectUnknown } from '../checks.js';
 import type { Endpoints } from '../http/settings.js';
 import { Dispatcher } from './dispatcher.js';
-import { Handlers, type Selector } from './handlers.js';
+import { appNames, Handlers, type Selector } from './handlers.js';
 import type { JobHandler, JobMiddleware } from './job.js';
 import { resolveWorkerSettings, type WorkerOptions, type WorkerSettings } from './options.js';
 import { drainOnSignals } from './signals.js';
@@ -11,12 +11,13 @@ import { drainOnSignals } from './signals.js';
 export class Worker {
   readonly #settings: WorkerSettings;
   readonly #dispatcher: Dispatcher;
-  readonly #handlers = new Handlers();
+  readonly #handlers: Handlers;
   #hasStarted = false;
 
   /** If `endpoints` is `undefined`, they are those of `CAMPANILE_ENDPOINT` or else of `campanile dev`. */
   constructor(endpoints: Endpoints | undefined, options: WorkerOptions) {
     this.#settings = resolveWorkerSettings(endpoints, options);
+    this.#handlers = new Handlers(appNames.get(options));
     this.#dispatcher = new Dispatcher(this.#settings, this.#handlers);
   }
 
