@@ -38,6 +38,14 @@ class Sync(ClusterCase):
         self.assertRegex(warnings, f"{task}.*billing.*{scenario.queue}.*force")
         self.assertIn("billing", scenario.start_script("enqueue", payloads=[1]).answer("error"))
         self.assertEqual(scenario.runs(), [])
+        foreign, shared = scenario.submit(1), unique()
+        scenario.node.call("PUT", f"{DEFAULT}/tasks/{shared}", {"target": {"queue": {"name": scenario.queue}}})
+        scenario.start_script("work", {task: {}, shared: {}})
+        scenario.ended(scenario.node.trigger(DEFAULT, shared))
+        self.assertNotEqual(scenario.get(foreign)["state"], "succeeded")
+        scenario.finish_by_hand("billed")
+        ended = scenario.ended(foreign)
+        self.assertEqual((ended["attempt"], ended["output"]), (1, "billed"))
         self.assertEqual(scenario.sync({task: {}}, force=True)[0], {task: "updated"})
         self.assertEqual(of_tasks(scenario, task, field="labels"), [labels | {"campanile/app-name": scenario.queue}])
 
@@ -50,11 +58,16 @@ class Sync(ClusterCase):
         changes, warnings = scenario.sync(new)
         self.assertEqual((changes, of_tasks(scenario, left)), ({stays: "unchanged"}, ["active"]))
         self.assertRegex(warnings, f"{left}.*no longer in the code.*still fires.*(2 runs|runs: 2)")
+        scenario.variables["CAMPANILE_REASON"] = "a deploy"
         scenario.sync(new, removed="prune")
         self.assertEqual(of_tasks(scenario, left), ["paused"])
         self.assertEqual([scenario.get(run)["state"] for run in runs], ["pending"] * 2)
+        # The sync of release 0.4 erases the other labels.
+        scenario.put_task(labels={"campanile/app": "true"})
+        scenario.node.call("POST", f"{DEFAULT}/tasks/{stays}/pause")
+        self.assertEqual(of_tasks(scenario, left, stays), ["paused", "paused"])
         scenario.sync(old)
-        self.assertEqual(of_tasks(scenario, left), ["active"])
+        self.assertEqual(of_tasks(scenario, left, stays), ["active", "paused"])
 
     @with_every_app
     def test_runs_in_an_old_queue_are_reported_and_move_on_request(self, scenario):
@@ -70,13 +83,20 @@ class Sync(ClusterCase):
         self.assertEqual((queued(old), queued(scenario.queue)), ([], [run]))
 
     @with_every_app
-    def test_a_former_name_stops_firing_and_its_jobs_are_done(self, scenario):
+    def test_a_former_name_stops_firing_until_a_rollback_and_its_jobs_are_done(self, scenario):
         former, name = scenario.task, unique()
         scenario.sync({former: {"every": YEAR}})
         waiting = scenario.submit("before")
         code = {name: {"every": YEAR, "former_names": [former]}}
-        self.assertEqual(scenario.sync(code, removed="prune"), ({name: "created"}, ""))
+        changes, warnings = scenario.sync(code, removed="prune")
+        self.assertEqual(changes, {name: "created"})
+        self.assertRegex(warnings, f"{name}.*interval")
+        self.assertNotIn("no longer in the code", warnings)
+        self.assertEqual(of_tasks(scenario, former, field="labels")[0].get("campanile/app-renamed-to"), name)
         self.assertEqual([bool(due) for due in of_tasks(scenario, former, name, field="next")], [False, True])
         scenario.start_script("work", code)
         outputs = [scenario.ended(run)["output"] for run in (waiting, scenario.submit("after"))]
         self.assertEqual(outputs, ["before", "after"])
+        scenario.sync({former: {"every": YEAR}})
+        self.assertEqual(of_tasks(scenario, former, name), ["active", "paused"])
+        self.assertTrue(of_tasks(scenario, former, field="next")[0])
