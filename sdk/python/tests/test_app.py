@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from campanile import ApiError, App, BatchError, Job, PermanentError, RunFailedError
 from campanile.testing import FakeJob, call, call_async
@@ -216,6 +216,23 @@ class Apps(Case):
         self.assertEqual(self.client.list_runs("move")["items"], [])
         self.assertEqual(enqueue(), run := enqueue())
         self.assertEqual(self.client.get_run(run.id)["payload"]["guests"], 1)
+
+    def test_changing_options_and_middleware_double_no_job(self):
+        app, move = self.app()
+        app.sync()
+
+        @app.around_enqueue
+        def stamp(call):
+            for job in call.jobs:
+                job["labels"] = {"request": uuid4().hex}
+                job["payload"]["request"] = uuid4().hex
+            yield
+
+        bookings = [Booking(date(2030, 1, 1), guests) for guests in (1, 2)]
+        first = move.enqueue_many(bookings, idempotency_key="k", delay=60)
+        self.assertEqual(move.enqueue_many(bookings[::-1], idempotency_key="k", delay=61), first[::-1])
+        enqueue = move.prepare(bookings[0])
+        self.assertEqual(enqueue(), enqueue())
 
     def test_likely_mistakes_work_or_warn(self):
         app, move = self.app(cron="@yearly")

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from unittest import mock
@@ -51,6 +52,19 @@ class AroundHandlers(Case):
         for task, error in (("swallow", "ZeroDivisionError"), ("none", "must yield once"), ("raise", "KeyError")):
             self.assertIn(error, self.ended(self.submit(task, 0, retry=ONCE), "failed")["attempts"][0]["error"])
         self.assertEqual(self.ended(self.submit("swallow", 2))["output"], 0.5)
+
+    def test_an_exit_in_a_subtask_fails_only_its_job(self):
+        async def leave(job):
+            return job.payload or sys.exit(0)
+
+        async def handle(job):
+            return await asyncio.gather(leave(job))
+
+        worker = self.worker()
+        worker.default(handle)
+        self.start(worker)
+        self.assertIn("SystemExit(0)", self.ended(self.submit(retry=ONCE), "failed")["attempts"][0]["error"])
+        self.assertEqual(self.ended(self.submit(payload=1))["output"], [1])
 
     def test_queues_take_turns_by_weight(self):
         runs = [self.submit(queue, queue=queue) for queue in "aaaabbbb"]

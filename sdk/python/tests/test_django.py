@@ -127,6 +127,23 @@ def test_a_database_restart_costs_no_attempt(project):
         assert before.isdisjoint(project.outputs(kind, 12))
 
 
+def test_an_open_transaction_fails_only_its_job(project):
+    for task in ("leak", "leak_async", "shop.tasks.leak"):
+        run = project.ended(project.client.trigger(task)["run"])
+        assert (run["state"], "atomic() block open" in run["attempts"][0]["error"]) == ("failed", True)
+    assert project.signals(run["id"]) == ["FAILED", "RUNNING", "RUNNING"]
+    for kind in ("plain", "async"):
+        project.outputs(kind, 6)
+    assert not project.database.query("SELECT 1 FROM shop_order WHERE email = 'leak'")
+
+
+def test_decorated_tasks(project):
+    assert project.outputs("shop.tasks.injected") == ["injected"]
+    for task, args in (("in_transaction", [1, 2]), ("in_transaction", []), ("injected", [1, 2])):
+        run = project.client.trigger(f"shop.tasks.{task}", {"args": args, "kwargs": {}})["run"]
+        assert (project.ended(run)["state"], project.signals(run)) == ("failed", [])
+
+
 def test_async_jobs_do_not_share_a_thread(project):
     assert sorted(project.outputs("meet", 2)) == [0, 1]
 

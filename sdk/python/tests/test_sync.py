@@ -3,7 +3,8 @@
 from unittest import mock
 
 from campanile import ApiError, App
-from sdk_support import Case, problem
+from harness import wait_for
+from sdk_support import DROP, Case, problem
 
 CRON = {"cron": "@yearly"}
 
@@ -87,6 +88,7 @@ class Sync(Case):
         self.assertRaises(ApiError, self.app(endpoint=url, new={}).sync, removed="pause")
 
     def test_a_rollback_undoes_only_the_pauses_of_a_sync(self):
+        self.options["reason"] = "a deploy"
         old = self.app(a=CRON, b=CRON, c=CRON, kept={})
         old.sync()
         self.client.pause_task("b")
@@ -96,7 +98,6 @@ class Sync(Case):
         self.client.pause_task("c")
         self.sync(old)
         self.assertEqual(self.tasks("state"), {"a": "active", "b": "paused", "c": "paused", "kept": "active"})
-        self.assertNotIn("campanile/app-paused", self.tasks("labels")["a"])
 
     def test_pruning_keeps_every_task_that_has_work(self):
         self.app(idle=CRON, delayed={}, held={}, dead={"queue": "before"}).sync()
@@ -131,10 +132,58 @@ class Sync(Case):
         self.assertRaises(ApiError, self.app(x={"cron": "never", "former_names": ["a"]}).sync)
         self.assertEqual(self.tasks("version"), {"a": 1, "b": 1})
         new = self.app(x={**options, "former_names": ["a", "gone"]}, y={**CRON, "former_names": ["b"]})
-        self.assertEqual(self.sync(new, removed="prune"), ({"x": "created", "y": "created"}, ""))
+        warning = "the task 'x', formerly 'a', may run beside the runs of its former name"
+        self.assertEqual(self.sync(new, removed="prune"), ({"x": "created", "y": "created"}, warning))
         self.assertEqual([name for name, schedules in self.tasks("schedules").items() if schedules], ["x", "y"])
         self.start(new.worker())
         self.assertEqual(old.tasks["a"].enqueue().result(), "x")
         self.assertEqual(self.tasks("state"), {"a": "active", "b": "paused", "x": "active", "y": "paused"})
         self.sync(old, removed="prune")
         self.assertEqual([name for name, schedules in self.tasks("schedules").items() if schedules], ["a", "b"])
+
+    def test_the_rollback_of_a_rename_pauses_the_new_name(self):
+        old, new = self.app(a=CRON), self.app(x={"every": "1h", "former_names": ["a"]})
+        old.sync()
+        self.assertIn("starts its interval again", self.sync(new)[1])
+        self.assertRegex(self.sync(old)[1], "^.*'x'.*paused$")
+        self.assertEqual(self.tasks("state"), {"a": "active", "x": "paused"})
+        new.sync()
+        self.assertEqual(self.tasks("state"), {"a": "active", "x": "active"})
+
+    def test_a_rename_does_not_repeat_limited_runs(self):
+        once = {"schedules": [{"delay": "1ms"}]}
+        self.app(a=once).sync()
+        wait_for("the run", lambda: self.client.list_runs("a")["items"])
+        self.assertIn("created paused", self.logged(self.app(x={**once, "former_names": ["a"]}))[1])
+        self.assertEqual(self.tasks("state")["x"], "paused")
+
+    def test_lost_answers_of_an_old_node_hide_nothing(self):
+        def rule(path, body, forward):
+            status, answer = forward()
+            answer.pop("warnings", None)
+            is_deleted = path.endswith("/gone") and status == 200 and "gone" not in self.tasks("state")
+            return DROP if is_deleted or (body and answer.get("change") in ("created", "updated")) else (status, answer)
+
+        self.app(queue="before", mail={}, gone={}).sync()
+        self.client.trigger("mail")
+        changes, warnings = self.logged(self.app(endpoint=self.proxy(rule)[0], mail={}, new={}), removed="prune")
+        self.assertEqual(changes, {"mail": "updated", "new": "created"})
+        self.assertRegex(warnings, "^.*'mail'.*old queue 'before'.*\n.*'gone'.*deletes it$")
+
+    def test_a_worker_leaves_another_apps_runs(self):
+        def rule(path, body, forward):
+            status, answer = forward()
+            for run in answer.get("runs", ()):
+                run.setdefault("app", "shop")
+            return status, answer
+
+        url, _ = self.proxy(rule)
+        shop, billing = self.app(endpoint=url, mail={}), self.app("billing", endpoint=url)
+        billing.task("mail")(lambda: "billing")
+        shop.sync()
+        run = shop.tasks["mail"].enqueue()
+        with self.assertLogs("campanile") as logs:
+            self.start(billing.worker())
+            wait_for("the warning", lambda: any("'mail' of the app 'shop'" in line for line in logs.output))
+        self.start(shop.worker())
+        self.assertEqual(self.ended(run.id)["output"], "mail")

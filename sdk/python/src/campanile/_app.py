@@ -170,6 +170,7 @@ class App:
                     ", ".join(queues),
                 )
         worker = Worker(self._endpoints, queues=queues, **options, **self._options)
+        worker._handlers.app = self._name
         for task in self._tasks.values():
             for name in (task.name, *task.former_names):
                 worker.task(name, steps=False)(task.handler)

@@ -27,7 +27,7 @@ class EnqueueCall:
 def around_enqueue(chain: list[Middleware[EnqueueCall]], task: str, jobs: Iterable[BatchJob]) -> Iterator[EnqueueCall]:
     """The block sends the call's jobs."""
     first_trace = current_trace()
-    call = EnqueueCall(task, list(map(copy_options, jobs) if chain else jobs), *first_trace)
+    call = EnqueueCall(task, list(jobs), *first_trace)
     with enter_middleware(chain, call):
         trace = call.traceparent, call.tracestate
         # Middleware may have used `trace_context` instead.

@@ -36,6 +36,7 @@ class Handlers:
         """The dictionary that was hashed last, and its hash."""
         self._warned: set[Key] = set()
         self.middleware: list[Middleware[Job]] = []
+        self.app: str | None = None
 
     def __bool__(self) -> bool:
         return bool(self._handlers)
@@ -47,7 +48,12 @@ class Handlers:
         # A running worker reads the dictionary on another thread.
         self._handlers = {**self._handlers, **dict.fromkeys(keys, handler)}
 
+    def is_of_other_app(self, run: ClaimedRun) -> bool:
+        return self.app is not None and run.get("app") not in (None, self.app)
+
     def find(self, run: ClaimedRun) -> Handler | None:
+        if self.is_of_other_app(run):
+            return None
         for key in keys_of(run):
             if key in self._handlers:
                 return self._handlers[key]
@@ -69,10 +75,11 @@ class Handlers:
 
     def fingerprint(self) -> str | None:
         """The same for workers that handle the same runs, and None for one that handles all."""
-        if _DEFAULT in (handlers := self._handlers):
+        if _DEFAULT in (handlers := self._handlers) and not self.app:
             return None
         if self._fingerprint[0] is not handlers:
-            self._fingerprint = handlers, hashlib.sha256(repr(sorted(map(tuple, handlers))).encode()).hexdigest()[:16]
+            names = repr(sorted(map(tuple, handlers))) + (self.app or "")
+            self._fingerprint = handlers, hashlib.sha256(names.encode()).hexdigest()[:16]
         return self._fingerprint[1]
 
 

@@ -48,6 +48,14 @@ class BatchJob(JobOptions, total=False):
     key: Key | None
 
 
+class JobWithDigest(dict[str, Any]):
+    """A `BatchJob` whose content key does not come from its own fields."""
+
+    def __init__(self, job: BatchJob, digest: str) -> None:
+        super().__init__(job)
+        self.digest = digest
+
+
 class RunFilter(TypedDict, total=False):
     """Selects runs. `labels` are the task's, and `run_labels` the job's. Without another filter, `all` is required."""
 
@@ -73,9 +81,12 @@ class Jobs:
         key = key_or_random(given_key)
         prefix = hashlib.sha256(key.encode()).hexdigest()[:32]
         # An invalid job raises before any is sent.
-        lines = [_line(index, job, f"{prefix}-{index}") for index, job in enumerate(jobs)]
+        lines, digests = [], []
+        for index, job in enumerate(jobs):
+            lines.append(_line(index, job, f"{prefix}-{index}"))
+            digests.append(job.digest if isinstance(job, JobWithDigest) else None)
         if given_key is not None:
-            lines = list(_with_content_keys(lines, prefix))
+            lines = list(_with_content_keys(lines, digests, prefix))
         batch = _Batch(len(lines))
         for chunk in _chunks(lines):
             try:
@@ -208,7 +219,16 @@ def _line(index: int, job: BatchJob, default_key: str) -> bytes:
         raise kind(f"the job at index {index}: {error}") from None
 
 
-def _with_content_keys(lines: list[bytes], prefix: str) -> Iterator[bytes]:
+def payload_digest(job: BatchJob) -> str:
+    """That of a line without options."""
+    return _digest({} if job.get("payload") is None else {"payload": json.loads(encode_json(job["payload"]))})
+
+
+def _digest(fields: Mapping[str, Any]) -> str:
+    return hashlib.sha256(_encode_sorted(fields).encode()).hexdigest()[:32]
+
+
+def _with_content_keys(lines: list[bytes], digests: list[str | None], prefix: str) -> Iterator[bytes]:
     """Lets the node know a job that has another position in a repeat of the call."""
     seen: Counter[str] = Counter()
     for index, line in enumerate(lines):
@@ -216,7 +236,7 @@ def _with_content_keys(lines: list[bytes], prefix: str) -> Iterator[bytes]:
         if fields.pop("key") != f"{prefix}-{index}":
             yield line
             continue
-        digest = hashlib.sha256(_encode_sorted(fields).encode()).hexdigest()[:32]
+        digest = digests[index] or _digest(fields)
         yield _CONTENT_KEY + f'{prefix}-{digest}-{seen[digest]}",'.encode() + line[1:]
         seen[digest] += 1
 

@@ -24,6 +24,7 @@ from ._executor import Executor
 from ._handlers import Handlers
 from ._program import configure_logging, load_app
 from ._signals import handling_signals
+from ._subtasks import guard_subtasks
 from .types import ClaimedRun
 
 
@@ -55,6 +56,7 @@ class _Child:
         self._send_lock = threading.RLock()
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._loop = asyncio.new_event_loop()
+        guard_subtasks(self._loop)
         self._executor = Executor(self._loop, self._calls.put, handlers, self._on_exit)
 
     def run(self) -> None:

@@ -359,7 +359,8 @@ class Protocol:
                     self._handlers.check_step(run)
                 work.append((run, handler))
             else:
-                if (what := str(keys_of(run)[0])) not in self._last_unhandled:
+                owner = f" of the app {run['app']!r}" if self._handlers.is_of_other_app(run) else ""
+                if (what := f"{keys_of(run)[0]}{owner}") not in self._last_unhandled:
                     self._last_unhandled.append(what)
                     log.warning("the worker has no handler for %s, and leaves its runs to other workers", what)
                 self._give_back(run, claimed, UNHANDLED)

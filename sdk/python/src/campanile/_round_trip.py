@@ -1,9 +1,12 @@
 """Compares a payload with what its function would get. It must never put a value, which may be secret, in a message.
 
-The two may differ by a conversion, such as a dictionary for a dataclass, or by what a validator does.
+The two may differ by a conversion, such as a dictionary for a dataclass, or by what a validator makes of that.
 """
 
 import functools
+import json
+import math
+import re
 from collections import deque
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
@@ -11,6 +14,8 @@ from contextlib import suppress
 from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
+from numbers import Number
+from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
@@ -22,53 +27,131 @@ from ._shape import Shape
 _SCALARS = frozenset((str, int, float, bool, type(None), date, datetime, Decimal, UUID))
 _JSON = (str, int, float, bool, list, dict)
 _SEQUENCES = (list, tuple, deque)
+_COLLECTIONS = (list, tuple, deque, AbstractSet, Mapping)
 _MASK = "*" * 10
 _MISSING = object()
+_REPEATED_READS = 16
+"""A random value may come up twice."""
+
+
+class Changed(TypeError):
+    """A value would arrive as another."""
 
 
 class RoundTrip:
     def __init__(self, task: str, annotation: Any) -> None:
         self._task = task
+        self._annotation = annotation
         self._shape = Shape([(annotation, {})])
-        self._warned: set[tuple[type, str]] = set()
+        self._warned: set[str] = set()
 
-    def check(self, sent: Any, arrived: Any) -> None:
-        """Raises `TypeError` for a value that becomes another, and warns once of a field that is left out."""
-        self._compare(sent, arrived, self._shape, "payload")
+    def check(self, sent: Any, encoded: Any, arrived: Any) -> None:
+        """Raises `TypeError` for a value that becomes another, and warns once of a change that may be meant."""
+        try:
+            found = Comparison(sent, arrived, self._shape)
+            if found.unequal and (paths := self._converted_again(found.unequal, encoded, arrived)):
+                raise Changed(
+                    f"{min(paths)} would arrive as another value, because each trip through JSON converts it again. "
+                    "Make its validator or __post_init__ keep a converted value, and read it as it is written"
+                )
+        except Changed as error:
+            raise TypeError(f"the task {self._task!r}: {error}") from None
+        for path in found.unequal:
+            self._warn(f"{path} arrives as another value, which its class sets")
+        for message in found.warnings:
+            self._warn(message)
+
+    def _converted_again(self, paths: set[str], encoded: Any, arrived: Any) -> set[str]:
+        """Leaves out a normalised value, which a second trip keeps, and a stamp, which differs at each read."""
+
+        def unequal(value: Any) -> set[str]:
+            return Comparison(
+                arrived, decode(self._annotation, json.loads(encode_json(value)), ""), self._shape
+            ).unequal
+
+        with suppress(TypeError, ValueError):
+            paths = paths & unequal(arrived)
+        for _ in range(_REPEATED_READS):
+            paths = paths and paths - unequal(encoded)
+        return paths
+
+    def _warn(self, message: str) -> None:
+        if (for_any_item := re.sub(r"\[.*\]", "", message)) not in self._warned:
+            self._warned.add(for_any_item)
+            log.warning("the task %r: %s", self._task, message)
+
+
+class Comparison:
+    """Raises `Changed`, or lists the lesser differences. If strict, no member of a union may become another."""
+
+    def __init__(self, sent: Any, arrived: Any, shape: Shape, path: str = "payload", is_strict: bool = False) -> None:
+        self.warnings: list[str] = []
+        self.unequal: set[str] = set()
+        """The paths of the values that change although their class has already built them."""
+        self._is_strict = is_strict
+        self._is_built = False
+        self._compare(sent, arrived, shape, path)
 
     def _compare(self, sent: Any, arrived: Any, shape: Shape, path: str) -> None:
         kind: type = type(sent)
+        if isinstance(sent, float) and arrived is None and not math.isfinite(sent):
+            raise Changed(f"{path} is not a finite number, which JSON cannot hold, and would arrive as None")
         if kind is not type(arrived) and len(shape.members) > 1 and _changes_member(sent, arrived, shape):
-            raise self._refusal(
-                f"{path} is a {kind.__name__}, but would arrive as a {type(arrived).__name__}: their JSON is alike. "
-                "Use classes with a field that tells them apart, such as kind: Literal[…]"
+            message = (
+                f"{path} is a {kind.__name__}, but would arrive as a {type(arrived).__name__}: their JSON is alike"
             )
-        if kind in _SCALARS:
-            return
+            if self._is_strict or not _is_conversion(sent, arrived):
+                raise Changed(f"{message}. Use classes with a field that tells them apart, such as kind: Literal[…]")
+            self.warnings.append(message)
         if _declared(kind) is not None or (isinstance(sent, Mapping) and _declared(arrived.__class__) is not None):
+            outer, self._is_built = self._is_built, isinstance(sent, type(arrived)) or isinstance(arrived, kind)
+            self._compare_classes(sent, arrived, path)
             self._compare_fields(sent, arrived, shape, path)
+            self._is_built = outer
         elif hasattr(sent, "get_secret_value"):
             if _is_masked(sent, arrived):
-                raise self._refusal(
+                raise Changed(
                     f"{path} is a secret, and would arrive masked. Pass a reference to it. To store it in the cluster "
                     "as plain text, make the field a str, or give it a serializer"
                 )
         elif _is_root(arrived):
+            outer, self._is_built = self._is_built, False
             self._compare(sent, arrived.root, shape.fields.get("root", shape), path)
+            self._is_built = outer
         else:
-            if isinstance(sent, Mapping) and isinstance(arrived, Mapping):
-                for key, other in _pair_by_json([key for key in sent if type(key) is not str], arrived, _as_key):
-                    self._compare(key, other, shape.keys, f"a key of {path}")
-            for place, item, other in _pair_items(sent, arrived):
-                if type(item) is not type(other) or type(item) not in _SCALARS:
-                    self._compare(item, other, shape.fields.get(place) or shape.items, f"{path}[{place!r}]")
+            if self._is_built and _is_unequal(sent, arrived):
+                self.unequal.add(path)
+            if kind not in _SCALARS:
+                self._compare_items(sent, arrived, shape, path)
+
+    def _compare_items(self, sent: Any, arrived: Any, shape: Shape, path: str) -> None:
+        if isinstance(sent, Mapping) and isinstance(arrived, Mapping):
+            if len(arrived) < len(sent) and len(set(map(_as_key, sent))) < len(sent):
+                raise Changed(f"two keys of {path} are the same in JSON, so a value would be lost")
+            keys = [key for key in sent if type(key) is not str or (self._is_built and key not in arrived)]
+            for key, other in _pair_by_json(keys, arrived, _as_key):
+                self._compare(key, other, shape.keys, f"a key of {path}")
+        for place, item, other in _pair_items(sent, arrived):
+            if type(item) is not type(other) or type(item) not in _SCALARS or item != other:
+                self._compare(item, other, shape.fields.get(place) or shape.items, f"{path}[{place!r}]")
+
+    def _compare_classes(self, sent: Any, arrived: Any, path: str) -> None:
+        if not isinstance(arrived, type(sent)) and _is_root(sent) == _is_root(arrived):
+            written, read = _declared(sent.__class__), _declared(arrived.__class__)
+            # A field that is lost gets a warning of its own.
+            if written is not None and read is not None and set(written) <= set(read):
+                self.warnings.append(f"{path} is a {type(sent).__name__}, but arrives as a {type(arrived).__name__}")
+        if self._is_built and (private := getattr(sent, "__pydantic_private__", None)):
+            for name, value in private.items():
+                if _differs(value, getattr(arrived, name, _MISSING)):
+                    self.warnings.append(f"{path}.{name} does not reach the function, because it is private")
 
     def _compare_fields(self, sent: Any, arrived: Any, shape: Shape, path: str) -> None:
         written, read = _declared(sent.__class__), _declared(arrived.__class__)
         if written is not None and written is read and not _pydantic_fields(sent.__class__):
             for name in written:
                 value, other = getattr(sent, name), getattr(arrived, name)
-                if type(value) is not type(other) or type(value) not in _SCALARS:
+                if type(value) is not type(other) or type(value) not in _SCALARS or value != other:
                     self._compare(value, other, shape.fields.get(name) or shape.items, f"{path}.{name}")
         elif _is_root(sent) or _is_root(arrived):
             value, other = (one.root if _is_root(one) else one for one in (sent, arrived))
@@ -88,24 +171,30 @@ class RoundTrip:
                 is_dropped = key is None or not (isinstance(sent, Mapping) or isinstance(arrived, Mapping))
                 if is_dropped and _differs(value, other):
                     why = "it is excluded" if key is None else f"{type(arrived).__name__} has no such field"
-                    self._warn(type(sent), name, f"{path}.{name} does not reach the function, because {why}")
+                    self.warnings.append(f"{path}.{name} does not reach the function, because {why}")
             elif target in readers and key not in readers[target]:
                 is_given_twice = isinstance(sent, Mapping) and not readers[target].isdisjoint(sent)
                 if not is_given_twice and _differs(value, other):
-                    raise self._refusal(
+                    raise Changed(
                         f"{path}.{name} would be lost: it is written as {key!r}, but {type(arrived).__name__} reads "
                         "it under another name. Use the same alias in both directions"
                     )
-            elif type(value) is not type(other) or type(value) not in _SCALARS:
+            elif type(value) is not type(other) or type(value) not in _SCALARS or value != other:
                 self._compare(value, other, shape.fields.get(target) or shape.items, f"{path}.{name}")
 
-    def _refusal(self, message: str) -> TypeError:
-        return TypeError(f"the task {self._task!r}: {message}")
 
-    def _warn(self, kind: type, field: str, message: str) -> None:
-        if (kind, field) not in self._warned:
-            self._warned.add((kind, field))
-            log.warning("the task %r: %s", self._task, message)
+def _is_conversion(sent: Any, arrived: Any) -> bool:
+    if type(arrived) is str:
+        return isinstance(sent, date | UUID | PurePath | Decimal)
+    return type(sent) is tuple and type(arrived) is list
+
+
+def _is_unequal(sent: Any, arrived: Any) -> bool:
+    """It ignores a collection's items, and a conversion to another type."""
+    if isinstance(sent, _COLLECTIONS):
+        return type(sent) is type(arrived) and len(sent) != len(arrived)
+    is_alike = type(sent) is type(arrived) or (isinstance(sent, Number) and isinstance(arrived, Number))
+    return (is_alike or arrived is None) and _differs(sent, arrived) and _as_json(sent) != _as_json(arrived)
 
 
 def _changes_member(sent: Any, arrived: Any, shape: Shape) -> bool:

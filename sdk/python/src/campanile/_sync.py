@@ -5,14 +5,12 @@ may sync at the same time, and any may stop between two writes.
 """
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
-from datetime import datetime
+from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Any, Literal, TypeAlias, TypeVar
 
 from . import types
 from ._client import Client
-from ._decode import decode
 from ._definition import queue_of, warn_of_lost_work
 from ._errors import ApiError, CampanileError, OutcomeUnknownError, api_error
 from ._log import log
@@ -25,10 +23,12 @@ Removed: TypeAlias = Literal["keep", "pause", "prune"]
 APP_LABEL = "campanile/app"
 """Marks the tasks that `sync` may replace."""
 NAME_LABEL = "campanile/app-name"
-PAUSED_LABEL = "campanile/app-paused"
+RENAMED_LABEL = "campanile/app-renamed-to"
+"""Names the task that has taken over the schedules of a former one."""
 SET_LABEL = "campanile/set"
 """`campanile apply` marks the members of a set with it."""
 PAUSE_REASON = "the task is no longer in its app's code"
+"""Marks a pause as a sync's, so that a rollback ends it."""
 ATTEMPTS = 5
 COUNTED_RUNS = 10_000
 _LOST_RACE = ("task_exists", "task_not_found", "version_mismatch", "conflict")
@@ -44,6 +44,12 @@ class Sync:
     dry_run: bool
     move: bool
     removed: Removed
+    _names: set[str] = field(default_factory=set)
+    """Those in the code, with the former ones."""
+    _before: dict[str, types.TaskView | None] = field(default_factory=dict)
+    """Each task as it was before a write that has, or may have, changed it."""
+    _rolled_back: set[str] = field(default_factory=set)
+    _warned: set[str] = field(default_factory=set)
 
     def run(self, tasks: Collection[Task[Any, Any]], queues: Collection[str]) -> dict[str, Change]:
         if self.removed not in ("keep", "pause", "prune"):
@@ -54,13 +60,14 @@ class Sync:
             raise ValueError(f"the app has no tasks, so sync would {self.removed} all: import their modules first")
         for task in tasks:
             task._warn_of_missing_payload()
+            self._names.update((task.name, *task.former_names))
         changes = {task.name: _repeat_after_races(self._sync_task, task) for task in tasks}
         try:
-            self._find_removed({name for task in tasks for name in (task.name, *task.former_names)}, queues)
+            self._find_removed(queues)
         except CampanileError as error:
             if self.removed != "keep":
                 raise
-            log.warning("sync cannot look for tasks that are no longer in the code: %s", error)
+            self._warn("sync cannot look for tasks that are no longer in the code: %s", error)
         return changes
 
     def _sync_task(self, task: Task[Any, Any]) -> Change:
@@ -69,15 +76,58 @@ class Sync:
             return "skipped"
         fields = dict(task.definition)
         silent = {key: value for key, value in fields.items() if key not in _FIRING_FIELDS}
+        silent["labels"] = {**task.definition["labels"], RENAMED_LABEL: task.name}
         formers = [former for former in map(self._read, task.former_names) if former and self._may_write(former)]
         if formers and not current:
             # A definition that the node refuses must not stop the former task's schedules.
             self._try_write(task.name, fields)
-            if any(former["state"] == "paused" and not self._has_paused(former) for former in formers):
-                fields["state"] = "paused"
+            for former in formers:
+                if self._would_repeat(task, former) or (former["state"] == "paused" and not self._has_paused(former)):
+                    fields["state"] = "paused"
+        for replaced in filter(None, (current, *formers)):
+            self._pause_successor(replaced)
         for former in formers:
             self._write(former["name"], silent, former)
         return self._write(task.name, fields, current)
+
+    def _would_repeat(self, task: Task[Any, Any], former: types.TaskView) -> bool:
+        """Warns of what a new name does not take over. Returns whether it would repeat a limited number of runs."""
+        kinds = {key for schedule in task.definition.get("schedules") or () for key in schedule}
+        is_limited = task.definition.get("remaining") is not None or bool(kinds & {"at", "delay"})
+        repeats = is_limited and former["tally"]["fired"] > 0
+        for applies, effect in (
+            (repeats, "would repeat its limited runs, so it is created paused"),
+            ("every" in kinds, "starts its interval again"),
+            (task.definition.get("overlap", "allow") != "allow", "may run beside the runs of its former name"),
+        ):
+            if applies:
+                self._warn("the task %r, formerly %r, %s", task.name, former["name"], effect)
+        return repeats
+
+    def _pause_successor(self, task: types.TaskView) -> None:
+        """After the rollback of a rename, only one of the two names may fire."""
+        name = task.get("labels", {}).get(RENAMED_LABEL)
+        if not name or name in self._names or not (successor := self._read(name)):
+            return
+        labels = successor.get("labels", {})
+        if APP_LABEL in labels and SET_LABEL not in labels and labels.get(NAME_LABEL, self.app) == self.app:
+            self._pause(successor)
+            self._rolled_back.add(name)
+            self._warn_of_removed(successor, "Sync leaves it paused")
+
+    def _pause(self, task: types.TaskView) -> None:
+        if task["state"] == "active":
+            if not self.dry_run:
+                reason = {"Campanile-Reason": PAUSE_REASON}
+                paused = self.client.pause_task(task["name"], if_match=_version(task), headers=reason)
+                task["version"] = paused["version"]
+            task["state"] = "paused"
+
+    def _warn(self, text: str, *values: object) -> None:
+        """A step that is repeated warns once."""
+        if text % values not in self._warned:
+            self._warned.add(text % values)
+            log.warning(text, *values)
 
     def _read(self, name: str) -> types.TaskView | None:
         try:
@@ -103,22 +153,32 @@ class Sync:
             why = "something else wrote it. sync(force=True) takes it over"
         else:
             return True
-        log.warning("sync skips the task %r: %s", task["name"], why)
+        self._warn("sync skips the task %r: %s", task["name"], why)
         return False
 
     def _write(self, name: str, fields: Any, current: types.TaskView | None) -> Change:
-        if self.dry_run:
-            written = warn_of_lost_work(name, fields, self._try_write(name, fields))
-        elif not current:
-            written = self.client.put_task(name, fields, if_none_match="*")
-        else:
-            version = _version(current)
-            # The write removes the label that says who paused the task, so it comes last.
-            if self._has_paused(current):
-                version = _version(self.client.resume_task(name, if_match=version))
-            written = self.client.put_task(name, fields, if_match=version)
-        self._report(written, current or fields, queue_of(fields))
+        is_repeat = name in self._before
+        before = self._before.setdefault(name, current)
+        try:
+            written = self._put(name, fields, current)
+        except ApiError as error:
+            if not is_repeat and error.code in _LOST_RACE:
+                del self._before[name]
+            raise
+        self._report(written, before or fields, queue_of(fields), is_repeat)
+        if is_repeat and written["change"] == "unchanged" and (not before or before["version"] != written["version"]):
+            return "updated" if before else "created"
         return written["change"]
+
+    def _put(self, name: str, fields: Any, current: types.TaskView | None) -> types.TaskWritten:
+        if self.dry_run:
+            return warn_of_lost_work(name, fields, self._try_write(name, fields))
+        if not current:
+            return self.client.put_task(name, fields, if_none_match="*")
+        version = _version(current)
+        if self._has_paused(current):
+            version = _version(self.client.resume_task(name, if_match=version))
+        return self.client.put_task(name, fields, if_match=version)
 
     def _try_write(self, name: str, fields: Mapping[str, Any]) -> types.TaskWritten:
         line: Any = self.client.create_batch([{**fields, "name": name}], mode="dry_run")[0]
@@ -127,12 +187,12 @@ class Sync:
         written: types.TaskWritten = line["task"]
         return written
 
-    def _report(self, written: types.TaskWritten, before: Mapping[str, Any], queue: str) -> None:
+    def _report(self, written: types.TaskWritten, before: Mapping[str, Any], queue: str, is_repeat: bool) -> None:
         """Logs the warnings, because the caller of `sync` does not see the response."""
         name, labels, old_queue = written["name"], before.get("labels", {}), queue_of(before)
         has_moved = old_queue not in ("", queue)
         if has_moved and APP_LABEL in labels and NAME_LABEL not in labels:
-            log.warning(
+            self._warn(
                 "sync changes the queue of the task %r from %r to %r. If another app has a task of this name, "
                 "this app now gets its jobs: name the apps with App(name=…), and rename one of the tasks",
                 *(name, old_queue, queue),
@@ -147,14 +207,14 @@ class Sync:
                     left_behind = f"its live runs stay in the old queue {old_queue!r}: {warning['message']}"
             # `warn_of_lost_work` has logged this one.
             elif warning["code"] != "runs_cancelled":
-                log.warning("the task %r: %s", name, warning["message"])
-        # The dry run of an older node has neither warning.
-        if self.dry_run and has_moved and not left_behind and (count := self._count_runs(name, *_LIVE)):
+                self._warn("the task %r: %s", name, warning["message"])
+        # An older node has neither warning for a dry run, or for a write that changes nothing.
+        if (self.dry_run or is_repeat) and has_moved and not left_behind and (count := self._count_runs(name, *_LIVE)):
             left_behind = f"its live runs ({count}) stay in the old queue {old_queue!r}"
         if left_behind and self.move and not self.dry_run:
             self._move_runs(name, left_behind)
         elif left_behind:
-            log.warning("the task %r: %s. sync(move=True) moves them", name, left_behind.rstrip("."))
+            self._warn("the task %r: %s. sync(move=True) moves them", name, left_behind.rstrip("."))
 
     def _move_runs(self, name: str, left_behind: str) -> None:
         try:
@@ -163,27 +223,23 @@ class Sync:
             if error.status not in (404, 405) and error.code != "level_too_low":
                 raise
             advice = "This cluster cannot move runs, so keep a worker on the old queue until they have ended"
-            log.warning("the task %r: %s. %s", name, left_behind.rstrip("."), advice)
+            self._warn("the task %r: %s. %s", name, left_behind.rstrip("."), advice)
             return
         if left := [run for run in runs if run.get("code")]:
             why = left[0].get("detail") or left[0]["code"]
-            log.warning("the task %r: sync could not move %d of its runs (%s). Repeat it later", name, len(left), why)
+            self._warn("the task %r: sync could not move %d of its runs (%s). Repeat it later", name, len(left), why)
 
     def _has_paused(self, task: types.TaskView) -> bool:
         """Whether the task's present pause is that of a sync."""
-        if task["state"] != "paused" or PAUSED_LABEL not in task.get("labels", {}):
-            return False
-        # A person may have resumed the task since it got the label, and paused it again.
-        pauses = self.client.list_pauses(task["name"])["items"]
-        if len(pauses) < 2 or pauses[0].get("reason") == PAUSE_REASON:
-            return True
-        earlier, labelled = decode(list[datetime], [pauses[1]["paused_at"], task["updated_at"]], "a time")
-        return bool(earlier < labelled and pauses[1].get("reason") != PAUSE_REASON)
+        pauses = self.client.list_pauses(task["name"])["items"] if task["state"] == "paused" else []
+        return bool(pauses) and pauses[0].get("reason") == PAUSE_REASON
 
-    def _find_removed(self, names: Collection[str], queues: Collection[str]) -> None:
+    def _find_removed(self, queues: Collection[str]) -> None:
         for task in self.client.paginate(self.client.list_tasks, label=f"{APP_LABEL}=true", limit=1000):
             labels = task["labels"]
-            if task["name"] in names or SET_LABEL in labels:
+            if task["name"] in self._names or SET_LABEL in labels:
+                continue
+            if task["name"] in self._rolled_back and self.removed != "prune":
                 continue
             if NAME_LABEL not in labels:
                 if queue_of(task) in queues:
@@ -199,27 +255,22 @@ class Sync:
         if not task or task.get("labels", {}).get(NAME_LABEL) != self.app or SET_LABEL in task["labels"]:
             return
         # Also before a prune, so that it cannot fire once its runs are counted.
-        if task["state"] == "active":
-            if not self.dry_run:
-                labels = {**task["labels"], PAUSED_LABEL: "true"}
-                version = _version(self.client.put_task(name, task, labels=labels, if_match=_version(task)))
-                paused = self.client.pause_task(name, if_match=version, headers={"Campanile-Reason": PAUSE_REASON})
-                task["version"] = paused["version"]
-            task["state"] = "paused"
+        self._pause(task)
         if self.removed == "pause":
             self._warn_of_removed(task, "Sync leaves it paused")
         elif self._count_runs(name, *_LIVE, *_LIVE) or self._has_dead_letters(task):
             self._warn_of_removed(task, "Sync leaves it paused, and prunes it once it has no live run or dead letter")
         else:
+            # The answer to the deletion may get lost.
+            self._warn("the task %r is no longer in the code, and sync deletes it", name)
             if not self.dry_run and (late := self.client.delete_task(name, if_match=_version(task)).get("live_runs")):
-                log.warning("the task %r got runs just before its deletion, which still wait: %s", name, late)
-            log.warning("the task %r is no longer in the code, and sync deletes it", name)
+                self._warn("the task %r got runs just before its deletion, which still wait: %s", name, late)
 
     def _warn_of_removed(self, task: types.TaskView, advice: str) -> None:
         fires = task["state"] == "active" and (task.get("next") or task.get("triggers"))
         count = self._count_runs(task["name"], "pending", "retrying")
         waiting = "1 run still waits" if count == 1 else f"{count} runs still wait"
-        log.warning(
+        self._warn(
             "the task %r is no longer in the code. It %s, and %s. %s",
             task["name"],
             "still fires" if fires else "does not fire",

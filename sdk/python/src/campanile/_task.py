@@ -4,7 +4,8 @@ import functools
 import inspect
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from copy import deepcopy
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any, Generic, Protocol, TypeVar, overload
@@ -20,14 +21,17 @@ from ._enqueue_call import EnqueueCall, around_enqueue, copy_options
 from ._errors import BatchError
 from ._fake_job import FakeJob
 from ._job import Job, UnreadablePayload
-from ._jobs import BatchJob, JobOptions, Key, key_or_random, trigger_body
+from ._jobs import BatchJob, JobOptions, JobWithDigest, Key, key_or_random, payload_digest, trigger_body
 from ._log import log
 from ._middleware import Middleware
+from ._output_check import OutputCheck
 from ._round_trip import RoundTrip
 from ._times import Duration, Time, convert_times
 
 P = TypeVar("P")
 R = TypeVar("R")
+
+NO_PAYLOAD = object()
 
 
 class AppClients(Protocol):
@@ -114,6 +118,7 @@ class Task(Generic[P, R]):
         self.definition: types.TaskSpecSentBack = definition
         self.__doc__ = function.__doc__
         self._payload, self._takes_job = _parameters(function)
+        self._output_check = OutputCheck(name, lambda: self._result_type)
         self.handler: Callable[[Job], Any] = self._call_async if inspect.iscoroutinefunction(function) else self._call
         """The function as a handler of `Worker`."""
 
@@ -138,15 +143,19 @@ class Task(Generic[P, R]):
     def enqueue(self: "Task[None, R]", /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     @overload
     def enqueue(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
-    def enqueue(self, payload: Any = None, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
+    def enqueue(self, payload: Any = NO_PAYLOAD, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
         """Stores one job. The options are those of `Client.trigger`."""
-        return self._send(self._checked(payload), options)
+        app, encoded = self._clients, self._checked(payload)
+        if not app._enqueue_middleware:
+            return self._run(app.client.trigger(self.name, encoded, app=app._name, **options))
+        with self._around_one(encoded, options) as (call, arguments):
+            return self._runs(call, [app.client.trigger(self.name, **arguments)])[0]
 
     @overload
     def prepare(self: "Task[None, R]", /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]: ...
     @overload
     def prepare(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]: ...
-    def prepare(self, payload: Any = None, /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]:
+    def prepare(self, payload: Any = NO_PAYLOAD, /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]:
         """Checks and encodes a job now, and returns a function that enqueues it, such as after a commit.
 
         All calls of that function have the same idempotency key.
@@ -155,13 +164,22 @@ class Task(Generic[P, R]):
         key = key_or_random(fields.pop("idempotency_key", None))
         ttl = convert_times("duration", fields.pop("idempotency_ttl", None))
         encode_json(trigger_body(None, fields))
-        return lambda: self._send(encoded, {**fields, "idempotency_key": key, "idempotency_ttl": ttl})
+        fields.update(idempotency_key=key, idempotency_ttl=ttl)
+        first: dict[str, Any] = {}
+
+        def send() -> Run[R]:
+            with self._around_one(deepcopy(encoded), fields) as (call, arguments):
+                # The key fits only the job as the middleware first left it.
+                first.update(first or arguments)
+                return self._runs(call, [self._clients.client.trigger(self.name, **first)])[0]
+
+        return send
 
     @overload
     async def enqueue_async(self: "Task[None, R]", /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     @overload
     async def enqueue_async(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
-    async def enqueue_async(self, payload: Any = None, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
+    async def enqueue_async(self, payload: Any = NO_PAYLOAD, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
         app, encoded = self._clients, self._checked(payload)
         if not app._enqueue_middleware:
             return self._run(await app.async_client.trigger(self.name, encoded, app=app._name, **options))
@@ -173,13 +191,13 @@ class Task(Generic[P, R]):
     ) -> list[Run[R]]:
         """Stores a job for each payload, as `Client.trigger_many` does. `key` returns a payload's idempotency key."""
         with self._around_batch(payloads, key, options) as (call, arguments):
-            return self._runs(call, self._clients.client.trigger_many(self.name, call.jobs, **arguments))
+            return self._runs(call, self._clients.client.trigger_many(self.name, **arguments))
 
     async def enqueue_many_async(
         self, payloads: Iterable[P], /, *, key: Callable[[P], Key] | None = None, **options: Unpack[EnqueueOptions]
     ) -> list[Run[R]]:
         with self._around_batch(payloads, key, options) as (call, arguments):
-            return self._runs(call, await self._clients.async_client.trigger_many(self.name, call.jobs, **arguments))
+            return self._runs(call, await self._clients.async_client.trigger_many(self.name, **arguments))
 
     def run(self, id: str) -> Run[R]:
         """Returns the job with this id, which another process may have enqueued."""
@@ -210,35 +228,53 @@ class Task(Generic[P, R]):
     def _checked(self, payload: Any) -> Any:
         """Refuses a payload now that the worker would refuse later. Without one, the task's own applies."""
         try:
-            encoded = self._intact(self.definition.get("payload") if payload is None else payload)
+            encoded = self._intact(self._or_own(payload))
         except Mismatch as error:
             raise TypeError(f"the task {self.name!r}: {error}") from None
-        return None if payload is None else encoded
+        return None if payload is None or payload is NO_PAYLOAD else encoded
+
+    def _or_own(self, payload: Any) -> Any:
+        """The cluster reads null as no payload, so a None that is meant as a value may not arrive."""
+        if payload is not None and payload is not NO_PAYLOAD:
+            return payload
+        own, parameter = self.definition.get("payload"), self._payload
+        if payload is None and parameter and parameter.annotation is not parameter.empty:
+            has_default = parameter.default is not None and parameter.default is not parameter.empty
+            if (own is not None or has_default) and _admits_none(self._payload_type):
+                other = f"the default of {parameter.name!r}" if own is None else "the task's own payload"
+                raise TypeError(
+                    f"the task {self.name!r}: None would arrive as {other}. "
+                    "Pass no payload if that is meant, and else put the value in a field"
+                )
+        return own
 
     def _intact(self, payload: Any) -> Any:
         """Returns the payload as parsed JSON, unless the function would get another value."""
         encoded = json.loads(encode_json(plain(payload, True) if self._exclude_unset else payload).decode())
         arrived = self._read_payload(encoded)
         if payload is not None and not (arrived is encoded and encoded == payload):
-            self._round_trip.check(payload, arrived)
+            self._round_trip.check(payload, encoded, arrived)
         return encoded
 
-    def _call(self, job: Job) -> Any:
+    def _call_function(self, job: Job) -> Any:
         try:
             arguments = [self._read_payload(job.payload)] if self._payload else []
         except Mismatch as error:
             raise UnreadablePayload(str(error)) from None
         return self.function(*arguments, *([job] if self._takes_job else []))
 
+    def _call(self, job: Job) -> Any:
+        return self._output_check.passing(self._call_function(job))
+
     async def _call_async(self, job: Job) -> Any:
-        return await self._call(job)
+        return self._output_check.passing(await self._call_function(job))
 
     def _warn_of_missing_payload(self) -> None:
         parameter = self._payload
         if not parameter or not self.definition.get("schedules"):
             return
         try:
-            self._checked(None)
+            self._checked(NO_PAYLOAD)
         except (TypeError, NameError) as error:
             problem = str(error)
         else:
@@ -249,19 +285,12 @@ class Task(Generic[P, R]):
         advice = f"Give the task a payload=…, or the parameter {parameter.name!r} a default"
         log.warning("%s, in each run that a schedule starts. %s", problem, advice)
 
-    def _send(self, encoded: Any, options: Mapping[str, Any]) -> Run[R]:
-        app = self._clients
-        if not app._enqueue_middleware:
-            return self._run(app.client.trigger(self.name, encoded, app=app._name, **options))
-        with self._around_one(encoded, options) as (call, arguments):
-            return self._runs(call, [app.client.trigger(self.name, **arguments)])[0]
-
     @contextmanager
     def _around_one(self, encoded: Any, options: Mapping[str, Any]) -> Iterator[tuple[EnqueueCall, dict[str, Any]]]:
         """Enters the middleware, and yields the arguments of `trigger`."""
         job: Any = {**options, "payload": encoded}
         job["key"], ttl = job.pop("idempotency_key", None), job.pop("idempotency_ttl", None)
-        with around_enqueue(self._clients._enqueue_middleware, self.name, [job]) as call:
+        with around_enqueue(self._clients._enqueue_middleware, self.name, [copy_options(job)]) as call:
             if len(call.jobs) != 1:
                 raise ValueError(f"enqueue stores one job, but its middleware has left {len(call.jobs)}")
             arguments = {**call.jobs[0], "idempotency_ttl": ttl, "app": self._clients._name}
@@ -272,24 +301,28 @@ class Task(Generic[P, R]):
     def _around_batch(
         self, payloads: Iterable[P], key: Callable[[P], Key] | None, options: EnqueueOptions
     ) -> Iterator[tuple[EnqueueCall, dict[str, Any]]]:
-        """Enters the middleware, and yields the options of `trigger_many`."""
+        """Enters the middleware, and yields the arguments of `trigger_many`."""
         if isinstance(payloads, str | bytes | Mapping) or hasattr(payloads, "model_dump"):
             part = "character" if isinstance(payloads, str | bytes) else "key"
             log.warning(
                 "the task %r: enqueue_many got a %s, and stores a job for each %s. Pass a list, or call enqueue",
                 *(self.name, type(payloads).__name__, part),
             )
+        chain = self._clients._enqueue_middleware
         shared: Any = dict(options)
         arguments = {name: shared.pop(name, None) for name in ("idempotency_key", "idempotency_ttl")}
 
         def job(payload: P) -> BatchJob:
             fields: BatchJob = shared.copy()
             fields["payload"], fields["key"] = self._checked(payload), key(payload) if key else None
-            return fields
+            return copy_options(fields) if chain else fields
 
-        with around_enqueue(self._clients._enqueue_middleware, self.name, map(job, payloads)) as call:
+        jobs = list(map(job, payloads))
+        digests = {} if arguments["idempotency_key"] is None else {id(one): payload_digest(one) for one in jobs}
+        with around_enqueue(chain, self.name, jobs) as call:
+            sent = _with_digests(call.jobs, digests) if digests else call.jobs
             try:
-                yield call, {**arguments, "app": self._clients._name}
+                yield call, {**arguments, "jobs": sent, "app": self._clients._name}
             except BatchError as error:
                 error.results = self._runs(call, error.results)
                 raise
@@ -308,6 +341,14 @@ class Task(Generic[P, R]):
         return [job and self._run(job) for job in jobs]
 
 
+def _with_digests(jobs: list[BatchJob], digests: dict[int, str]) -> Iterator[JobWithDigest]:
+    """`digests` are those of the caller's jobs, by identity. Middleware may have moved, replaced or added jobs."""
+    given, in_order = set(digests.values()), list(digests.values())
+    for index, job in enumerate(jobs):
+        digest = digests.get(id(job)) or payload_digest(job)
+        yield JobWithDigest(job, in_order[index] if digest not in given and len(jobs) == len(digests) else digest)
+
+
 def _parameters(function: Callable[..., Any]) -> tuple[inspect.Parameter | None, bool]:
     """Returns the parameter for the payload, and whether the function takes the job."""
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -321,6 +362,12 @@ def _parameters(function: Callable[..., Any]) -> tuple[inspect.Parameter | None,
     except TypeError as error:
         raise TypeError(f"{function.__name__} must take (payload, job), one of them or nothing: {error}") from None
     return payload, takes_job
+
+
+def _admits_none(kind: Any) -> bool:
+    with suppress(Mismatch, TypeError):
+        return decode(kind, None, "") is None
+    return False
 
 
 def _is_job(function: Callable[..., Any], parameter: inspect.Parameter) -> bool:

@@ -26,6 +26,7 @@ from ._protocol import IDLE_TICK, Control, Protocol
 from ._sender import AsyncSender
 from ._settings import ClientOptions, Endpoints, Settings
 from ._signals import handling_signals
+from ._subtasks import guard_subtasks
 from ._threads import GreenletPool, ThreadPool, handler_pool, start_system_thread, uses_gevent
 from ._times import Seconds, duration, seconds
 from ._turns import check_weights, turns
@@ -198,6 +199,7 @@ class Worker:
         self, control: Control, pool: ThreadPool | GreenletPool, returned: threading.Event | None
     ) -> Future[None]:
         handler_loop = asyncio.get_running_loop()
+        guard_subtasks(handler_loop)
         claim = self._claim.copy()
         # Named here, so that processes forked from one worker differ. Containers can share a host name and a pid.
         claim["worker"] = claim["worker"] or f"{socket.gethostname()[:64]}-{os.getpid()}-{uuid.uuid4().hex[:8]}"

@@ -18,7 +18,7 @@ from ._fake_job import FakeJob
 from ._job import Job
 from ._local_node import LocalNode
 from ._middleware import enter_middleware
-from ._task import Task
+from ._task import NO_PAYLOAD, Task
 
 __all__ = ["FakeJob", "LocalNode", "call", "call_async"]
 
@@ -32,7 +32,7 @@ def call(handler: Task[None, R], *, job: FakeJob | None = None) -> R: ...
 def call(handler: Task[P, R], payload: P, *, job: FakeJob | None = None) -> R: ...
 @overload
 def call(handler: Callable[[Job], Any], payload: Any = None, *, job: FakeJob | None = None) -> Any: ...
-def call(handler: Any, payload: Any = None, *, job: FakeJob | None = None) -> Any:
+def call(handler: Any, payload: Any = NO_PAYLOAD, *, job: FakeJob | None = None) -> Any:
     """Runs one attempt of a task, or of a handler of `Worker`. Returns its result, or raises what it raises."""
     function, job = _prepare(handler, payload, job)
     if inspect.iscoroutinefunction(function):
@@ -52,7 +52,7 @@ async def call_async(handler: Task[None, R], *, job: FakeJob | None = None) -> R
 async def call_async(handler: Task[P, R], payload: P, *, job: FakeJob | None = None) -> R: ...
 @overload
 async def call_async(handler: Callable[[Job], Any], payload: Any = None, *, job: FakeJob | None = None) -> Any: ...
-async def call_async(handler: Any, payload: Any = None, *, job: FakeJob | None = None) -> Any:
+async def call_async(handler: Any, payload: Any = NO_PAYLOAD, *, job: FakeJob | None = None) -> Any:
     """Like `call`, on the current event loop."""
     return _result(handler, await asyncio.create_task(_attempt(handler, *_prepare(handler, payload, job))))
 
@@ -60,10 +60,10 @@ async def call_async(handler: Any, payload: Any = None, *, job: FakeJob | None =
 def _prepare(handler: Any, payload: Any, job: FakeJob | None) -> tuple[Callable[[Job], Any], FakeJob]:
     job = job or FakeJob()
     if not isinstance(handler, Task):
-        job.payload = json.loads(encode_json(payload))
+        job.payload = json.loads(encode_json(None if payload is NO_PAYLOAD else payload))
         return handler, job
     job.task = handler.name
-    payload = handler.definition.get("payload") if payload is None else payload
+    payload = handler._or_own(payload)
     try:
         job.payload = handler._intact(payload)
     except Mismatch:

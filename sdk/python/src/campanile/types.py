@@ -726,6 +726,8 @@ class Claimed(TypedDict):
 class ClaimedRun(TypedDict):
     """A run that is now leased to the worker."""
 
+    app: NotRequired[str | None]
+    """The name of the app that has the task now. The worker of another app declines the run as `unhandled`."""
     attempt: int
     checkpoint: NotRequired[Json | None]
     event: NotRequired[CloudEvent | None]

@@ -15,6 +15,7 @@ from django.db import Error, connections
 from .._fake_job import FakeJob
 from .._job import Job
 from .._log import log
+from ._transactions import left_open, open_blocks, roll_back
 
 T = TypeVar("T")
 
@@ -36,6 +37,8 @@ def close_connections(job: Job) -> Iterator[None]:
     try:
         _close_old()
         yield
+        if thread.is_in_transaction or open_blocks():
+            raise left_open()
     finally:
         SyncToAsync.thread_sensitive_context.reset(previous)
         del SyncToAsync.context_to_thread_executor[context]
@@ -49,6 +52,7 @@ class _JobThread(Executor):
 
     def __init__(self) -> None:
         self._thread: ThreadPoolExecutor | None = None
+        self.is_in_transaction = False
 
     def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         if self._thread is None:
@@ -57,7 +61,14 @@ class _JobThread(Executor):
             except IndexError:
                 self._thread = ThreadPoolExecutor(1, "campanile-django")
             self._thread.submit(_close_old)
-        return self._thread.submit(function, *args, **kwargs)
+
+        def call() -> T:
+            try:
+                return function(*args, **kwargs)
+            finally:
+                self.is_in_transaction = bool(open_blocks())
+
+        return self._thread.submit(call)
 
     def release(self) -> None:
         """The query of a cancelled job may still run, and no other job must wait behind it."""
@@ -68,6 +79,8 @@ class _JobThread(Executor):
 
 def _close_old() -> None:
     for connection in connections.all(initialized_only=True):
+        if connection.in_atomic_block:
+            roll_back()
         connection.queries_log.clear()
         try:
             connection.close_if_unusable_or_obsolete()

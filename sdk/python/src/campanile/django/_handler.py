@@ -2,7 +2,8 @@
 
 import inspect
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import ContextDecorator
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,11 +14,15 @@ from .._completion import leaves
 from .._job import Cancelled, Job, PermanentError, Release, encode_value
 from ._api import Task, TaskContext, TaskResultStatus, normalize_json, signals
 from ._results import UNKNOWN_WORKER, RunError, class_path, new_result, read_time, update
+from ._transactions import left_open, open_blocks, roll_back
+
+_ANY_ARGUMENTS = [inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD]
+_CONTEXT_WRAPPER = ContextDecorator()(lambda: None).__code__
+"""That of decorators such as `transaction.atomic`, which pass their arguments on unchanged."""
 
 
 def handler(task: Task, sender: type) -> Callable[..., Any]:
-    # A decorator may supply some of the wrapped function's arguments.
-    signature = inspect.signature(task.func, follow_wrapped=False)
+    bind = _binder(task.func)
 
     @dataclass
     class Arguments:
@@ -27,34 +32,44 @@ def handler(task: Task, sender: type) -> Callable[..., Any]:
         kwargs: dict[str, Any]
 
         def __post_init__(self) -> None:
-            signature.bind(*[None] * task.takes_context, *self.args, **self.kwargs)
+            bind(*[None] * task.takes_context, *self.args, **self.kwargs)
 
     def run(arguments: Arguments, job: Job) -> Any:
         attempt = _Attempt(task, sender, job, arguments.args, arguments.kwargs)
         try:
             attempt.start()
-            return attempt.succeed(attempt.call())
+            returned = attempt.call()
+            # A plain decorator may have wrapped an async function.
+            return attempt.finish_async(returned) if inspect.isawaitable(returned) else attempt.succeed(returned)
         except (Exception, SystemExit) as error:
             attempt.fail(error)
             raise
 
     async def run_async(arguments: Arguments, job: Job) -> Any:
-        # The receivers of the signals may use the ORM.
         attempt = _Attempt(task, sender, job, arguments.args, arguments.kwargs)
-        try:
-            await sync_to_async(attempt.start)()
-            return await sync_to_async(attempt.succeed)(await attempt.call())
-        except (Exception, SystemExit) as error:
-            await sync_to_async(attempt.fail)(error)
-            raise
+        return await attempt.finish_async(attempt.call_async())
 
     return run_async if iscoroutinefunction(task.func) else run
+
+
+def _binder(function: Any) -> Callable[..., object]:
+    """Returns a check of a call's arguments, which looks through the decorators that take any."""
+    may_inject = False
+    while True:
+        signature = inspect.signature(function, follow_wrapped=False)
+        kinds = [parameter.kind for parameter in signature.parameters.values()]
+        if kinds != _ANY_ARGUMENTS or not inspect.isfunction(getattr(function, "__wrapped__", None)):
+            return signature.bind_partial if may_inject else signature.bind
+        may_inject |= function.__code__ is not _CONTEXT_WRAPPER
+        function = function.__wrapped__
 
 
 class _Attempt:
     def __init__(self, task: Task, sender: type, job: Job, args: list[Any], kwargs: dict[str, Any]) -> None:
         self._sender = sender
         self._job = job
+        self._outer_blocks: list[Any] = []
+        """Middleware may hold a transaction around the job."""
         now = timezone.now()
         self._result = new_result(
             task,
@@ -69,6 +84,7 @@ class _Attempt:
         )
 
     def start(self) -> None:
+        self._outer_blocks = open_blocks()
         signals.task_started.send(self._sender, task_result=self._result)
 
     def call(self) -> Any:
@@ -76,7 +92,21 @@ class _Attempt:
         context = [TaskContext(task_result=result)] if result.task.takes_context else []
         return result.task.func(*context, *result.args, **result.kwargs)
 
+    async def call_async(self) -> Any:
+        # The receivers of the signals may use the ORM.
+        await sync_to_async(self.start)()
+        return await self.call()
+
+    async def finish_async(self, work: Awaitable[Any]) -> Any:
+        try:
+            return await sync_to_async(self.succeed)(await work)
+        except (Exception, SystemExit) as error:
+            await sync_to_async(self.fail)(error)
+            raise
+
     def succeed(self, returned: Any) -> Any:
+        if roll_back(keep=self._outer_blocks):
+            raise left_open()
         try:
             output = normalize_json(returned)
             encode_value("it", output)
@@ -87,6 +117,7 @@ class _Attempt:
         return output
 
     def fail(self, error: BaseException) -> None:
+        roll_back(keep=self._outer_blocks)
         failures = [leaf for leaf in leaves(error) if not isinstance(leaf, Release | Cancelled)]
         if any(self._job.is_last_attempt or isinstance(failure, PermanentError) for failure in failures):
             stack = "".join(traceback.format_exception(error))

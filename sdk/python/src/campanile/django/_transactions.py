@@ -1,14 +1,15 @@
-"""Enqueuing inside a database transaction."""
+"""Enqueuing inside a database transaction, and the transactions that a job leaves open."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from contextlib import suppress
 from typing import Any, TypeVar, overload
 
-from django.db import connections, transaction
+from django.db import Error, connections, transaction
 from typing_extensions import Unpack
 
 from .. import EnqueueCall
 from .._log import log
-from .._task import EnqueueOptions, Task
+from .._task import NO_PAYLOAD, EnqueueOptions, Task
 
 P = TypeVar("P")
 
@@ -28,7 +29,13 @@ def enqueue_on_commit(task: Task[None, Any], /, **options: Unpack[CommitOptions]
 @overload
 def enqueue_on_commit(task: Task[P, Any], payload: P, /, **options: Unpack[CommitOptions]) -> None: ...
 def enqueue_on_commit(
-    task: Task[Any, Any], payload: Any = None, /, *, using: str | None = None, robust: bool = False, **options: Any
+    task: Task[Any, Any],
+    payload: Any = NO_PAYLOAD,
+    /,
+    *,
+    using: str | None = None,
+    robust: bool = False,
+    **options: Any,
 ) -> None:
     """Checks and copies the payload now, and enqueues it once the transaction has committed, or at once without one."""
     if not isinstance(task, Task):
@@ -46,7 +53,7 @@ def enqueue_on_commit(
 
 
 def warn_in_transaction(call: EnqueueCall) -> Iterator[None]:
-    if call.task not in _warned and _is_in_transaction():
+    if call.task not in _warned and open_blocks():
         _warned.add(call.task)
         log.warning(
             "the task %r is enqueued inside atomic(): its job may start before the commit, and runs after a rollback. "
@@ -57,7 +64,20 @@ def warn_in_transaction(call: EnqueueCall) -> Iterator[None]:
     yield
 
 
-def _is_in_transaction() -> bool:
-    """The blocks that Django's `TestCase` puts around each test do not count."""
+def open_blocks() -> list[Any]:
+    """This thread's `atomic()` blocks. Those that Django's `TestCase` puts around each test do not count."""
     blocks = (block for connection in connections.all(initialized_only=True) for block in connection.atomic_blocks)
-    return any(not getattr(block, "_from_testcase", False) for block in blocks)
+    return [block for block in blocks if not getattr(block, "_from_testcase", False)]
+
+
+def roll_back(keep: Collection[Any] = ()) -> bool:
+    """Ends the open blocks as an error would. Returns whether there were any."""
+    blocks = [block for block in open_blocks() if block not in keep]
+    for block in reversed(blocks):
+        with suppress(Error):
+            block.__exit__(Error, Error(), None)
+    return bool(blocks)
+
+
+def left_open() -> Exception:
+    return RuntimeError("the job left an atomic() block open, so its writes in that block are rolled back")

@@ -1,8 +1,9 @@
+import functools
 import threading
 
 from asgiref.sync import sync_to_async
 from django import VERSION
-from django.db import connection
+from django.db import connection, transaction
 from django.dispatch import receiver
 
 from campanile.django import app
@@ -58,6 +59,36 @@ async def flaky(context):
 @task
 def find_order(order):
     return Order.objects.get(pk=order)
+
+
+@task
+@transaction.atomic
+def in_transaction(value):
+    return value
+
+
+def inject(function):
+    return functools.wraps(function)(lambda *args, **kwargs: function("injected", *args, **kwargs))
+
+
+@task
+@inject
+async def injected(value):
+    return value
+
+
+@task
+def leak():
+    transaction.atomic().__enter__()
+    Order.objects.create(email="leak")
+
+
+app.task("leak", retry={"max_attempts": 1})(leak.func)
+
+
+@app.task(retry={"max_attempts": 1})
+async def leak_async():
+    await sync_to_async(leak.func)()
 
 
 @receiver([signals.task_enqueued, signals.task_started, signals.task_finished])
