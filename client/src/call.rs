@@ -182,7 +182,11 @@ pub(crate) fn classify_response(
     let Ok(problem) = serde_json::from_slice::<Problem>(&body) else {
         // The response came from a proxy or from another program on that port. After a 5xx from either, the request may
         // have taken effect.
-        let kind = if status.is_server_error() { FailureKind::Indeterminate } else { FailureKind::Permanent };
+        let kind = match status {
+            StatusCode::TOO_MANY_REQUESTS => FailureKind::ClusterBusy,
+            _ if status.is_server_error() => FailureKind::Indeterminate,
+            _ => FailureKind::Permanent,
+        };
         let error = Error::new(
             ErrorKind::InvalidAnswer,
             format!("{endpoint} returned {status} without a Campanile error body"),

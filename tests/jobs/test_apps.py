@@ -21,6 +21,12 @@ class Lists(JobCase):
         self.assertEqual(self.send("cbab")[:2], [c, b])
         self.assertEqual([run["payload"] for run in self.claim(9)], list("bcab"))
 
+    def test_a_list_for_another_task_gets_neither_new_runs_nor_the_first_ones(self):
+        self.put("sms")
+        for task, lines, status in (("mail", '{"payload": 2}', 0), ("sms", '{"payload": 1}\n{"payload": 2}', 1)):
+            self.cli("task", "trigger", task, "--file", "-", "--idempotency-key", "k", stdin=lines, status=status)
+        self.assertEqual([run["task"] for run in self.claim(9)], ["mail"])
+
     def test_the_command_line_knows_jobs_that_have_moved(self):
         for payloads, status in (("bc", 0), ("abc", 1)):
             lines = "\n".join(json.dumps({"payload": payload}) for payload in payloads)

@@ -22,7 +22,7 @@ enum Action {
     Echo,
     Fail { times: u32 },
     Fatal,
-    Block { file: PathBuf },
+    Block { file: PathBuf, pipe: Option<PathBuf> },
     Wait { file: PathBuf },
     Checkpoint,
 }
@@ -105,7 +105,15 @@ async fn handle_job(job: Job) -> Result<Value, JobError> {
         Action::Fail { times } if attempt <= times => return Err(JobError::new("asked to fail")),
         Action::Fail { .. } => {}
         Action::Fatal => return Err(JobError::new("asked to stop").never()),
-        Action::Block { file } => job.blocking(move || block_until_exists(&file)).await?,
+        Action::Block { file, pipe: Some(_) } => {
+            for _ in 1..tokio::runtime::Handle::current().metrics().num_workers() {
+                let file = file.clone();
+                // From another thread, the task goes to the queue that all the runtime's threads share.
+                tokio::task::spawn_blocking(|| drop(tokio::spawn(async move { block_until_exists(&file) })));
+            }
+            block_until_exists(&file);
+        }
+        Action::Block { file, .. } => job.blocking(move || block_until_exists(&file)).await?,
         Action::Wait { file } => wait_until_exists(&job, &file).await?,
         Action::Checkpoint => return resume_or_fail(&job),
     }

@@ -43,6 +43,7 @@ pub(super) struct Declared {
     pub former_names: Vec<String>,
     pub spec: TaskSpec,
     pub handler: Arc<dyn Fn(Job) -> BoxFuture<JobResult> + Send + Sync>,
+    pub is_blocking: bool,
     /// Why the declaration cannot work.
     pub problem: Option<String>,
 }
@@ -62,12 +63,13 @@ pub struct TaskBuilder<'a, S> {
     name: String,
     former_names: Vec<String>,
     spec: TaskSpec,
+    is_blocking: bool,
 }
 
 impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
     pub(super) fn new(producer: Arc<Producer>, state: Arc<S>, tasks: &'a mut Vec<Declared>, name: String) -> Self {
         let spec = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(producer.app.as_str())));
-        Self { producer, state, tasks, name, former_names: Vec::new(), spec }
+        Self { producer, state, tasks, name, former_names: Vec::new(), spec, is_blocking: false }
     }
 
     /// Sets the task's queue. Default: the app's name.
@@ -108,7 +110,7 @@ impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
         R: Serialize + 'static,
         F: Future<Output = Result<R, JobError>> + Send + 'static,
     {
-        let Self { producer, state, tasks, name, former_names, mut spec } = self;
+        let Self { producer, state, tasks, name, former_names, mut spec, is_blocking } = self;
         let handler = Arc::new(move |job: Job| -> BoxFuture<JobResult> {
             let work =
                 job.payload().map(|payload| function(Context { job: job.clone(), state: state.clone() }, payload));
@@ -133,7 +135,7 @@ impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
             _ => None,
         };
         let task = Task::new(producer, &name, spec.payload.is_some());
-        tasks.push(Declared { name, former_names, spec, handler, problem });
+        tasks.push(Declared { name, former_names, spec, handler, is_blocking, problem });
         task
     }
 
@@ -147,7 +149,7 @@ impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
         R: Serialize + Send + 'static,
     {
         let function = Arc::new(function);
-        self.handler(move |context, payload| {
+        Self { is_blocking: true, ..self }.handler(move |context, payload| {
             let function = function.clone();
             async move { context.job.clone().blocking(move || function(context, payload)).await? }
         })

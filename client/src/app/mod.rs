@@ -111,7 +111,10 @@ impl<S: Send + Sync + 'static> App<S> {
     pub fn worker_for(&self, queues: impl IntoIterator<Item = impl Into<String>>) -> Result<WorkerBuilder> {
         self.check()?;
         let name = format!("{}-{:016x}", self.producer.app, random_id());
-        let mut worker = Worker::builder(self.producer.client.clone(), name).capacity(DEFAULT_SLOTS).grace(GRACE);
+        let mut worker = Worker::builder(self.producer.client.clone(), name)
+            .capacity(DEFAULT_SLOTS)
+            .grace(GRACE)
+            .for_app(&self.producer.app);
         for queue in queues {
             worker = worker.weight(queue, 1);
         }
@@ -119,9 +122,16 @@ impl<S: Send + Sync + 'static> App<S> {
             for name in task.names() {
                 let handler = task.handler.clone();
                 let middleware = self.middleware.clone();
+                let is_blocking = task.is_blocking;
                 worker = worker.on_task(name, move |job| {
                     let handler = handler.clone();
-                    Next::chain(&middleware, move |job| handler(job)).run(job)
+                    // The result of a thread that ends late must still get through the middleware.
+                    let running = is_blocking.then(|| job.keep_running());
+                    let work = Next::chain(&middleware, move |job| handler(job)).run(job);
+                    async move {
+                        let _running = running;
+                        work.await
+                    }
                 });
             }
         }

@@ -3,17 +3,21 @@
 use std::collections::BTreeMap;
 
 use campanile_model::api::{BatchLine, Change, RunSelection, TaskView, TaskWritten};
-use campanile_model::{APP_NAME_LABEL, Code, RunState, SET_LABEL, TaskSpec, TaskStatus, limits};
+use campanile_model::{APP_NAME_LABEL, Code, Overlap, RunState, SET_LABEL, Schedule, TaskSpec, TaskStatus, limits};
+use http::{HeaderName, Method};
 
 use super::declare::{APP_LABEL, Declared};
 use super::task::Producer;
 use crate::activity::RunFilter;
+use crate::call::{Call, Idempotency};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::tasks::{BatchMode, Condition, DeleteTask, NamedTask, TaskQuery};
 
-/// Marks a task that a sync has paused, so that a rollback resumes it.
-const PAUSED_LABEL: &str = "campanile/app-paused";
+/// Names the task that has taken over the schedules of a former one.
+const RENAMED_LABEL: &str = "campanile/app-renamed-to";
+/// Marks a pause as a sync's, so that a rollback ends it.
+const PAUSE_REASON: &str = "the task is no longer in its app's code";
 /// How often a task is tried while other processes change it.
 const ATTEMPTS: u32 = 5;
 
@@ -58,7 +62,7 @@ pub(super) async fn run(producer: &Producer, tasks: &[Declared], options: SyncOp
     for task in tasks {
         let mut attempts = 1;
         let change = loop {
-            match sync.task(task).await {
+            match sync.task(task, tasks).await {
                 Err(error) if has_lost_race(&error) && attempts < ATTEMPTS => attempts += 1,
                 result => break result?,
             }
@@ -99,10 +103,13 @@ impl Syncer<'_> {
         }
     }
 
-    async fn task(&mut self, task: &Declared) -> Result<Option<Change>> {
+    async fn task(&mut self, task: &Declared, all: &[Declared]) -> Result<Option<Change>> {
         let current = self.find(&task.name).await?;
         if current.as_ref().is_some_and(|current| !self.may_replace(current)) {
             return Ok(None);
+        }
+        if let Some(current) = &current {
+            self.pause_later_name(current, all).await?;
         }
         let mut new =
             NamedTask { name: Some(task.name.clone()), state: None, decided_until: None, spec: task.spec.clone() };
@@ -112,9 +119,12 @@ impl Syncer<'_> {
             if current.is_none() {
                 // A definition that is refused must not stop the former task.
                 self.dry_run(&new).await?;
-                new.state = new.state.or(is_paused_by_person(&former).then_some(TaskStatus::Paused));
+                if self.is_paused_by_person(&former).await? || self.would_repeat(task, &former) {
+                    new.state = Some(TaskStatus::Paused);
+                }
             }
-            let spec = TaskSpec {
+            self.pause_later_name(&former, all).await?;
+            let mut spec = TaskSpec {
                 schedules: Vec::new(),
                 triggers: Vec::new(),
                 start_at: None,
@@ -122,10 +132,54 @@ impl Syncer<'_> {
                 remaining: None,
                 ..task.spec.clone()
             };
+            spec.labels.insert(RENAMED_LABEL.to_owned(), task.name.clone());
             self.write(&NamedTask { name: Some(name.clone()), state: None, decided_until: None, spec }, Some(&former))
                 .await?;
         }
         self.write(&new, current.as_ref()).await.map(Some)
+    }
+
+    /// Pauses the task that this one was renamed to, if the code no longer has that. Only one of the names may fire.
+    async fn pause_later_name(&mut self, task: &TaskView, all: &[Declared]) -> Result<()> {
+        if let Some(later) = task.spec.labels.get(RENAMED_LABEL)
+            && !all.iter().flat_map(Declared::names).any(|name| name == later)
+            && let Some(later) = self.find(later).await?
+            && later.spec.labels.get(APP_NAME_LABEL).is_some_and(|app| app == self.app)
+        {
+            self.removed_task(later, Removed::Pause).await?;
+        }
+        Ok(())
+    }
+
+    /// Warns of what a new name does not take over. Returns whether it would repeat a limited number of runs.
+    fn would_repeat(&mut self, Declared { name, spec, .. }: &Declared, former: &TaskView) -> bool {
+        let is_limited = spec.remaining.is_some() || spec.schedules.iter().any(Schedule::is_once);
+        let repeats = is_limited && former.tally.fired > 0;
+        let has_interval = spec.schedules.iter().any(|schedule| matches!(schedule.base(), Schedule::Every(_)));
+        let effects = [
+            (repeats, "would repeat its limited runs, so it is created paused"),
+            (has_interval, "starts its interval again"),
+            (spec.overlap != Overlap::Allow, "may run beside the runs of its former name"),
+        ];
+        for (_, effect) in effects.into_iter().filter(|(applies, _)| *applies) {
+            self.warn(format!("the task {name:?}, formerly {:?}, {effect}", former.name));
+        }
+        repeats
+    }
+
+    async fn is_paused_by_person(&self, task: &TaskView) -> Result<bool> {
+        if task.state != TaskStatus::Paused {
+            return Ok(false);
+        }
+        let pauses = self.client.list_pauses(&task.name).await?;
+        Ok(pauses.first().and_then(|pause| pause.reason.as_deref()) != Some(PAUSE_REASON))
+    }
+
+    async fn pause(&self, name: &str, version: u32) -> Result<TaskWritten> {
+        let call =
+            Call::new(Method::POST, self.client.task_path(name).literal("/pause").finish(), Idempotency::Idempotent);
+        let call = call.header(HeaderName::from_static("campanile-reason"), PAUSE_REASON)?;
+        self.client.send(Condition::Version(version).apply(call)?).await?.json()
     }
 
     /// Warns if the task is not this app's to replace.
@@ -150,7 +204,7 @@ impl Syncer<'_> {
             None => self.client.create_task(task, None).await?,
             Some(current) => {
                 let mut version = current.version;
-                if current.state == TaskStatus::Paused && !is_paused_by_person(current) {
+                if current.state == TaskStatus::Paused && !self.is_paused_by_person(current).await? {
                     version = self.client.resume_task(&current.name, Some(version)).await?.version;
                 }
                 self.client.put_task(&current.name, &task.spec, Condition::Version(version)).await?
@@ -233,9 +287,7 @@ impl Syncer<'_> {
         let writes = action != Removed::Keep && !self.options.dry_run;
         // It stops firing before its runs are counted.
         if writes && task.state == TaskStatus::Active {
-            task.spec.labels.insert(PAUSED_LABEL.to_owned(), "true".to_owned());
-            let marked = self.client.put_task(&task.name, &task.spec, Condition::Version(task.version)).await?;
-            task.version = self.client.pause_task(&task.name, Some(marked.version)).await?.version;
+            task.version = self.pause(&task.name, task.version).await?.version;
         }
         let live = self.count_runs(&task.name, [RunState::Pending, RunState::Running, RunState::Retrying]).await?;
         let failed = [RunState::Failed, RunState::TimedOut, RunState::Missed];
@@ -274,10 +326,6 @@ impl Syncer<'_> {
             filter.page_token = Some(token);
         }
     }
-}
-
-fn is_paused_by_person(task: &TaskView) -> bool {
-    task.state == TaskStatus::Paused && !task.spec.labels.contains_key(PAUSED_LABEL)
 }
 
 fn is_of_unnamed_app(task: &TaskView) -> bool {

@@ -10,6 +10,7 @@ use campanile_model::api::{JobLine, JobRequest, RunView, Triggered};
 use campanile_model::{ContentKeys, Json, Millis, RunId, RunState, Timestamp, limits};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use sha2::{Digest, Sha256};
 
 use super::middleware::{BoxFuture, Middleware, Next};
 use crate::client::Client;
@@ -172,10 +173,12 @@ impl<T> Enqueue<T> {
         let key = options.key.clone().unwrap_or_else(|| format!("{:016x}{:016x}", random_id(), random_id()));
         let mut contents = ContentKeys::default();
         let job = |(index, payload)| {
+            // The options are those of the whole call, so only the payloads tell its jobs apart.
+            let content = JobRequest::new(Some(payload));
             let mut job = options.clone();
-            job.payload = Some(payload);
-            job.key = Some(if is_list { format!("{key}#{index}") } else { key.clone() });
-            job.content_key = (is_list && options.key.is_some()).then(|| contents.next(&key, &job));
+            job.key = Some(if is_list { position_key(&key, index) } else { key.clone() });
+            job.content_key = (is_list && options.key.is_some()).then(|| contents.next(&key, &content));
+            job.payload = content.payload;
             job
         };
         let jobs: Vec<JobRequest> = payloads?.into_iter().enumerate().map(job).collect();
@@ -250,6 +253,12 @@ async fn send(
             Err(error.into_unknown().with_note(&format!("{} of {} jobs are stored", stored.len(), jobs.len())))
         }
     }
+}
+
+/// Returns the key of a job in a list, as all SDKs make it.
+fn position_key(key: &str, index: usize) -> String {
+    let prefix = Sha256::digest(key).iter().take(16).fold(0, |number, byte| number << 8 | u128::from(*byte));
+    format!("{prefix:032x}-{index}")
 }
 
 fn first_chunk(jobs: &[JobRequest]) -> &[JobRequest] {

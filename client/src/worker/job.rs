@@ -214,6 +214,12 @@ impl Job {
         self.details.has_seen_stop.load(Ordering::Relaxed)
     }
 
+    /// Keeps the handler from being dropped while the result exists.
+    #[cfg(not(madsim))]
+    pub(crate) fn keep_running(&self) -> watch::Receiver<()> {
+        self.update.threads.subscribe()
+    }
+
     /// Calls a function that blocks, on a thread for such work. Fails if it panics.
     ///
     /// A thread cannot be dropped, so the function should check [`is_cancelled`](Self::is_cancelled). Until it returns,
@@ -227,7 +233,7 @@ impl Job {
             return Err(JobError::new("the handler was told to stop"));
         }
         let (sender, result) = tokio::sync::oneshot::channel();
-        let thread = self.update.threads.subscribe();
+        let thread = self.keep_running();
         let span = tracing::Span::current();
         let log = self.log.clone();
         tokio::task::spawn_blocking(move || {

@@ -77,6 +77,8 @@ pub struct Worker {
     claim: ClaimRequest,
     by_task: BTreeMap<String, Handler>,
     by_queue: BTreeMap<String, Handler>,
+    /// The app whose worker this is. It leaves the runs of other apps alone.
+    app: Option<String>,
     /// Empty unless the queues take turns.
     weights: BTreeMap<String, u32>,
     /// Starts the task of a handler.
@@ -103,6 +105,7 @@ impl Worker {
                 by_task,
                 by_queue,
                 weights: BTreeMap::new(),
+                app: None,
                 spawn: Box::new(|handler| drop(tokio::spawn(handler))),
                 on_error,
                 grace: None,
@@ -136,7 +139,7 @@ impl Worker {
     /// Identifies the worker's set of handlers, unless it has one for every run.
     fn handlers_id(&self) -> Option<String> {
         let mut hash = DefaultHasher::new();
-        self.by_task.keys().chain(self.by_queue.keys()).for_each(|name| name.hash(&mut hash));
+        self.by_task.keys().chain(self.by_queue.keys()).chain(&self.app).for_each(|name| name.hash(&mut hash));
         (self.by_queue.len() < self.claim.queues.len()).then(|| format!("{:016x}", hash.finish()))
     }
 
@@ -153,6 +156,9 @@ impl Worker {
     }
 
     fn handler(&self, run: &ClaimedAttempt) -> Option<Handler> {
+        if self.app.is_some() && run.app.is_some() && self.app != run.app {
+            return None;
+        }
         self.by_task.get(&run.task).or_else(|| self.by_queue.get(&run.queue)).cloned()
     }
 }
@@ -207,6 +213,12 @@ impl WorkerBuilder {
         T: Serialize + 'static,
     {
         self.worker.by_task.insert(task.into(), to_handler(handler));
+        self
+    }
+
+    #[cfg(not(madsim))]
+    pub(crate) fn for_app(mut self, name: &str) -> Self {
+        self.worker.app = Some(name.to_owned());
         self
     }
 

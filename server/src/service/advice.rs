@@ -14,6 +14,7 @@ use campanile_model::{
 use campanile_seam as seam;
 use campanile_store::{TaskQuery, View};
 
+use super::words::pluralize;
 use super::{Consistency, Service, ServiceResult, calls, old_queues};
 
 /// The longest that advice may delay a response.
@@ -258,10 +259,6 @@ fn still_needed(view: &View, deleted: &TaskState) -> ServiceResult<Vec<Warning>>
         }),
     ];
     Ok(warnings.into_iter().flatten().map(|(code, message)| Warning::new(code, message)).collect())
-}
-
-pub(super) fn pluralize(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Warns if events wait under an `unless` that the task's new version has changed.

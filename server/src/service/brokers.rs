@@ -7,7 +7,7 @@ use campanile_model::{
 };
 use campanile_store::View;
 
-use super::advice::pluralize;
+use super::words::pluralize;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::definition::{check_broker, check_source};
 use crate::error::unexpected_reply;

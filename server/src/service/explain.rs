@@ -194,7 +194,7 @@ impl Service {
                     let busy = busy.map(|reason| format!(", and it has no room ({reason})")).unwrap_or_default();
                     (Why::InLine, format!("only worker {worker:?} can claim it{busy}"), None)
                 } else if let Some(refusals) = run.details.refusals.as_ref().filter(|it| !it.workers.is_empty()) {
-                    let workers = super::advice::pluralize(refusals.workers.len(), "worker");
+                    let workers = super::words::pluralize(refusals.workers.len(), "worker");
                     let until = refusals.since.saturating_add(limits::UNREADABLE_WAIT);
                     (Why::InLine, format!("{workers} cannot read its payload, so it waits for another"), Some(until))
                 } else if let Some(detail) = describe_unrunnable(view, (namespace, name), &work.route.labels, now)? {

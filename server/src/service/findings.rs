@@ -6,9 +6,10 @@ use campanile_model::api::{Finding, Warning};
 use campanile_model::{AlertRule, HookCounts, Millis, SourceRow, TaskId, TaskStatus, limits};
 use campanile_store::{TaskQuery, View};
 
-use super::advice::{pluralize, unfired_warning};
+use super::advice::unfired_warning;
 use super::references::Offered;
 use super::tasks::Listed;
+use super::words::pluralize;
 use super::{Consistency, Principal, Service, ServiceResult, check_namespace, op, stuck};
 use crate::definition::calendar_warnings;
 use crate::events::faults;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use campanile_model::api::{EndedRun, JobRequest, RescheduleRequest, RunView, Triggered};
 use campanile_model::{
-    APP_NAME_LABEL, Code, Command, Idempotency, JobOptions, Level, Millis, Rejection, Right, Rule, RunContext, RunId,
-    RunSource, RunState, StartRun, TaskName, Timestamp, TriggerTask, limits,
+    APP_NAME_LABEL, Code, Command, ContentKey, Idempotency, JobOptions, Level, Millis, Rejection, Right, Rule,
+    RunContext, RunId, RunSource, RunState, StartRun, TaskName, Timestamp, TriggerTask, limits,
 };
 use campanile_seam as seam;
 
@@ -69,8 +69,10 @@ impl JobContext {
         if key.is_none() && content_key.is_some() {
             return Err(ServiceError::field(Code::InvalidField, "content_key", "it needs a `key` as well"));
         }
-        let hash = |key: String| xxhash_rust::xxh3::xxh3_128(format!("{}\n{key}", self.task.name).as_bytes());
-        let content_key = content_key.filter(|_| level.has(Rule::ContentKeys)).map(hash);
+        let hash = |text: &str| xxhash_rust::xxh3::xxh3_128(text.as_bytes());
+        let content_key = content_key
+            .filter(|_| level.has(Rule::ContentKeys))
+            .map(|key| ContentKey { key: hash(&key), task: hash(&self.task.name) });
         let options = JobOptions {
             due: RescheduleRequest::new(delay, at).due(now)?,
             priority,

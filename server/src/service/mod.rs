@@ -60,6 +60,7 @@ mod stuck;
 mod tasks;
 #[cfg(feature = "grpc")]
 pub mod watch;
+mod words;
 mod worker_logs;
 mod workers;
 mod workflows;

@@ -6,7 +6,7 @@ use campanile_model::api::Warning;
 use campanile_model::{RunState, Target, TaskSpec, TaskState, limits};
 use campanile_store::{RunFilter, StoreResult, View};
 
-use super::advice::pluralize;
+use super::words::pluralize;
 
 /// Returns whether a task has live runs, and a version with another queue than `spec`. This reads few rows.
 pub(super) fn may_have_runs(view: &View, task: &TaskState, spec: &TaskSpec) -> StoreResult<bool> {

@@ -2,7 +2,8 @@
 //! belongs to its run, and no key is removed early.
 
 use campanile_model::{
-    Command, Dedup, DedupMode, Idempotency, IdempotencyRow, Millis, Reply, Run, RunReply, WorkflowAction, limits,
+    Command, ContentKey, Dedup, DedupMode, Idempotency, IdempotencyRow, Millis, Reply, Run, RunReply, WorkflowAction,
+    limits,
 };
 use campanile_seam::knob;
 use campanile_store::schema::{self, IDEM, TtlKeyKind};
@@ -56,8 +57,9 @@ pub(super) fn check(step: &Step) {
 
 /// Checks a command whose idempotency key is already stored. No other postcondition applies to it.
 pub(super) fn check_repeated(step: &Step, row: &IdempotencyRow) {
-    let is_same =
-        idempotency_of(step.command).is_some_and(|(_, idempotency)| idempotency.fingerprint == row.fingerprint);
+    let is_same = idempotency_of(step.command)
+        .is_some_and(|(_, idempotency)| idempotency.fingerprint == row.fingerprint)
+        || content_key_of(step.command).is_some_and(|key| key.task == row.fingerprint);
     let holds = is_same && *step.reply == row.reply && step.written.is_audit_only();
     step.require_all([("the command gets the stored reply and has no effect", holds)]);
 }
@@ -88,11 +90,11 @@ pub(super) fn ttl_of(command: &Command) -> Option<Millis> {
 pub(super) fn stored_reply(step: &Step) -> Option<IdempotencyRow> {
     let (namespace, idempotency) = idempotency_of(step.command)?;
     let by_content = content_key_of(step.command)
-        .and_then(|key| unexpired_row(step, &schema::content_key(PARTITION, namespace, key)));
+        .and_then(|key| unexpired_row(step, &schema::content_key(PARTITION, namespace, key.key)));
     by_content.or_else(|| unexpired_row(step, &schema::namespaced_key(PARTITION, namespace, &idempotency.key)))
 }
 
-fn content_key_of(command: &Command) -> Option<u128> {
+fn content_key_of(command: &Command) -> Option<ContentKey> {
     if let Command::StartRun(start) = command { start.options.as_ref()?.content_key } else { None }
 }
 

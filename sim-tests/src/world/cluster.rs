@@ -364,6 +364,8 @@ impl Cluster {
         let vault = vault.or_else(|| self.has_secrets.then(|| self.keyring.keys_for(id).1));
         replica.tls = tls;
         NodeConfig {
+            handler_slots: 1024,
+            slots_by_handler: Default::default(),
             listen: Some(api),
             replica,
             catch_up_rate: knob!(CatchUpRate, CATCH_UP_RATE as u32),

@@ -42,7 +42,7 @@ pub struct Selection {
 pub enum Action {
     Pause,
     Resume { skip: bool },
-    Trigger { job: JobRequest, options: SubmitOptions },
+    Trigger { job: Box<JobRequest>, options: SubmitOptions },
     Delete(DeleteTask),
 }
 

@@ -59,7 +59,7 @@ impl Trigger {
         (job.priority, job.labels) = (self.priority, self.run_label.into_iter().collect());
         (job.delay, job.at) = delay_or_time(self.delay, self.at);
         let Some(task) = self.tasks.name() else {
-            return self.tasks.apply(Action::Trigger { job, options }, client, output).await;
+            return self.tasks.apply(Action::Trigger { job: Box::new(job), options }, client, output).await;
         };
         if let Some(file) = &self.file {
             return submit_file(client, output, task, file, options).await;

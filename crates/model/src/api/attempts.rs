@@ -49,6 +49,9 @@ pub struct ClaimedAttempt {
     /// The time until the attempt's timeout or the run's deadline, counted like `expires_in`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub times_out_in: Option<Millis>,
+    /// The name of the app that has the task now. The worker of another app declines the run as `unhandled`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<String>,
 }
 
 /// A run that is now leased to the worker. Released programs write all its fields out, so it gets no new ones.

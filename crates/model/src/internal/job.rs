@@ -20,11 +20,18 @@ pub struct JobOptions {
     pub labels: Labels,
     /// How long the idempotency key is remembered, instead of [`crate::limits::IDEMPOTENCY_TTL`].
     pub key_ttl: Option<Millis>,
-    /// A hash of the task's name and the [`crate::api::JobRequest::content_key`]. It needs level 18.
-    pub content_key: Option<u128>,
+    /// It needs level 18.
+    pub content_key: Option<ContentKey>,
 }
 
 super::codec::extended_layout! { JobOptions, [due, priority, labels, key_ttl], [content_key] }
+
+/// The hashes of a [`crate::api::JobRequest::content_key`], and of the name of the job's task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ContentKey {
+    pub key: u128,
+    pub task: u128,
+}
 
 /// When a job is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]

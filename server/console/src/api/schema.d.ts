@@ -1008,6 +1008,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/runs:move": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["move_runs"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/runs:retry": {
 parameters: {
 query?: never;
@@ -2147,11 +2163,14 @@ runs: components["schemas"]["ClaimedRun"][];
 timeouts?: components["schemas"]["Millis"][];
 };
 ClaimedRun: {
+app?: string | null;
 /** Format: int64 */
 attempt: number;
 checkpoint?: null | components["schemas"]["Json"];
 event?: null | components["schemas"]["CloudEvent"];
 expires_in: components["schemas"]["Millis"];
+labels?: components["schemas"]["BTreeMap"];
+last_attempt?: boolean;
 occurrence: components["schemas"]["OccurrenceId"];
 part?: null | components["schemas"]["Part"];
 payload?: null | components["schemas"]["Json"];
@@ -2159,6 +2178,7 @@ queue: string;
 run: components["schemas"]["RunId"];
 scheduled_at: components["schemas"]["Timestamp"];
 task: string;
+times_out_in?: null | components["schemas"]["Millis"];
 token: components["schemas"]["Token"];
 traceparent?: string | null;
 tracestate?: string | null;
@@ -2239,6 +2259,7 @@ run: components["schemas"]["RunId"];
 stack?: string | null;
 token: components["schemas"]["Token"];
 unhandled?: boolean;
+unreadable?: boolean;
 delay?: null | components["schemas"]["RetryAsked"];
 };
 Completed: {
@@ -2996,6 +3017,8 @@ paused?: boolean;
 rate?: null | components["schemas"]["Rate"];
 /** @default null */
 retention?: null | components["schemas"]["Millis"];
+/** @default false */
+strict_priority?: boolean;
 /** @default null */
 weak_after?: null | components["schemas"]["Millis"];
 };
@@ -3009,6 +3032,8 @@ QueueView: {
 concurrency?: number | null;
 created_at: components["schemas"]["Timestamp"];
 /** Format: int64 */
+demand?: number;
+/** Format: int64 */
 leased: number;
 lost_after?: null | components["schemas"]["Millis"];
 name: string;
@@ -3017,6 +3042,7 @@ paused: boolean;
 rate?: null | components["schemas"]["Rate"];
 retention?: null | components["schemas"]["Millis"];
 set?: string | null;
+strict_priority?: boolean;
 /** Format: int64 */
 waiting: number;
 weak_after?: null | components["schemas"]["Millis"];
@@ -3898,6 +3924,8 @@ TriggerRequest: {
 /** @default null */
 at?: null | components["schemas"]["Timestamp"];
 /** @default null */
+content_key?: string | null;
+/** @default null */
 delay?: null | components["schemas"]["Millis"];
 /** @default null */
 key?: string | null;
@@ -4269,6 +4297,8 @@ paused?: boolean;
 rate?: null | components["schemas"]["Rate"];
 /** @default null */
 retention?: null | components["schemas"]["Millis"];
+/** @default false */
+strict_priority?: boolean;
 /** @default null */
 weak_after?: null | components["schemas"]["Millis"];
 name?: unknown;
@@ -4276,6 +4306,7 @@ set?: unknown;
 created_at?: unknown;
 waiting?: unknown;
 leased?: unknown;
+demand?: unknown;
 oldest_waiting?: unknown;
 };
 PutNamespaceSentBack: {
@@ -7352,6 +7383,39 @@ content: {
 };
 };
 cancel_runs: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["RunSelection"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["SelectedRuns"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+move_runs: {
 parameters: {
 query?: never;
 header?: never;

@@ -353,8 +353,8 @@ mod tests {
         end_all(&node, early, Outcome::Succeeded).await;
         assert_eq!(trim(&node, &mut cursors, [failed, early]).await, [300, 10], "live runs do not count");
         end_all(&node, backlog, Outcome::Succeeded).await;
-        assert_eq!(trim(&node, &mut cursors, [early, backlog]).await, [10, backlog.len()], "new results stay");
-        node.clock.shift(limits::RESULT_KEPT.0 as i64);
+        assert_eq!(trim(&node, &mut Cursors::new(), [early, backlog]).await, [10, backlog.len()], "new results stay");
+        node.clock.shift(2 * limits::RESULT_KEPT.0 as i64);
         let left = trim(&node, &mut cursors, [stuck, failed, early, backlog]).await;
         assert_eq!(left, [1100, 300, 0, limits::LEDGER_LINES as usize]);
         assert_eq!(cursors.values().map(|(cursor, _)| cursor.passed()).sum::<u64>(), 1400, "they are not read again");

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use campanile_model::api::{BeatRequest, ClaimRequest, ClaimResponse, ClaimedAttempt, Held, RefusedQueue};
 use campanile_model::codec::encoded_len;
 use campanile_model::{
-    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey, Delivery, Json,
-    Labels, Millis, Rejection, Reply, Rule, Run, RunId, TaskId, Timestamp, WORKER_LABEL, WorkerDetails, WorkerName,
-    WorkerOrder, limits, private_queue, worker_tag,
+    APP_NAME_LABEL, AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey,
+    Delivery, Json, Labels, Millis, Rejection, Reply, Rule, Run, RunId, TaskId, Timestamp, WORKER_LABEL, WorkerDetails,
+    WorkerName, WorkerOrder, limits, private_queue, worker_tag,
 };
 use campanile_seam::{self as seam, knob};
 use campanile_store::{RunBlob, View};
@@ -49,6 +49,7 @@ struct Definition {
     name: String,
     payload: Option<Json>,
     max_attempts: u32,
+    app: Option<String>,
 }
 
 /// How hard a claim looks for runs before it returns without any.
@@ -463,10 +464,13 @@ fn read_definitions(view: &View, runs: &[Run], definitions: &mut Definitions) ->
     for (key @ DefinitionKey { task, version, .. }, (spec, state)) in keys.into_iter().zip(found) {
         let missing =
             || ServiceError::new(Code::Internal, format!("version {version} of task {task} has no definition"));
+        let newer = state.as_ref().filter(|state| state.version != version && key.step.is_none());
+        let newer = newer.map(|state| view.spec(task, state.version)).transpose()?.flatten();
         let name = state.map_or_else(|| task.to_string(), |state| state.display_name());
         let spec = spec.ok_or_else(missing)?;
         let max_attempts = if spec.delivery == Delivery::AtMostOnce { 1 } else { spec.retry.max_attempts };
-        definitions.insert(key, Definition { name, payload: spec.payload, max_attempts });
+        let app = newer.map_or(spec.labels, |newer| newer.labels).remove(APP_NAME_LABEL);
+        definitions.insert(key, Definition { name, payload: spec.payload, max_attempts, app });
     }
     Ok(())
 }
@@ -500,6 +504,7 @@ fn claimed_run(
         checkpoint,
         last_attempt,
         times_out_in,
+        app: definition.app.clone(),
         ..described_run(&run, &definition.name, expires_in)
     })
 }
@@ -525,6 +530,7 @@ pub(crate) fn described_run(run: &Run, task: &str, expires_in: Millis) -> Claime
         labels: run.details.labels.clone(),
         last_attempt: false,
         times_out_in: None,
+        app: None,
     }
 }
 

@@ -4,7 +4,7 @@
 use std::ops::Bound;
 
 use campanile_model::{
-    Code, Idempotency, IdempotencyRow, JobOptions, Millis, Partition, Reply, Rule, Timestamp, limits,
+    Code, ContentKey, Idempotency, IdempotencyRow, JobOptions, Millis, Partition, Reply, Rule, Timestamp, limits,
 };
 use campanile_seam::{knob, planted, sometimes};
 
@@ -91,13 +91,19 @@ impl Apply<'_> {
         &mut self,
         namespace: &str,
         idempotency: Option<&Idempotency>,
-        content_key: Option<u128>,
+        content_key: Option<ContentKey>,
     ) -> ApplyResult<Option<Reply>> {
         if let Some((position, content_key)) = idempotency.zip(content_key) {
             let unexpired = |key: Vec<u8>| -> StoreResult<_> {
                 Ok(schema::idempotency(&self.read(), &key)?.filter(|row| row.expires_at > self.time))
             };
-            if let Some(row) = unexpired(schema::content_key(self.partition, namespace, content_key))? {
+            if let Some(row) = unexpired(schema::content_key(self.partition, namespace, content_key.key))? {
+                if row.fingerprint != content_key.task {
+                    return reject(
+                        Code::IdempotencyMismatch,
+                        "an earlier call with this idempotency key stored this job for another task",
+                    );
+                }
                 self.is_repeated = true;
                 return Ok(Some(row.reply));
             }
@@ -106,7 +112,7 @@ impl Apply<'_> {
                 return reject(
                     Code::IdempotencyMismatch,
                     "an earlier call with this idempotency key had another job at this position; if this job is new, \
-                     submit it with a key of its own, or at the end of the list",
+                     submit it with a key of its own",
                 );
             }
         }
@@ -140,7 +146,10 @@ impl Apply<'_> {
             has_content_key: content_key.is_some(),
         };
         if let Some(content_key) = content_key {
-            self.put_expiring_key(schema::content_key(self.partition, namespace, content_key), &row)?;
+            self.put_expiring_key(
+                schema::content_key(self.partition, namespace, content_key.key),
+                &IdempotencyRow { fingerprint: content_key.task, ..row.clone() },
+            )?;
         }
         let row_key = schema::namespaced_key(self.partition, namespace, key);
         let long_key = is_long(ttl).then(|| schema::expiry_key(expires_at, &row_key));

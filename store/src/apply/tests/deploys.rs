@@ -99,3 +99,28 @@ fn a_node_holds_one_of_the_handler_runs_that_it_lost_twice() {
         assert_eq!(counts, [3, 3, third]);
     }
 }
+
+/// Writes the commands and rows that deploys use.
+pub(super) fn script_deploys() -> Machine {
+    let (mut m, _) = with_job(&["new"]);
+    refuse(&mut m, "old");
+    let start = StartRun {
+        namespace: "default".into(),
+        what: RunSource::Task("a".into()),
+        payload: None,
+        carried: RunContext::default(),
+        idempotency: Some(Idempotency { key: "list-0".into(), fingerprint: 1 }),
+        options: Some(Box::new(JobOptions {
+            content_key: Some(ContentKey { key: 7, task: 8 }),
+            ..JobOptions::default()
+        })),
+    };
+    let Reply::Run(RunReply { run, .. }) = m.run(Command::StartRun(Box::new(start))) else { panic!("no run") };
+    let settings = QueueSettings { strict_priority: true, ..QueueSettings::default() };
+    m.run(Command::PutQueue { namespace: "default".into(), queue: "new".into(), settings });
+    m.put("a", TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("new"))), None);
+    m.run(Command::MoveRun { namespace: "default".into(), run });
+    assert_eq!(m.view().queue("default", "new").unwrap().unwrap().waiting, 1);
+    assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
+    m
+}

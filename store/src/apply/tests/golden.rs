@@ -500,7 +500,7 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
 }
 
 /// Runs the transcript and the other scripts, which together use every command.
-pub(super) fn all_scripts() -> [Machine; 8] {
+pub(super) fn all_scripts() -> [Machine; 9] {
     [
         record_transcript().m,
         super::workflow_formats::script_workflows(),
@@ -510,6 +510,7 @@ pub(super) fn all_scripts() -> [Machine; 8] {
         super::plugins::script_plugins(),
         super::jobs::script_jobs(),
         super::kept_events::script_kept_events(),
+        super::deploys::script_deploys(),
     ]
 }
 

@@ -367,18 +367,10 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
         Step::PutQueue { limits } => {
             let concurrency = (limits > 2).then(|| u32::from(limits));
             let rate = (limits == 1).then(|| Rate { count: 1, per: Millis::from_secs(2) });
-            let lost_after = (limits == 4).then(|| Millis::from_secs(30));
-            let weak_after = (limits == 4).then(|| Millis::from_secs(9));
-            let retention = (limits > 1).then(|| Millis::from_secs(30));
-            let settings = QueueSettings {
-                paused: limits == 0,
-                rate,
-                concurrency,
-                lost_after,
-                weak_after,
-                retention,
-                strict_priority: false,
-            };
+            let mut settings = QueueSettings { paused: limits == 0, rate, concurrency, ..QueueSettings::default() };
+            settings.lost_after = (limits == 4).then(|| Millis::from_secs(30));
+            settings.weak_after = (limits == 4).then(|| Millis::from_secs(9));
+            settings.retention = (limits > 1).then(|| Millis::from_secs(30));
             let queue = if limits == 2 { HTTP_QUEUE } else { "mail" };
             Command::PutQueue { namespace: DEFAULT_NAMESPACE.into(), queue: queue.into(), settings }
         }
