@@ -3,7 +3,7 @@
 
 use campanile_model::{
     Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, OnFinish, Origin, Reply, Rule, Run, RunId,
-    RunSource, RunState, TaskId, TaskState, TaskStatus, Timestamp, limits,
+    RunSource, RunState, TaskId, TaskState, TaskStatus, Timestamp, WorkState, WorkflowAction, limits,
 };
 use campanile_seam::knob;
 use campanile_seam::sim::Hint;
@@ -252,6 +252,11 @@ fn check_dead_letters(step: &Step) {
             ("the dead letter names the run that retries it", links_to_retry || !was_dead_letter),
         ]);
         resolved.push(old.id);
+    }
+    if matches!(step.command, Command::Workflow(command) if matches!(&command.action, WorkflowAction::Settle(it) if it.made))
+    {
+        let made = step.written.ended.iter().filter(|run| run.details.work_state == Some(WorkState::Made));
+        resolved.extend(made.map(|run| run.id));
     }
     // The retry of a workflow's step, or of a retry that never began, resolves a dead letter too.
     resolved.extend(

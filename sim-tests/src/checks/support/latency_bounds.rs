@@ -44,8 +44,10 @@ impl LatencyBounds {
         let simulated = history.header.source == Source::Simulated;
         // A throttled node may be stopped before each of its messages.
         bounds.slow.push((Span { from: 0, to: end }, 2 * history.header.world.throttle.0 * 1000));
-        // A slow leader sends up to the last moment of its lease, so the receiver's time to accept shows.
-        bounds.slow.extend((history.header.world.commits(1).0 > 0).then_some((Span { from: 0, to: end }, ACCEPT_GAP)));
+        // A slow leader sends up to the last moment of its lease, so the receiver's time to accept shows: for the request,
+        // and for one that started with it and arrived too early to count as its burst.
+        let is_slow = history.header.world.commits(1).0 > 0;
+        bounds.slow.extend(is_slow.then_some((Span { from: 0, to: end }, 2 * ACCEPT_GAP)));
         for timed in &history.events {
             let t = timed.t;
             match &timed.event {
