@@ -230,7 +230,10 @@ impl Driver {
     }
 
     async fn move_back(&mut self, task: &str) -> Result<(), Error> {
-        self.put_task(task, json!({})).await?;
+        let stored = self.nodes.call_with_retry(|client| async move { client.get_task(task).await }).await?;
+        if json!(stored)["target"]["queue"]["name"] == "old" {
+            self.put_task(task, json!({})).await?;
+        }
         let mut selection = RunSelection::default();
         selection.task = Some(task.to_owned());
         let selection = &selection;
