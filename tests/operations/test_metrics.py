@@ -94,7 +94,7 @@ class Cluster(WorkflowCase):
         wait_for("an age", lambda: min(self.per_node("queue_oldest_waiting_seconds", queue="q")) > 0)
         leases = self.take("a")
         self.expect_gauge(1, "queue_claimed_runs", queue="q")
-        self.expect_gauge(self.node.get(f"{DEFAULT}/queues/q")["demand"], "queue_demand", queue="q")
+        self.expect_gauge(1, "queue_demand", queue="q")
         self.expect_gauge(0, "queue_oldest_waiting_seconds", queue="q")
         self.complete(leases, FAIL)
         self.expect_gauge(1, "queue_dead_letters", queue="q")
