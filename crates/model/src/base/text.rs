@@ -1,5 +1,7 @@
 //! Helpers that make external text safe to store and to read.
 
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
+
 /// Shortens a text to at most `max` bytes. A longer text keeps its head and its tail, with a note between them that
 /// says how much was cut: a traceback has its cause at the end.
 pub fn shorten(text: String, max: usize) -> String {
@@ -20,27 +22,19 @@ pub fn without_bom(text: &str) -> &str {
 
 /// Percent-encodes what a header's value cannot hold, as the HTTP binding of CloudEvents does.
 pub fn header_value(text: &str) -> String {
-    let encode = |byte: u8| match byte {
-        b'!'..=b'~' if byte != b'"' && byte != b'%' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+/// Percent-encodes everything but unreserved characters (RFC 3986, section 2.3).
+pub fn percent_encode(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// Decodes percent-encoded bytes. Text that is not a valid escape is taken literally.
-pub fn percent_decode(mut text: &[u8]) -> Vec<u8> {
-    let (mut bytes, digit) = (Vec::with_capacity(text.len()), |byte: &u8| char::from(*byte).to_digit(16));
-    while let [first, rest @ ..] = text {
-        let (byte, rest) = match rest {
-            [high, low, rest @ ..] if let (b'%', Some(high), Some(low)) = (first, digit(high), digit(low)) => {
-                ((high * 16 + low) as u8, rest)
-            }
-            _ => (*first, rest),
-        };
-        bytes.push(byte);
-        text = rest;
-    }
-    bytes
+pub fn percent_decode(text: &[u8]) -> Vec<u8> {
+    percent_encoding::percent_decode(text).collect()
 }
 
 /// Returns whether a text is a `traceparent` of W3C Trace Context.
@@ -82,6 +76,13 @@ pub fn decode_piece(cut: &mut Vec<u8>, piece: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn urls_and_headers_escape_different_characters() {
+        let text = "a-1.~_@:/+ \"%\n\x7fü";
+        assert_eq!(percent_encode(text), "a-1.~_%40%3A%2F%2B%20%22%25%0A%7F%C3%BC");
+        assert_eq!(header_value(text), "a-1.~_@:/+%20%22%25%0A%7F%C3%BC");
+    }
 
     #[test]
     fn a_tail_has_no_colour_codes() {
