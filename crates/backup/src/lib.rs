@@ -12,6 +12,7 @@ mod location;
 mod manifest;
 mod parts;
 mod restore;
+mod retry;
 mod s3;
 mod storage;
 

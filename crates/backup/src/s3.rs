@@ -13,13 +13,12 @@ use ureq::http::{Method, Request};
 
 use crate::Result;
 use crate::credentials::{Keys, Source};
-use crate::http::{describe_error, element, variable};
+use crate::http::{element, variable};
+use crate::retry::{Failure, with_retries};
 use crate::storage::{MAX_FILE_BYTES, Storage};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(3600);
-/// The pauses before the retries of a request, in milliseconds.
-const RETRY_DELAYS: [u64; 5] = [200, 500, 1000, 2000, 4000];
 
 pub struct S3 {
     bucket: Bucket,
@@ -82,7 +81,7 @@ impl S3 {
             headers.extend(self.encryption.clone());
         }
         headers.iter().for_each(|(name, value)| action.headers_mut().insert(*name, value.clone()));
-        let (url, mut delays) = (action.sign(SIGNATURE_LIFETIME), RETRY_DELAYS.into_iter());
+        let url = action.sign(SIGNATURE_LIFETIME);
         let exchange = || -> std::result::Result<_, ureq::Error> {
             let request = Request::builder().method(&method).uri(url.as_str());
             let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
@@ -94,31 +93,22 @@ impl S3 {
             let (head, mut body) = response?.into_parts();
             Ok((head, body.with_config().limit(MAX_FILE_BYTES).read_to_vec()?))
         };
-        loop {
-            let (error, is_temporary) = match exchange() {
-                Ok((head, body)) if head.status.is_success() => return Ok(body),
-                Ok((head, body)) => {
-                    let body = String::from_utf8_lossy(&body);
-                    let is_temporary = head.status.is_server_error()
-                        || [408, 429].contains(&head.status.as_u16())
-                        || element(&body, "Code")
-                            .is_some_and(|code| ["RequestTimeout", "BadDigest"].contains(&code.as_str()));
-                    let region = head.headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
-                    let region = region.map(str::to_owned).or_else(|| element(&body, "Region"));
-                    let advice = region
-                        .filter(|region| region != self.bucket.region())
-                        .map(|region| format!("; the bucket is in the region {region:.64}, so set AWS_REGION to that"));
-                    (describe_error(head.status, &body) + &advice.unwrap_or_default(), is_temporary)
-                }
-                Err(error) => (format!("no answer from {}: {error}", self.bucket.base_url()), true),
-            };
-            match delays.next().filter(|_| is_temporary) {
-                Some(delay) => std::thread::sleep(Duration::from_millis(delay)),
-                None => {
-                    return Err(format!("{method} s3://{}/{}{path} failed: {error}", self.bucket.name(), self.prefix));
-                }
+        with_retries(|| {
+            let silent = |error| Failure::temporary(format!("no answer from {}: {error}", self.bucket.base_url()));
+            let (head, body) = exchange().map_err(silent)?;
+            if head.status.is_success() {
+                return Ok(body);
             }
-        }
+            let body = String::from_utf8_lossy(&body);
+            let mut failure = Failure::of_response(head.status, &body);
+            let region = head.headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
+            let region = region.map(str::to_owned).or_else(|| element(&body, "Region"));
+            if let Some(region) = region.filter(|region| region != self.bucket.region()) {
+                failure.message += &format!("; the bucket is in the region {region:.64}, so set AWS_REGION to that");
+            }
+            Err(failure)
+        })
+        .map_err(|error| format!("{method} s3://{}/{}{path} failed: {error}", self.bucket.name(), self.prefix))
     }
 
     fn key(&self, path: &str) -> String {
