@@ -25,7 +25,7 @@ pub enum ServeError {
     RunLog { path: String, source: std::io::Error },
     #[error("cannot install signal handlers: {0}")]
     Signals(std::io::Error),
-    #[error("cannot find this executable, which is needed to run commands: {0}")]
+    #[error("exec_allow and exec_shell: {0}")]
     Program(std::io::Error),
     #[error("{0}")]
     Proxy(String),
@@ -44,8 +44,8 @@ pub enum ServeError {
 }
 
 /// The highest open file limit that a node asks for. Commands inherit the limit, and some programs iterate over every
-/// possible descriptor.
-const MAX_OPEN_FILES: u64 = 65_536;
+/// possible descriptor. macOS may refuse more than its `OPEN_MAX`, whatever the hard limit is.
+const MAX_OPEN_FILES: u64 = if cfg!(target_os = "macos") { 10_240 } else { 65_536 };
 
 /// Runs a node until SIGTERM or SIGINT, then drains it. A second signal ends it at once, and so does anything fatal.
 /// SIGHUP reloads its files, and the configuration through `reread`.
@@ -154,9 +154,13 @@ fn restrict_data_dir(data: &Path) {
 }
 
 /// Returns a path to the running executable. The file on disk may have been replaced by a build with another runner
-/// protocol.
+/// protocol. Fails where there is no runner, so that no job is claimed only to fail.
 pub fn running_exe() -> std::io::Result<PathBuf> {
-    if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
+    if cfg!(target_os = "linux") {
+        Ok("/proc/self/exe".into())
+    } else {
+        Err(std::io::Error::other("commands and agents run only on Linux; use a container, or a worker of an SDK"))
+    }
 }
 
 /// Returns the configuration for running commands, or `None` if none are allowed. This executable is also the runner.

@@ -66,6 +66,12 @@ impl Client {
         Ok(Self { trace: Some(trace), ..self.clone() })
     }
 
+    /// Returns the `host:port` of each endpoint.
+    #[doc(hidden)]
+    pub fn addresses(&self) -> Vec<String> {
+        self.sender.addresses()
+    }
+
     /// Returns the namespace that this client works in.
     pub fn namespace(&self) -> &str {
         &self.namespace

@@ -56,6 +56,7 @@ mod namespaces;
 mod options;
 mod path;
 mod plugins;
+mod proxy;
 mod queues;
 mod resolver;
 mod runs;
@@ -88,5 +89,5 @@ pub use runs::{EventQuery, LedgerQuery, RunQuery};
 pub use tasks::{BatchMode, Condition, DeleteTask, NamedTask, RunsOnDelete, TaskFilter, TaskQuery};
 #[cfg(not(madsim))]
 pub use worker::RunningWorker;
-pub use worker::{Job, JobError, JobLog, Worker, WorkerBuilder, WorkerHandle};
+pub use worker::{Job, JobError, JobFilter, JobLog, Worker, WorkerBuilder, WorkerHandle};
 pub use workflows::StepQuery;

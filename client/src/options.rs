@@ -9,6 +9,7 @@ use campanile_model::text::without_bom;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 
 use crate::error::{Error, ErrorKind, Result};
+use crate::proxy::Proxy;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
@@ -25,6 +26,7 @@ pub(crate) struct Options {
     /// CA certificates in PEM format, trusted instead of the public web roots.
     pub ca: Option<String>,
     pub token_source: Option<TokenSource>,
+    pub proxy: Option<Proxy>,
 }
 
 type TokenFuture = Pin<Box<dyn Future<Output = std::result::Result<String, String>> + Send>>;
@@ -68,6 +70,7 @@ impl Default for Options {
             headers: HeaderMap::new(),
             ca: None,
             token_source: None,
+            proxy: None,
         }
     }
 }
@@ -207,6 +210,13 @@ impl ClientBuilder {
     fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.options.headers.insert(name, value);
         self
+    }
+
+    /// Reaches the nodes through the forward proxy at `http://[user:password@]host[:port]`. Fails if the URL has
+    /// another form. The client reads no environment variable, such as `HTTP_PROXY`.
+    pub fn proxy(mut self, url: &str) -> Result<Self> {
+        self.options.proxy = Some(Proxy::parse(url)?);
+        Ok(self)
     }
 
     /// Verifies the nodes' TLS certificates against these CA certificates (PEM) instead of the public web roots.

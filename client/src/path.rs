@@ -1,7 +1,9 @@
 //! Builds percent-encoded paths and queries. Names may contain `:` and `/`, which must not be read as a verb or a path
 //! separator.
 
-use std::fmt::{Display, Write};
+use std::fmt::Display;
+
+use campanile_model::text::percent_encode;
 
 /// Builds the path and query of a request.
 pub(crate) struct PathBuilder {
@@ -18,7 +20,7 @@ impl PathBuilder {
     /// Appends `/` and the encoded segment.
     pub fn segment(mut self, segment: &str) -> Self {
         self.text.push('/');
-        encode(segment, &mut self.text);
+        self.text.push_str(&percent_encode(segment));
         self
     }
 
@@ -34,7 +36,7 @@ impl PathBuilder {
             self.has_query = true;
             self.text.push_str(key);
             self.text.push('=');
-            encode(&value.to_string(), &mut self.text);
+            self.text.push_str(&percent_encode(&value.to_string()));
         }
         self
     }
@@ -51,18 +53,6 @@ impl PathBuilder {
 
     pub fn finish(self) -> String {
         self.text
-    }
-}
-
-/// Percent-encodes everything except the unreserved characters of RFC 3986.
-fn encode(text: &str, out: &mut String) {
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            // Writing to a string cannot fail.
-            let _ = write!(out, "%{byte:02X}");
-        }
     }
 }
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use campanile_model::api::{
     AppendLogsRequest, BeatRequest, Beaten, ClaimRequest, ClaimResponse, Claimed, CompleteRequest, Completed,
-    DeadAnswer, DeadRequest, LogsAppended, Page, QueueView, RetryRequest, RunReport, RunView, Triggered, WhyView,
-    WorkerView,
+    DeadAnswer, DeadRequest, LogsAppended, MachineReport, MachineStatus, Page, QueueView, RetryRequest, RunReport,
+    RunView, Triggered, WhyView, WorkerView,
 };
 use campanile_model::{QueueSettings, RunId, WorkerOrder};
 use http::Method;
@@ -130,6 +130,19 @@ impl Client {
         };
         let target = self.namespace_path().literal("/workers").segment(name).literal(verb).finish();
         self.send(Call::new(Method::POST, target, Idempotency::Idempotent)).await?.json()
+    }
+
+    /// Forgets a worker that is lost or has signed off.
+    pub async fn forget_worker(&self, name: &str) -> Result<()> {
+        let target = self.namespace_path().literal("/workers").segment(name).finish();
+        // A retry would fail because the worker is already gone.
+        self.send(Call::new(Method::DELETE, target, Idempotency::NonIdempotent)).await.map(drop)
+    }
+
+    /// Reports that a worker is a machine with a lasting name, or signs it off.
+    pub async fn report_machine(&self, name: &str, report: &MachineReport) -> Result<MachineStatus> {
+        let target = self.namespace_path().literal("/workers").segment(name).literal("/machine").finish();
+        self.send(Call::new(Method::PUT, target, Idempotency::Idempotent).json(report)?).await?.json()
     }
 
     /// Returns one page of a queue's unfinished runs, both waiting and leased, oldest first.

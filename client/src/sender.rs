@@ -11,13 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_LENGTH, USER_AGENT};
 use http::uri::{Authority, Scheme};
-use http::{HeaderMap, HeaderValue, Method, Request, Uri};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use tokio::time::Instant;
 
 use crate::call::{Call, Failure, FailureKind, Idempotency, Reply, classify_response};
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::Options;
+use crate::proxy::refusal;
 use crate::transport::Transport;
 
 /// The largest response that is read: a full page of tasks with the largest payloads.
@@ -41,8 +42,15 @@ impl Sender {
         if endpoints.is_empty() {
             return Err(Error::new(ErrorKind::InvalidRequest, "no endpoints were given"));
         }
-        let transport = Transport::sockets(options.connect_timeout, options.idle_connections, options.ca.as_deref())?;
+        // Some proxies close the connection after each plain response without saying so. A request that is sent just
+        // then would have an unknown outcome.
+        let may_reuse = options.proxy.is_none() || endpoints.iter().all(|endpoint| endpoint.scheme == Scheme::HTTPS);
+        let transport = Transport::sockets(&options, if may_reuse { options.idle_connections } else { 0 })?;
         Ok(Self { transport, endpoints, preferred: AtomicUsize::new(0), options })
+    }
+
+    pub fn addresses(&self) -> Vec<String> {
+        self.endpoints.iter().map(|endpoint| endpoint.authority.to_string()).collect()
     }
 
     /// Returns a copy that shares no connection. Returns `None` for a node in this process.
@@ -113,7 +121,14 @@ impl Sender {
                 authorization.unwrap_or_else(|_| Err(Error::new(ErrorKind::Unreachable, "the token source timed out")));
             request.headers_mut().insert(AUTHORIZATION, authorization.map_err(no_token)?);
         }
-        let endpoint = &self.endpoints[index].authority;
+        let Endpoint { scheme, authority, .. } = &self.endpoints[index];
+        let is_plain = *scheme == Scheme::HTTP;
+        let proxy = self.options.proxy.as_ref();
+        if let Some(proxy) = proxy.filter(|_| is_plain) {
+            proxy.add_headers(request.headers_mut());
+        }
+        let route = proxy.map(|proxy| format!("{authority} through the proxy {}", proxy.address));
+        let endpoint = route.as_deref().unwrap_or(authority.as_str());
         let attempt = if call.long_poll.is_zero() {
             self.options.attempt_timeout.max(call.min_timeout)
         } else {
@@ -124,20 +139,23 @@ impl Sender {
             let response = self.transport.request(request).await.map_err(|error| {
                 let kind = if error.is_connect() { FailureKind::NodeUnavailable } else { FailureKind::Indeterminate };
                 let cause = error.source().and_then(|cause| cause.downcast_ref::<hyper::Error>());
-                let message =
-                    if cause.is_some_and(hyper::Error::is_parse) && self.endpoints[index].scheme == Scheme::HTTP {
-                        format!("{endpoint} does not speak plain HTTP; if it uses TLS, connect to https://{endpoint}")
-                    } else {
-                        format!("{endpoint}: {}", root_cause(&error))
-                    };
+                let message = if cause.is_some_and(hyper::Error::is_parse) && is_plain {
+                    format!("{endpoint} does not speak plain HTTP; if it uses TLS, connect to https://{authority}")
+                } else {
+                    format!("{endpoint}: {}", root_cause(&error))
+                };
                 Failure::new(kind, Error::new(ErrorKind::Unreachable, message).with_source(error))
             })?;
             let (head, body) = response.into_parts();
+            if proxy.is_some() && head.status == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
+                let message = format!("{endpoint}: {}", refusal(head.status));
+                return Err(Failure::new(FailureKind::NodeUnavailable, Error::new(ErrorKind::Unreachable, message)));
+            }
             let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(|error| {
                 let message = format!("{endpoint}: cannot read the response body: {}", root_cause(error.as_ref()));
                 Failure::new(FailureKind::Indeterminate, Error::new(ErrorKind::Unreachable, message))
             })?;
-            classify_response(head.status, &head.headers, body.to_bytes(), endpoint.as_str())
+            classify_response(head.status, &head.headers, body.to_bytes(), endpoint)
         };
         match tokio::time::timeout(limit, exchange).await {
             Ok(outcome) => outcome,

@@ -23,6 +23,8 @@ use tokio::net::TcpStream;
 use tower::ServiceExt;
 use tower::util::BoxCloneSyncService;
 
+use crate::options::Options;
+use crate::proxy::{Proxy, TUNNEL_TIMEOUT};
 use crate::resolver::Resolver;
 use crate::tls::{Socket, Tls};
 
@@ -40,17 +42,19 @@ impl Transport {
     /// Creates a pooled HTTP/1.1 client. It closes idle connections before a node would (30 s), because a request sent
     /// on a connection that the node has just closed has an unknown outcome.
     ///
-    /// The certificates in `ca` are trusted instead of the public web roots. Fails if `ca` contains no certificate.
-    pub fn sockets(
-        connect_timeout: Duration,
-        connections_per_endpoint: usize,
-        ca: Option<&str>,
-    ) -> crate::error::Result<Self> {
+    /// Fails if the option `ca` contains no certificate.
+    pub fn sockets(options: &Options, connections_per_endpoint: usize) -> crate::error::Result<Self> {
         const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+        let connector = Connector {
+            connect_timeout: options.connect_timeout,
+            tls: Tls::new(options.ca.as_deref())?,
+            resolver: Resolver::default(),
+            proxy: options.proxy.clone(),
+        };
         let client = Builder::new(Spawn)
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(connections_per_endpoint)
-            .build(Connector { connect_timeout, tls: Tls::new(ca)?, resolver: Resolver::default() });
+            .build(connector);
         Ok(Self::Sockets(Box::new(client)))
     }
 
@@ -105,6 +109,7 @@ pub(crate) struct Connector {
     connect_timeout: Duration,
     tls: Tls,
     resolver: Resolver,
+    proxy: Option<Proxy>,
 }
 
 impl tower::Service<Uri> for Connector {
@@ -117,24 +122,30 @@ impl tower::Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (limit, tls) = (self.connect_timeout, self.tls.clone());
-        let resolver = self.resolver.clone();
+        let Self { connect_timeout, tls, resolver, proxy } = self.clone();
         Box::pin(async move {
             let authority = uri.authority().ok_or_else(|| io::Error::other("the endpoint has no host"))?;
             // An IPv6 host keeps its brackets, which the resolver expects in `host:port`.
             let is_secure = uri.scheme() == Some(&Scheme::HTTPS);
             let port = authority.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
-            let addresses = resolver.resolve(format!("{}:{port}", authority.host())).await?;
+            let node = format!("{}:{port}", authority.host());
+            let first_hop = proxy.as_ref().map_or(&node, |proxy| &proxy.address).clone();
+            let addresses = resolver.resolve(first_hop).await?;
+            let tunnel = proxy.as_ref().filter(|_| is_secure);
+            let limit = if tunnel.is_some() { connect_timeout.saturating_add(TUNNEL_TIMEOUT) } else { connect_timeout };
             let connecting = async {
-                let socket = TcpStream::connect(&addresses[..]).await?;
+                let mut socket = TcpStream::connect(&addresses[..]).await?;
                 // Disable Nagle's algorithm, which would delay small requests.
                 socket.set_nodelay(true)?;
+                if let Some(proxy) = tunnel {
+                    proxy.tunnel(&mut socket, &node).await?;
+                }
                 if is_secure { tls.connect(authority.host(), socket).await } else { Ok(Socket::Plain(socket)) }
             };
             let connected = tokio::time::timeout(limit, connecting).await;
             let socket = connected
                 .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the connection attempt timed out"))??;
-            Ok(TokioIo::new(Stream { socket, unflushed: false }))
+            Ok(TokioIo::new(Stream { socket, unflushed: false, is_proxied: proxy.is_some() && !is_secure }))
         })
     }
 }
@@ -154,11 +165,13 @@ macro_rules! on_socket {
 pub(crate) struct Stream {
     socket: Socket,
     unflushed: bool,
+    /// Whether a proxy reads the requests, which then need their whole URLs.
+    is_proxied: bool,
 }
 
 impl Connection for Stream {
     fn connected(&self) -> Connected {
-        Connected::new()
+        Connected::new().proxy(self.is_proxied)
     }
 }
 

@@ -41,7 +41,7 @@ pub use definition::{check_alert, check_broker, check_hook, check_source, unify_
 pub use egress::{DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls};
 pub use executor::backups::BackupWriter;
 #[doc(hidden)]
-pub use executor::output::capture::Captured;
+pub use executor::output::{Redactor, capture::Captured};
 pub use executor::{CommandsConfig, HandlerContext, HandlerError, Handlers};
 pub use node::bind_check::{Exposed, Port, Ports};
 pub use node::{Node, NodeConfig, NodeError};

@@ -46,7 +46,7 @@ pub enum Effect {
     ///
     /// If every waiting run requires labels, `selectors` lists the label sets, and a worker has to match one of them.
     QueueReady { namespace: String, queue: String, selectors: Vec<Labels> },
-    /// An operator changed the worker's mode.
+    /// An operator changed the worker's mode or forgot it, or it has signed off.
     WorkerModeChanged { worker: WorkerName },
     /// The run entered a new state or a new attempt.
     RunChanged(RunChange),

@@ -2,7 +2,7 @@
 
 use campanile_client::Client;
 use campanile_model::api::AlertRuleView;
-use campanile_model::{AlertCondition, AlertFormat, AlertMail, AlertReceiver, AlertSpec, Json, Millis, Rate};
+use campanile_model::{AlertCondition, AlertFormat, AlertMail, AlertReceiver, AlertSpec, Json, Millis, OAuth2, Rate};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -54,7 +54,7 @@ pub struct Put {
     name: String,
     /// When an alert fires: consecutive_failures=N, failure_rate=RATIO, missed, anomaly, problems, unsettled, or a span
     /// for not_started_within, not_finished_within, no_success_for, queue_age, lateness, node_down, unfired_events,
-    /// source_faults, hook_refusals or approval_waiting
+    /// source_faults, hook_refusals, approval_waiting or worker_lost
     #[arg(long, value_name = "CONDITION[=VALUE]", value_parser = condition)]
     when: AlertCondition,
     /// Fire only after the condition has held this long
@@ -93,9 +93,21 @@ pub struct Put {
     /// Log in to the mail server as this user
     #[arg(long, value_name = "NAME", requires_all = ["mail_to", "mail_secret"], help_heading = "Mail")]
     mail_user: Option<String>,
-    /// Name of the secret with the user's password
+    /// Name of the secret with the user's password, or with the OAuth2 client secret
     #[arg(long, value_name = "NAME", requires = "mail_user", help_heading = "Mail")]
     mail_secret: Option<String>,
+    /// Log in with an OAuth2 token from this URL instead of a password
+    #[arg(long, value_name = "URL", requires_all = ["mail_user", "mail_client_id"], help_heading = "Mail")]
+    mail_token_url: Option<String>,
+    /// OAuth2 client id
+    #[arg(long, value_name = "ID", requires = "mail_token_url", help_heading = "Mail")]
+    mail_client_id: Option<String>,
+    /// OAuth2 scopes, separated by spaces
+    #[arg(long, value_name = "SCOPES", requires = "mail_token_url", help_heading = "Mail")]
+    mail_scope: Option<String>,
+    /// Greet the mail server with this name instead of the sender's domain
+    #[arg(long, value_name = "NAME", requires = "mail_to", help_heading = "Mail")]
+    mail_ehlo: Option<String>,
     /// Send the mail without TLS
     #[arg(long, requires = "mail_to", help_heading = "Mail")]
     mail_plaintext: bool,
@@ -114,7 +126,10 @@ fn condition(text: &str) -> Result<AlertCondition, String> {
         ("anomaly", Value::Bool(true)) => json!({}),
         (_, value) => value,
     };
-    serde_json::from_value(json!({ name: value })).map_err(|error| campanile_server::humanize(&error.to_string()))
+    serde_json::from_value(json!({ name: value })).map_err(|error| match error.to_string() {
+        why if why.starts_with("invalid type") && !text.contains('=') => format!("give a value, as {text}=VALUE"),
+        why => campanile_server::humanize(&why),
+    })
 }
 
 impl Put {
@@ -136,6 +151,12 @@ impl Put {
                 mail.to = self.mail_to;
                 mail.username = self.mail_user;
                 mail.password = self.mail_secret.map(|name| format!("{{{{ secrets.{name} }}}}"));
+                if let Some((url, id)) = self.mail_token_url.zip(self.mail_client_id) {
+                    let mut oauth2 = OAuth2::new(url, id, mail.password.take().unwrap_or_default());
+                    oauth2.scope = self.mail_scope;
+                    mail.oauth2 = Some(Box::new(oauth2));
+                }
+                mail.ehlo = self.mail_ehlo;
                 mail.plaintext = self.mail_plaintext;
                 mail
             });
@@ -211,9 +232,13 @@ fn describe(rule: &AlertRuleView) -> String {
         ("notify", or_dash(receiver)),
     ];
     rows.extend(rule.error.clone().map(|error| ("error", error)));
+    if let Some(lost) = &rule.given_up {
+        rows.push(("given up", format!("{}, the latest at {}: {}", lost.count, lost.at, lost.error)));
+    }
     let alerts = rule.alerts.iter().map(|alert| {
         let subject = alert.task.clone().or(alert.queue.clone()).or(alert.node.map(|node| format!("node {node}")));
-        let subject = subject.or(alert.source.clone()).or(alert.hook.clone()).or(alert.problem.clone());
+        let subject =
+            subject.or(alert.source.clone()).or(alert.hook.clone()).or(alert.problem.clone()).or(alert.worker.clone());
         vec![or_dash(subject), alert.since.to_string(), alert.summary.clone()]
     });
     let alerts = (rule.firing > 0).then(|| format!("\n{}", table(&["FIRING", "SINCE", "WHY"], alerts)));

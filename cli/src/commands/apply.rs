@@ -26,6 +26,7 @@ use super::output::Output;
 use campanile_definitions::Definitions;
 pub use diff::Diff;
 pub use export::Export;
+pub use plan::waiting_runs_warning;
 use plan::{Plan, Purpose, SetOptions};
 pub use schema::print_schema;
 use sources::Sources;

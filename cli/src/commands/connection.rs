@@ -46,6 +46,10 @@ pub struct Connection {
         value_parser = OsStringValueParser::new().map(PathBuf::from))]
     ca: Option<PathBuf>,
 
+    /// HTTP proxy to reach the nodes through. Prefer the variable if the URL has a password
+    #[arg(long, global = true, env = "CAMPANILE_PROXY", value_name = "URL", hide_env_values = true)]
+    forward_proxy: Option<String>,
+
     /// Reason to record in the audit log and in the task's history
     #[arg(long, global = true, env = "CAMPANILE_REASON", value_name = "TEXT")]
     reason: Option<String>,
@@ -84,6 +88,9 @@ impl Connection {
         if let Some(path) = self.ca.as_ref().filter(|path| !path.as_os_str().is_empty()) {
             let pem = crate::files::read_text(path);
             builder = builder.ca(pem.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?);
+        }
+        if let Some(url) = self.forward_proxy.as_deref().filter(|url| !url.is_empty()) {
+            builder = builder.proxy(url)?;
         }
         if let Some(reason) = self.reason.as_deref().filter(|reason| !reason.is_empty()) {
             builder = builder.reason(reason)?;

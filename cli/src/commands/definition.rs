@@ -136,8 +136,8 @@ struct Flags {
     /// Remove a field: cron, at, delay, every, repeat, only-in, except-in, shift, on, if, payload, label.KEY,
     /// header.NAME, signing-secret, oauth2, templates, follow-redirects, allow-denied-networks, capture, fair-key,
     /// worker-label.KEY, arg, env.NAME, cwd, user, deadline, start-at, end-at, remaining, pause-on-failure,
-    /// concurrency, rate-limit, dedup, start-by, shards, broadcast, success-ratio, on-success, on-failure, on-end,
-    /// callback, keep-versions or description; repeatable
+    /// concurrency, rate-limit, dedup, coalesce, start-by, shards, broadcast, success-ratio, on-success, on-failure,
+    /// on-end, callback, keep-versions or description; repeatable
     #[arg(long, value_name = "FIELD")]
     remove: Vec<String>,
     /// What to do with the task after its last occurrence [default: keep]

@@ -128,6 +128,7 @@ pub const SECRET_SET: &str = "Examples:
 
 pub const IMPORT_CRONTAB: &str = "Examples:
   campanile import crontab jobs.cron --tz Europe/Berlin --dry-run
+  campanile import crontab jobs.cron --tz Europe/Berlin --queue web-1 --programs programs.yaml
   campanile import crontab /etc/crontab --exec --system --prune
   campanile import crontab jobs.cron --tz Europe/Berlin --output tasks";
 

@@ -1,35 +1,32 @@
-//! The `import` command: creates tasks from a crontab. Tasks are matched by name, so a second import changes nothing.
+//! The `import` command: turns a crontab into tasks, in a cluster ([`cluster`]) or in definition files ([`files`]), and
+//! Kubernetes CronJobs ([`cronjob`]) into such files. The commands that agents run go to their file ([`programs`]).
 //!
-//! The whole file is validated by the API's rules before anything is written. Each task gets the crontab's name as a
-//! label, so that a later import can find the tasks whose lines were removed.
-//!
-//! It can also translate a crontab or Kubernetes CronJobs ([`cronjob`]) into definition files ([`files`]).
+//! Importing again changes only what the crontab changed: [`plan`] finds the task that each line already has.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use campanile_client::{Client, Condition, DeleteTask, TaskQuery};
-use campanile_model::api::{Change, TaskView};
-use campanile_model::{
-    Code, Counts, Dst, ExecTarget, QueueTarget, Target, TaskId, TaskName, TaskSpec, Timestamp, limits,
-};
-use campanile_server::{check_definition, hide_secrets, spread_of, unify_urls};
-use campanile_timer::crontab::{self, Entry, Job, LineError};
-use campanile_timer::{Anchors, Plan};
+use campanile_definitions::crontab::task_of;
+use campanile_definitions::documents::read_text;
+use campanile_model::{Code, Dst, TaskStatus, Timestamp, limits};
+use campanile_server::{check_definition, unify_urls};
+use campanile_timer::crontab::{self, Entry, LineError};
 use clap::{Args, Subcommand};
-use serde::Serialize;
 
 use super::connection::Connection;
-use super::definition::switch_target_kind;
 use super::examples;
-use super::failure::{Exit, Failure};
-use super::output::{Output, json_name, or_dash, table};
+use super::failure::Failure;
+use super::output::Output;
+use super::times::{Clock, When};
 use super::words::{DST, words};
-use campanile_definitions::documents::read_text;
 
+mod cluster;
 mod cronjob;
+mod destination;
 mod files;
+mod plan;
+mod programs;
 
-use files::{Destination, Translation};
+use destination::Destination;
+use files::Translation;
+use plan::{Existing, Planner};
 
 #[derive(Debug, Subcommand)]
 pub enum Import {
@@ -67,9 +64,17 @@ pub struct Crontab {
     /// they are errors
     #[arg(long)]
     exec: bool,
-    /// With --programs: the queue that the agents claim the commands' runs from
+    /// With --programs: the queue that the agents claim the commands' runs from. Give each machine its own
     #[arg(long, value_name = "NAME", requires = "programs", conflicts_with = "exec")]
     queue: Option<String>,
+    /// With --queue: add the word after a script to the name of its new task, and make the comment above a line its
+    /// description. Everyone who can read tasks sees both
+    #[arg(long, requires = "queue")]
+    describe: bool,
+    /// New tasks have no occurrence before this time, at which cron should stop: an RFC 3339 instant, a date or time in
+    /// the zone of --tz, or a duration from now
+    #[arg(long, value_name = "TIME")]
+    start_at: Option<When>,
     /// Run the commands as this user, who must be in the nodes' --exec-users [default: the first user listed there]
     #[arg(long, value_name = "NAME", requires = "commands", conflicts_with = "system")]
     user: Option<String>,
@@ -87,211 +92,84 @@ pub struct Crontab {
     /// Delete tasks from an earlier import of this crontab whose lines were removed
     #[arg(long, conflicts_with = "output")]
     prune: bool,
-    /// Overwrite existing tasks of the same name that are not from this crontab, and label them as part of it
-    #[arg(long, conflicts_with = "output")]
+    /// Delete and change tasks even if the crontab is empty, or seems to be cut off
+    #[arg(long)]
+    allow_empty: bool,
+    /// Overwrite the tasks that another crontab or queue has for these lines, and label them as part of this crontab
+    #[arg(long)]
     take_over: bool,
     #[command(flatten)]
     destination: Destination,
 }
 
-/// The label that names the crontab that a task was imported from.
-const SOURCE_LABEL: &str = "crontab";
-
-/// The result for one crontab line, or for a task whose line was removed.
-#[derive(Debug, Serialize)]
-struct LineResult {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    line: Option<usize>,
-    name: String,
-    result: Outcome,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    id: Option<TaskId>,
-    next: Option<Timestamp>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<Failure>,
+/// A crontab that was read.
+struct Input {
+    source: String,
+    /// The valid lines.
+    entries: Vec<Entry>,
+    errors: Vec<LineError>,
+    /// The number of the last line, if no line break ends it.
+    unfinished_line: Option<usize>,
+    start_at: Option<Timestamp>,
+    now: Timestamp,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-enum Outcome {
-    Created,
-    Updated,
-    Unchanged,
-    /// Dry run without a cluster: the line is valid, but the existing tasks are unknown.
-    Valid,
-    WouldCreate,
-    WouldUpdate,
-    /// Dry run with `--prune`: the task's line was removed.
-    WouldDelete,
-    Failed,
-    /// The task's line was removed, and the task still exists.
-    LeftOver,
-    /// The task's line was removed, and `--prune` deleted the task.
-    Deleted,
-}
-
-/// The warning of a dry run for a task with secrets. Most environment variables of commands count as secrets.
-const HIDDEN_VALUES_WARNING: &str = "hidden values are not compared: only a real import detects whether they changed";
-
-/// The planned write for one line.
-struct Step<'e> {
-    entry: &'e Entry,
-    /// The existing task with the line's name.
-    current: Option<TaskView>,
-    spec: TaskSpec,
-}
-
-impl Step<'_> {
-    /// Returns whether the existing task equals the new definition, ignoring secrets, which cannot be read back.
-    fn seems_unchanged(&self) -> bool {
-        let redacted = |spec: &TaskSpec| {
-            let mut spec = spec.clone();
-            hide_secrets(&mut spec);
-            spec
-        };
-        self.current.as_ref().is_some_and(|task| redacted(&task.spec) == redacted(&self.spec))
-    }
-
-    /// Returns why the cluster would reject the line once it is merged with its existing task.
-    fn validation_error(&self, now: Timestamp) -> Option<String> {
-        let rejection = check_definition(&self.entry.name, &self.spec, now).err();
-        // Only a new task must have a future occurrence, and the lines were already checked for that.
-        let rejection = rejection.filter(|rejection| rejection.code != Code::NeverOccurs)?;
-        Some(format!("line {}: {}", self.entry.line, rejection.message))
+impl Input {
+    /// Returns why the crontab may lack some of its text.
+    fn doubt(&self) -> Option<String> {
+        match (self.errors.first(), self.unfinished_line) {
+            (Some(error), _) => Some(error.to_string()),
+            _ if self.entries.is_empty() => Some("the crontab is empty: no line has a job".to_owned()),
+            (None, line) => line.map(|line| format!("line {line} has no final newline, so the file may be cut off")),
+        }
     }
 }
 
 impl Crontab {
-    fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
-        let now = Timestamp::from_jiff(jiff::Timestamp::now());
-        let source = self.source()?;
-        let (entries, errors) = self.read_entries(&source, now)?;
-        let errors: Vec<String> = errors.iter().map(LineError::to_string).collect();
-        self.fail_on_errors(Code::InvalidSchedule, &errors)?;
-        for entry in &entries {
-            entry.warnings.iter().for_each(|warning| output.note(&format!("warning: line {}: {warning}", entry.line)));
-        }
-        let mut lines = Vec::with_capacity(entries.len());
-        connection.block_on(async |client| {
-            let import = self.import(client, &entries, &source, now, &mut lines, output).await;
-            match import {
-                Err(failure) if self.dry_run && failure.exit() == Exit::Unreachable => {
-                    let why = failure.detail();
-                    output.note(&format!("warning: checked only the file, because no cluster is reachable: {why}"));
-                    let valid = |entry: &Entry| {
-                        let spec = self.build_spec(entry, None, &source);
-                        preview(client, entry, &spec, Outcome::Valid, now)
-                    };
-                    lines = entries.iter().map(valid).collect();
-                    Ok(())
-                }
-                import => import,
-            }
-        })?;
-        let mut seen: BTreeSet<&str> = entries.iter().flat_map(|entry| &entry.warnings).map(String::as_str).collect();
-        seen.insert(HIDDEN_VALUES_WARNING);
-        for warning in lines.iter().flat_map(|line| &line.warnings).filter(|warning| seen.insert(warning)) {
-            output.note(&format!("warning: {warning}"));
-        }
-        output.print(lines.as_slice(), describe)?;
-        // The worst line sets the exit status. An unknown outcome is worse than a rejection.
-        let worst = lines.into_iter().filter_map(|line| line.error).max_by_key(|error| error.exit() as u8);
-        match worst {
-            None => Ok(()),
-            Some(worst) => {
-                output.flush()?;
-                Err(worst.with_hint("the lines that were written are kept; run the import again to write the rest"))
-            }
-        }
-    }
-
     /// Writes a definition for each valid line, and reports the others.
     fn write_files(self, output: &mut Output) -> Result<(), Failure> {
         // Piped input needs no name here, because nothing is pruned by it.
-        let source = self.source().unwrap_or_else(|_| "-".into());
-        let (entries, errors) = self.read_entries(&source, Timestamp::from_jiff(jiff::Timestamp::now()))?;
+        let input = self.read(self.source().unwrap_or_else(|_| "-".into()), output)?;
+        let old = self.destination.read_tasks();
+        let mut planner = Planner::new(&self, &input)?;
+        for (name, task) in &old {
+            let is_paused = task.value.state == Some(TaskStatus::Paused);
+            planner
+                .tasks
+                .insert(name.clone(), Existing { spec: task.value.spec.clone(), created_at: input.now, is_paused });
+        }
+        let lines = planner.lines()?;
+        planner.check_complete(&lines, self.destination.is_one_file())?;
         let mut translation = Translation::default();
-        translation.programs = programs_of(&entries);
-        for entry in entries {
-            let spec = self.build_spec(&entry, None, &source);
-            translation.add(format!("{}:{}", self.file, entry.line), entry.name, &spec, false, entry.warnings);
+        translation.programs = plan::programs_of(&lines);
+        for line in &lines {
+            let is_paused = planner.tasks.get(&line.name).is_some_and(|task| task.is_paused);
+            let position = format!("{}:{}", self.file, line.entry.line);
+            translation.add(position, line.name.clone(), &line.spec, is_paused, line.entry.warnings.clone());
+            translation.warnings.extend(line.warnings.iter().cloned());
         }
-        for error in errors {
-            translation.leave_out(format!("{}:{}", self.file, error.line), error.message);
+        for error in &input.errors {
+            translation.leave_out(format!("{}:{}", self.file, error.line), error.message.clone());
         }
-        self.destination.find_left_over(&mut translation, (SOURCE_LABEL, &source));
-        self.destination.write(translation, output)
-    }
-
-    /// Writes the task of each line, or in a dry run only determines what would change.
-    async fn import(
-        &self,
-        client: &Client,
-        entries: &[Entry],
-        source: &str,
-        now: Timestamp,
-        lines: &mut Vec<LineResult>,
-        output: &mut Output,
-    ) -> Result<(), Failure> {
-        let mut steps = self.plan(client, entries, source, now).await?;
-        if !self.dry_run {
-            self.destination.write_programs(&programs_of(entries), output)?;
-        }
-        // Commands need an extra permission. Write them first, so that a caller who lacks it fails before any change.
-        steps.sort_by_key(|step| matches!(step.entry.job, Job::Webhook { .. }));
-        for step in steps {
-            let entry = step.entry;
-            let written = self.write(client, step, now).await;
-            let line = written.unwrap_or_else(|error| LineResult {
-                error: Some(error.into()),
-                ..line_result(entry, Outcome::Failed)
-            });
-            let is_first = lines.iter().all(|line| line.result == Outcome::Unchanged);
-            if let Some(error) = line.error.as_ref().filter(|error| is_first && error.has_code(Code::Forbidden)) {
-                self.fail_on_errors(Code::Forbidden, &[format!("line {}: {}", entry.line, error.detail())])?;
-            }
-            let stop = line.error.as_ref().is_some_and(|error| error.exit() == Exit::Unreachable);
-            lines.push(line);
-            if stop {
-                break;
+        let written = self.destination.files(&translation);
+        let is_written = |file: &str| written.iter().any(|(path, _)| path == std::path::Path::new(file));
+        let mut conflicts = Vec::new();
+        for (name, task) in old.iter().filter(|(name, _)| !self.take_over && !translation.has_task(name)) {
+            let file = task.document.file_name();
+            if let Some(queue) = planner.other_queue(&task.value.spec).filter(|_| is_written(file)) {
+                conflicts.push(format!("{file} has the task {name:?} of the queue {queue}"));
             }
         }
-        lines.sort_by_key(|line| line.line);
-        // Look for leftover tasks only after every line was written.
-        if lines.iter().all(|line| line.error.is_none()) {
-            self.handle_leftovers(client, entries, source, lines).await?;
+        let hint = "give a directory as --output, or overwrite the file with --take-over";
+        self.fail_on_errors(Code::TaskExists, &conflicts).map_err(|failure| failure.with_hint(hint))?;
+        for name in planner.left_over(&lines).into_iter().filter(|name| planner.why_kept(name).is_none()) {
+            let file = old[name].document.file_name();
+            if !is_written(file) {
+                translation.left_over.insert(file.to_owned());
+            }
         }
-        Ok(())
-    }
-
-    async fn write(&self, client: &Client, step: Step<'_>, now: Timestamp) -> campanile_client::Result<LineResult> {
-        let is_unchanged = self.dry_run && step.seems_unchanged();
-        let Step { entry, current, spec } = step;
-        if let Some(task) = current.as_ref().filter(|task| is_unchanged || task.spec == spec) {
-            let next = task.next.map(|next| next.scheduled_at);
-            let mut line = LineResult { id: Some(task.id), next, ..line_result(entry, Outcome::Unchanged) };
-            line.warnings.extend((task.spec != spec).then(|| HIDDEN_VALUES_WARNING.to_owned()));
-            return Ok(line);
-        }
-        if self.dry_run {
-            let result = if current.is_some() { Outcome::WouldUpdate } else { Outcome::WouldCreate };
-            return Ok(LineResult { id: current.map(|task| task.id), ..preview(client, entry, &spec, result, now) });
-        }
-        let condition = current.map_or(Condition::Absent, |task| Condition::Version(task.version));
-        let written = client.put_task(&entry.name, &spec, condition).await?;
-        let result = match written.change {
-            Change::Created => Outcome::Created,
-            Change::Unchanged => Outcome::Unchanged,
-            _ => Outcome::Updated,
-        };
-        let next = written.next.map(|next| next.scheduled_at);
-        let mut line = LineResult { id: Some(written.id), next, ..line_result(entry, result) };
-        // The line has its own warnings about its schedule.
-        let about_target = written.warnings.into_iter().filter(|warning| warning.field.as_deref() == Some("target"));
-        line.warnings.extend(about_target.map(|warning| warning.message));
-        Ok(line)
+        output.notes(planner.suggestion(&lines).as_slice());
+        self.destination.write(translation, self.queue.as_deref(), output)
     }
 
     /// Returns the name that identifies this crontab, and so the tasks that `--prune` may delete. Piped input has no
@@ -307,13 +185,30 @@ impl Crontab {
         })
     }
 
-    /// Parses and validates all lines. Returns the valid ones, and an error for each of the others.
-    fn read_entries(&self, source: &str, now: Timestamp) -> Result<(Vec<Entry>, Vec<LineError>), Failure> {
+    /// Returns other ways to write the crontab's path, if that path is its name.
+    fn other_spellings(&self) -> Vec<String> {
+        let is_named_by_path = self.source.is_none() && self.source().is_ok_and(|source| source == self.file);
+        let Some(absolute) = std::fs::canonicalize(&self.file).ok().filter(|_| is_named_by_path) else {
+            return Vec::new();
+        };
+        let mut paths = vec![absolute.display().to_string()];
+        if let Some(relative) = std::env::current_dir().ok().and_then(|here| absolute.strip_prefix(here).ok()) {
+            paths.extend(["", "./"].map(|start| format!("{start}{}", relative.display())));
+        }
+        paths.retain(|path| *path != self.file && path.len() <= limits::LABEL_BYTES);
+        paths
+    }
+
+    /// Parses and validates all lines.
+    fn read(&self, source: String, output: &mut Output) -> Result<Input, Failure> {
         let tz = self.tz.as_deref().unwrap_or("UTC");
-        campanile_timer::zone::find(tz)?;
+        let clock = Clock::new(campanile_timer::zone::find(tz)?);
+        let start_at = self.start_at.map(|when| clock.future(when));
+        if let Some(start_at) = start_at.filter(|start_at| *start_at < clock.now) {
+            return Err(Failure::usage(format!("--start-at {start_at} has passed: give a later time, or none")));
+        }
+        self.queue.iter().try_for_each(|queue| campanile_server::check_queue(queue, &Default::default()))?;
         let text = read_text(&self.file)?;
-        let mut entries = Vec::new();
-        let mut errors = Vec::new();
         let lines = match &self.user {
             Some(user) => crontab::parse_for_user(user, &text, tz, self.dst),
             None if self.system => crontab::parse_system(&text, tz, self.dst),
@@ -321,12 +216,21 @@ impl Crontab {
                 crontab::parse(&text, tz, self.dst, self.exec || self.queue.is_some() || self.destination.is_given())
             }
         };
+        // Agents have the same limits for a command as nodes.
+        let check = |entry: Entry| {
+            let mut spec = task_of(&entry);
+            spec.labels.insert(plan::SOURCE_LABEL.into(), source.clone());
+            unify_urls(&mut spec);
+            match check_definition(&entry.name, &spec, clock.now) {
+                Ok(()) => Ok(entry),
+                Err(rejection) => Err(LineError { line: entry.line, message: rejection.message }),
+            }
+        };
+        let mut entries = Vec::new();
+        let mut errors = Vec::new();
         for parsed in lines {
-            match parsed {
-                Ok(entry) => match check_definition(&entry.name, &self.build_spec(&entry, None, source), now) {
-                    Ok(()) => entries.push(entry),
-                    Err(rejection) => errors.push(LineError { line: entry.line, message: rejection.message }),
-                },
+            match parsed.and_then(check) {
+                Ok(entry) => entries.push(entry),
                 Err(error) => errors.push(error),
             }
         }
@@ -337,37 +241,13 @@ impl Crontab {
                  --tz";
             first.warnings.push(warning.into());
         }
-        Ok((entries, errors))
-    }
-
-    /// Builds the definition for a line. An existing task keeps the fields that a crontab cannot express, such as labels
-    /// and policies.
-    fn build_spec(&self, entry: &Entry, current: Option<&TaskSpec>, source: &str) -> TaskSpec {
-        let mut new = campanile_definitions::crontab::task_of(entry);
-        if let (Target::Exec(_), Some(queue)) = (&new.target, &self.queue) {
-            new.target = Target::Queue(QueueTarget::new(queue));
+        let is_finished = text.trim_end_matches([' ', '\t']).ends_with(['\n', '\r']);
+        let unfinished_line = (!is_finished).then(|| text.lines().flat_map(|line| line.split('\r')).count());
+        let input = Input { source, entries, errors, unfinished_line, start_at, now: clock.now };
+        if let Some(doubt) = input.doubt().filter(|_| input.errors.is_empty()) {
+            output.note(&format!("warning: {}: {doubt}", self.file));
         }
-        let mut spec = current.unwrap_or(&new).clone();
-        switch_target_kind(&mut spec, new.target);
-        match (&mut spec.target, &entry.job) {
-            (Target::Http(http), Job::Webhook { method, url }) => {
-                (http.url, http.method) = (url.clone(), *method);
-            }
-            (Target::Queue(existing), Job::Command { .. }) => {
-                (existing.name, spec.payload) = (self.queue.clone().unwrap_or_default(), new.payload);
-            }
-            (Target::Exec(existing), Job::Command { exec, .. }) => {
-                let ExecTarget { argv, shell, env, cwd, user, .. } = (**exec).clone();
-                (existing.argv, existing.shell, existing.env, existing.cwd, existing.user) =
-                    (argv, shell, env, cwd, user);
-                spec.payload = new.payload;
-            }
-            _ => {}
-        }
-        spec.schedules = vec![entry.schedule.clone()];
-        spec.labels.insert(SOURCE_LABEL.into(), source.into());
-        unify_urls(&mut spec);
-        spec
+        Ok(input)
     }
 
     fn fail_on_errors(&self, code: Code, errors: &[String]) -> Result<(), Failure> {
@@ -376,158 +256,4 @@ impl Crontab {
         }
         Err(Failure::rejected(code, format!("{}: nothing was imported\n  {}", self.file, errors.join("\n  "))))
     }
-
-    /// Plans the write for each line, or fails if the import cannot succeed as a whole. Without `--take-over`, a task
-    /// that has a line's name but is not from this crontab is an error, because a later import could prune it.
-    async fn plan<'e>(
-        &self,
-        client: &Client,
-        entries: &'e [Entry],
-        source: &str,
-        now: Timestamp,
-    ) -> Result<Vec<Step<'e>>, Failure> {
-        let mut steps = Vec::with_capacity(entries.len());
-        let mut conflicts = Vec::new();
-        for entry in entries {
-            let current = match client.get_task(&entry.name).await {
-                Ok(task) => Some(task),
-                Err(error) if error.code() == Some("task_not_found") => None,
-                Err(error) => return Err(error.into()),
-            };
-            let is_foreign = |task: &TaskView| task.spec.labels.get(SOURCE_LABEL).is_none_or(|label| label != source);
-            if !self.take_over && current.as_ref().is_some_and(is_foreign) {
-                conflicts.push(format!("line {}: the task {:?} is not from this crontab", entry.line, entry.name));
-            }
-            let spec = self.build_spec(entry, current.as_ref().map(|task| &task.spec), source);
-            steps.push(Step { entry, current, spec });
-        }
-        let hint =
-            "rename the task with `# name: NAME` above its line, or overwrite the existing task with --take-over";
-        self.fail_on_errors(Code::TaskExists, &conflicts).map_err(|rejection| rejection.with_hint(hint))?;
-        let to_write: Vec<&Step<'_>> = steps.iter().filter(|step| !step.seems_unchanged()).collect();
-        let errors: Vec<String> = to_write.iter().filter_map(|step| step.validation_error(now)).collect();
-        self.fail_on_errors(Code::InvalidSchedule, &errors)?;
-        self.check_quota(client, &to_write).await?;
-        Ok(steps)
-    }
-
-    /// Checks the namespace's quota in advance, by the cluster's own rules, so that the import does not stop halfway.
-    async fn check_quota(&self, client: &Client, to_write: &[&Step<'_>]) -> Result<(), Failure> {
-        if to_write.is_empty() {
-            return Ok(());
-        }
-        let namespace = client.get_namespace(client.namespace()).await?;
-        let quota = namespace.quota.unwrap_or_default();
-        let too_long = |step: &&Step<'_>| {
-            let why = quota.payload_error(&namespace.name, step.spec.payload.as_ref())?;
-            Some(format!("line {}: {why}", step.entry.line))
-        };
-        let mut errors: Vec<String> = to_write.iter().filter_map(too_long).collect();
-        let tasks = |tasks| Counts { tasks, ..Counts::default() };
-        let new = to_write.iter().filter(|step| step.current.is_none()).count() as u64;
-        errors.extend(quota.exceeded(&namespace.name, tasks(namespace.tasks), tasks(new)));
-        self.fail_on_errors(Code::QuotaExceeded, &errors)
-    }
-
-    /// Lists the tasks from an earlier import that the file no longer has, and deletes them if `--prune` is given.
-    async fn handle_leftovers(
-        &self,
-        client: &Client,
-        entries: &[Entry],
-        source: &str,
-        lines: &mut Vec<LineResult>,
-    ) -> campanile_client::Result<()> {
-        let names: BTreeSet<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
-        let mut query = TaskQuery { label: Some((SOURCE_LABEL.into(), source.into())), ..TaskQuery::default() };
-        loop {
-            let page = client.list_tasks(&query).await?;
-            for task in page.items.into_iter().filter(|task| !names.contains(task.name.as_str())) {
-                let leftover = LineResult {
-                    line: None,
-                    name: task.name.clone(),
-                    result: match (self.prune, self.dry_run) {
-                        (false, _) => Outcome::LeftOver,
-                        (true, true) => Outcome::WouldDelete,
-                        (true, false) => Outcome::Deleted,
-                    },
-                    id: Some(task.id),
-                    next: task.next.filter(|_| !self.prune).map(|next| next.scheduled_at),
-                    warnings: Vec::new(),
-                    error: None,
-                };
-                let deleted = match leftover.result {
-                    Outcome::Deleted => client.delete_task(&task.name, DeleteTask::default()).await.map(drop),
-                    _ => Ok(()),
-                };
-                lines.push(match deleted {
-                    Ok(()) => leftover,
-                    Err(error) => LineResult { result: Outcome::Failed, error: Some(error.into()), ..leftover },
-                });
-            }
-            match page.next_page_token {
-                Some(token) => query.page_token = Some(token),
-                None => return Ok(()),
-            }
-        }
-    }
-}
-
-/// Returns the commands of the lines, by task.
-fn programs_of(entries: &[Entry]) -> BTreeMap<String, ExecTarget> {
-    let command = |entry: &Entry| match &entry.job {
-        Job::Command { exec, .. } => Some((entry.name.clone(), (**exec).clone())),
-        Job::Webhook { .. } => None,
-    };
-    entries.iter().filter_map(command).collect()
-}
-
-/// Returns the dry-run result for a valid line, with the time at which its task would next be due.
-fn preview(client: &Client, entry: &Entry, spec: &TaskSpec, result: Outcome, now: Timestamp) -> LineResult {
-    let task = TaskName { namespace: client.namespace().to_owned(), name: entry.name.clone() };
-    let plan = Plan::compile(spec, Anchors::new(now, spread_of(&task)));
-    LineResult { next: plan.ok().and_then(|plan| plan.next_after(now)), ..line_result(entry, result) }
-}
-
-fn line_result(entry: &Entry, result: Outcome) -> LineResult {
-    let (name, warnings) = (entry.name.clone(), entry.warnings.clone());
-    LineResult { line: Some(entry.line), name, result, id: None, next: None, warnings, error: None }
-}
-
-fn describe(lines: &[LineResult]) -> String {
-    let rows = lines.iter().map(|line| {
-        vec![
-            or_dash(line.line),
-            json_name(line.result),
-            line.name.clone(),
-            or_dash(line.next),
-            line.error.as_ref().map(|error| error.detail().to_owned()).unwrap_or_default(),
-        ]
-    });
-    let mut text = table(&["LINE", "RESULT", "NAME", "NEXT", ""], rows);
-    let count = |result| lines.iter().filter(|line| line.result == result).count();
-    let counts: Vec<String> = [
-        Outcome::Created,
-        Outcome::Updated,
-        Outcome::Unchanged,
-        Outcome::Valid,
-        Outcome::WouldCreate,
-        Outcome::WouldUpdate,
-        Outcome::WouldDelete,
-        Outcome::Failed,
-        Outcome::LeftOver,
-        Outcome::Deleted,
-    ]
-    .into_iter()
-    .map(|result| (count(result), json_name(result)))
-    .filter(|(count, _)| *count > 0)
-    .map(|(count, result)| format!("{count} {result}"))
-    .collect();
-    text.push_str(&format!("\n{}\n", if counts.is_empty() { "no tasks".into() } else { counts.join(", ") }));
-    if count(Outcome::LeftOver) > 0 {
-        text.push_str("The leftover tasks are no longer in the file; --prune deletes them.\n");
-    }
-    if lines.iter().flat_map(|line| &line.warnings).any(|warning| warning == HIDDEN_VALUES_WARNING) {
-        text.push_str(&format!("For unchanged tasks, {HIDDEN_VALUES_WARNING}.\n"));
-    }
-    text
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use campanile_model::{Grant, NodeId, SecretHash};
+use campanile_model::{Grant, NodeId};
 use campanile_seam::tls::node_name;
 use campanile_server::{FileToken, VaultKeys, new_token, read_token};
 use clap::Args;
@@ -225,7 +225,6 @@ pub fn store_admin_token(directory: &Path, secret: &str) -> Result<(), Failure> 
     replace(directory.join("admin.token"), &format!("{secret}\n"))?;
     let entries = fs::read_dir(directory).map_err(|error| unwritable(directory, &error))?.flatten();
     let nodes = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("node-"));
-    let hex = |hash: SecretHash| hash.map(|byte| format!("{byte:02x}")).concat();
     for path in nodes.map(|node| node.path()).chain([directory.to_owned()]).map(|node_dir| node_dir.join("tokens.toml"))
     {
         let Ok(text) = read_text(&path) else { continue };
@@ -233,7 +232,7 @@ pub fn store_admin_token(directory: &Path, secret: &str) -> Result<(), Failure> 
             toml::from_str(&text).map_err(|error| Failure::failed(format!("{}: {error}", path.display())))?;
         if let (Some(old), Some((_, new))) = (tokens.get(ADMIN).and_then(|token| token.hash), read_token(secret)) {
             // Replace the hash in the text, to keep the file's comments.
-            replace(path, &text.replace(&hex(old), &hex(new)))?;
+            replace(path, &text.replace(&hex::encode(old), &hex::encode(new)))?;
         }
     }
     Ok(())

@@ -107,7 +107,7 @@ enum Command {
     /// Show what `apply` would change; exit status 0 if nothing, 1 if something, 2 after an error
     #[command(after_help = examples::DIFF)]
     Diff(apply::Diff),
-    /// Check definition files; needs no cluster
+    /// Check definition files and agents' program files; needs no cluster
     #[command(after_help = examples::VALIDATE)]
     Validate(apply::Validate),
     /// Write the namespace's definitions as files for `apply`
@@ -157,6 +157,9 @@ enum Command {
     /// Make a node of a new cluster from a backup, or from a stopped node's data directory
     #[command(after_help = examples::RESTORE)]
     Restore(restore::Restore),
+    /// Restore a node once all members agree; started by the Helm chart
+    #[command(hide = true)]
+    RestorePod(Box<restore::pod::RestorePod>),
     /// Check or repair the data directory of a node that is not running
     #[command(subcommand)]
     Data(data::DataCommand),
@@ -239,6 +242,7 @@ impl Command {
             Self::Alert(alert) => connection.block_on(async |client| alert.run(client, output).await),
             Self::Backup(backup) => backup.run(connection, output),
             Self::Restore(restore) => restore.run(output),
+            Self::RestorePod(restore) => restore.run(output),
             Self::Data(command) => command.run(output),
             Self::Completions { shell } => {
                 let mut script = Vec::new();

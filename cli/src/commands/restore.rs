@@ -1,5 +1,8 @@
 //! The `restore` command: makes the data directory of one node of a new cluster.
 
+mod barrier;
+pub mod pod;
+
 use std::path::PathBuf;
 
 use campanile_backup::Restored;

@@ -4,7 +4,7 @@ use campanile_client::{Client, EventQuery};
 use campanile_model::api::{
     EventId, Page, PartsView, RescheduleRequest, RetryFrom, RetryRequest, RetryVersion, RunView, StepContext, WhyView,
 };
-use campanile_model::{Millis, RunId, RunState, Timestamp};
+use campanile_model::{AttemptStart, Millis, RunId, RunState, Timestamp};
 use clap::Subcommand;
 
 use super::definition;
@@ -234,6 +234,11 @@ async fn print_parts(client: &Client, id: RunId, output: &mut Output) -> Result<
         all.items.extend(page.items);
         all.next_page_token = page.next_page_token;
         if all.next_page_token.is_none() {
+            if !output.is_json()
+                && let Some(left_out) = client.get_run(id).await?.left_out
+            {
+                output.note(&format!("the broadcast left out {}", steps::describe_left_out(&left_out)));
+            }
             return output.print(&all, |all| describe_parts(&all.items));
         }
     }
@@ -307,6 +312,8 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         ("scheduled at", clock.show(run.scheduled_at)),
         ("due at", clock.show(run.due_at)),
         (if run.delayed { "accepted at" } else { "fired at" }, clock.show(run.fired_at)),
+        ("started at", optional(run.starts.first().map(|start| start.at))),
+        ("waited", steps::waited(run).map(steps::format_duration).unwrap_or_default()),
         ("retry at", optional(run.retry_at)),
         ("finished at", optional(run.finished_at)),
         ("ends by", optional(run.cancelled_by)),
@@ -316,6 +323,7 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         ("attempt", format!("{}{node}, fencing token {}", run.attempt, run.fencing_token)),
         ("progress", run.progress.map(|done| format!("{} %", f64::from(done.0) / 10.0)).unwrap_or_default()),
         ("parts", run.parts.map(describe_part_counts).unwrap_or_default()),
+        ("left out", run.left_out.as_ref().map(steps::describe_left_out).unwrap_or_default()),
         (
             "part",
             run.part.map(|part| format!("{} of {}, of run {}", part.index, part.total, part.of)).unwrap_or_default(),
@@ -347,6 +355,14 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         });
         text.push('\n');
         text.push_str(&table(&["ATTEMPT", "RESULT", "STATUS", "NODE", "ENDED", "ERROR"], rows));
+    }
+    if run.starts.len() > 1 || run.starts.iter().any(|start| run.worker.as_ref() != Some(&start.worker)) {
+        let rows = run.starts.iter().map(|AttemptStart { attempt, worker, at, released, .. }| {
+            let note = if *released { "stopped and given back; not counted" } else { "" };
+            vec![attempt.to_string(), worker.clone(), clock.local(*at), note.into()]
+        });
+        text.push('\n');
+        text.push_str(&table(&["ATTEMPT", "WORKER", "STARTED", ""], rows));
     }
     for details in run.output_tail.iter().chain(&run.stack) {
         text.push_str(&format!("\n{details}"));

@@ -1,6 +1,6 @@
 //! The `serve` command: resolves the configuration, starts logging and runs the node.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use campanile_seam::Failure as NodeFailure;
 use campanile_server::NodeError;
@@ -29,7 +29,7 @@ pub struct Serve {
 
 impl Serve {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
-        let settings = self.read_settings()?;
+        let settings = read_settings(&self.settings, self.config.as_deref())?;
         if self.print_config {
             let text = settings.with_fallback(Settings::defaults()).to_toml();
             return output.bytes(text.map_err(|error| Failure::failed(error.to_string()))?.as_bytes());
@@ -38,7 +38,7 @@ impl Serve {
         let (limiter, set_filter) =
             log::start(filter, config.log_format).map_err(|error| Failure::failed(error.to_string()))?;
         let reload = || -> Result<ServeConfig, Failure> {
-            let changed = self.read_settings()?;
+            let changed = read_settings(&self.settings, self.config.as_deref())?;
             let fixed = settings.needing_restart(&changed).join(", ");
             let (config, filter) = resolve(changed)?;
             if !fixed.is_empty() {
@@ -63,19 +63,19 @@ impl Serve {
             Err(_) => Exit::Failed,
         })
     }
+}
 
-    /// Returns the flags and variables, with the file's current settings where they have none.
-    fn read_settings(&self) -> Result<Settings, Failure> {
-        let invalid = |error: ConfigError| Failure::config(error.to_string());
-        let settings = self.settings.clone().with_former_variables().map_err(invalid)?;
-        let file = self.config.as_deref().map(Settings::from_file).transpose().map_err(invalid)?;
-        Ok(settings.with_fallback(file.unwrap_or_default()))
-    }
+/// Returns the flags and variables, with the file's current settings where they have none.
+pub fn read_settings(flags: &Settings, file: Option<&Path>) -> Result<Settings, Failure> {
+    let invalid = |error: ConfigError| Failure::config(error.to_string());
+    let settings = flags.clone().with_former_variables().map_err(invalid)?;
+    let file = file.map(Settings::from_file).transpose().map_err(invalid)?;
+    Ok(settings.with_fallback(file.unwrap_or_default()))
 }
 
 /// Exits without running destructors. They are not needed, because everything that the node acknowledged is on disk.
 /// They are also unsafe: the destructors of C++ globals would run while RocksDB's threads still use them.
-fn exit_immediately(exit: Exit) -> ! {
+pub fn exit_immediately(exit: Exit) -> ! {
     // SAFETY: `_exit` accepts any status, touches no Rust memory, and does not return.
     unsafe { libc::_exit(exit as i32) }
 }

@@ -15,14 +15,9 @@ pub fn stop_or_hangup_signal() -> Result<impl Future<Output = ()>, Failure> {
     any_signal(vec![SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])
 }
 
-/// Keeps SIGHUP from ending the process, and returns a future that logs a message for each.
-pub fn report_hangups(message: &'static str) -> Result<impl Future<Output = ()>, Failure> {
-    let mut hangups = install(SignalKind::hangup())?;
-    Ok(async move {
-        while hangups.recv().await.is_some() {
-            tracing::info!("{message}");
-        }
-    })
+/// Keeps SIGHUP from ending the process, and returns the stream of these signals.
+pub fn hangups() -> Result<Signal, Failure> {
+    install(SignalKind::hangup())
 }
 
 fn install(kind: SignalKind) -> Result<Signal, Failure> {

@@ -2,7 +2,7 @@
 
 use campanile_client::{Client, StepQuery};
 use campanile_model::api::{RunView, StepView, WhyView};
-use campanile_model::{Millis, RunId, StepCounts, StepState, Timestamp};
+use campanile_model::{LeftOut, Millis, RunId, StepCounts, StepState, Timestamp};
 use serde::Serialize;
 
 use super::failure::Failure;
@@ -91,7 +91,7 @@ pub fn duration(step: &StepView, now: Timestamp) -> Option<String> {
     Some(format_duration(end.since(step.started_at?)))
 }
 
-fn format_duration(Millis(millis): Millis) -> String {
+pub fn format_duration(Millis(millis): Millis) -> String {
     let (seconds, minutes, hours) = (millis / 1000, millis / 60_000, millis / 3_600_000);
     match seconds {
         0 => format!("{millis}ms"),
@@ -194,8 +194,12 @@ pub fn describe_state(run: &RunView) -> String {
 
 /// Returns a run's state, and what it has left unsettled.
 pub fn state_with_doubt(run: &RunView) -> String {
-    let marks =
-        [(run.in_doubt > 0, ", in doubt"), (run.undo_owed, ", undo owed"), (run.settled_as_made, ", settled as made")];
+    let marks = [
+        (run.in_doubt > 0, ", in doubt"),
+        (run.undo_owed, ", undo owed"),
+        (run.settled_as_made, ", settled as made"),
+        (run.left_out.is_some(), ", workers left out"),
+    ];
     marks.iter().filter(|(holds, _)| *holds).fold(run.state.as_str().to_owned(), |text, (_, mark)| text + mark)
 }
 
@@ -203,6 +207,17 @@ pub fn state_with_doubt(run: &RunView) -> String {
 pub fn task_with_parent(run: &RunView) -> String {
     let task = run.task.clone().unwrap_or_else(|| run.task_id.to_string());
     run.workflow.iter().fold(task, |task, step| format!("{task} (in {})", step.run))
+}
+
+/// Returns how long a run waited for its first start.
+pub fn waited(run: &RunView) -> Option<Millis> {
+    run.starts.first().map(|start| start.at.since(run.fired_at))
+}
+
+pub fn describe_left_out(LeftOut { count, workers, .. }: &LeftOut) -> String {
+    let named = workers.iter().map(|it| format!("{} ({})", it.worker, json_name(it.reason).replace('_', " ")));
+    let more = (*count as usize).saturating_sub(workers.len());
+    named.chain((more > 0).then(|| format!("and {more} more"))).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

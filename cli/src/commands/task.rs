@@ -401,14 +401,15 @@ impl Runs {
                     run.id.to_string(),
                     clock.local(run.scheduled_at),
                     origin(run),
-                    run.state.as_str().into(),
+                    super::steps::state_with_doubt(run),
                     run.attempt.to_string(),
                     format!("{} ms", run.fired_at.millis_from(run.due_at)),
                     executed_by(run),
                     clock.relative(run.scheduled_at),
+                    or_dash(super::steps::waited(run).map(super::steps::format_duration)),
                 ]
             });
-            table(&["RUN", "SCHEDULED", "ORIGIN", "STATE", "ATTEMPT", "LATE", "BY", "WHEN"], rows)
+            table(&["RUN", "SCHEDULED", "ORIGIN", "STATE", "ATTEMPT", "LATE", "BY", "WHEN", "WAITED"], rows)
         })
     }
 }

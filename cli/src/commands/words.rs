@@ -37,6 +37,7 @@ pub const METHODS: &[&str] = &["POST", "GET", "PUT", "PATCH", "DELETE"];
 pub const OVERLAP: &[&str] = &["allow", "skip", "buffer_one", "buffer_all", "cancel_other"];
 pub const CATCH_UP: &[&str] = &["fire_once", "fire_all", "skip"];
 pub const DELIVERY: &[&str] = &["at_least_once", "at_most_once"];
+pub const ABSENT: &[&str] = &["leave_out", "wait", "fail"];
 pub const DEDUP: &[&str] = &["reject", "replace", "extend"];
 pub const ON_FINISH: &[&str] = &["keep", "delete"];
 pub const TASK_STATES: &[&str] = &["active", "paused", "finished"];

@@ -16,7 +16,7 @@ pub enum Worker {
     /// Run an agent: a worker that starts a program on this machine for each job
     #[command(after_help = super::examples::WORKER_RUN)]
     Run(Box<agent::Agent>),
-    /// List the workers seen in the last day
+    /// List the machines, and the other workers seen in the last day
     List,
     /// Stop giving runs to a worker until it is resumed
     Pause {
@@ -33,6 +33,11 @@ pub enum Worker {
         #[arg(value_name = "NAME")]
         name: String,
     },
+    /// Forget a worker that is lost or has signed off, so that broadcasts and alerts no longer name it
+    Forget {
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
 }
 
 impl Worker {
@@ -40,6 +45,10 @@ impl Worker {
         let (name, mode) = match self {
             Self::Run(agent) => return agent.run(client).await,
             Self::List => return output.print(&list_all(client).await?, |all| describe(&all.items)),
+            Self::Forget { name } => {
+                client.forget_worker(&name).await?;
+                return output.print(&serde_json::json!({"forgotten": name}), |_| format!("forgot worker {name:?}"));
+            }
             Self::Pause { name } => (name, WorkerOrder::Pause),
             Self::Drain { name } => (name, WorkerOrder::Drain),
             Self::Resume { name } => (name, WorkerOrder::Work),
@@ -61,16 +70,23 @@ async fn list_all(client: &Client) -> campanile_client::Result<Page<WorkerView>>
 
 fn describe(workers: &[WorkerView]) -> String {
     let rows = workers.iter().map(|worker| {
+        let machine = worker.machine.as_ref();
+        let notes = [
+            machine.filter(|it| it.running > 0).map(|it| format!("{} running", it.running)),
+            worker.busy.as_ref().map(|reason| format!("no room: {reason}")),
+            machine.filter(|it| it.duplicate).map(|_| "several agents have this name".to_owned()),
+        ];
+        let has_signed_off = machine.is_some_and(|it| it.signed_off_at.is_some());
         vec![
             worker.name.clone(),
-            json_name(worker.state),
+            if has_signed_off { "signed_off".into() } else { json_name(worker.state) },
             json_name(worker.order),
             worker.heard_at.to_string(),
             or_dash(worker.capacity),
             or_dash(worker.version.as_ref()),
             or_dash((!worker.queues.is_empty()).then(|| worker.queues.join(", "))),
             pairs(&worker.labels, "="),
-            worker.busy.as_ref().map(|reason| format!("no room: {reason}")).unwrap_or_default(),
+            notes.into_iter().flatten().collect::<Vec<_>>().join("; "),
         ]
     });
     table(&["NAME", "STATE", "ORDER", "LAST HEARD", "CAPACITY", "VERSION", "QUEUES", "LABELS", ""], rows)
@@ -98,6 +114,7 @@ mod tests {
             about: AboutWorker { labels, queues: vec![EXEC_QUEUE.into()], ..AboutWorker::default() },
             order: WorkerOrder::Work,
             claims: Vec::new(),
+            machine: Default::default(),
             next_claim: 0,
             spares_backups: Default::default(),
             lost_after: Trailing(None),

@@ -539,11 +539,12 @@ fn import_over_quota_writes_nothing() {
 
     std::fs::write(&file, "* * * * * x\n* * * * * cat%long text\n* * * * * y\n").unwrap();
     for dry_run in [&[][..], &["--dry-run"]] {
-        let api = MockApi::start(vec![new(), new(), new(), (200, namespace(json!({"payload_bytes": 5})))]);
+        let none = (200, json!({"items": []}));
+        let api = MockApi::start(vec![none, new(), new(), new(), (200, namespace(json!({"payload_bytes": 5})))]);
         let output = api
             .run(&[&["import", "crontab", "--source", "crontab", "--exec", file.to_str().unwrap()], dry_run].concat());
         let printed = String::from_utf8(output.stderr).unwrap();
-        assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 4), "nothing is written: {printed}");
+        assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 5), "nothing is written: {printed}");
         assert!(printed.contains("nothing was imported") && printed.contains("line 2: the payload has"), "{printed}");
     }
 }

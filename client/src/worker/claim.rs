@@ -14,8 +14,8 @@ use campanile_model::{Millis, WorkerOrder};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::OnError;
 use super::lease::Lease;
+use super::{JobFilter, OnError};
 use crate::client::Client;
 use crate::error::Result;
 
@@ -23,7 +23,7 @@ use crate::error::Result;
 pub(super) const HEARTBEAT_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The result of a claim and its first heartbeat.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ConfirmedClaim {
     /// Runs whose leases the heartbeat confirmed, with their timeouts if the worker enforces those.
     pub runs: Vec<(ClaimedAttempt, Lease, Option<Millis>)>,
@@ -35,19 +35,21 @@ pub(super) struct ConfirmedClaim {
     pub cluster_tag: Option<Arc<str>>,
 }
 
-/// Waits for runs and confirms them. Returns without runs if the worker starts to drain during the wait. After an
-/// error, the caller must repeat the same request, because the cluster may have assigned runs to it.
+/// Waits for runs and confirms them. Returns `None` if the worker starts to drain or its filter changes during the
+/// wait. After that or an error, the next claim must have the same id: the cluster may have assigned runs to it.
 pub(super) async fn claim_and_confirm(
     client: Client,
     request: ClaimRequest,
     drain: watch::Receiver<Option<Instant>>,
+    filters: Option<watch::Receiver<JobFilter>>,
     on_error: OnError,
-) -> Result<ConfirmedClaim> {
+) -> Result<Option<ConfirmedClaim>> {
     let claimed = tokio::select! {
         biased;
         // If the abandoned claim gets runs, the cluster takes them back when they are not confirmed.
-        () = drain_requested(drain) => return Ok(ConfirmedClaim::default()),
+        () = drain_requested(drain) => return Ok(None),
         claimed = client.send_claim(&request) => claimed?.json::<ClaimResponse<ClaimedAttempt>>()?,
+        Some(()) = filter_changed(filters) => return Ok(None),
     };
     let confirmed = ConfirmedClaim {
         runs: Vec::new(),
@@ -57,7 +59,7 @@ pub(super) async fn claim_and_confirm(
         cluster_tag: claimed.cluster_tag.map(Arc::from),
     };
     let Some(give_up_at) = (!claimed.runs.is_empty()).then(|| Instant::now() + request.lease.to_std()) else {
-        return Ok(confirmed);
+        return Ok(Some(confirmed));
     };
     let item = |run: &ClaimedAttempt| BeatRun { run: run.run, token: run.token, progress: None, checkpoint: None };
     let heartbeat = BeatRequest { worker: request.worker, runs: claimed.runs.iter().map(item).collect() };
@@ -72,7 +74,7 @@ pub(super) async fn claim_and_confirm(
                     let duration = item_result.expires_in.filter(|_| item_result.state == Holding::Ok)?;
                     Some((run, Lease::new(sent_at, duration.to_std()), timeout))
                 });
-                return Ok(ConfirmedClaim { runs: runs.collect(), ..confirmed });
+                return Ok(Some(ConfirmedClaim { runs: runs.collect(), ..confirmed }));
             }
             Err(error) if sent_at >= give_up_at => return Err(error),
             // The heartbeat may have confirmed the runs although its response was lost, so keep trying.
@@ -80,6 +82,11 @@ pub(super) async fn claim_and_confirm(
         }
         tokio::time::sleep(HEARTBEAT_RETRY_DELAY).await;
     }
+}
+
+async fn filter_changed(filters: Option<watch::Receiver<JobFilter>>) -> Option<()> {
+    let mut filters = filters?;
+    filters.changed().await.ok()
 }
 
 async fn drain_requested(mut drain: watch::Receiver<Option<Instant>>) {

@@ -68,7 +68,7 @@ pub(super) struct EventLoop {
     room: std::result::Result<u32, String>,
     /// When `room` is next updated, if it can change.
     admission_at: Option<Instant>,
-    claim_call: InFlight<Result<ConfirmedClaim>>,
+    claim_call: InFlight<Result<Option<ConfirmedClaim>>>,
     heartbeat_call: InFlight<HeartbeatExchange>,
     completion_call: InFlight<CompletionExchange>,
     /// The maximum number of completions in the next call. Reduced while a call is rejected as too large.
@@ -102,6 +102,8 @@ struct Attempt {
     /// When the handler is cancelled, and the run's timeout, if the worker enforces that.
     times_out: Option<(Instant, Millis)>,
     ownership: Ownership,
+    /// The handler goes on past the lease, and its result is sent until it is answered.
+    outlasts: bool,
     /// The result to report, once the handler has ended.
     completion: Option<RunReport>,
 }
@@ -270,6 +272,15 @@ impl EventLoop {
         if self.claim_call.is_some() || free == 0 || is_draining || now < self.claim_at {
             return;
         }
+        if let Some((filter, filters)) = &mut self.worker.filter
+            && filters.has_changed().unwrap_or(false)
+        {
+            // The cluster keeps a declined run from the handlers of the latest claim, so declines must arrive first.
+            if self.attempts.values().any(|attempt| attempt.completion.as_ref().is_some_and(|it| it.unhandled)) {
+                return;
+            }
+            *filter = filters.borrow_and_update().clone();
+        }
         self.claim_at = now + RETRY_DELAY;
         let request = ClaimRequest {
             claim_id: Some(self.claim_id.current()),
@@ -282,13 +293,16 @@ impl EventLoop {
             ..self.worker.claim.clone()
         };
         let (client, drain) = (self.worker.client.clone(), self.worker.drain.subscribe());
-        self.claim_call = Some(Box::pin(claim_and_confirm(client, request, drain, self.worker.on_error.clone())));
+        let filters = self.worker.filter.as_ref().map(|(_, filters)| filters.clone());
+        let on_error = self.worker.on_error.clone();
+        self.claim_call = Some(Box::pin(claim_and_confirm(client, request, drain, filters, on_error)));
     }
 
-    fn on_claim_response(&mut self, claimed: Result<ConfirmedClaim>) {
+    fn on_claim_response(&mut self, claimed: Result<Option<ConfirmedClaim>>) {
         let now = Instant::now();
         let ConfirmedClaim { runs, cancelled, order, refused, cluster_tag } = match claimed {
-            Ok(claimed) => claimed,
+            Ok(Some(claimed)) => claimed,
+            Ok(None) => return,
             Err(error) if error.code() == Some(Code::UnknownField.as_str()) && now >= self.new_fields_at => {
                 (self.claim_at, self.new_fields_at) = (now, now + OLD_NODE_RECHECK);
                 return;
@@ -306,7 +320,7 @@ impl EventLoop {
             ));
         }
         self.refused_queues = refused;
-        if order == WorkerOrder::Drain {
+        if (self.worker.on_order)(order) == WorkerOrder::Drain {
             // A drain ordered by an operator has no deadline of its own. Keep the deadline of an earlier local drain.
             let until = now + limits::WORK_TIMEOUT_MAX.to_std();
             self.worker.drain.send_if_modified(|drain| drain.is_none().then(|| *drain = Some(until)).is_some());
@@ -339,6 +353,8 @@ impl EventLoop {
     ) {
         let held = Held { run: run.run, token: run.token };
         lease.grace = self.worker.grace.unwrap_or(lease.grace);
+        let outlasts = self.worker.outlasts_outages && run.may_outlast;
+        lease.outlasts_until = times_out.filter(|_| outlasts).map(|(at, _)| at + lease.grace);
         let log = Arc::new(AttemptLog::new(held, self.outbox.clone()));
         let (lease, lease_receiver) = watch::channel(lease);
         let update = Arc::new(PendingUpdate::new(self.checkpoint_saved.clone()));
@@ -348,6 +364,7 @@ impl EventLoop {
             log: log.clone(),
             times_out,
             ownership: Ownership::Leased,
+            outlasts,
             completion: None,
         };
         if self.worker.drain.borrow().is_some() {
@@ -395,8 +412,12 @@ impl EventLoop {
             (Ownership::Leased, None) | (Ownership::Lost, _) => None,
         };
         match &mut attempt.completion {
-            Some(completion) if completion.result == WorkResult::Fail => completion.output_tail = attempt.log.tail(),
-            Some(_) => {}
+            Some(completion) if completion.result == WorkResult::Fail => {
+                completion.output_tail = attempt.log.tail();
+                // What a handler did before it was stopped stays unknown.
+                completion.outlasts = attempt.outlasts && !attempt.lease.borrow().is_cancelled();
+            }
+            Some(completion) => completion.outlasts = attempt.outlasts && completion.result == WorkResult::Succeed,
             None => drop(self.attempts.remove(&held)),
         }
     }
@@ -444,6 +465,7 @@ impl EventLoop {
         let is_refused = heartbeat.runs.iter().any(|item_result| item_result.state == Holding::Refused);
         for (item, item_result) in request.runs.into_iter().zip(heartbeat.runs) {
             self.forget_checkpoint(&item);
+            let has_failed = item_result.has_failed();
             if let Some(reason) = item_result.reason.filter(|_| item_result.code.is_some()) {
                 let refused = Error::new(
                     ErrorKind::Refused,
@@ -457,7 +479,7 @@ impl EventLoop {
             }
             let held = Held { run: item.run, token: item.token };
             let Some(duration) = item_result.expires_in.filter(|_| item_result.state != Holding::Lost) else {
-                self.on_lease_lost(held);
+                self.on_lease_lost(held, has_failed);
                 continue;
             };
             let Some(attempt) = self.attempts.get(&held) else { continue };
@@ -488,9 +510,13 @@ impl EventLoop {
     }
 
     /// Handles the cluster's report that this worker no longer holds a run.
-    fn on_lease_lost(&mut self, held: Held) {
+    fn on_lease_lost(&mut self, held: Held, has_failed: bool) {
         let Some(attempt) = self.attempts.get_mut(&held) else { return };
-        if attempt.completion.is_some() {
+        if attempt.outlasts && (has_failed || attempt.completion.is_some()) {
+            // The result can still settle the run. Heartbeats go on at their usual rate, to learn of a reason to stop.
+            let duration = self.worker.claim.lease.to_std();
+            attempt.lease.send_modify(|lease| lease.renew(Instant::now(), duration));
+        } else if attempt.completion.is_some() {
             // The completion has already been accepted, or would come too late.
             self.attempts.remove(&held);
         } else {
@@ -557,6 +583,7 @@ impl EventLoop {
                 self.attempts.get_mut(&held).into_iter().for_each(|attempt| attempt.completion = Some(release.clone()));
             } else if item_result.status == 403 {
                 // The permission may take effect in a moment, so resend until the lease expires.
+                self.attempts.entry(Held { run, token }).and_modify(|attempt| attempt.outlasts = false);
                 let now = Instant::now();
                 self.complete_at = now + RETRY_DELAY;
                 self.drop_expired_completions(now);
@@ -594,9 +621,20 @@ impl EventLoop {
         }
     }
 
-    /// Drops the completions that could not be delivered before their leases expired.
+    /// Drops the completions that could not be delivered before their leases expired. Those that outlast their leases
+    /// are kept until the deadline of a drain.
     fn drop_expired_completions(&mut self, now: Instant) {
-        self.attempts.retain(|_, attempt| attempt.completion.is_none() || now < attempt.lease.borrow().expires_at());
+        let must_exit = self.worker.drain.borrow().is_some_and(|until| until <= now);
+        self.attempts.retain(|held, attempt| {
+            let Some(completion) = &attempt.completion else { return true };
+            let is_kept = now < attempt.lease.borrow().held_until() || (attempt.outlasts && !must_exit);
+            if !is_kept && completion.outlasts {
+                let result = completion.error.as_deref().unwrap_or("success");
+                let message = format!("giving up on reporting the result of run {}: {result}", held.run);
+                (self.worker.on_error)(&Error::new(ErrorKind::Unreachable, message));
+            }
+            is_kept
+        });
     }
 
     /// Cancels the handlers that are still running at the drain deadline, so that their runs are released.

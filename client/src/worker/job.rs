@@ -182,6 +182,12 @@ impl Job {
         self.lease.borrow().drop_at()
     }
 
+    /// Returns whether the handler goes on if its lease cannot be renewed.
+    #[doc(hidden)]
+    pub fn outlasts_outages(&self) -> bool {
+        self.lease.borrow().outlasts_until.is_some()
+    }
+
     /// Waits until [`deadline`](Self::deadline) or [`is_cancelled`](Self::is_cancelled) may have changed since the last
     /// call.
     pub async fn changed(&mut self) {
@@ -312,7 +318,7 @@ impl PendingUpdate {
 pub struct JobError {
     pub(super) message: String,
     pub(super) retry: RetryAsked,
-    /// The run goes back to its queue instead of failing.
+    /// The run goes back to its queue instead of failing. Without a delay in `retry`, it has not started.
     pub(super) is_release: bool,
 }
 
@@ -325,6 +331,12 @@ impl JobError {
     /// Gives the run back without counting an attempt. It can be claimed again after this delay (at most a week).
     pub fn release(delay: Duration) -> Self {
         Self { is_release: true, ..Self::new("released").after(delay) }
+    }
+
+    /// Gives back a run of which nothing was done. Unlike a release, this does not fail an at-most-once run.
+    #[doc(hidden)]
+    pub fn decline() -> Self {
+        Self { is_release: true, ..Self::new("declined") }
     }
 
     /// Says that the handler cannot read the payload, and has done nothing. The run is left to the queue's other workers,

@@ -24,11 +24,13 @@ pub(super) struct Lease {
     /// Whether the handler has the rest of the lease to stop, instead of only `grace`.
     is_graceful: bool,
     pub grace: Duration,
+    /// Until when the handler may go on without a renewal, if it outlasts outages.
+    pub outlasts_until: Option<Instant>,
 }
 
 impl Lease {
     pub fn new(renewed_at: Instant, duration: Duration) -> Self {
-        Self { renewed_at, duration, cancelled_at: None, is_graceful: false, grace: GRACE }
+        Self { renewed_at, duration, cancelled_at: None, is_graceful: false, grace: GRACE, outlasts_until: None }
     }
 
     pub fn renew(&mut self, sent_at: Instant, duration: Duration) {
@@ -44,6 +46,7 @@ impl Lease {
 
     /// Tells the handler to stop, and gives it the rest of the lease to do so: the worker still holds the run.
     pub fn cancel_gracefully(&mut self, now: Instant) {
+        self.outlasts_until = None;
         self.is_graceful |= self.cancelled_at.is_none();
         self.cancelled_at.get_or_insert(now);
     }
@@ -63,9 +66,13 @@ impl Lease {
         (self.duration / 6).max(MIN_HEARTBEAT_TIMEOUT)
     }
 
-    /// Returns when all work on the run must stop. This is a little before the lease ends, because timers fire late and
-    /// dropping a handler takes time.
+    /// Returns when all work on the run must stop.
     pub fn expires_at(&self) -> Instant {
+        self.outlasts_until.map_or(self.held_until(), |until| until.max(self.held_until()))
+    }
+
+    /// Returns a time a little before the lease ends, because timers fire late and dropping a handler takes time.
+    pub fn held_until(&self) -> Instant {
         self.renewed_at + self.duration - self.duration / 10
     }
 
@@ -90,6 +97,21 @@ mod tests {
         assert_eq!((lease.expires_at(), lease.drop_at()), (sent_at + 27 * SECOND, sent_at + 27 * SECOND));
         lease.renew(sent_at + 10 * SECOND, 30 * SECOND);
         assert_eq!((lease.heartbeat_at(), lease.drop_at()), (sent_at + 20 * SECOND, sent_at + 37 * SECOND));
+    }
+
+    #[test]
+    fn a_handler_that_outlasts_its_lease_can_still_be_cancelled() {
+        let start = Instant::now();
+        let lease = Lease { outlasts_until: Some(start + 600 * SECOND), ..Lease::new(start, 30 * SECOND) };
+        assert_eq!((lease.held_until(), lease.drop_at()), (start + 27 * SECOND, start + 600 * SECOND));
+        let later = start + 100 * SECOND;
+        let mut cancelled = lease;
+        cancelled.cancel(later);
+        assert_eq!(cancelled.drop_at(), later + GRACE);
+        let mut graceful = lease;
+        graceful.renew(later, 10 * SECOND);
+        graceful.cancel_gracefully(later);
+        assert_eq!(graceful.drop_at(), later + 9 * SECOND);
     }
 
     #[test]

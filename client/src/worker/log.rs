@@ -296,7 +296,9 @@ impl LogSender {
     fn forget_finished(&mut self, drops_all: bool) {
         self.logs.retain(|log| {
             let mut buffer = log.buffer();
-            let is_late = buffer.ended_at.is_some_and(|at| at.elapsed() > limits::LOG_LATE.to_std());
+            // The cluster counts from the attempt's result, and an attempt holds its log until that is delivered.
+            let is_late = Arc::strong_count(log) == 1
+                && buffer.ended_at.is_some_and(|at| at.elapsed() > limits::LOG_LATE.to_std());
             if drops_all || is_late || buffer.is_rejected {
                 buffer.forget_before(u64::MAX);
             }

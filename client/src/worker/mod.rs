@@ -1,8 +1,8 @@
 //! The worker: claims runs from queues, passes them to handlers, and renews their leases.
 //!
-//! It must never start a run that another worker may hold, continue a run whose lease has expired, exceed its capacity,
-//! or stop because the cluster is unreachable. `lease` computes the timing, `claim` claims runs, `attempt` runs one
-//! handler, `log` sends what it logs, and `event_loop` drives them all.
+//! It must never start a run that another worker may hold, continue a run whose lease has expired unless the cluster
+//! allows that, exceed its capacity, or stop because the cluster is unreachable. `lease` computes the timing, `claim`
+//! claims runs, `attempt` runs one handler, `log` sends what it logs, and `event_loop` drives them all.
 
 mod attempt;
 mod claim;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use campanile_model::api::{ClaimRequest, ClaimedAttempt};
-use campanile_model::limits;
+use campanile_model::{WorkerOrder, limits};
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -45,6 +45,16 @@ type Handler = Arc<dyn Fn(Job) -> attempt::HandlerFuture + Send + Sync>;
 type Admission = Box<dyn Fn(u32) -> std::result::Result<u32, String> + Send + Sync>;
 type Spawn = Box<dyn Fn(Pin<Box<dyn Future<Output = ()> + Send>>) + Send + Sync>;
 type OnError = Arc<dyn Fn(&Error) + Send + Sync>;
+type OnOrder = Box<dyn Fn(WorkerOrder) -> WorkerOrder + Send + Sync>;
+
+/// The runs that a worker's handlers take.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct JobFilter {
+    /// The `handlers` of the worker's claims.
+    pub id: Option<String>,
+    pub takes: Arc<dyn Fn(&ClaimedAttempt) -> bool + Send + Sync>,
+}
 
 /// Claims runs from queues and passes them to handlers, up to its capacity at a time.
 ///
@@ -84,6 +94,10 @@ pub struct Worker {
     /// Starts the task of a handler.
     spawn: Spawn,
     on_error: OnError,
+    on_order: OnOrder,
+    /// The filter of the last claim, and the source of later ones.
+    filter: Option<(JobFilter, watch::Receiver<JobFilter>)>,
+    outlasts_outages: bool,
     grace: Option<Duration>,
     /// The function that limits claims, and how often it is called.
     admission: Option<(Admission, Duration)>,
@@ -108,6 +122,9 @@ impl Worker {
                 app: None,
                 spawn: Box::new(|handler| drop(tokio::spawn(handler))),
                 on_error,
+                on_order: Box::new(|order| order),
+                filter: None,
+                outlasts_outages: false,
                 grace: None,
                 admission: None,
                 drain,
@@ -138,6 +155,9 @@ impl Worker {
 
     /// Identifies the worker's set of handlers, unless it has one for every run.
     fn handlers_id(&self) -> Option<String> {
+        if let Some((filter, _)) = &self.filter {
+            return filter.id.clone();
+        }
         let mut hash = DefaultHasher::new();
         self.by_task.keys().chain(self.by_queue.keys()).chain(&self.app).for_each(|name| name.hash(&mut hash));
         (self.by_queue.len() < self.claim.queues.len()).then(|| format!("{:016x}", hash.finish()))
@@ -156,7 +176,8 @@ impl Worker {
     }
 
     fn handler(&self, run: &ClaimedAttempt) -> Option<Handler> {
-        if self.app.is_some() && run.app.is_some() && self.app != run.app {
+        let is_filtered = self.filter.as_ref().is_some_and(|(filter, _)| !(filter.takes)(run));
+        if is_filtered || (self.app.is_some() && run.app.is_some() && self.app != run.app) {
             return None;
         }
         self.by_task.get(&run.task).or_else(|| self.by_queue.get(&run.queue)).cloned()
@@ -304,6 +325,29 @@ impl WorkerBuilder {
     /// `tracing` warnings.
     pub fn on_error(mut self, on_error: impl Fn(&Error) + Send + Sync + 'static) -> Self {
         self.worker.on_error = Arc::new(on_error);
+        self
+    }
+
+    /// Leaves the runs that the latest filter does not take to other workers.
+    #[doc(hidden)]
+    pub fn filter(mut self, mut filters: watch::Receiver<JobFilter>) -> Self {
+        let filter = filters.borrow_and_update().clone();
+        self.worker.filter = Some((filter, filters));
+        self
+    }
+
+    /// Sets a function that gets the operator's order after each claim, and returns the one to follow.
+    #[doc(hidden)]
+    pub fn on_order(mut self, on_order: impl Fn(WorkerOrder) -> WorkerOrder + Send + Sync + 'static) -> Self {
+        self.worker.on_order = Box::new(on_order);
+        self
+    }
+
+    /// Where the cluster allows it, lets handlers go on past their leases until their timeouts, and sends their results
+    /// until they are answered. Needs [`grace`](Self::grace).
+    #[doc(hidden)]
+    pub fn outlast_outages(mut self, outlasts: bool) -> Self {
+        self.worker.outlasts_outages = outlasts;
         self
     }
 

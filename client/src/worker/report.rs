@@ -17,6 +17,7 @@ pub(super) fn decline_completion(held: Held) -> RunReport {
 pub(super) fn outcome_completion(held: Held, outcome: Outcome) -> RunReport {
     let mut report = RunReport::from(match outcome {
         Ok(output) => CompleteRun { result: WorkResult::Succeed, output, ..release_completion(held) },
+        Err(JobError { retry: RetryAsked::Auto, is_release: true, .. }) => return decline_completion(held),
         Err(JobError { retry, is_release: true, .. }) => CompleteRun { retry: Some(retry), ..release_completion(held) },
         Err(JobError { mut message, retry, .. }) => {
             message = text::shorten(message, limits::ERROR_BYTES);

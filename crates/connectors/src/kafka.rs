@@ -1,5 +1,6 @@
 //! Kafka: connections and publishing. librdkafka's calls block, so they run on blocking threads.
 
+mod identity;
 mod reader;
 mod topic;
 mod topic_id;
@@ -23,6 +24,11 @@ pub use reader::subscribe;
 /// Below the node's own timeout, so that errors name their causes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Returns whether the environment tells OpenSSL where the root certificates are.
+fn environment_names_roots() -> bool {
+    ["SSL_CERT_FILE", "SSL_CERT_DIR"].into_iter().filter_map(std::env::var_os).any(|path| !path.is_empty())
+}
+
 fn settings(broker: &BrokerSpec) -> Result<ClientConfig, String> {
     let address = broker.address()?;
     let servers: Vec<String> = address.hosts.iter().map(|(host, port)| format!("{host}:{port}")).collect();
@@ -42,6 +48,10 @@ fn settings(broker: &BrokerSpec) -> Result<ClientConfig, String> {
         config.set("sasl.username", user).set("sasl.password", password);
     }
     let tls = broker.tls.clone().unwrap_or_default();
+    if tls.ca.is_none() && !environment_names_roots() {
+        // OpenSSL's own default is a path of the distribution that built it.
+        config.set("ssl.ca.location", "probe");
+    }
     for (name, pem) in [("ssl.ca.pem", tls.ca), ("ssl.certificate.pem", tls.certificate), ("ssl.key.pem", tls.key)] {
         config.extend(pem.map(|pem| (name.to_owned(), pem)));
     }
@@ -66,12 +76,15 @@ impl ConsumerContext for LastFailure {}
 
 type Client = BaseConsumer<LastFailure>;
 
-fn open(broker: &BrokerSpec) -> Result<Client, String> {
+fn open(broker: &BrokerSpec, overrides: &[(&str, &str)]) -> Result<Client, String> {
     let mut config = settings(broker)?;
     // librdkafka assigns partitions only if a group is named. The group is never joined.
     config.set("group.id", CLIENT_NAME).set("enable.auto.commit", "false").set("auto.offset.reset", "error");
     config.set("isolation.level", "read_committed").set("fetch.wait.max.ms", "250");
     config.set("queued.max.messages.kbytes", "8192").set("fetch.queue.backoff.ms", "20");
+    for (name, value) in overrides {
+        config.set(*name, *value);
+    }
     config.create_with_context(LastFailure::default()).map_err(refused_settings)
 }
 
@@ -115,7 +128,7 @@ impl<T: Send + Sync> Drop for Shared<T> {
 pub async fn connect(broker: BrokerSpec) -> Result<Arc<dyn Publisher>, String> {
     blocking(move || {
         // A producer hides why it cannot connect until its messages time out, so a consumer tries first.
-        let probe = open(&broker)?;
+        let probe = open(&broker, &[])?;
         let cluster = probe.client().fetch_cluster_id(REQUEST_TIMEOUT);
         cluster.ok_or_else(|| explain(&probe, KafkaError::Global(RDKafkaErrorCode::OperationTimedOut)))?;
         let mut config = settings(&broker)?;
@@ -156,5 +169,20 @@ impl Publisher for KafkaPublisher {
 
     fn is_closed(&self) -> bool {
         rdkafka::producer::Producer::client(&*self.0.get()).fatal_error().is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::BrokerKind;
+
+    use super::*;
+
+    #[test]
+    fn the_roots_are_searched_for_unless_they_are_named() {
+        let mut broker = BrokerSpec::new(BrokerKind::Kafka, "kafkas://127.0.0.1");
+        assert_eq!(settings(&broker).unwrap().get("ssl.ca.location"), (!environment_names_roots()).then_some("probe"));
+        broker.tls.get_or_insert_default().ca = Some("PEM".to_owned());
+        assert_eq!(settings(&broker).unwrap().get("ssl.ca.location"), None);
     }
 }

@@ -26,7 +26,7 @@ pub fn check_size(bytes: usize, max: usize, setting: &str) -> Result<(), String>
 
 /// Returns the position of a source with one partition.
 pub fn single_partition(stream: String, next: u64, lag: u64) -> SourcePosition {
-    SourcePosition { stream, partitions: vec![SourcePartition { id: 0, next, lag }], last: None }
+    SourcePosition { stream, partitions: vec![SourcePartition { id: 0, next, lag }], ..Default::default() }
 }
 
 /// Returns an error that stops a source until a person says where it is to go on.

@@ -1,6 +1,6 @@
 //! Turns a line of a crontab into a task.
 
-use campanile_model::{HttpTarget, Json, Target, TaskSpec};
+use campanile_model::{Delivery, HttpTarget, Json, QueueTarget, Target, TaskSpec};
 use campanile_timer::crontab::{Entry, Job};
 
 /// Returns the definition that a line gets when it is first imported.
@@ -16,4 +16,16 @@ pub fn task_of(entry: &Entry) -> TaskSpec {
             spec
         }
     }
+}
+
+/// Like [`task_of`], but the agents of a queue run a command. As under cron, it never starts twice, and a machine that
+/// was down does not make up for each occurrence.
+pub fn task_for_agents(entry: &Entry, queue: &str) -> TaskSpec {
+    let mut spec = task_of(entry);
+    if matches!(entry.job, Job::Command { .. }) {
+        spec.target = Target::Queue(QueueTarget::new(queue));
+        spec.delivery = Delivery::AtMostOnce;
+        spec.coalesce = true;
+    }
+    spec
 }

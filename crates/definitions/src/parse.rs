@@ -348,6 +348,7 @@ fn replace_faulty(fields: &mut BTreeMap<String, String>, path: &str) {
         fields.insert(name.into(), r#"{"queue":{"name":"q"}}"#.into());
     } else if fields.remove(name).is_some() && matches!(name, "shards" | "broadcast") {
         fields.remove("success_ratio");
+        fields.remove("absent_workers");
     }
 }
 

@@ -20,8 +20,10 @@ impl BackupWriter for Backups {
         pages: &mut (dyn Iterator<Item = Result<DumpPage, String>> + Send),
     ) -> Result<Json, String> {
         let write = || {
-            // On Linux this affects only the calling thread. Without it, the backup is still correct.
-            let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
+            // Only Linux limits this to the calling thread. Without it, the backup is still correct.
+            if cfg!(target_os = "linux") {
+                let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
+            }
             let location = Location::open(&target.to)?;
             let mut writer = location.begin(dump)?;
             for page in pages {

@@ -22,7 +22,7 @@ pub use spec::event::*;
 pub use spec::flow::{Concurrency, Dedup, DedupMode, RateLimit};
 pub use spec::graph::Graph;
 pub use spec::hook::*;
-pub use spec::parts::{Broadcast, Part};
+pub use spec::parts::{AbsentWorkers, Broadcast, Part};
 pub use spec::plugin::*;
 pub use spec::schedule::{Dst, Schedule};
 pub use spec::target::*;
@@ -40,7 +40,9 @@ pub use internal::namespace::{DEFAULT_NAMESPACE, NetworkRules, Quota};
 pub use internal::run::{AttemptRecord, AttemptResult, RunState};
 pub use internal::source::{RejectedMessage, SourceGap, SourcePartition};
 pub use internal::state::{Kind, Reason, Tally, TaskStatus};
-pub use internal::work::{AboutWorker, Labels, QueueSettings, Rate, WorkerOrder};
+pub use internal::work::{
+    AboutWorker, Absence, AbsentWorker, AttemptStart, Labels, LeftOut, QueueSettings, Rate, WorkerOrder,
+};
 pub use internal::workflow::{StepCounts, StepState};
 
 // The replicated formats, for the other crates of a node. No call of the SDK needs them.

@@ -32,6 +32,7 @@ struct Shared {
     rules: Rules,
     clock: Clock,
     on_isolation: IsolationCallback,
+    keeps_processes: bool,
     connection: Mutex<Connection>,
 }
 
@@ -68,7 +69,9 @@ impl Commands {
     /// Starts the runner immediately, so that it kills processes left by an earlier runner and reports its isolation
     /// method.
     pub fn new(runner: PathBuf, rules: Rules, clock: Clock, on_isolation: IsolationCallback) -> Self {
-        let commands = Self(Arc::new(Shared { runner, rules, clock, on_isolation, connection: Mutex::default() }));
+        let shared =
+            Shared { runner, rules, clock, on_isolation, keeps_processes: false, connection: Mutex::default() };
+        let commands = Self(Arc::new(shared));
         let connected = commands.connect(&mut lock(&commands.0.connection));
         if let Err(error) = connected {
             // `start` retries for each program.
@@ -105,6 +108,20 @@ impl Commands {
         running
     }
 
+    /// Like [`Self::start`], but if the program exits by itself, its remaining processes keep running, also after this
+    /// process has exited. It gets a runner of its own, so that they are never taken for another program's.
+    pub fn start_keeping_processes(&self, program: Program, until: Instant, on_output: OutputCallback) -> Running {
+        let shared = Shared {
+            runner: self.0.runner.clone(),
+            rules: self.0.rules.clone(),
+            clock: self.0.clock.clone(),
+            on_isolation: self.0.on_isolation.clone(),
+            keeps_processes: true,
+            connection: Mutex::default(),
+        };
+        Self(Arc::new(shared)).start(program, until, on_output)
+    }
+
     /// Returns why this node cannot run a command, if its rules or its file system show that without starting the
     /// command.
     #[cfg(target_os = "linux")]
@@ -130,6 +147,9 @@ impl Commands {
         let (sender, messages) = std::sync::mpsc::channel::<ToRunner>();
         let mut handshake = Vec::new();
         messages::write(&self.0.rules, &mut handshake);
+        if self.0.keeps_processes {
+            messages::write(&ToRunner::KeepProcesses, &mut handshake);
+        }
         let mut write = move || -> io::Result<()> {
             input.write_all(&handshake)?;
             let mut bytes = Vec::new();

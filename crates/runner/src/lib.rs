@@ -8,6 +8,9 @@
 //! [`Commands`] is the node's side, and [`serve`] is the runner's. The simulator starts no processes: it computes each
 //! program's duration and exit code from its arguments.
 
+// The runner's side exists only on Linux.
+#![cfg_attr(not(target_os = "linux"), allow(unused))]
+
 #[cfg(not(madsim))]
 mod client;
 #[cfg(not(madsim))]
@@ -20,6 +23,8 @@ mod program;
 mod run;
 #[cfg(madsim)]
 mod simulated;
+#[cfg(not(madsim))]
+mod users;
 
 #[cfg(not(madsim))]
 pub use client::{Commands, Running};
@@ -31,6 +36,8 @@ pub use program::{ATTEMPT_VAR, End, Isolation, Program, Rules, Stream};
 pub use run::{input, variables};
 #[cfg(madsim)]
 pub use simulated::{Commands, Running};
+#[cfg(not(madsim))]
+pub use users::find_user;
 
 /// Receives a program's output as it arrives.
 pub type OutputCallback = Box<dyn Fn(Stream, &[u8]) + Send + Sync>;

@@ -80,18 +80,22 @@ impl Meter {
         fullest.min(1.0)
     }
 
-    /// Returns the share of memory in use, without the file cache that the kernel can drop.
+    /// Returns the share of memory in use, without the caches that the kernel can drop.
     fn memory(&self) -> f64 {
         let info = read(&self.root, "proc/meminfo");
         let machine = value(&info, "MemAvailable:").zip(value(&info, "MemTotal:")).map(|(free, all)| 1.0 - free / all);
         let of_cgroup = |dir: &PathBuf| {
-            let version = |limit, used, prefix: &str| {
-                let (limit, used, stat) = (number(dir, limit)?, number(dir, used)?, read(dir, "memory.stat"));
-                let cache = ["active_file", "inactive_file"].map(|key| value(&stat, &format!("{prefix}{key}")));
-                Some((used - cache.into_iter().flatten().sum::<f64>()) / limit)
+            let version = |limits: &[&str], used: &str, caches: &[&str]| {
+                let limit = limits.iter().filter_map(|file| number(dir, file)).reduce(f64::min)?;
+                let stat = read(dir, "memory.stat");
+                Some((number(dir, used)? - caches.iter().filter_map(|key| value(&stat, key)).sum::<f64>()) / limit)
             };
-            version("memory.max", "memory.current", "")
-                .or_else(|| version("memory.limit_in_bytes", "memory.usage_in_bytes", "total_"))
+            let caches = ["active_file", "inactive_file", "slab_reclaimable"];
+            version(&["memory.high", "memory.max"], "memory.current", &caches).or_else(|| {
+                // Version 1 does not tell which part of the slab is reclaimable.
+                let caches = ["total_active_file", "total_inactive_file"];
+                version(&["memory.limit_in_bytes"], "memory.usage_in_bytes", &caches)
+            })
         };
         self.cgroups("memory").iter().filter_map(of_cgroup).chain(machine).fold(0.0, f64::max).min(1.0)
     }
@@ -179,6 +183,12 @@ mod tests {
             ("sys/fs/cgroup/pod/memory.stat", "anon 60\ninactive_file 30\nactive_file 5\n"),
         ];
         assert_eq!(memory_after(&parent), 60);
+        let slab = "active_file 5\nslab_reclaimable 60\nslab_unreclaimable 10\nslab 70\n";
+        assert_eq!(memory_after(&[("sys/fs/cgroup/pod/memory.stat", slab)]), 30);
+        for (high, expected) in [("max\n", 30), ("200\n", 30), ("40\n", 75)] {
+            assert_eq!(memory_after(&[("sys/fs/cgroup/pod/memory.high", high)]), expected);
+        }
+        assert_eq!(memory_after(&[("sys/fs/cgroup/pod/memory.max", "max\n")]), 75);
         let first_version = [
             ("proc/self/cgroup", "4:memory:/docker/1f\n0::/\n"),
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "200\n"),

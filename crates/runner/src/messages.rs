@@ -33,6 +33,8 @@ pub enum ToRunner {
         id: u64,
         by: u64,
     },
+    /// The runner gets only one program. If that exits by itself, its remaining processes keep running.
+    KeepProcesses,
 }
 
 #[derive(Clone, Debug, Encode, Decode)]

@@ -70,6 +70,11 @@ pub trait Reader: Send {
         None
     }
 
+    /// Returns why the position may be wrong, although the whole topic is being read.
+    fn position_warning(&self) -> Option<String> {
+        None
+    }
+
     /// Sends the acknowledgements that are on their way, and releases what the reader has at the broker.
     fn close(&mut self) -> Call<'_, ()> {
         Box::pin(async { Ok(()) })

@@ -151,6 +151,12 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
             let shared = parse_private_queue(queue).map_or(queue.as_str(), |(shared, _)| shared);
             principal::check_work(by, &claim.worker.namespace, shared)
         }),
+        // A caller must not sign off a machine of other queues.
+        Command::ReportMachine { worker, report } => {
+            let stored = view.worker(worker).map_err(storage_error)?;
+            let mut queues = stored.iter().flat_map(|row| &row.about.queues).chain(&report.queues);
+            queues.try_for_each(|queue| principal::check_work(by, &worker.namespace, queue))
+        }
         Command::Beat(beat) => check_runs(view, by, &beat.worker.namespace, beat.lines.iter().map(|line| line.run)),
         Command::Complete(complete) => {
             check_runs(view, by, &complete.worker.namespace, complete.lines.iter().map(|line| line.run))
@@ -194,6 +200,7 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
         | Command::PrioritizeRun { .. }
         | Command::RescheduleRun { .. }
         | Command::MoveRun { .. }
+        | Command::ForgetWorker { .. }
         | Command::By(_)
         | Command::RevokeToken { .. }
         | Command::PutSecret { .. }

@@ -60,18 +60,14 @@ impl FileTokens {
 }
 
 fn write_hash<S: Serializer>(hash: &Option<SecretHash>, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&hash.iter().flatten().fold(String::new(), |text, byte| text + &format!("{byte:02x}")))
+    serializer.serialize_str(&hash.map(hex::encode).unwrap_or_default())
 }
 
 fn read_hash<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<SecretHash>, D::Error> {
     let text = String::deserialize(deserializer)?;
-    let invalid = || serde::de::Error::custom(format!("{text:?} is not a hash of 64 hexadecimal digits"));
-    if text.len() != 64 || !text.is_ascii() {
-        return Err(invalid());
-    }
     let mut hash = [0; 32];
-    for (index, byte) in hash.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).map_err(|_| invalid())?;
+    if hex::decode_to_slice(&text, &mut hash).is_err() {
+        return Err(serde::de::Error::custom(format!("{text:?} is not a hash of 64 hexadecimal digits")));
     }
     Ok(Some(hash))
 }

@@ -7,6 +7,7 @@
 mod claims;
 mod jwks;
 mod provider;
+mod session;
 mod sign_in;
 mod sign_in_config;
 
@@ -306,6 +307,19 @@ impl IssuerConfig {
         !self.trust_unverified_email && claims::is_unverified(claims, claim)
     }
 
+    /// Returns the names of the claims that name a caller or decide its access.
+    fn used_claims(&self) -> Vec<&str> {
+        let groups = self.grants.keys().any(|group| group != "*").then_some(&self.groups);
+        self.require.keys().chain([&self.name]).chain(groups).map(String::as_str).collect()
+    }
+
+    fn check_required(&self, claims: &Map<String, Value>) -> Result<(), String> {
+        if let Some((claim, _)) = self.require.iter().find(|(claim, allowed)| !allowed.admits(claims, claim)) {
+            return Err(format!("the token's claim {claim:?} does not have a value that this cluster requires"));
+        }
+        Ok(())
+    }
+
     /// Checks the claims of a token whose signature is valid, and builds the caller's identity from them.
     fn identity(&self, name: &str, claims: &Map<String, Value>, now: Timestamp) -> Result<JwtIdentity, String> {
         if !claims::strings(claims, &self.audience_claim).contains(&self.audience.as_str()) {
@@ -316,9 +330,7 @@ impl IssuerConfig {
             };
             return Err(format!("the token is not for {:?}{hint}", self.audience));
         }
-        if let Some((claim, _)) = self.require.iter().find(|(claim, allowed)| !allowed.admits(claims, claim)) {
-            return Err(format!("the token's claim {claim:?} does not have a value that this cluster requires"));
-        }
+        self.check_required(claims)?;
         let not_verified = |claim: &str| {
             format!(
                 "the token's claim {claim:?} is an unverified address; verify it at the issuer, or set \

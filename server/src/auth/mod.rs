@@ -31,6 +31,7 @@ use tokio::sync::Semaphore;
 
 use crate::egress::Egress;
 use crate::error::{ServiceError, ServiceResult};
+use crate::secrets::vault::Vault;
 use auth_failures::AuthFailures;
 pub use authorize::check_runs;
 pub use denials::Denial;
@@ -53,6 +54,8 @@ pub struct Auth(Option<Arc<AuthState>>);
 struct AuthState {
     file: FileTokens,
     issuers: Issuers,
+    /// Opens sealed sessions.
+    vault: Vault,
     failures: AuthFailures,
     unknown_token_slots: Semaphore,
     denials: Denials,
@@ -77,11 +80,11 @@ struct Identity {
 
 impl Auth {
     /// Turns authentication on if `file` is given.
-    pub fn new(file: Option<FileTokens>, issuers: Issuers) -> Self {
+    pub fn new(file: Option<FileTokens>, issuers: Issuers, vault: Vault) -> Self {
         Self(file.map(|file| {
             let (failures, denials) = (AuthFailures::default(), Denials::default());
             let (unknown_token_slots, used) = (Semaphore::new(MAX_UNKNOWN_TOKEN_WAITERS), Mutex::default());
-            Arc::new(AuthState { file, issuers, failures, unknown_token_slots, denials, used })
+            Arc::new(AuthState { file, issuers, vault, failures, unknown_token_slots, denials, used })
         }))
     }
 
@@ -90,9 +93,10 @@ impl Auth {
         self.0.as_ref()?.file.get(name)
     }
 
-    /// Explains why a JWT gives its caller no grants, if it gives none.
+    /// Explains why a JWT or a session gives its caller no grants, if it gives none.
     pub fn hint(&self, token: &str, now: Timestamp) -> Option<String> {
-        self.0.as_ref()?.issuers.verify(token, now).ok()?.hint
+        let state = self.0.as_ref()?;
+        state.issuers.identify(token, &state.vault, now).ok()?.hint
     }
 
     /// Returns the issuers whose keys have never been loaded.
@@ -238,7 +242,7 @@ impl AuthState {
         now: Timestamp,
     ) -> Result<Result<Identity, String>, StoreError> {
         let Some((name, hash)) = token_format::read(token) else {
-            let issued = self.issuers.verify(token, now);
+            let issued = self.issuers.identify(token, &self.vault, now);
             return Ok(issued.map(|JwtIdentity { actor, expires_at, hint: _ }| {
                 let grants = self.issuers.grants(&actor).unwrap_or_default();
                 Identity { actor, grants, expires_at: Some(expires_at) }
@@ -317,8 +321,7 @@ fn replicated_identity(name: &str, token: AccessToken) -> Identity {
 /// Returns a fingerprint that distinguishes a token from earlier and later ones of the same name. See
 /// [`Actor::groups`].
 fn fingerprint(hash: &SecretHash) -> Vec<String> {
-    let first = hash.first_chunk().map(|first| format!("{:016x}", u64::from_be_bytes(*first)));
-    first.into_iter().collect()
+    vec![hex::encode(&hash[..8])]
 }
 
 fn revoked(by: &Actor) -> Rejection {
@@ -346,7 +349,7 @@ mod tests {
         let node = OneNode::start().await;
         let replica = node.replica.clone();
         node.stop().await;
-        let auth = Auth::new(Some(FileTokens::default()), Issuers::default());
+        let auth = Auth::new(Some(FileTokens::default()), Issuers::default(), Vault::default());
         let (token, _) = new_token("ci");
         let error_code = async || {
             let credentials = Credentials { token: Some(&token), ..Credentials::default() };
@@ -373,7 +376,7 @@ mod tests {
             used_at: None,
         };
         node.write(Command::CreateToken { name: "ci".into(), token: Box::new(token) }).await;
-        let auth = Auth::new(Some(FileTokens::default()), Issuers::default());
+        let auth = Auth::new(Some(FileTokens::default()), Issuers::default(), Vault::default());
         let identify_at = async |millis: i64| {
             let credentials = Credentials { token: Some(&secret), ..Credentials::default() };
             let now = (Timestamp::from_millis(millis), seam::clock::instant());

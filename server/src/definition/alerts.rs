@@ -8,7 +8,7 @@ use campanile_model::{
     Ratio, Rejection, limits,
 };
 
-use super::webhook::check_http;
+use super::webhook::{check_http, check_oauth2};
 use super::{
     check_labels, check_max, check_name, check_name_in, check_queue_name, check_range, check_secret_placeholders,
     invalid, limit,
@@ -58,6 +58,10 @@ fn check_condition(when: &AlertCondition) -> Result<(), Rejection> {
             Err(limit(format!("{field}.deviations"), "the number of deviations must be at least 1"))
         }
         AlertCondition::Anomaly(anomaly) => check_runs(anomaly.runs, ANOMALY_MIN_RUNS),
+        // The machine must still be known when the alert fires.
+        AlertCondition::WorkerLost(span) => {
+            check_range(&field, span, Millis(1), Millis(limits::MACHINE_FORGOTTEN_AFTER.0 / 2))
+        }
         AlertCondition::NotStartedWithin(span)
         | AlertCondition::NotFinishedWithin(span)
         | AlertCondition::NoSuccessFor(span)
@@ -80,6 +84,9 @@ fn check_selector(selector: &AlertSelector, when: &AlertCondition) -> Result<(),
             if selector.task.is_some() || selector.queue.is_some() =>
         {
             return Err(invalid("match", format!("{} matches only by labels", when.name())));
+        }
+        AlertCondition::WorkerLost(_) if selector.task.is_some() => {
+            return Err(invalid("match", "worker_lost matches only by a machine's queue and labels"));
         }
         AlertCondition::QueueAge(_) if selector.task.is_some() || !selector.labels.is_empty() => {
             return Err(invalid(
@@ -149,15 +156,37 @@ fn check_mail(url: &str, mail: &AlertMail) -> Result<(), Rejection> {
         mail.username.as_ref().map_or(0, String::len),
         limits::NAME_BYTES,
     )?;
-    match &mail.password {
-        password if password.is_some() != mail.username.is_some() => {
-            Err(invalid("notify.mail", "a login needs both `username` and `password`"))
+    if let Some(name) = mail.ehlo.as_ref().filter(|name| !is_ehlo_name(name)) {
+        let message = format!("{name:?} is not a host name such as jobs.example.com, or an address in brackets");
+        return Err(invalid("notify.mail.ehlo", message));
+    }
+    if let Some(oauth2) = &mail.oauth2 {
+        if reference(&oauth2.client_secret).is_none() {
+            return Err(invalid("notify.mail.oauth2.client_secret", NOT_A_SECRET));
         }
+        if mail.username.as_ref().is_some_and(|user| user.contains(char::is_control)) {
+            return Err(invalid("notify.mail.username", "this must have no control characters"));
+        }
+        check_oauth2("notify.mail.oauth2", oauth2)?;
+    }
+    let credentials = usize::from(mail.password.is_some()) + usize::from(mail.oauth2.is_some());
+    if credentials != usize::from(mail.username.is_some()) {
+        return Err(invalid("notify.mail", "a login needs `username`, and either `password` or `oauth2`"));
+    }
+    match &mail.password {
         Some(password) if reference(password).is_none() => Err(invalid("notify.mail.password", NOT_A_SECRET)),
-        password if mail.plaintext && (password.is_some() || server.is_secure) => {
+        _ if mail.plaintext && (mail.username.is_some() || server.is_secure) => {
             Err(invalid("notify.mail.plaintext", "a login and smtps:// need TLS"))
         }
         _ => Ok(()),
+    }
+}
+
+fn is_ehlo_name(name: &str) -> bool {
+    let is_label = |label: &str| !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    match name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(address) => address.strip_prefix("IPv6:").unwrap_or(address).parse::<std::net::IpAddr>().is_ok(),
+        None => name.len() <= limits::NAME_BYTES && name.split('.').all(is_label),
     }
 }
 

@@ -54,7 +54,7 @@ pub fn read_plugin(name: &str, spec: PluginSpec) -> Result<(PluginVersion, Plugi
     let module = module.map_err(|error| invalid("module", format!("the module is not in base64: {error}")))?;
     check_max("module", "the module's size in bytes", module.len(), limits::PLUGIN_BYTES)?;
     check_module(&module, &limits).map_err(|message| invalid("module", message))?;
-    let sha256 = Sha256::digest(&module).iter().map(|byte| format!("{byte:02x}")).collect();
+    let sha256 = hex::encode(Sha256::digest(&module));
     let version = PluginVersion { name: version, sha256, bytes: module.len() as u64, hooks: task.triggers, limits };
     Ok((version, PluginModule(module)))
 }

@@ -95,6 +95,12 @@ fn check_fan_out(spec: &TaskSpec) -> Result<(), Rejection> {
         }
         check_labels("broadcast.labels", &broadcast.labels)?;
     }
+    if spec.absent_workers != Default::default() && spec.broadcast.is_none() {
+        return Err(invalid("absent_workers", "absent_workers requires broadcast"));
+    }
+    if spec.coalesce && (spec.shards.is_some() || spec.broadcast.is_some() || spec.target.workflow().is_some()) {
+        return Err(invalid("coalesce", "a workflow or a fan-out waits for no worker itself; use overlap instead"));
+    }
     match spec.success_ratio {
         Some(_) if spec.shards.is_none() && spec.broadcast.is_none() => {
             Err(invalid("success_ratio", "success_ratio requires shards or broadcast"))

@@ -58,7 +58,7 @@ pub(super) fn check_http(path: &str, http: &HttpTarget) -> Result<(), Rejection>
     Ok(())
 }
 
-fn check_oauth2(path: &str, oauth2: &OAuth2) -> Result<(), Rejection> {
+pub(super) fn check_oauth2(path: &str, oauth2: &OAuth2) -> Result<(), Rejection> {
     let OAuth2 { token_url, client_id, client_secret, scope, params, .. } = oauth2;
     let field = |name: &str| format!("{path}.{name}");
     let texts =

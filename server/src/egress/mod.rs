@@ -9,5 +9,5 @@ mod smtp;
 pub use config::{Egress, Proxies, ReceiverTls};
 pub(crate) use connect::{Connector, root_cause};
 pub use network_policy::{DENIED as DENIED_NETWORKS, NetworkPolicy, Networks, parse_network};
-pub(crate) use refusal::Refusal;
-pub(crate) use smtp::{Mail, MailServer};
+pub(crate) use refusal::{Refusal, Refusals};
+pub(crate) use smtp::{Login, LoginPause, Mail, MailServer};

@@ -2,19 +2,26 @@
 
 use campanile_model::Millis;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Refusal {
     pub error: String,
     /// How long the receiver has asked to wait.
     pub wait: Option<Millis>,
     /// Whether it would refuse the same message again, and may still take the next.
     pub is_final: bool,
-    /// The recipients of a mail for whom the server has said "later", while it took the mail for others.
-    pub deferred: Vec<String>,
+}
+
+/// The recipients who have not taken a message.
+pub type Refusals = Vec<(String, Refusal)>;
+
+impl Refusal {
+    pub fn of_each(&self, recipients: &[String]) -> Refusals {
+        recipients.iter().map(|recipient| (recipient.clone(), self.clone())).collect()
+    }
 }
 
 impl From<String> for Refusal {
     fn from(error: String) -> Self {
-        Self { error, wait: None, is_final: false, deferred: Vec::new() }
+        Self { error, wait: None, is_final: false }
     }
 }

@@ -3,18 +3,19 @@
 //! It uses the connections of webhooks, so the same network rules and certificates apply. No text of a task can end a
 //! header or the mail, because everything outside printable ASCII is encoded.
 
-use std::io;
+mod login;
+mod session;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use campanile_model::{AlertMail, Timestamp};
 use http::Uri;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
+pub use self::login::{Login, LoginPause};
+use self::session::{Reply, Session, broken};
 use super::connect::{Connector, Io};
-use super::refusal::Refusal;
+use super::refusal::{Refusal, Refusals};
 
-const MAX_REPLY_BYTES: u64 = 16 << 10;
 /// The longest line of an encoded text, and the most bytes of a subject in one encoded word.
 const LINE_BYTES: usize = 72;
 const WORD_BYTES: usize = 42;
@@ -48,62 +49,82 @@ impl MailServer {
 
 pub struct Mail<'a> {
     pub settings: &'a AlertMail,
-    pub password: Option<String>,
+    /// The recipients of this copy. Its `To` header names all of the rule's.
+    pub to: &'a [String],
     /// The same when the mail is repeated.
     pub id: &'a str,
     pub subject: String,
     pub text: String,
     pub date: Timestamp,
-}
-
-fn broken(error: io::Error) -> Refusal {
-    format!("cannot talk to the mail server: {}", super::root_cause(&error)).into()
+    /// A test logs in even during a [`LoginPause`], to show whether a correction at the server has worked.
+    pub is_test: bool,
 }
 
 impl Mail<'_> {
-    pub async fn send(&self, connector: &Connector, url: &str) -> Result<(), Refusal> {
-        let MailServer { host, port, is_secure } = MailServer::parse(url)?;
-        let mut stream: Box<dyn Io> = Box::new(connector.open(&host, &format!("{host}:{port}")).await.map_err(broken)?);
-        if is_secure {
-            stream = connector.start_tls(&host, stream).await.map_err(broken)?;
+    /// Returns the recipients for whom the server has not taken the mail. An error applies to all.
+    pub async fn send(
+        &self,
+        connector: &Connector,
+        server: &MailServer,
+        login: Option<&Login<'_>>,
+    ) -> Result<Refusals, Refusal> {
+        let (mut session, features) = self.connect(connector, server).await?;
+        if let Some(login) = login {
+            login.send(&mut session, &features).await?;
         }
-        let mut session = Session(BufReader::new(stream));
-        session.reply("the connection").await?;
-        let hello = format!("EHLO {}", self.domain());
-        let mut features = session.ask("the greeting", &hello).await?.to_ascii_uppercase();
-        if !is_secure && !self.settings.plaintext {
-            if !features.contains("STARTTLS") {
-                return Err("the mail server does not offer STARTTLS; to send without TLS, set `plaintext`"
-                    .to_owned()
-                    .into());
-            }
-            session.ask("STARTTLS", "STARTTLS").await?;
-            // This drops whatever the server has sent after its reply, which TLS did not protect.
-            session =
-                Session(BufReader::new(connector.start_tls(&host, session.0.into_inner()).await.map_err(broken)?));
-            features = session.ask("the greeting", &hello).await?.to_ascii_uppercase();
-        }
-        if let Some((user, password)) = self.settings.username.as_ref().zip(self.password.as_ref()) {
-            session.log_in(&features, user, password).await?;
-        }
-        session.ask("the sender", &format!("MAIL FROM:<{}>", self.settings.from)).await?;
-        let mut refused = Vec::new();
-        let mut deferred = Vec::new();
-        for recipient in &self.settings.to {
-            if let Err(refusal) = session.ask(recipient, &format!("RCPT TO:<{recipient}>")).await {
-                deferred.extend((!refusal.is_final).then(|| recipient.clone()));
-                refused.push(refusal);
+        session.ask(&format!("MAIL FROM:<{}>", self.settings.from)).await?.require('2', "the sender")?;
+        let mut accepted = Vec::new();
+        let mut refusals = Refusals::new();
+        for recipient in self.to {
+            match session.ask(&format!("RCPT TO:<{recipient}>")).await?.verdict('2', recipient) {
+                Ok(()) => accepted.push(recipient.clone()),
+                Err(refusal) => refusals.push((recipient.clone(), refusal)),
             }
         }
-        if refused.len() == self.settings.to.len() {
-            return Err(Refusal { is_final: false, ..refused.swap_remove(0) });
+        // A server also refuses every recipient if it objects to the client, which can be corrected.
+        if refusals.len() == self.settings.to.len() {
+            return Err(with_ehlo_advice(refusals.swap_remove(0).1.error).into());
         }
-        session.ask("the mail", "DATA").await?;
-        session.ask("the mail", &format!("{}\r\n.", self.encode())).await?;
-        // The mail has been accepted, whatever happens to the connection.
-        drop(session.0.write_all(b"QUIT\r\n").await);
-        // The others must not get the mail again.
-        refused.pop().map_or(Ok(()), |refusal| Err(Refusal { is_final: true, deferred, ..refusal }))
+        if !accepted.is_empty()
+            && let Err(refusal) = self.transfer(session).await
+        {
+            refusals.extend(refusal.of_each(&accepted));
+        }
+        Ok(refusals)
+    }
+
+    /// Opens a session, and returns it with the server's features.
+    async fn connect(&self, connector: &Connector, server: &MailServer) -> Result<(Session, Reply), Refusal> {
+        let MailServer { host, port, .. } = server;
+        let mut stream: Box<dyn Io> = Box::new(connector.open(host, &format!("{host}:{port}")).await.map_err(broken)?);
+        if server.is_secure {
+            stream = connector.start_tls(host, stream).await.map_err(broken)?;
+        }
+        let mut session = Session::new(stream);
+        session.reply().await?.require('2', "the connection")?;
+        let mut features = self.greet(&mut session).await?;
+        if !server.is_secure && !self.settings.plaintext {
+            if features.extension("STARTTLS").is_none() {
+                let error = "the mail server does not offer STARTTLS; to send without TLS, set `plaintext`";
+                return Err(error.to_owned().into());
+            }
+            session.ask("STARTTLS").await?.require('2', "STARTTLS")?;
+            session = Session::new(connector.start_tls(host, session.into_stream()).await.map_err(broken)?);
+            features = self.greet(&mut session).await?;
+        }
+        Ok((session, features))
+    }
+
+    async fn greet(&self, session: &mut Session) -> Result<Reply, Refusal> {
+        let name = self.settings.ehlo.as_deref().unwrap_or(self.domain());
+        let features = session.ask(&format!("EHLO {name}")).await?;
+        features.require('2', "EHLO").map_err(with_ehlo_advice)?;
+        Ok(features)
+    }
+
+    async fn transfer(&self, mut session: Session) -> Result<(), Refusal> {
+        session.ask("DATA").await?.verdict('3', "the mail")?;
+        session.finish(&self.encode()).await
     }
 
     fn domain(&self) -> &str {
@@ -122,6 +143,16 @@ impl Mail<'_> {
             "Content-Transfer-Encoding: quoted-printable\r\n".to_owned(),
         ];
         lines.into_iter().chain(self.text.lines().map(encode_line)).collect::<Vec<_>>().join("\r\n")
+    }
+}
+
+/// Names the setting in an error about the greeting. Postfix reports such an error only for the recipients.
+fn with_ehlo_advice(error: String) -> String {
+    let text = error.to_ascii_uppercase();
+    if text.contains(" HELO") || text.contains(" EHLO") {
+        format!("{error}; set `ehlo` to a name that the server accepts")
+    } else {
+        error
     }
 }
 
@@ -157,50 +188,4 @@ fn encode_line(line: &str) -> String {
         encoded.push_str(&text);
     }
     encoded
-}
-
-struct Session(BufReader<Box<dyn Io>>);
-
-impl Session {
-    /// Sends a command, and returns the text of a positive reply. `what` names the command in an error.
-    async fn ask(&mut self, what: &str, command: &str) -> Result<String, Refusal> {
-        self.0.write_all(format!("{command}\r\n").as_bytes()).await.map_err(broken)?;
-        self.0.flush().await.map_err(broken)?;
-        self.reply(what).await
-    }
-
-    async fn reply(&mut self, what: &str) -> Result<String, Refusal> {
-        let (mut reader, mut reply) = ((&mut self.0).take(MAX_REPLY_BYTES), Vec::new());
-        loop {
-            let start = reply.len();
-            reader.read_until(b'\n', &mut reply).await.map_err(broken)?;
-            let text = String::from_utf8_lossy(&reply);
-            match reply[start..] {
-                [_, _, _, b'-', .., b'\n'] => {}
-                [b'2' | b'3', b'0'..=b'9', b'0'..=b'9', .., b'\n'] => return Ok(text.into_owned()),
-                [class @ (b'4' | b'5'), b'0'..=b'9', b'0'..=b'9', ..] => {
-                    let error =
-                        format!("the mail server refused {what}: {}", text.replace(char::is_control, " ").trim());
-                    return Err(Refusal {
-                        is_final: class == b'5' && (what == "the mail" || what.contains('@')),
-                        ..error.into()
-                    });
-                }
-                _ => return Err("the server closed the connection, or does not speak SMTP".to_owned().into()),
-            }
-        }
-    }
-
-    async fn log_in(&mut self, features: &str, user: &str, password: &str) -> Result<(), Refusal> {
-        let methods = features.lines().find(|line| line.get(4..8) == Some("AUTH")).unwrap_or_default();
-        let steps = if methods.contains("LOGIN") && !methods.contains("PLAIN") {
-            vec!["AUTH LOGIN".to_owned(), STANDARD.encode(user), STANDARD.encode(password)]
-        } else {
-            vec![format!("AUTH PLAIN {}", STANDARD.encode(format!("\0{user}\0{password}")))]
-        };
-        for step in steps {
-            self.ask("the login", &step).await?;
-        }
-        Ok(())
-    }
 }

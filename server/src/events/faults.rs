@@ -12,10 +12,10 @@ pub fn gap(source: &SourceRow, since: Timestamp) -> Option<String> {
 
 /// Describes the worst of what is wrong with a source now, or was after `since`.
 pub fn of_source(source: &SourceRow, since: Timestamp) -> Option<String> {
-    let error = source.error.as_ref().map(|(error, _)| error).or(source.details.warning.as_ref());
     let reject = source.rejects.last().filter(|last| last.at > since);
     gap(source, since)
-        .or_else(|| error.map(|error| format!("it is failing: {error}")))
+        .or_else(|| source.error.as_ref().map(|(error, _)| format!("it is failing: {error}")))
+        .or_else(|| source.details.warning.clone())
         .or_else(|| reject.map(|last| format!("it rejected message {} at {}: {}", last.id, last.at, last.detail)))
 }
 

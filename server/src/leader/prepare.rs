@@ -193,6 +193,8 @@ impl Preparer {
             | Command::PrioritizeRun { .. }
             | Command::RescheduleRun { .. }
             | Command::MoveRun { .. }
+            | Command::ReportMachine { .. }
+            | Command::ForgetWorker { .. }
             | Command::CreateToken { .. }
             | Command::RevokeToken { .. }
             | Command::DeleteSecret { .. }

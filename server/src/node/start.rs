@@ -81,7 +81,7 @@ impl Node {
         let connections =
             ConnectionLimits::within(seam::max_open_files(), config.http_connections, config.http_connections_per_host);
         metrics.connections_limit.set(connections.api as i64);
-        let access = Auth::new(config.access.clone(), config.issuers.clone());
+        let access = Auth::new(config.access.clone(), config.issuers.clone(), config.vault.clone());
         let preparer = Arc::new(Preparer::new(plans.clone(), access.clone(), config.vault.clone(), seam::rng()));
         let consensus = ThreadPool::start("consensus", CONSENSUS_THREADS).map_err(NodeError::Threads)?;
         let leading = ThreadPool::start("leader", LEADER_THREADS).map_err(NodeError::Threads)?;
@@ -215,7 +215,7 @@ impl Node {
             insecure: config.insecure,
             replica: replica.clone(),
             auth: access.clone(),
-            single_sign_on: SingleSignOn::new(config.issuers.clone(), config.egress.clone()),
+            single_sign_on: SingleSignOn::new(config.issuers.clone(), config.egress.clone(), config.vault.clone()),
             vault: config.vault.clone(),
             clock: replica.cluster_clock().clone(),
             plans,

@@ -4,6 +4,7 @@
 //! would change the structure around it fails the run. Errors name the placeholder and never quote the value.
 
 use campanile_model::secrets::parts;
+use campanile_model::text::percent_encode;
 use campanile_model::{Json, TaskName, TaskSpec, Timestamp, limits, templates};
 use serde_json::Value;
 
@@ -20,15 +21,6 @@ pub fn path_of(part: &str) -> Option<&str> {
 /// Returns the paths of a text's placeholders.
 pub fn paths(text: &str) -> impl Iterator<Item = &str> {
     parts(text).into_iter().filter_map(|(part, _)| path_of(part))
-}
-
-/// Percent-encodes everything but unreserved characters (RFC 3986, section 2.3).
-pub fn percent_encode(text: &str) -> String {
-    let write = |byte: u8| match byte {
-        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    text.bytes().map(write).collect()
 }
 
 /// The values of one run.

@@ -15,6 +15,7 @@ use aes_gcm_siv::{Aes256GcmSiv, Nonce};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use campanile_model::secrets::{has_only_references, is_secret_header, is_secret_variable, parts, reference};
+use campanile_model::text::percent_encode;
 use campanile_model::{
     BrokerSpec, Command, DEFAULT_NAMESPACE, HttpTarget, Level, NodeInfo, OAuth2, Rule, SEALED_PREFIX, Secret, TaskSpec,
     Timestamp, split_sealed,
@@ -25,7 +26,7 @@ use campanile_store::View;
 use serde::{Deserialize, Serialize};
 
 use super::redact::{REDACTED, host_and_port};
-use crate::policy::placeholders::{Values, percent_encode};
+use crate::policy::placeholders::Values;
 
 /// Limits on the number and length of the missing key ids recorded. Earlier builds accepted texts that only look
 /// sealed.
@@ -120,6 +121,18 @@ impl Vault {
     pub fn active(&self) -> Option<String> {
         let ciphers = self.ciphers();
         ciphers.as_ref().map(|ciphers| ciphers.active.clone())
+    }
+
+    /// Returns a cipher for each key, the active one first. Their keys are derived for `purpose` alone, so they open
+    /// nothing that was sealed as a secret, or for another purpose.
+    pub(crate) fn derive_ciphers(&self, purpose: &str) -> Vec<Aes256GcmSiv> {
+        let ciphers = self.ciphers();
+        let Some(Ciphers { active, source, .. }) = ciphers.as_ref() else { return Vec::new() };
+        let derive = |id: &String| {
+            let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &STANDARD.decode(source.keys.get(id)?).ok()?);
+            Aes256GcmSiv::new_from_slice(ring::hmac::sign(&key, purpose.as_bytes()).as_ref()).ok()
+        };
+        std::iter::once(active).chain(source.keys.keys().filter(|id| *id != active)).filter_map(derive).collect()
     }
 
     /// Seals a text with the active key, or returns it unchanged if there are no keys.
@@ -465,7 +478,7 @@ fn find_secret_for(view: &View, namespace: &str, name: &str, url: Option<&str>) 
 
 /// Returns whether the text is a short word or number, such as `debug` or `8080`. These are too common in output to
 /// redact.
-fn is_common_word(text: &str) -> bool {
+pub(crate) fn is_common_word(text: &str) -> bool {
     let is_plain = |is: fn(&u8) -> bool| text.as_bytes().iter().all(is);
     text.len() < MIN_PASSWORD_BYTES && (is_plain(u8::is_ascii_alphabetic) || is_plain(u8::is_ascii_digit))
 }
@@ -608,10 +621,5 @@ mod tests {
         let short = VaultKeys { active: "a".into(), keys: [("a".to_owned(), "AAAA".to_owned())].into() };
         assert!(Vault::new(short).err().unwrap().to_string().contains("\"a\" is not 32 bytes"));
         assert!(Vault::new(keys("c", &[("a", 1)])).err().unwrap().to_string().contains("\"c\" is not among"));
-    }
-
-    #[test]
-    fn reserved_url_characters_are_percent_encoded() {
-        assert_eq!(percent_encode("a-1.~_@:/ü"), "a-1.~_%40%3A%2F%C3%BC");
     }
 }

@@ -15,6 +15,8 @@ use crate::leader::alerts;
 
 /// The alerts of each rule that a list of rules shows.
 const ALERTS_IN_LIST: usize = 5;
+/// How long the caller of a test waits for a slow mail server.
+const TEST_TIMEOUT: Millis = Millis::from_secs(30);
 
 fn command(namespace: String, action: EventAction) -> Command {
     Command::EventAction { namespace, action: Box::new(action) }
@@ -81,12 +83,17 @@ impl Service {
         let summary = format!("this is a test by {}; nothing is wrong", by.author().name);
         let alert = Alert { subject: AlertSubject::Task("(test)".to_owned()), since: now, summary, is_announced: true };
         let id = format!("alert_test_{:016x}", seam::rng().next_u64());
-        let sent =
-            alerts::send(targets, (&namespace, &name), &spec, (&id, &[Notification::new(alert, false, now)]), now)
-                .await;
+        let notifications = [Notification::new(alert, false, now)];
+        let envelope =
+            alerts::Envelope { id: &id, notifications: &notifications, to: spec.recipients(), is_test: true };
+        let sending = alerts::send(targets, (&namespace, &name), &spec, envelope, now);
+        let error = match seam::timeout(TEST_TIMEOUT.to_std(), sending).await {
+            Some(mut refusals) => refusals.pop().map(|(_, refusal)| refusal.error),
+            None => Some(format!("the receiver has not finished within {TEST_TIMEOUT}; the message may still arrive")),
+        };
         let mut test = AlertTest::default();
-        test.delivered = sent.is_ok();
-        test.error = sent.err().map(|refusal| refusal.error);
+        test.delivered = error.is_none();
+        test.error = error;
         test.warnings = self.read_rule_warnings(namespace, spec).await.unwrap_or_default();
         Ok(test)
     }
@@ -165,7 +172,12 @@ fn match_warning(view: &View, namespace: &str, spec: &AlertSpec) -> ServiceResul
     {
         return nothing(format!("there is no queue {queue:?}"));
     }
-    if !labels.is_empty() && !matches!(spec.when, AlertCondition::SourceFaults(_) | AlertCondition::HookRefusals(_)) {
+    if !labels.is_empty()
+        && !matches!(
+            spec.when,
+            AlertCondition::SourceFaults(_) | AlertCondition::HookRefusals(_) | AlertCondition::WorkerLost(_)
+        )
+    {
         let labels = labels.clone().into_iter().collect();
         let page =
             view.list_tasks(&TaskQuery { namespace: namespace.to_owned(), labels, max: 1, ..TaskQuery::default() })?;

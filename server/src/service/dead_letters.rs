@@ -8,9 +8,9 @@ use campanile_model::{
 use campanile_store::{DeadLetterQuery, Page, RunBlob, View};
 
 use super::admission::check_page_size;
+use super::field_checks::check_count;
 use super::runs::find_run;
 use super::tasks::{Listed, check_payload};
-use super::workers::check_count;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
 use crate::error::unexpected_reply;
 

@@ -14,7 +14,7 @@ use super::{Consistency, Principal, Service, ServiceResult, check_namespace, op,
 use crate::definition::calendar_warnings;
 use crate::events::faults;
 
-/// How long a gap of a source, and a refusal of a hook, is a finding.
+/// How long a gap of a source, a refusal of a hook, or a notification that was given up, is a finding.
 const RECENT: Millis = Millis::from_days(1);
 
 impl Service {
@@ -58,6 +58,7 @@ impl Service {
 
     fn other_findings(&self, view: &View, namespace: &str) -> ServiceResult<Vec<Finding>> {
         let mut findings = stuck::unserved_queues(view, namespace, self.clock.now())?;
+        findings.extend(super::machines::findings(view, namespace, self.clock.now())?);
         findings.extend(stuck::unsettled_runs(view, namespace)?);
         findings.extend(super::permit_cycles::find(view, namespace)?);
         for task in view.backup_tasks()?.into_iter().filter(|task| task.namespace == namespace) {
@@ -82,7 +83,12 @@ impl Service {
         }
         for (_, name, rule) in view.all_named::<AlertRule>(Some(namespace))? {
             let warnings = self.rule_warnings(view, namespace, &rule.spec)?.into_iter();
-            findings.extend(warnings.map(|warning| Finding::new("alert", &name, warning)));
+            let given_up = rule.sending.given_up.filter(|lost| self.clock.now().since(lost.at) < RECENT).map(|lost| {
+                let count = pluralize(lost.count as usize, "notification");
+                let message = format!("it has given up {count}, the latest at {}: {}", lost.at, lost.error);
+                Warning::new("notifications_given_up", message)
+            });
+            findings.extend(warnings.chain(given_up).map(|warning| Finding::new("alert", &name, warning)));
         }
         let inbox = view.inbox(namespace)?;
         if let Some(first) = inbox.waiting.first {

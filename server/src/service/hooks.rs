@@ -20,6 +20,7 @@ use crate::error::unexpected_reply;
 use crate::events::hooks::budget::Budget;
 use crate::events::hooks::delivery::{self, Delivery};
 use crate::events::hooks::signature::Verifier;
+use crate::events::hooks::ssl_check::is_ssl_check;
 
 /// A node writes a hook's refusals to the log at most this often, because anyone can cause them.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -134,6 +135,9 @@ impl Service {
         mut chunks: impl Stream<Item = ServiceResult<Bytes>> + Unpin,
     ) -> ServiceResult<HookAnswer> {
         let (hook, now) = (self.existing_hook(namespace, name).await?, self.clock.now());
+        if hook.scheme == SignatureScheme::Slack && is_ssl_check(headers, &mut chunks).await {
+            return Ok(HookAnswer::Text(String::new()));
+        }
         let secrets = self.secrets.verifying_secrets(namespace, &hook.secret, now).map_err(|error| {
             tracing::warn!(namespace, hook = name, error, "a hook's secret cannot be read");
             ServiceError::new(Code::SecretsUnavailable, "the hook's secret cannot be read; see the node's log")

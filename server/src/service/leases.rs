@@ -14,7 +14,7 @@ use campanile_seam::planted;
 use campanile_store::View;
 use lru::LruCache;
 
-use super::workers::{check_count, check_worker};
+use super::field_checks::{check_count, check_worker};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::auth::check_runs;
 use crate::error::unexpected_reply;
@@ -281,6 +281,7 @@ fn local_completion_reply(
     match run.work.as_ref().filter(|work| work.route.namespace == namespace) {
         None => Ok(Some(CompleteReply::Lost)),
         Some(work) if work.route.queue.starts_with('@') || planted!(StaleWorkerAccepted) => Ok(None),
+        Some(_) if line.is_late_result(&run, worker) => Ok(None),
         Some(_) if is_held_by_other(&run, line.token, worker) => Ok(Some(CompleteReply::Lost)),
         Some(_) => Ok(view.duplicate_completion_reply(&run, line)?),
     }
@@ -318,10 +319,7 @@ fn heartbeat_item(run: RunId, reply: HeartbeatReply) -> BeatenRun {
             let reason = is_over.then(|| "the attempt has reached its timeout".to_owned());
             BeatenRun { run, state: Holding::Ok, expires_in: Some(duration), reason, code: None }
         }
-        HeartbeatReply::Ended(state) => {
-            let reason = Some(format!("the run has ended ({})", state.as_str()));
-            BeatenRun { run, state: Holding::Cancel, expires_in: None, reason, code: None }
-        }
+        HeartbeatReply::Ended(state) => BeatenRun::ended(run, state),
         HeartbeatReply::ToStop(duration) => {
             let reason = Some("the run was cancelled: it can still be completed until the lease expires".to_owned());
             BeatenRun { run, state: Holding::Cancel, expires_in: Some(duration), reason, code: None }
@@ -377,7 +375,8 @@ fn completion_item(run: RunReport, level: Level) -> CompleteItem {
             _ => Completion::Released,
         },
     };
-    CompleteItem { run: run.run, token: run.token, result, stack, output_tail }
+    let outlasts = run.outlasts && level.has(Rule::Machines);
+    CompleteItem { run: run.run, token: run.token, result, stack, output_tail, outlasts }
 }
 
 fn check_blob_size(field: &str, json: Option<&Json>) -> ServiceResult<()> {
@@ -401,6 +400,9 @@ fn check_completion(run: &RunReport) -> ServiceResult<()> {
         result if result != WorkResult::Fail && run.stack.is_some() => invalid("stack", "only with `fail`"),
         result if result != WorkResult::Fail && run.output_tail.is_some() => invalid("output_tail", "only with `fail`"),
         result if result != WorkResult::Fail && run.unreadable => invalid("unreadable", "only with `fail`"),
+        WorkResult::Release | WorkResult::Decline if run.outlasts => {
+            invalid("outlasts", "only with `succeed` or `fail`")
+        }
         result if result != WorkResult::Decline && run.unhandled => invalid("unhandled", "only with `decline`"),
         result if result != WorkResult::Succeed && run.output.is_some() => invalid("output", "only with `succeed`"),
         _ => match run.retry {

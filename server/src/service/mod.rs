@@ -23,6 +23,7 @@ mod dumps;
 mod events;
 mod explain;
 mod explain_workflow;
+mod field_checks;
 mod findings;
 mod gauges;
 mod history;
@@ -32,6 +33,7 @@ mod jobs;
 mod leases;
 mod local_worker;
 mod logs;
+mod machines;
 mod matches;
 mod namespaces;
 mod old_queues;
@@ -91,6 +93,7 @@ pub(crate) use cluster::{TIME_AHEAD_TOLERANCE, is_registered, time_ahead};
 pub use dead_letters::DeadLetterFilter;
 pub use definitions::{BatchItem, BatchMode, PutRequest, batch_too_long};
 pub use events::EventQuery;
+pub(crate) use field_checks::check_count;
 pub use hooks::HookAnswer;
 pub use inbox::{CloudEventQuery, EventRange};
 pub use jobs::{Job, JobContext};
@@ -110,7 +113,6 @@ use scan_limiter::ScanLimiter;
 pub use selections::RunAction;
 pub use steps::StepQuery;
 pub use tasks::TaskExtra;
-pub(crate) use workers::check_count;
 
 /// The entry point for all operations. Clones share state.
 #[derive(Clone)]
@@ -194,7 +196,7 @@ impl Deps {
             insecure: true,
             replica: node.replica.clone(),
             auth: Auth::default(),
-            single_sign_on: SingleSignOn::new(Default::default(), Default::default()),
+            single_sign_on: SingleSignOn::new(Default::default(), Default::default(), Vault::default()),
             vault: Vault::default(),
             clock: node.clock.clone(),
             plans: node.plans.clone(),

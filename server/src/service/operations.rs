@@ -215,6 +215,10 @@ operations! {
         .class(Control);
     RESUME_WORKER = new("resume_worker", "POST", "/v1/namespaces/{ns}/workers/{name}/resume", Permission(Operate))
         .class(Control);
+    FORGET_WORKER = new("forget_worker", "DELETE", "/v1/namespaces/{ns}/workers/{name}", Permission(Operate))
+        .class(Control);
+    REPORT_MACHINE = new("report_machine", "PUT", "/v1/namespaces/{ns}/workers/{name}/machine", Permission(Work))
+        .class(WorkerReport);
     LIST_SECRETS = new("list_secrets", "GET", "/v1/namespaces/{ns}/secrets", Permission(Read));
     PUT_SECRET = new("put_secret", "PUT", "/v1/namespaces/{ns}/secrets/{name}", Permission(Operate))
         .class(Control);

@@ -11,9 +11,9 @@ use campanile_model::{
 };
 use campanile_store::View;
 
+use super::field_checks::check_count;
 use super::runs::find_run;
 use super::tasks::{check_payload, triggered};
-use super::workers::check_count;
 use super::workflows::{check_output, command};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 use crate::workflows::retry_plan::{describe, finally_in_doubt, plan_steps, planned_step};

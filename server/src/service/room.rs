@@ -117,6 +117,8 @@ fn adds_data(command: &Command) -> bool {
         | Command::PrioritizeRun { .. }
         | Command::RescheduleRun { .. }
         | Command::MoveRun { .. }
+        | Command::ReportMachine { .. }
+        | Command::ForgetWorker { .. }
         | Command::By(_)
         | Command::RevokeToken { .. }
         | Command::DeleteSecret { .. }

@@ -84,7 +84,7 @@ fn warning(spec: &TaskSpec) -> Warning {
 
 /// Returns whether a worker claims from a queue, and has been seen recently.
 pub(super) fn serves(queue: &str, name: &str, row: &WorkerState, now: Timestamp) -> bool {
-    let is_live = now.since(row.heard_at) < row.lost_after();
+    let is_live = !row.is_gone(now);
     let queues = &row.about.queues;
     // Nodes always list their queues. Earlier builds did not record those of other workers.
     let may_serve = queues.is_empty() && parse_node_worker(name).is_none() && !queue.starts_with('@');

@@ -7,13 +7,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use campanile_model::api::{AppendLogsRequest, AppendedLines, LINES_PER_START, LogsAppended, RunLines, RunLog};
-use campanile_model::{Code, Millis, NodeId, Rejection, RunId, limits};
+use campanile_model::{
+    AttemptRecord, AttemptResult, Code, Millis, NodeId, QueueStage, Rejection, Run, RunId, Timestamp, limits,
+};
 use campanile_runner::Stream;
 use campanile_seam as seam;
 use futures::future::join_all;
 
+use super::field_checks::{check_count, check_worker};
 use super::leases::is_held_by_other;
-use super::workers::{check_count, check_worker};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::executor::output::Chunk;
 
@@ -85,7 +87,8 @@ impl Service {
                 && run.token == item.token
                 && !is_held_by_other(&run, item.token, worker);
             let ended = run.attempts.last().filter(|last| last.token == item.token);
-            let ended = ended.filter(|last| self.clock.now().since(last.ended_at) < limits::LOG_LATE);
+            let ended =
+                ended.filter(|last| self.clock.now().since(last_output_at(&run, last, worker)) < limits::LOG_LATE);
             let attempt = run.lease().map(|_| run.attempt).or(ended.map(|last| last.number)).filter(|_| is_latest)?;
             Some((attempt, u64::from(run.details.restarts_of(attempt)) * LINES_PER_START))
         });
@@ -152,4 +155,16 @@ fn check_lines(RunLines { lines, .. }: &RunLines) -> Result<(), Rejection> {
         return Err(Rejection::new(Code::InvalidField, message));
     }
     Ok(())
+}
+
+/// Returns until when the program of an ended attempt may have written. One that was cut off can go on to its timeout.
+fn last_output_at(run: &Run, attempt: &AttemptRecord, worker: &str) -> Timestamp {
+    match run.work.as_ref().map(|work| &work.stage) {
+        Some(QueueStage::Leased(lease))
+            if attempt.result == AttemptResult::OutcomeUnknown && lease.worker == worker =>
+        {
+            lease.times_out
+        }
+        _ => attempt.ended_at,
+    }
 }

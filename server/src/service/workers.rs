@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use campanile_model::api::WorkerView;
-use campanile_model::{Code, Command, Millis, NodeId, WorkerName, WorkerOrder, WorkerState, limits, parse_node_worker};
+use campanile_model::{Code, Command, Level, Millis, NodeId, WorkerName, WorkerOrder, WorkerState, limits};
 use campanile_raft::Lane;
 use campanile_seam::{self as seam, knob};
 use campanile_store::{StoreError, View, WorkerQuery};
 
 use super::admission::check_page_size;
 use super::tasks::Listed;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, machines, op};
 use crate::leader::scheduler::deregistration::{WORKER_BATCH, deregistration_commands};
 
 /// The longest time between two reports of the workers waiting on this node.
@@ -31,8 +31,8 @@ impl Service {
         let page = self.read(&namespace, move |view| {
             check_namespace(view, &query.namespace)?;
             let page = view.list_workers(&query)?;
-            let items = page.items.into_iter().map(|(name, row)| WorkerView::new(name, row, now));
-            Ok((items.collect(), page.next))
+            let items = page.items.into_iter().map(|(name, row)| machines::describe(view, name, row, now));
+            Ok((items.collect::<ServiceResult<_>>()?, page.next))
         });
         page.await
     }
@@ -59,7 +59,7 @@ impl Service {
         let row = self.view().worker(&worker)?;
         let gone =
             || ServiceError::new(Code::WorkerNotFound, format!("worker {:?} was forgotten meanwhile", worker.name));
-        Ok(WorkerView::new(worker.name.clone(), row.ok_or_else(gone)?, self.clock.now()))
+        machines::describe(&self.view(), worker.name.clone(), row.ok_or_else(gone)?, self.clock.now())
     }
 
     /// Registers new workers, and periodically records the waiting ones as seen. On the leader, also forgets workers
@@ -98,7 +98,7 @@ impl Service {
             loop {
                 let (view, now) = (self.view(), self.clock.now());
                 let page = view.list_workers(&query)?;
-                let silent = page.items.iter().filter(|(_, row)| row.heard_at.saturating_add(retention) <= now);
+                let silent = page.items.iter().filter(|(_, row)| row.has_expired(retention, now, Level::NEWEST));
                 let name = |(name, _): &(String, WorkerState)| WorkerName {
                     namespace: query.namespace.clone(),
                     name: name.clone(),
@@ -129,41 +129,6 @@ impl Service {
             tracing::debug!(%error, "cannot record workers in the log");
         }
     }
-}
-
-/// Validates a worker name. The names of nodes are reserved, so that a worker cannot be mistaken for a node.
-pub fn check_worker(name: &str) -> ServiceResult<()> {
-    if name.is_empty() || name.contains(char::is_control) {
-        return Err(ServiceError::field(
-            Code::InvalidField,
-            "worker",
-            "the worker name must not be empty or contain control characters",
-        ));
-    }
-    if parse_node_worker(name).is_some() {
-        let message = format!("the name {name} is reserved for a node of the cluster");
-        return Err(ServiceError::field(Code::InvalidField, "worker", message));
-    }
-    check_bytes("worker", name, limits::WORKER_BYTES)
-}
-
-pub fn check_bytes(field: &str, text: &str, max: usize) -> ServiceResult<()> {
-    if text.len() > max {
-        let message = format!("it has {} bytes, the limit is {max}", text.len());
-        return Err(ServiceError::field(Code::LimitExceeded, field, message));
-    }
-    Ok(())
-}
-
-/// Checks that a list has at most `max` items. The field `queues` must also have at least one.
-pub fn check_count(field: &str, count: usize, max: usize) -> ServiceResult<()> {
-    if count > max {
-        return Err(ServiceError::field(Code::LimitExceeded, field, format!("there are {count}, the limit is {max}")));
-    }
-    if count == 0 && field == "queues" {
-        return Err(ServiceError::field(Code::InvalidField, field, "a claim needs at least one queue"));
-    }
-    Ok(())
 }
 
 /// Returns an interval short enough that no worker waiting on these queues is considered weak or lost, even if it has

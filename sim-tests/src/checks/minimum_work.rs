@@ -129,7 +129,7 @@ mod tests {
     use crate::checks::{ALL, ORACLES};
 
     /// Checkers that the final phase alone does not exercise.
-    const WITHOUT_MINIMUM: [&str; 39] = [
+    const WITHOUT_MINIMUM: [&str; 40] = [
         // Applies only after the cluster has reached its feature level.
         "postconditions",
         "caught_up_first",
@@ -167,6 +167,7 @@ mod tests {
         "rollbacks",
         "triggers",
         "jobs",
+        "machines",
         "recovery",
         "same_id",
         "idle_log",

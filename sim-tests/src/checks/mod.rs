@@ -57,6 +57,7 @@ mod ledger_balance;
 mod linearizable;
 mod liveness;
 mod log_matching;
+mod machines;
 mod majority_serves;
 mod minimum_work;
 mod monotonic;
@@ -210,6 +211,7 @@ pub const ALL: &[(&str, Check)] = &[
     ("rollbacks", calendars::rollbacks::check),
     ("triggers", triggers::check),
     ("jobs", jobs::check),
+    ("machines", machines::check),
     ("recovery", recovery::check),
     ("same_id", same_id::check),
 ];
@@ -263,10 +265,11 @@ mod tests {
     use super::*;
 
     /// Checkers that have nothing to check in a short, calm history.
-    const IDLE_WHEN_CALM: [&str; 35] = [
+    const IDLE_WHEN_CALM: [&str; 36] = [
         "same_id",
         "recovery",
         "jobs",
+        "machines",
         "triggers",
         "workflows",
         "calendars",

@@ -165,6 +165,8 @@ pub fn view(row: &RunRow) -> RunView {
     RunView {
         returns: 0,
         failed_undos: 0,
+        starts: Vec::new(),
+        left_out: None,
         work_id: None,
         in_doubt: 0,
         undo_owed: false,

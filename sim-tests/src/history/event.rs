@@ -325,6 +325,8 @@ pub enum Event {
     Inbox(InboxEvent),
     /// An event of the job workload.
     Job(JobEvent),
+    /// An event of the machine workload.
+    Machine(super::MachineEvent),
     /// An event of the recovery workload.
     Order(OrderEvent),
     /// An event of the restore workload.

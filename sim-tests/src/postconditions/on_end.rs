@@ -2,8 +2,8 @@
 //! run for each worker.
 
 use campanile_model::{
-    AttemptAction, Command, Json, OnEndState, Origin, Overlap, Run, RunId, RunState, Target, TaskName, TaskSpec,
-    TaskState, WorkerName, WorkerOrder, WorkerState, labels_match, parse_node_worker,
+    AbsentWorkers, AttemptAction, Command, Json, OnEndState, Origin, Overlap, Run, RunId, RunState, Target, TaskName,
+    TaskSpec, TaskState, WorkerName, WorkerOrder, WorkerState, labels_match, parse_node_worker,
 };
 use campanile_store::RunBlob;
 
@@ -131,7 +131,8 @@ fn check_broadcast(step: &Step, parent: &Run) {
             .into_iter()
             .chain([&broadcast.labels])
             .all(|selector| labels_match(selector, &row.about.labels));
-        name.namespace == task.namespace && labels_match && row.about.queues.contains(&queue) && is_active(name, row)
+        let gets_part = is_active(name, row) || spec.absent_workers != AbsentWorkers::LeaveOut;
+        name.namespace == task.namespace && labels_match && row.about.queues.contains(&queue) && gets_part
     };
     let expected: Vec<String> =
         step.before.workers.iter().filter(is_target).map(|(name, _)| name.name.clone()).collect();

@@ -91,7 +91,9 @@ fn namespace_cause(step: &Step, code: Code) -> Option<bool> {
             let both = keys::stored_reply(step).zip(keys::idempotency_of(command));
             both.is_some_and(|(row, (_, idempotency))| row.fingerprint != idempotency.fingerprint)
         }
-        (Code::WorkerNotFound, Command::OrderWorker { worker, .. }) => !step.before.workers.contains_key(worker),
+        (Code::WorkerNotFound, Command::OrderWorker { worker, .. } | Command::ForgetWorker { worker }) => {
+            !step.before.workers.contains_key(worker)
+        }
         (Code::QueueNotFound, Command::DeleteQueue { queue, .. }) => old.queue(namespace, queue).is_none(),
         (Code::QueueNotFound, Command::Claim(claim)) => claim
             .queues

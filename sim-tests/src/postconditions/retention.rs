@@ -254,6 +254,7 @@ fn check_dead_letters(step: &Step) {
         resolved.push(old.id);
     }
     if matches!(step.command, Command::Workflow(command) if matches!(&command.action, WorkflowAction::Settle(it) if it.made))
+        || matches!(step.command, Command::Complete(complete) if complete.lines.iter().any(|item| item.outlasts))
     {
         let made = step.written.ended.iter().filter(|run| run.details.work_state == Some(WorkState::Made));
         resolved.extend(made.map(|run| run.id));

@@ -48,6 +48,7 @@ fn worker_row() -> WorkerState {
         about: AboutWorker::default(),
         order: WorkerOrder::Work,
         claims: Vec::new(),
+        machine: Default::default(),
         next_claim: 0,
         spares_backups: Default::default(),
         lost_after: Trailing(None),

@@ -70,7 +70,7 @@ fn worker<'s>(step: &'s Step, name: &WorkerName) -> Option<&'s WorkerState> {
 fn check_forgotten(step: &Step, name: &WorkerName) {
     let Some(before) = step.before.workers.get(name) else { return };
     let silent = step.time.since(before.heard_at);
-    let is_over = silent >= knob!(WorkerForgotten, limits::WORKER_FORGOTTEN_AFTER);
+    let is_over = before.has_expired(knob!(WorkerForgotten, limits::WORKER_FORGOTTEN_AFTER), step.time, step.level);
     let is_forgotten = worker(step, name).is_none();
     step.require(is_forgotten == is_over, || {
         format!("worker {} was silent for {silent}, but forgotten is {is_forgotten}", name.name)

@@ -138,6 +138,7 @@ fn check_workload(scenario: &Scenario) -> Result {
         ("calendars", workload.random_calendars),
         ("events", workload.random_events),
         ("jobs", workload.random_jobs),
+        ("machines", workload.random_machines),
         ("recovery", workload.random_recovery),
         ("restores", workload.random_restores),
         ("definitions", workload.random_definitions),

@@ -122,6 +122,8 @@ pub struct Workload {
     pub random_jobs: u32,
     /// The percentage of seeds that also run the recovery workload. See [`crate::workload::recovery`].
     pub random_recovery: u32,
+    /// The percentage of seeds that also run the machine workload. See [`crate::workload::machines`].
+    pub random_machines: u32,
     /// The percentage of seeds that also run the restore workload. See [`crate::workload::restore`].
     pub random_restores: u32,
     /// The percentage of seeds whose `definitions` are generated.
@@ -240,6 +242,7 @@ impl Scenario {
             random_events,
             self.workload.random_jobs,
             self.workload.random_recovery,
+            self.workload.random_machines,
             self.workload.random_restores,
         ];
         clients > 0 && self.swarm.is_some() && !shares.contains(&0)

@@ -11,6 +11,7 @@ pub mod events;
 pub mod final_state;
 pub mod generate;
 pub mod jobs;
+pub mod machines;
 pub mod namespace_churn;
 mod nodes;
 pub mod operators;

@@ -231,7 +231,8 @@ impl Simulation {
         let jobs = WorkloadMachine::jobs(&scenario, seed, &recorder);
         let recovery = WorkloadMachine::recovery(&scenario, seed, &recorder);
         let restore = WorkloadMachine::restore(&scenario, seed, &nemesis.cluster, &recorder);
-        let others: Vec<_> = [calendars, events, jobs, recovery, restore].into_iter().flatten().collect();
+        let machines = WorkloadMachine::machines(&scenario, seed, &recorder);
+        let others: Vec<_> = [calendars, events, jobs, recovery, restore, machines].into_iter().flatten().collect();
         let definitions = WorkloadMachine::definitions(&scenario, stand_ins, receiver);
         let load = clients.perform(operations, founders);
         nemesis.run(scenario.span.to_std()).await;

@@ -21,7 +21,9 @@ use super::workflow_log::WorkflowLog;
 use crate::history::{Event, Message, NodeEvent, RunRow, TaskRow, WorkEvent};
 use crate::postconditions::{CheckResult, Tracker};
 use crate::workload::recorder::Recorder;
-use crate::workload::{auth, calendars, definitions, events, jobs, namespace_churn, recovery, workers, workflows};
+use crate::workload::{
+    auth, calendars, definitions, events, jobs, machines, namespace_churn, recovery, workers, workflows,
+};
 
 /// A leader's own lease is recorded again only after it has been extended by this many microseconds.
 const MIN_LEASE_EXTENSION_US: u64 = 500;
@@ -200,6 +202,7 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut B
                     calendars::NAMESPACE,
                     events::NAMESPACE,
                     jobs::NAMESPACE,
+                    machines::NAMESPACE,
                     recovery::NAMESPACE,
                     definitions::NAMESPACE,
                 ]
@@ -292,6 +295,8 @@ fn writes_unrecorded_rows(command: &Command) -> bool {
             | Command::StartDelayed { .. }
             | Command::RescheduleRun { .. }
             | Command::MoveRun { .. }
+            | Command::ReportMachine { .. }
+            | Command::ForgetWorker { .. }
     )
 }
 

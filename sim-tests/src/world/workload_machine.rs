@@ -15,7 +15,7 @@ use crate::workload::definitions::{self, StandIns};
 use crate::workload::events::Broker;
 use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
-use crate::workload::{calendars, events, generate, jobs, recovery};
+use crate::workload::{calendars, events, generate, jobs, machines, recovery};
 
 pub struct WorkloadMachine {
     pub name: &'static str,
@@ -43,6 +43,12 @@ impl WorkloadMachine {
         Some(Self::start("job", "10.0.8.7", |stop| {
             jobs::run(nodes, rng, scenario.world.payload_bytes, recorder.clone(), stop)
         }))
+    }
+
+    /// Starts the machine workload, if the seed has it.
+    pub fn machines(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
+        let (rng, nodes) = (generate::machine_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
+        Some(Self::start("machine", "10.0.8.10", |stop| machines::run(nodes, rng, recorder.clone(), stop)))
     }
 
     /// Starts the recovery workload, if the seed has it.

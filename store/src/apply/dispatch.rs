@@ -43,6 +43,8 @@ impl<'a> Apply<'a> {
             Command::ForgetDead { namespace, runs } => self.purge_dead_letters(namespace, runs),
             Command::HearWorkers { workers } => self.handle_touch_workers(workers),
             Command::ForgetWorkers { workers } => self.expire_workers(workers),
+            Command::ForgetWorker { worker } => self.forget_worker(worker),
+            Command::ReportMachine { worker, report } => self.report_machine(worker, report),
             Command::OrderWorker { worker, spares_backups, order } => {
                 self.set_worker_mode(worker, *order, *spares_backups)
             }

@@ -113,9 +113,14 @@ fn split_input(command: &str) -> (String, Option<String>) {
     (line, input)
 }
 
+/// Returns the command as its crontab had it, whichever shell runs it.
+pub fn shell_line(exec: &ExecTarget) -> &str {
+    exec.argv.last().map_or("", String::as_str)
+}
+
 /// Builds the pseudo-URL from which a task name is derived. The host is the program's name; the query is only hashed.
 pub fn pseudo_url(exec: &ExecTarget, input: Option<&str>) -> String {
-    let program = program_name(exec.argv.last().map_or("", String::as_str));
+    let program = program_name(shell_line(exec));
     let ExecTarget { argv, env, cwd, user, .. } = exec;
     let user = user.as_deref().unwrap_or_default();
     format!("exec://{program}?{argv:?}{env:?}{cwd:?}{input:?}{user}")

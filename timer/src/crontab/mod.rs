@@ -16,6 +16,7 @@
 
 mod command;
 mod pitfalls;
+mod script;
 
 use std::collections::BTreeMap;
 
@@ -23,6 +24,7 @@ use campanile_model::{Dst, ExecTarget, HttpMethod, Rejection, Schedule, limits};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::command::Environment;
+pub use self::command::shell_line;
 use crate::{cron, zone};
 
 /// A line that defines a task.
@@ -33,12 +35,44 @@ pub struct Entry {
     /// The name from a `# name: …` comment above the line, with only blank lines in between. Otherwise it is derived
     /// from the line, so the same text always gives the same name.
     pub name: String,
+    /// Whether the name is from a `# name: …` comment.
+    pub is_named: bool,
+    /// The comment directly above the line. Lines and variables that are commented out are no part of it.
+    pub comment: Option<String>,
     pub schedule: Schedule,
     pub job: Job,
     /// Whether a `CRON_TZ=` line set the time zone.
     pub has_own_zone: bool,
     /// Ways in which the line may not do what its author intended.
     pub warnings: Vec<String>,
+}
+
+impl Entry {
+    /// Returns the name with the script of a command in place of its first word: `manage.py-22c39921` for
+    /// `cd /app && python3 manage.py migrate`. `with_verb` adds `migrate`, which may be a secret.
+    pub fn script_name(&self, with_verb: bool) -> String {
+        let slug = match &self.job {
+            Job::Command { exec, .. } if !self.is_named => script::slug(shell_line(exec), with_verb),
+            _ => None,
+        };
+        match (slug, self.name.rsplit_once('-')) {
+            (Some(slug), Some((_, hash))) => format!("{slug}-{hash}"),
+            _ => self.name.clone(),
+        }
+    }
+
+    /// Returns a hash of the schedule and one of the job without its variables, joined by `-`. Tasks store it, so it
+    /// must never change.
+    pub fn fingerprint(&self) -> String {
+        let job = match &self.job {
+            Job::Webhook { method, url } => format!("{} {url}", method.as_str()),
+            Job::Command { exec, input } => {
+                let parts = [exec.user.as_deref(), Some(shell_line(exec)), input.as_deref()];
+                parts.map(Option::unwrap_or_default).join("\n")
+            }
+        };
+        format!("{}-{}", short_hash(&format!("{:?}", self.schedule)), short_hash(&job))
+    }
 }
 
 /// What a line does.
@@ -93,17 +127,25 @@ fn parse_lines(
     // Warnings about variables, to attach to the next task.
     let mut pending_warnings = Vec::new();
     let mut lines_by_name: BTreeMap<String, usize> = BTreeMap::new();
+    let mut comments: Vec<&str> = Vec::new();
     let mut results = Vec::new();
     // A line ends with LF, CRLF or CR.
     for (line, text) in (1..).zip(text.lines().flat_map(|text| text.split('\r'))) {
         let text = text.trim();
         if text.is_empty() {
+            comments.clear();
             continue;
         }
         let name_above = name.take();
         let kind = Line::classify(text);
         if !matches!(kind, Line::Task) {
             unused_name = name_above.clone().or(unused_name);
+        }
+        let comment = (matches!(kind, Line::Task) && !comments.is_empty()).then(|| comments.join(" "));
+        match (&kind, prose(text)) {
+            (Line::Name(_), _) => {}
+            (Line::Comment, Some(words)) => comments.push(words),
+            _ => comments.clear(),
         }
         let result = match kind {
             Line::Comment => continue,
@@ -161,7 +203,7 @@ fn parse_lines(
                 }
                 None => {
                     lines_by_name.insert(name.clone(), line);
-                    Ok(Entry { line, name, schedule, job, has_own_zone, warnings })
+                    Ok(Entry { line, name, is_named, comment, schedule, job, has_own_zone, warnings })
                 }
             }
         });
@@ -199,6 +241,17 @@ impl<'t> Line<'t> {
     }
 }
 
+/// Returns the text of a comment, unless it is a ruler, the usual header, or a line or variable that is commented out.
+fn prose(comment: &str) -> Option<&str> {
+    let text = comment.trim_start_matches(|c: char| c == '#' || c.is_whitespace());
+    let is_field = |word: &str| word.chars().all(|c| c.is_ascii_digit() || "*/,-~".contains(c));
+    let words: Vec<&str> = text.split_ascii_whitespace().collect();
+    let is_line = text.trim_start_matches('-').starts_with('@')
+        || words.windows(3).any(|fields| fields.iter().all(|field| is_field(field)) || fields == ["m", "h", "dom"]);
+    let is_variable = matches!(Line::classify(text), Line::Variable(..) | Line::Zone(_));
+    (!is_line && !is_variable && text.contains(char::is_alphanumeric)).then_some(text)
+}
+
 fn unquoted(value: &str) -> &str {
     let inner = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
     inner('"').or_else(|| inner('\'')).unwrap_or(value)
@@ -224,6 +277,11 @@ fn parse_task(text: &str, zone: &str, dst: Dst, environment: Option<&Environment
         ));
     }
     let expression = fields.join(" ");
+    if expression.eq_ignore_ascii_case("@reboot") {
+        return Err("@reboot is not supported, because a cluster has no boot time: keep this line in cron or make it \
+                    a systemd unit, and import the other lines"
+            .into());
+    }
     let to_message = |rejection: Rejection| rejection.message;
     if expression.len() > limits::SCHEDULE_BYTES {
         return Err(format!("the fields are longer than {} bytes", limits::SCHEDULE_BYTES));
@@ -251,7 +309,7 @@ fn is_url(word: &str) -> bool {
     ["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known))
 }
 
-const EXEC_HINT: &str = "import commands with --exec";
+const EXEC_HINT: &str = "import commands with --queue NAME --programs FILE for an agent, or with --exec for the nodes";
 
 fn method_of(word: &str) -> Option<HttpMethod> {
     const METHODS: [HttpMethod; 5] =
@@ -304,7 +362,6 @@ fn unescape_percent(url: &str) -> Result<String, String> {
 /// Derives a task name from the host, the short path segments and a hash of the whole line, so that two schedules for
 /// one URL differ. Omits the query and long segments, which may be secrets, because names appear in lists and logs.
 fn derived_name(schedule: &Schedule, job: &Job) -> String {
-    const SLUG_BYTES: usize = 60;
     let (method, url) = match job {
         Job::Webhook { method, url } => (method.as_str(), url.clone()),
         Job::Command { exec, input } => ("exec", command::pseudo_url(exec, input.as_deref())),
@@ -320,8 +377,15 @@ fn derived_name(schedule: &Schedule, job: &Job) -> String {
     let slug = slug.trim_matches(['-', '.']);
     let slug = if slug.is_empty() { "task" } else { slug };
     let line = format!("{schedule:?} {method} {url}");
-    format!("{slug}-{:08x}", xxh3_64(line.as_bytes()) as u32)
+    format!("{slug}-{}", short_hash(&line))
 }
+
+fn short_hash(text: &str) -> String {
+    format!("{:08x}", xxh3_64(text.as_bytes()) as u32)
+}
+
+/// The longest derived name, without its hash.
+const SLUG_BYTES: usize = 60;
 
 /// A path segment of this length or more may be a token.
 const SECRET_SEGMENT_BYTES: usize = 16;
@@ -456,6 +520,21 @@ mod tests {
         assert!(entries[2].warnings.is_empty(), "TZ matches the schedule's zone");
         let delayed = parse_utc("RANDOM_DELAY=30\n@daily http://h/\n").remove(0).unwrap();
         assert!(matches!(&delayed.warnings[..], [warning] if warning.contains("--jitter 30m")), "{delayed:?}");
+    }
+
+    #[test]
+    fn only_prose_directly_above_a_line_is_its_comment() {
+        for (above, expected) in [
+            ("# Sends the\n# digest\n# name: a", Some("Sends the digest")),
+            ("# Jobs\n", None),
+            ("# Edit this file\n# m h  dom mon dow   command", None),
+            ("# was: 0 2 * * * dump --password x", None),
+            ("#@daily dump\n## Dump", Some("Dump")),
+            ("# KEY=x", None),
+        ] {
+            let entry = parse_utc(&format!("{above}\n@daily http://h/")).remove(0).unwrap();
+            assert_eq!(entry.comment.as_deref(), expected, "{above}");
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use campanile_definitions::{Definitions, Kind, Resource, Resources};
 
 /// Up to this many tasks are read one by one, so that a small file is quick in a large namespace.
 const MAX_SINGLE_READS: usize = 100;
-const CONCURRENT_READS: usize = 8;
+pub const CONCURRENT_READS: usize = 8;
 
 pub struct Current {
     /// At least the tasks that the files can affect.

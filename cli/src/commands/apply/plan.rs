@@ -24,6 +24,7 @@ use campanile_definitions::Faults;
 use campanile_definitions::checks::{TriggerGraph, check_fires, check_keys, compile_calendars, has_secrets};
 use campanile_definitions::documents::{Document, to_yaml};
 use campanile_definitions::{Defined, Definitions, Kind, now};
+pub use prune::waiting_runs_warning;
 
 /// How long to wait for the faults that only the cluster knows, when the files have others.
 const FURTHER_FAULTS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -155,6 +156,7 @@ impl Plan {
                 Some(message) if purpose == Purpose::Apply => faults.push(&message),
                 message => plan.warnings.extend(message),
             }
+            plan.warn_of_waiting_runs(client).await?;
         }
         Ok(plan)
     }

@@ -9,8 +9,11 @@ use serde::Serialize;
 use super::super::failure::Failure;
 use super::super::output::Output;
 use super::super::words::plural;
+use super::super::worker::programs::is_program_file;
+use super::super::worker::programs::resolve::Programs;
 use super::sources::Sources;
-use campanile_definitions::{Defined, Definitions, Kind, now};
+use campanile_definitions::files::File;
+use campanile_definitions::{Defined, Definitions, Faults, Kind, now};
 
 #[derive(Debug, Args)]
 pub struct Validate {
@@ -31,6 +34,9 @@ struct Summary {
     sources: usize,
     hooks: usize,
     alerts: usize,
+    /// Absent unless a program file was given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    programs: Option<usize>,
     warnings: Vec<String>,
     /// The secrets, plug-ins and commands that only a cluster can check.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -39,10 +45,19 @@ struct Summary {
 
 impl Validate {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
-        let mut definitions = Definitions::parse(&self.sources.read());
+        let (program_files, files): (Vec<File>, Vec<File>) = self.sources.read().into_iter().partition(is_program_file);
+        let has_only_programs = files.is_empty() && !program_files.is_empty();
+        let mut definitions = if has_only_programs { Definitions::default() } else { Definitions::parse(&files) };
         let mut warnings = definitions.check(now());
         warnings.extend(definitions.calendar_warnings(now()));
-        let Definitions { tasks, queues, calendars, resources, mut faults, notes, .. } = definitions;
+        let Definitions { tasks, queues, calendars, resources, mut faults, mut notes, .. } = definitions;
+        let mut programs: Option<usize> = None;
+        for file in &program_files {
+            *programs.get_or_insert(0) += check_programs(file, &mut faults, &mut warnings);
+            if !has_only_programs {
+                notes.push(format!("{} is a program file, which `apply` does not take", file.path.display()));
+            }
+        }
         let mut needs = BTreeSet::new();
         for Defined { value, document } in tasks.values() {
             let mut own = campanile_server::definition_warnings(&value.spec);
@@ -74,12 +89,28 @@ impl Validate {
         let [brokers, sources, hooks, alerts] = [Kind::Broker, Kind::Source, Kind::Hook, Kind::Alert]
             .map(|wanted| resources.keys().filter(|(kind, _)| *kind == wanted).count());
         let (tasks, queues, calendars) = (tasks.len(), queues.len(), calendars.len());
-        output.print(&Summary { tasks, queues, calendars, brokers, sources, hooks, alerts, warnings, needs }, |_| {
+        let summary = Summary { tasks, queues, calendars, brokers, sources, hooks, alerts, programs, warnings, needs };
+        output.print(&summary, |_| {
             let others = [(brokers, "broker"), (sources, "source"), (hooks, "hook"), (alerts, "alert rule")]
                 .into_iter()
                 .filter(|(count, _)| *count > 0);
             let counts = [(tasks, "task"), (queues, "queue"), (calendars, "calendar")].into_iter().chain(others);
+            let counts = counts.filter(|_| !has_only_programs).chain(programs.map(|count| (count, "program")));
             format!("valid: {}", counts.map(|(count, noun)| plural(count as u64, noun)).collect::<Vec<_>>().join(", "))
         })
     }
+}
+
+/// Checks an agent's program file against this machine, and returns the number of its programs.
+fn check_programs(file: &File, faults: &mut Faults, warnings: &mut Vec<String>) -> usize {
+    let loaded = Programs::default().with_file(file).inspect_err(|failure| faults.push(failure.detail()));
+    let (programs, problems) = loaded.unwrap_or_default();
+    for problem in problems {
+        if problem.is_fault {
+            faults.push(&problem.message);
+        } else {
+            warnings.push(problem.message);
+        }
+    }
+    programs.names().len()
 }

@@ -1,7 +1,7 @@
 //! Flags for a task's flow control: limits, deduplication, fan-out and successors. A key and its value are one
 //! argument, such as `KEY=LIMIT`.
 
-use campanile_model::{Concurrency, Dedup, DedupMode, Millis, RateLimit, Ratio, TaskSpec};
+use campanile_model::{AbsentWorkers, Concurrency, Dedup, DedupMode, Millis, RateLimit, Ratio, TaskSpec};
 use clap::Args;
 
 use super::super::failure::Failure;
@@ -24,6 +24,9 @@ pub struct FlowFlags {
     /// What to do with an occurrence whose dedup key is in use [default: reject]
     #[arg(long, value_name = "MODE", value_parser = words::<DedupMode>(words::DEDUP), help_heading = "Limits")]
     dedup_mode: Option<DedupMode>,
+    /// Miss further occurrences while the last scheduled run still waits to start
+    #[arg(long, help_heading = "Limits")]
+    coalesce: bool,
     /// Give up a run that has not started this long after it was due
     #[arg(long, value_name = "SPAN", help_heading = "Retries and timeouts")]
     start_by: Option<Millis>,
@@ -33,6 +36,9 @@ pub struct FlowFlags {
     /// Execute each run once on every worker of the queue, or on every node, that matches --worker-label
     #[arg(long, conflicts_with = "shards", help_heading = "Fan-out")]
     broadcast: bool,
+    /// What a broadcast does about workers that are lost, signed off, paused or draining [default: leave_out]
+    #[arg(long, value_name = "POLICY", value_parser = words::<AbsentWorkers>(words::ABSENT), help_heading = "Fan-out")]
+    absent_workers: Option<AbsentWorkers>,
     /// Fraction of the parts that must succeed, from 0 to 1 [default: 1]
     #[arg(long, value_name = "RATIO", value_parser = ratio, help_heading = "Fan-out")]
     success_ratio: Option<Ratio>,
@@ -67,6 +73,8 @@ impl FlowFlags {
             // An existing broadcast keeps its labels.
             spec.broadcast.get_or_insert_default();
         }
+        set(&mut spec.absent_workers, self.absent_workers);
+        spec.coalesce |= self.coalesce;
         set_optional(&mut spec.success_ratio, self.success_ratio);
         set_optional(&mut spec.on_success, self.on_success);
         set_optional(&mut spec.on_failure, self.on_failure);
@@ -88,6 +96,7 @@ pub fn remove(field: &str, spec: &mut TaskSpec) -> bool {
         "concurrency" => spec.concurrency.take().is_some(),
         "rate-limit" => spec.rate_limit.take().is_some(),
         "dedup" => spec.dedup.take().is_some(),
+        "coalesce" => std::mem::take(&mut spec.coalesce),
         "start-by" => spec.start_by.take().is_some(),
         "shards" => {
             spec.success_ratio = None;
@@ -95,6 +104,7 @@ pub fn remove(field: &str, spec: &mut TaskSpec) -> bool {
         }
         "broadcast" => {
             spec.success_ratio = None;
+            spec.absent_workers = AbsentWorkers::default();
             spec.broadcast.take().is_some()
         }
         "success-ratio" => spec.success_ratio.take().is_some(),

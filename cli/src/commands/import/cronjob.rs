@@ -14,7 +14,9 @@ use serde_json::{Value, json};
 use super::super::failure::Failure;
 use super::super::output::Output;
 use super::super::words::{DST, words};
-use super::files::{Destination, Translation};
+use super::destination::Destination;
+use super::files::Translation;
+use super::programs;
 use campanile_definitions::documents::{self, Document};
 
 #[derive(Debug, Args)]
@@ -67,6 +69,7 @@ impl CronJobs {
         self.tz.as_deref().map(campanile_timer::zone::find).transpose()?;
         self.queue.iter().try_for_each(|queue| campanile_server::check_queue(queue, &Default::default()))?;
         let manifests = self.read(output)?;
+        let old_programs = self.destination.read_programs()?.programs;
         let mut by_name: BTreeMap<String, usize> = BTreeMap::new();
         for manifest in &manifests {
             *by_name.entry(manifest.metadata("name").to_owned()).or_default() += 1;
@@ -82,7 +85,8 @@ impl CronJobs {
                 }
                 Ok((mut spec, is_paused)) => {
                     if let (Target::Exec(exec), Some(queue)) = (&spec.target, &self.queue) {
-                        translation.programs.insert(name.clone(), exec.clone());
+                        let program = programs::updated(old_programs.get(&name), exec, &manifest.inherited);
+                        translation.programs.insert(name.clone(), program);
                         spec.target = Target::Queue(QueueTarget::new(queue));
                     }
                     translation.add(manifest.source, name, &spec, is_paused, manifest.warnings);
@@ -90,7 +94,7 @@ impl CronJobs {
                 Err(why) => translation.leave_out(manifest.source, format!("{name:?}: {why}")),
             }
         }
-        self.destination.write(translation, output)
+        self.destination.write(translation, self.queue.as_deref(), output)
     }
 
     /// Reads the CronJobs of all files, and warns of other objects.
@@ -142,6 +146,7 @@ impl CronJobs {
         let is_paused = manifest.take::<bool>(SPEC, "suspend")?.unwrap_or(false);
         if let Some(window) = manifest.take_seconds(SPEC, "startingDeadlineSeconds")? {
             task["catch_up"] = json!({"window": window});
+            task["start_by"] = json!(window.clamp(Millis::from_secs(1), Millis::from_days(365)));
         }
         let retries = manifest.take::<u32>(JOB, "backoffLimit")?.unwrap_or(DEFAULT_BACKOFF_LIMIT);
         let attempts = retries.saturating_add(1).min(limits::MAX_ATTEMPTS);
@@ -215,7 +220,8 @@ impl CronJobs {
             1 => None,
             _ => Some("the pod has several containers"),
         };
-        let (queue, is_for_agent) = (self.queue.as_deref().unwrap_or(DEFAULT_QUEUE), self.destination.has_programs());
+        let (queue, is_for_agent) =
+            (self.queue.as_deref().unwrap_or(DEFAULT_QUEUE), self.destination.programs.is_some());
         if self.queue.is_none() || is_for_agent {
             let Some(obstacle) = obstacle else {
                 task["target"] = json!({"exec": manifest.take_command(is_for_agent)?});
@@ -241,12 +247,14 @@ struct Manifest {
     source: String,
     value: Value,
     warnings: Vec<String>,
+    /// The variables whose values the manifest lacks. An agent passes on its own.
+    inherited: Vec<String>,
 }
 
 impl Manifest {
     fn new(document: &Document) -> Self {
         let value = document.json().read::<Value>().unwrap_or_default();
-        Self { source: document.position("kind"), value, warnings: Vec::new() }
+        Self { source: document.position("kind"), value, warnings: Vec::new(), inherited: Vec::new() }
     }
 
     fn metadata(&self, field: &str) -> &str {
@@ -300,6 +308,11 @@ impl Manifest {
             if argv.iter().chain(literal.values()).any(|text| text.contains(&reference)) {
                 self.warnings.push(format!("{reference} is not replaced: read the variable in a shell instead"));
             }
+        }
+        self.inherited = unknown;
+        if is_for_agent && self.take::<Value>(CONTAINER, "envFrom")?.is_some_and(|sources| !is_blank(&sources)) {
+            let advice = "set its variables in the agent's environment, and add them to the program's `inherit`";
+            self.warnings.push(format!("not translated: the container's envFrom; {advice}"));
         }
         // A target needs an absolute path. `env` searches `PATH`, as a container runtime does.
         if argv.first().is_some_and(|program| !program.starts_with('/')) {

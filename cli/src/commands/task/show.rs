@@ -129,6 +129,11 @@ pub fn task(task: &TaskView) -> String {
         ),
         ("start by", optional(spec.start_by.map(|span| span.to_string()))),
         ("parts", optional(parts(spec))),
+        (
+            "absent workers",
+            unless_default(spec.absent_workers != defaults.absent_workers, json_name(spec.absent_workers)),
+        ),
+        ("coalesce", unless_default(spec.coalesce, "at most one occurrence waits".into())),
         ("on success", optional(spec.on_success.clone())),
         ("on failure", optional(spec.on_failure.clone())),
         ("on end", optional(spec.on_end.clone())),

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::super::failure::Failure;
 use super::super::output::{Output, excerpt, json_name};
+use super::super::steps::{describe_left_out, waited};
 use super::super::terminal::sanitize;
 use super::super::times::{Clock, When, rounded};
 use super::super::words::plural;
@@ -180,19 +181,31 @@ impl Report<'_> {
         Ok(())
     }
 
-    /// Describes the late ones among the newest runs.
+    /// Describes those of the newest runs that were late, or left workers out.
     async fn add_late_runs(&mut self) -> Result<(), Failure> {
         let query = RunQuery { limit: Some(limits::PAGE_ITEMS), ..RunQuery::default() };
-        let runs = self.client.list_runs(&self.task.id.to_string(), &query).await?.items;
+        let mut runs = self.client.list_runs(&self.task.id.to_string(), &query).await?.items;
+        runs.retain(|run| self.overlaps(run.scheduled_at, run.scheduled_at));
         let late: Vec<_> = runs
             .iter()
-            .filter(|run| run.origin == OriginView::Schedule && self.overlaps(run.scheduled_at, run.scheduled_at))
+            .filter(|run| run.origin == OriginView::Schedule)
             .map(|run| (run.fired_at.since(run.due_at), run.id))
             .filter(|(delay, _)| *delay >= NOTABLY_LATE)
             .collect();
         if let Some((delay, id)) = late.iter().max() {
             let count = plural(late.len() as u64, "run");
             self.sentences.push(format!("{count} fired late, by up to {} (run {id}).", rounded(*delay)));
+        }
+        let waits = runs.iter().filter_map(|run| Some((waited(run).filter(|wait| *wait >= NOTABLY_LATE)?, run.id)));
+        if let Some((wait, id)) = waits.clone().max() {
+            let count = plural(waits.count() as u64, "run");
+            self.sentences.push(format!("{count} waited to start, for up to {} (run {id}).", rounded(wait)));
+        }
+        let mut partial = runs.iter().filter_map(|run| Some((run.id, run.left_out.as_ref()?)));
+        if let Some((id, left_out)) = partial.next() {
+            let count = plural(partial.count() as u64 + 1, "run");
+            self.sentences
+                .push(format!("{count} left workers out; run {id} left out {}.", describe_left_out(left_out)));
         }
         Ok(())
     }
@@ -223,6 +236,9 @@ impl Report<'_> {
             Reason::BufferFull => "too many runs were already waiting for an earlier one (overlap)".into(),
             Reason::BeyondWindow => format!("{missed} by more than the catch-up window of {}", spec.catch_up.window),
             Reason::PolicySkip => format!("{missed}, and the catch-up policy is skip"),
+            Reason::Coalesced if spec.coalesce => {
+                "an earlier run still waited to start (coalesce), or the cluster was down".into()
+            }
             Reason::Coalesced => format!("{missed}, and the catch-up policy fire_once runs only the latest"),
             Reason::Paused => "the task was paused".into(),
             Reason::Deduplicated => "a run with the same dedup key had fired recently".into(),

@@ -1,33 +1,32 @@
 //! The agent: a worker that runs a program for each job.
 //!
-//! The cluster sends only payloads, and never decides what is executed. A program must never outlive its lease: the
-//! runner kills it in time, whatever happens to this process.
+//! The cluster sends only payloads, and never decides what is executed. A program must never outlive its lease, or its
+//! timeout if it outlasts outages: the runner kills it in time, whatever happens to this process.
 
-use std::io::Write;
+mod jobs;
+mod machine;
+mod name;
+mod reload;
+
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use campanile_client::{Client, Job, JobError, Worker, WorkerBuilder};
-use campanile_model::api::RetryAsked;
-use campanile_model::{Completion, ExecTarget, Json, Millis, limits};
-use campanile_runner::{self as runner, Commands, End, LOAD_CHECK_INTERVAL, Program, Stream};
-use campanile_seam::Clock;
-use campanile_server::Captured;
+use campanile_client::{Client, Job, Worker, WorkerBuilder};
+use campanile_model::{Millis, WorkerOrder, limits};
+use campanile_runner::{self as runner, LOAD_CHECK_INTERVAL};
 use clap::Args;
-use rand::Rng;
 use tracing_subscriber::EnvFilter;
 
 use super::super::failure::Failure;
-use super::super::signals::{report_hangups, stop_signal};
+use super::super::signals::{hangups, stop_signal};
 use super::super::words::pair;
-use super::programs::{self, Programs};
+use super::programs::resolve::Programs;
 use crate::config::LogFormat;
 use crate::{log, process};
-
-/// A program is killed this long before its handler would be dropped, so that it is gone before its run moves on.
-const KILL_MARGIN: Duration = Duration::from_millis(200);
-/// The worker enforces timeouts and grace periods through the lease, so the runner's own must never end.
-const NEVER: Millis = Millis::from_days(365);
+use jobs::{Jobs, KILL_MARGIN};
+use machine::Machine;
+use reload::Reloader;
 
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("what").args(["programs", "program"]).multiple(true).required(true))]
@@ -38,13 +37,14 @@ pub struct Agent {
     /// Maximum programs that run at once
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     concurrency: u32,
-    /// YAML, TOML or JSON file that maps task names to programs. Other tasks go to PROGRAM, or else to other workers
+    /// YAML, TOML or JSON file that maps tasks and steps to programs; reloaded when it changes. Other tasks go to
+    /// PROGRAM, or else to other workers
     #[arg(long, value_name = "FILE")]
     programs: Option<String>,
     /// Store PROGRAM's standard output as the run's output
     #[arg(long, requires = "program")]
     capture: bool,
-    /// Name of this worker, which no other may have [default: the host name and a random suffix]
+    /// Name of this worker, which no other may have [default: the host name and the queues]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Label of this worker, which tasks can require; repeat it for several
@@ -53,6 +53,12 @@ pub struct Agent {
     /// How long programs keep running while no node can be reached; at most 1m
     #[arg(long, value_name = "SPAN", default_value = "30s")]
     lease: Millis,
+    /// Let the programs of at_most_once tasks finish while no node can be reached, and report their results later
+    #[arg(long)]
+    outlast_outages: bool,
+    /// When drained by `worker drain`, wait for `worker resume` instead of exiting
+    #[arg(long)]
+    wait_for_resume: bool,
     /// Time between SIGTERM and SIGKILL, when a run times out or is cancelled or a drain ends; at most 1h
     #[arg(long, value_name = "SPAN", default_value = "10s")]
     grace: Millis,
@@ -78,25 +84,37 @@ impl Agent {
         }
         let started = log::start(EnvFilter::new("info"), LogFormat::Text);
         tokio::spawn(started.map_err(|error| Failure::failed(error.to_string()))?.0.report_suppressed());
-        let programs = Programs::load(self.programs.as_deref(), self.program.clone(), self.capture)?;
+        let hangups = hangups()?;
         process::raise_file_limit();
-        let executable = process::running_exe().map_err(|error| Failure::unreadable("this executable", &error))?;
-        let commands = Commands::new(executable, programs.rules(), Clock::system(), Arc::new(|_| ()));
-        let handler = |exec: ExecTarget| {
-            let (commands, exec) = (commands.clone(), Arc::new(exec));
-            move |job| work(commands.clone(), exec.clone(), job)
+        let programs = Programs::of_command_line(self.program.clone(), self.capture)?;
+        let programs = Arc::new(Reloader::new(programs, self.programs.as_deref())?);
+        // Wrong options must fail at once, and the name is known only when a node has answered.
+        self.builder(client, "").build()?;
+        tokio::spawn(programs.clone().follow(hangups));
+        let jobs = Arc::new(Jobs::new(programs, self.outlast_outages));
+        let mut machine = Machine::new(client, self.name.clone(), &self.queues, jobs.clone());
+        let result = self.work(client, &mut machine, &jobs).await;
+        machine.sign_off().await;
+        result
+    }
+
+    async fn work(&self, client: &Client, machine: &mut Machine, jobs: &Arc<Jobs>) -> Result<(), Failure> {
+        let mut first_signal = pin!(stop_signal()?);
+        let order = tokio::select! {
+            order = machine.sign_on() => order,
+            () = &mut first_signal => return Ok(()),
         };
-        let name = self.name.clone().unwrap_or_else(default_name);
-        let mut builder = self.builder(client, &name);
-        for (task, exec) in programs.by_task {
-            builder = builder.on_task(task, handler(exec));
+        let on_order = self.on_order(machine.name.clone());
+        if on_order(order) == WorkerOrder::Drain {
+            return Ok(());
         }
-        if let Some(exec) = programs.other {
-            builder = self.queues.iter().fold(builder, |builder, queue| builder.on_queue(queue, handler(exec.clone())));
+        let mut builder = self.builder(client, &machine.name).filter(jobs.programs.filters()).on_order(on_order);
+        for queue in &self.queues {
+            let jobs = Arc::clone(jobs);
+            builder = builder.on_queue(queue, move |job: Job| jobs.clone().work(job));
         }
         let worker = builder.build()?;
-        let (handle, first_signal) = (worker.handle(), stop_signal()?);
-        tokio::spawn(report_hangups("ignoring SIGHUP; restart the agent to change its programs")?);
+        let handle = worker.handle();
         let draining = async {
             first_signal.await;
             let second_signal = stop_signal()?;
@@ -106,10 +124,34 @@ impl Agent {
             handle.drain(Duration::ZERO);
             std::future::pending().await
         };
-        tracing::info!(worker = name, queues = self.queues.join(", "), "waiting for runs");
         tokio::select! {
             () = worker.run() => Ok(()),
             failure = draining => failure,
+            never = machine.keep_reporting() => match never {},
+        }
+    }
+
+    /// Returns a function that logs each new order of an operator, and returns the order to follow.
+    fn on_order(&self, name: String) -> impl Fn(WorkerOrder) -> WorkerOrder + Send + Sync + use<> {
+        let queues = self.queues.join(", ");
+        let waits = self.wait_for_resume;
+        let is_named = self.name.is_some();
+        let last = Mutex::new(None::<WorkerOrder>);
+        move |order: WorkerOrder| {
+            let previous = last.lock().unwrap_or_else(PoisonError::into_inner).replace(order);
+            let worker = name.as_str();
+            match order {
+                _ if previous == Some(order) => {}
+                WorkerOrder::Work => tracing::info!(worker, queues = queues.as_str(), "waiting for runs"),
+                WorkerOrder::Pause => tracing::warn!("paused; waiting for `campanile worker resume {name}`"),
+                WorkerOrder::Drain if waits => tracing::warn!("drained; waiting for `campanile worker resume {name}`"),
+                WorkerOrder::Drain if is_named => tracing::warn!(
+                    "exiting after any running programs: this worker is drained until `campanile worker resume \
+                     {name}`; with --wait-for-resume, the agent waits for that"
+                ),
+                WorkerOrder::Drain => tracing::info!(worker, "exiting after any running programs: drained"),
+            }
+            if waits && order == WorkerOrder::Drain { WorkerOrder::Pause } else { order }
         }
     }
 
@@ -119,86 +161,11 @@ impl Agent {
             .capacity(self.concurrency)
             .lease(self.lease.to_std())
             .grace(self.grace.to_std() + KILL_MARGIN)
+            .outlast_outages(self.outlast_outages)
             .version(concat!("agent ", env!("CARGO_PKG_VERSION")));
         if let Some(check) = runner::load_check(self.max_cpu, self.max_memory) {
             builder = builder.admission(LOAD_CHECK_INTERVAL, move |running| check(running));
         }
         self.labels.iter().fold(builder, |builder, (key, value)| builder.label(key, value))
-    }
-}
-
-/// A process id would not do: containers on one host may have the same.
-fn default_name() -> String {
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    format!("{host}.{:06x}", campanile_seam::secure_rng().next_u32() >> 8)
-}
-
-async fn work(commands: Commands, exec: Arc<ExecTarget>, mut job: Job) -> Result<Option<Json>, JobError> {
-    let result = run_program(&commands, &exec, &mut job).await;
-    if let Err((error, _)) = &result {
-        tracing::warn!(run = %job.run(), task = job.task(), attempt = job.attempt(), error, "a program did not succeed");
-    }
-    result.map_err(|(error, retry)| {
-        let error = JobError::new(error);
-        if retry == RetryAsked::Never { error.never() } else { error }
-    })
-}
-
-/// Runs a job's program to its end. Returns the run's output, or its error and whether to retry it.
-async fn run_program(
-    commands: &Commands,
-    exec: &ExecTarget,
-    job: &mut Job,
-) -> Result<Option<Json>, (String, RetryAsked)> {
-    let exec = programs::with_program_found(exec).map_err(|error| (error, RetryAsked::Auto))?;
-    let mut run_env = runner::variables(job.claimed(), job.cluster_tag());
-    run_env.insert("CAMPANILE_QUEUE".to_owned(), job.queue().to_owned());
-    let input = runner::input(job.claimed().payload.as_ref());
-    let program = Program { exec: exec.clone(), input, run_env, timeout: NEVER, grace: NEVER };
-    let captured = exec.capture.then(Arc::<Mutex<Captured>>::default);
-    let (log, capturing) = (job.log_writer(), captured.clone());
-    let on_output = move |stream, bytes: &[u8]| {
-        if let Some(captured) = capturing.as_ref().filter(|_| stream == Stream::Output) {
-            captured.lock().unwrap_or_else(PoisonError::into_inner).add(bytes);
-        }
-        let _ = if stream == Stream::Error { log.clone().errors() } else { log.clone() }.write(bytes);
-    };
-    let kill_at = |job: &Job| job.deadline().into_std().checked_sub(KILL_MARGIN).unwrap_or_else(Instant::now);
-    let mut running = commands.start(program, kill_at(job), Box::new(on_output));
-    let end = loop {
-        tokio::select! {
-            biased;
-            end = running.ended() => break end,
-            () = job.changed() => {
-                running.renew(kill_at(job));
-                if job.is_cancelled() {
-                    running.stop(Instant::now() + NEVER.to_std());
-                }
-            }
-        }
-    };
-    if let Some(note) = end.killed_note() {
-        let _ = writeln!(job.log_writer().errors(), "campanile: {note}");
-    }
-    match (end.completion(&exec, NEVER), captured) {
-        (Some(Completion::Succeeded { .. }), Some(captured)) => {
-            let mut captured = captured.lock().unwrap_or_else(PoisonError::into_inner);
-            captured.is_text = exec.capture_text;
-            captured.output(Vec::new(), true).map_err(|error| (error, RetryAsked::Never))
-        }
-        (Some(Completion::Succeeded { output }), None) => Ok(output),
-        (Some(Completion::Failed { error, retry, .. }), _) => Err((error, retry)),
-        _ if end == End::Stopped => {
-            let error = "the program was told to stop, so its exit code does not count";
-            let _ = writeln!(job.log_writer().errors(), "campanile: {error}");
-            Err((error.to_owned(), RetryAsked::Auto))
-        }
-        // Only the cluster knows whether the run has timed out, and it decides when the lease has ended.
-        _ => {
-            let why = "the program was killed at the end of its lease: its time was up, or no node could be reached";
-            let _ = writeln!(job.log_writer().errors(), "campanile: {why}");
-            tracing::warn!(run = %job.run(), task = job.task(), attempt = job.attempt(), "{why}");
-            std::future::pending().await
-        }
     }
 }

@@ -1,100 +1,174 @@
-//! The programs of an agent, from its command line and from the file that maps task names to programs.
+//! The program file of an agent, which maps the names of tasks and of workflow steps to programs.
+
+pub mod checks;
+pub mod resolve;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
 
-use campanile_definitions::documents::{self, Document};
-use campanile_model::json::Text;
+use campanile_definitions::documents::{self, Content, Document};
+use campanile_definitions::files::File;
+use campanile_model::json::{self, Text};
 use campanile_model::{Code, ExecTarget, Target, TaskSpec, Timestamp, secrets};
-use campanile_runner::Rules;
 use campanile_server::humanize;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::super::failure::Failure;
 
-/// The agent's own `CAMPANILE_*` variables that programs inherit. The token is not among them.
-const SHARED_VARIABLES: [&str; 3] = ["CAMPANILE_ENDPOINT", "CAMPANILE_NAMESPACE", "CAMPANILE_CA"];
-/// Variables that are about the agent's own process.
-const OWN_VARIABLES: [&str; 3] = ["TRACEPARENT", "TRACESTATE", "NOTIFY_SOCKET"];
-/// Variables that a program with its own `user` gets from that user.
-const USER_VARIABLES: [&str; 4] = ["HOME", "USER", "LOGNAME", "SHELL"];
-const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-
-pub struct Programs {
-    pub by_task: BTreeMap<String, ExecTarget>,
-    /// The program for all other tasks.
-    pub other: Option<ExecTarget>,
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct ProgramFile {
+    /// By the name of the task.
+    pub programs: BTreeMap<String, Entry>,
+    /// By `WORKFLOW/STEP`, as are `undos`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub steps: BTreeMap<String, Entry>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub undos: BTreeMap<String, Entry>,
 }
 
-impl Programs {
-    /// Reads the file, if there is one. `argv` is the program of the command line, if it is not empty.
-    pub fn load(file: Option<&str>, argv: Vec<String>, capture: bool) -> Result<Self, Failure> {
-        let current = std::env::current_dir().map_err(|error| Failure::unreadable("the current directory", &error))?;
-        let mut by_task = BTreeMap::new();
-        if let Some(file) = file {
-            let directory = current.join(file).parent().map_or_else(|| current.clone(), Path::to_owned);
-            for (task, exec) in read_file(file)? {
-                let exec = completed(exec, &directory);
-                if let Err(error) = with_program_found(&exec) {
-                    tracing::warn!(task, error, "the runs of this task will fail");
+/// A program as the file has it.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Entry {
+    #[serde(flatten)]
+    pub exec: ExecTarget,
+    /// The agent's variables that the program gets. `None` stands for all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inherit: Option<Vec<String>>,
+    /// Processes that the program leaves behind are not killed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keep_processes: bool,
+}
+
+/// A top-level key of the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Section {
+    Programs,
+    Steps,
+    Undos,
+}
+
+impl Section {
+    fn of(key: &str) -> Option<Self> {
+        match key {
+            "programs" => Some(Self::Programs),
+            "steps" => Some(Self::Steps),
+            "undos" => Some(Self::Undos),
+            _ => None,
+        }
+    }
+}
+
+/// A program with its place in the file.
+struct Listed {
+    section: Section,
+    name: String,
+    entry: Entry,
+    document: Document,
+}
+
+pub fn read_file(file: &str) -> Result<ProgramFile, Failure> {
+    let mut all = ProgramFile::default();
+    for Listed { section, name, entry, .. } in list(&documents::read(file)?)? {
+        let entries = match section {
+            Section::Programs => &mut all.programs,
+            Section::Steps => &mut all.steps,
+            Section::Undos => &mut all.undos,
+        };
+        entries.insert(name, entry);
+    }
+    Ok(all)
+}
+
+/// Tells a program file from a file of definitions.
+pub fn is_program_file(file: &File) -> bool {
+    let Ok(text) = file.text() else { return false };
+    // Most files of definitions need not be parsed twice.
+    if !["programs", "steps", "undos"].into_iter().any(|key| text.contains(key)) {
+        return false;
+    }
+    let (documents, _) = documents::parse_all(&file.path.to_string_lossy(), text, Content::Definitions);
+    let fields = documents.first().and_then(|document| document.json().fields()).unwrap_or_default();
+    let is_definition = ["name", "kind", "target"].into_iter().any(|key| fields.contains_key(key));
+    !is_definition && fields.keys().any(|key| Section::of(key).is_some())
+}
+
+/// Returns the programs of a file, which must have at least one.
+fn parse(file: &File) -> Result<Vec<Listed>, Failure> {
+    let name = file.path.to_string_lossy();
+    let bytes = file.content.as_ref().map_err(|why| Failure::unreadable(&name, &std::io::Error::other(why.clone())))?;
+    let (documents, errors) = documents::parse_all(&name, documents::decode(&name, bytes)?, Content::Any);
+    if let Some(error) = errors.into_iter().next() {
+        return Err(error.into());
+    }
+    let listed = list(&documents)?;
+    if listed.is_empty() {
+        return Err(Failure::rejected(Code::InvalidField, format!("{name}: there are no programs")));
+    }
+    Ok(listed)
+}
+
+fn list(documents: &[Document]) -> Result<Vec<Listed>, Failure> {
+    let expected = "the file's keys are `programs`, `steps` and `undos`, each of which maps names to programs";
+    let mut listed = Vec::new();
+    let mut seen = BTreeSet::new();
+    for whole in documents {
+        for (key, value) in whole.json().entries().ok_or_else(|| invalid(whole, "", expected))? {
+            let (Some(section), Some(entries)) = (Section::of(&key), value.entries()) else {
+                return Err(invalid(whole, &key, expected));
+            };
+            for (name, value) in entries {
+                let document = whole.part(value);
+                let fail = |field: &str, why: &str| invalid(&document, field, &format!("{name}: {why}"));
+                let entry = read_entry(value).map_err(|(field, why)| fail(&field, &why))?;
+                if section != Section::Programs && !name.trim_matches('/').contains('/') {
+                    return Err(fail("", "name a step as WORKFLOW/STEP"));
                 }
-                by_task.insert(task, exec);
-            }
-            if by_task.is_empty() {
-                return Err(Failure::rejected(Code::InvalidField, format!("{file}: there are no programs")));
-            }
-        }
-        let cwd = Some(current.display().to_string());
-        let other = Some(ExecTarget { capture, cwd, ..ExecTarget::new(argv) }).filter(|exec| !exec.argv.is_empty());
-        let other = other.map(|exec| completed(exec, &current));
-        // Such an agent would only fail its queue's runs, one after another.
-        other.as_ref().map(with_program_found).transpose().map_err(Failure::usage)?;
-        Ok(Self { by_task, other })
-    }
-
-    /// Returns rules that allow all of the programs, which are this machine's own choice.
-    pub fn rules(&self) -> Rules {
-        let named: BTreeSet<&String> = self.by_task.values().filter_map(|exec| exec.user.as_ref()).collect();
-        // Under root, the first user is the default.
-        let users = named.first().map(|_| "root".to_owned()).into_iter().chain(named.into_iter().cloned()).collect();
-        Rules { programs: vec!["/**/*".to_owned(), "/*".to_owned()], users, shell: true }
-    }
-}
-
-pub fn read_file(file: &str) -> Result<BTreeMap<String, ExecTarget>, Failure> {
-    let mut programs = BTreeMap::new();
-    for document in documents::read(file)? {
-        let fields = document.json().fields().unwrap_or_default();
-        let tasks = fields.get("programs").filter(|_| fields.len() == 1).and_then(|tasks| tasks.fields());
-        let expected = "the file must have the single key `programs`, with a program for each task name";
-        for (task, value) in tasks.ok_or_else(|| invalid(&document, "", expected))? {
-            let entry = document.part(value);
-            let exec = read_entry(value).map_err(|(field, why)| invalid(&entry, &field, &format!("{task}: {why}")))?;
-            if programs.insert(task.to_string(), exec).is_some() {
-                return Err(invalid(&entry, "", &format!("{task} has two programs")));
+                if !seen.insert((section, name.clone())) {
+                    return Err(invalid(&document, "", &format!("{name} has two programs")));
+                }
+                listed.push(Listed { section, name, entry, document });
             }
         }
     }
-    Ok(programs)
+    Ok(listed)
 }
 
 fn invalid(document: &Document, field: &str, why: &str) -> Failure {
     Failure::rejected(Code::InvalidField, format!("{}: {why}", document.position(field)))
 }
 
-/// Reads a program: a list of arguments, or the fields of an `exec` target. An error has the field that it is about.
-fn read_entry(value: Text<'_>) -> Result<ExecTarget, (String, String)> {
-    fn read<T: DeserializeOwned>(value: Text<'_>) -> Result<T, (String, String)> {
-        serde_path_to_error::deserialize(value)
-            .map_err(|error| (error.path().to_string(), humanize(&error.into_inner().to_string())))
+/// The field that an error is about, and its message.
+type FieldError = (String, String);
+
+fn read<'de, T: Deserialize<'de>>(value: impl Deserializer<'de>) -> Result<T, FieldError> {
+    serde_path_to_error::deserialize(value)
+        .map_err(|error| (error.path().to_string(), humanize(&error.into_inner().to_string())))
+}
+
+/// Reads a program: a list of arguments, or the fields of an `exec` target and those that only an agent has.
+fn read_entry(value: Text<'_>) -> Result<Entry, FieldError> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct AgentFields {
+        inherit: Option<Vec<String>>,
+        keep_processes: bool,
     }
     let fail = |field: &str, why: &str| Err((field.to_owned(), why.to_owned()));
-    let exec: ExecTarget = match (value.items(), value.fields()) {
-        (Some(_), _) => ExecTarget::new(read(value)?),
-        (_, Some(_)) => read(value)?,
+    let (exec, own): (ExecTarget, AgentFields) = match (value.items(), value.fields()) {
+        (Some(_), _) => (ExecTarget::new(read(value)?), AgentFields::default()),
+        (_, Some(fields)) => {
+            let (own, common): (BTreeMap<_, _>, BTreeMap<_, _>) =
+                fields.into_iter().partition(|(name, _)| name == "inherit" || name == "keep_processes");
+            // An empty `inherit:` looks like "none", and must not mean "all".
+            if own.get("inherit").is_some_and(|names| names.items().is_none()) {
+                return fail("inherit", "`inherit` is a list of names, such as [PATH, LANG], or [] for none");
+            }
+            (read(json::object(common))?, read(json::object(own))?)
+        }
         _ => return fail("", "write a list such as [./report.sh, --all], or {argv: ['a | b'], shell: true}"),
     };
+    if own.inherit.iter().flatten().any(|name| name.is_empty() || name.contains(['=', '*', '$', ' '])) {
+        return fail("inherit", "`inherit` takes the whole names of variables; set values in `env`");
+    }
     if exec.templates || !exec.labels.is_empty() {
         return fail("", "an agent's program cannot have `templates` or `labels`");
     }
@@ -106,44 +180,7 @@ fn read_entry(value: Text<'_>) -> Result<ExecTarget, (String, String)> {
     absolute.argv.iter_mut().take(1).filter(|program| !program.is_empty()).for_each(|program| *program = "/a".into());
     let (spec, now) = (TaskSpec::new(Vec::new(), Target::Exec(absolute)), Timestamp::from_jiff(jiff::Timestamp::now()));
     match campanile_server::check_definition("task", &spec, now) {
-        Ok(()) => Ok(exec),
+        Ok(()) => Ok(Entry { exec, inherit: own.inherit, keep_processes: own.keep_processes }),
         Err(why) => fail(why.field.unwrap_or_default().trim_start_matches("target.exec."), &why.message),
     }
-}
-
-/// Adds the agent's environment to a program, and resolves its relative paths against `directory`.
-fn completed(mut exec: ExecTarget, directory: &Path) -> ExecTarget {
-    let is_inherited = |name: &str| {
-        (SHARED_VARIABLES.contains(&name) || !name.starts_with("CAMPANILE_"))
-            && !OWN_VARIABLES.contains(&name)
-            && (exec.user.is_none() || !USER_VARIABLES.contains(&name))
-    };
-    let own = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let mut env: BTreeMap<String, String> = own.filter(|(name, _)| is_inherited(name)).collect();
-    env.append(&mut exec.env);
-    env.append(&mut exec.vars);
-    let resolve =
-        |path: &mut String| *path = directory.join(&*path).components().collect::<PathBuf>().display().to_string();
-    exec.argv.iter_mut().take(1).filter(|program| !exec.shell && program.contains('/')).for_each(resolve);
-    exec.cwd.iter_mut().for_each(resolve);
-    ExecTarget { env, ..exec }
-}
-
-/// Returns the command with the full path of its program, or why that cannot be started.
-pub fn with_program_found(exec: &ExecTarget) -> Result<ExecTarget, String> {
-    let mut exec = exec.clone();
-    let Some(program) = exec.argv.first_mut().filter(|_| !exec.shell) else { return Ok(exec) };
-    let check = |path: &Path| match path.metadata() {
-        Ok(file) if file.is_file() && file.permissions().mode() & 0o111 != 0 => Ok(()),
-        Ok(_) => Err(format!("{} is not executable", path.display())),
-        Err(error) => Err(format!("{}: {error}", path.display())),
-    };
-    if program.contains('/') {
-        check(Path::new(program))?;
-    } else {
-        let directories = std::env::split_paths(exec.env.get("PATH").map_or(DEFAULT_PATH, String::as_str));
-        let found = directories.map(|dir| dir.join(&*program)).find(|path| path.is_absolute() && check(path).is_ok());
-        *program = found.ok_or_else(|| format!("there is no program {program:?} in PATH"))?.display().to_string();
-    }
-    Ok(exec)
 }

@@ -142,7 +142,7 @@ impl Reader for StreamReader {
                 self.link.message_count().await?;
             }
             let partitions = Vec::from_iter(self.next.map(|next| SourcePartition { id: 0, next, lag: 0 }));
-            Ok(SourcePosition { stream: IDENTITY.to_owned(), partitions, last: self.last })
+            Ok(SourcePosition { stream: IDENTITY.to_owned(), partitions, last: self.last, ..Default::default() })
         })
     }
 

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use campanile_model::{SourcePartition, SourcePosition, SourceSeek, SourceStart, Timestamp};
+use campanile_model::{RecordFingerprint, SourcePartition, SourcePosition, SourceSeek, SourceStart, Timestamp};
 use campanile_seam::broker::{Call, Gap, Message, Reader, Subscription};
 use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode;
@@ -14,24 +14,48 @@ use rdkafka::message::{BorrowedHeaders, BorrowedMessage, Header, Headers};
 use rdkafka::{Message as _, Offset, TopicPartitionList};
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use super::identity::{self, Fingerprints, Identity, fingerprint, is_known};
 use super::topic::{self, Failure, Topic};
 use super::{Client, Shared, blocking, explain, open};
 use crate::support::{Checks, ID_HEADER, PREFETCH, cannot, needs_seek};
 
+const CREATED_AGAIN: &str = "the topic was created again, and is read from its start";
+const UNCHECKED: &str = "the position was kept without a check, because there was no topic id or last record to \
+    compare; if the topic was created again, records may have been skipped, and `campanile source seek` reads them";
+/// How long a connection warns of that.
+const UNCHECKED_WARNING: Duration = Duration::from_secs(24 * 3600);
+
 pub async fn subscribe(subscription: Subscription) -> Result<Box<dyn Reader>, String> {
     blocking(move || {
-        let (client, name) = (open(&subscription.broker)?, subscription.source.topic);
+        let client = open(&subscription.broker, &[])?;
+        let name = subscription.source.topic;
         let topic = topic::describe(&client, &name).map_err(|failure| match failure {
             Failure::Connection(error) => explain(&client, error),
             Failure::Other(why) => why,
         })?;
         let mut seeks = subscription.seeks;
         let (mut next, mut gaps) = (BTreeMap::new(), Vec::new());
+        let mut id = topic.id.clone();
+        let mut fingerprints = Fingerprints::new();
+        let mut unchecked_at = None;
         match subscription.position {
-            Some(position) if position.stream == topic.id => {
-                next.extend(position.partitions.iter().map(|stored| (stored.id as i32, stored.next as i64)));
+            Some(mut position) => {
+                // A seek replaces a partition's position, whichever topic that was made for.
+                let stays = |id: u32| seeks.iter().all(|seek| seek.partition.is_some_and(|only| only != id));
+                position.fingerprints.retain(|id, _| stays(*id as u32));
+                let identity = identity::check(&subscription.broker, &name, &topic, &position)?;
+                if identity == Identity::New {
+                    gaps.push((None, CREATED_AGAIN.to_owned()));
+                } else {
+                    next.extend(position.partitions.iter().map(|stored| (stored.id as i32, stored.next as i64)));
+                    let has_moved = position.partitions.iter().any(|stored| stored.next > 0 && stays(stored.id));
+                    unchecked_at = (identity == Identity::Unknown && has_moved).then(Instant::now);
+                }
+                if identity == Identity::Same {
+                    id = position.stream;
+                    fingerprints = position.fingerprints;
+                }
             }
-            Some(_) => gaps.push((None, "the topic was created again, and is read from its start".to_owned())),
             None if subscription.source.start == SourceStart::Latest => {
                 let mut latest = SourceSeek::default();
                 latest.to = Some(SourceStart::Latest);
@@ -42,11 +66,16 @@ pub async fn subscribe(subscription: Subscription) -> Result<Box<dyn Reader>, St
         for seek in seeks {
             next.extend(sought(&client, &name, &topic, seek)?);
         }
+        if fingerprints.is_empty() && !is_known(&topic.id) {
+            fingerprints = identity::fingerprints_before(&subscription.broker, &name, &topic, &next);
+        }
         let partitions = next.into_iter().map(|(id, next)| (id, Offsets { next, end: next, is_assigned: false }));
         let mut reader = KafkaReader {
             client: Shared(Some(Arc::new(client))),
             name,
-            id: topic.id.clone(),
+            id,
+            fingerprints,
+            unchecked_at,
             partitions: partitions.collect(),
             unreachable: Vec::new(),
             records: VecDeque::new(),
@@ -89,7 +118,7 @@ struct Offsets {
 
 struct Record {
     partition: i32,
-    offset: i64,
+    fingerprint: RecordFingerprint,
     message: Message,
 }
 
@@ -110,7 +139,7 @@ impl From<BorrowedMessage<'_>> for Record {
         let body = record.payload().unwrap_or_default().to_vec();
         Self {
             partition,
-            offset,
+            fingerprint: fingerprint(&record),
             message: Message { id, topic, headers, body, sent_at, key, is_tombstone, ..Message::default() },
         }
     }
@@ -142,7 +171,11 @@ fn fetch_records(client: &Client, mut wait: Duration) -> Result<VecDeque<Record>
 struct KafkaReader {
     client: Shared<Client>,
     name: String,
+    /// The last id that was known to be the topic's, or zero.
     id: String,
+    fingerprints: Fingerprints,
+    /// When the reader took over a position that it could not check.
+    unchecked_at: Option<Instant>,
     partitions: BTreeMap<i32, Offsets>,
     unreachable: Vec<i32>,
     /// Fetched, and not returned yet.
@@ -156,8 +189,10 @@ struct KafkaReader {
 impl KafkaReader {
     /// Records the ends of the partitions, and starts to read those that the client does not read yet.
     fn assign(&mut self, topic: Topic) -> Result<(), String> {
-        if topic.id != self.id {
-            return Err("the topic was created again, and is read from its start".to_owned());
+        if !is_known(&self.id) {
+            self.id = topic.id;
+        } else if is_known(&topic.id) && topic.id != self.id {
+            return Err(CREATED_AGAIN.to_owned());
         }
         let mut added = TopicPartitionList::new();
         for (id, (first, end)) in topic.ranges {
@@ -194,7 +229,8 @@ impl Reader for KafkaReader {
                 self.records = blocking(move || fetch_records(&client, wait)).await?;
             }
             let Some(record) = self.records.pop_front() else { return Ok(None) };
-            self.partitions.entry(record.partition).and_modify(|offsets| offsets.next = record.offset + 1);
+            self.partitions.entry(record.partition).and_modify(|offsets| offsets.next = record.fingerprint.offset + 1);
+            self.fingerprints.insert(record.partition, record.fingerprint);
             Ok(Some(record.message))
         })
     }
@@ -229,7 +265,8 @@ impl Reader for KafkaReader {
                 lag: (end - next).max(0) as u64,
             };
             let partitions = self.partitions.iter().map(partition).collect();
-            Ok(SourcePosition { stream: self.id.clone(), partitions, last: None })
+            let fingerprints = self.fingerprints.clone();
+            Ok(SourcePosition { stream: self.id.clone(), partitions, last: None, fingerprints })
         })
     }
 
@@ -239,6 +276,10 @@ impl Reader for KafkaReader {
 
     fn take_gaps(&mut self) -> Vec<Gap> {
         std::mem::take(&mut self.gaps)
+    }
+
+    fn position_warning(&self) -> Option<String> {
+        self.unchecked_at.filter(|at| at.elapsed() < UNCHECKED_WARNING).map(|_| UNCHECKED.to_owned())
     }
 
     fn warning(&self) -> Option<String> {

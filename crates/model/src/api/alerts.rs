@@ -3,10 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::is_default;
-use crate::{Alert, AlertRule, AlertSpec, AlertSubject, Labels, Millis, NodeId, Notification, Timestamp};
+use crate::{Alert, AlertRule, AlertSpec, AlertSubject, GivenUp, Labels, Millis, NodeId, Notification, Timestamp};
 
 /// The fields of an [`AlertRuleView`] that a write ignores.
-pub const ALERT_READ_ONLY_FIELDS: &[&str] = &["name", "firing", "alerts", "silenced_until", "unsent", "error"];
+pub const ALERT_READ_ONLY_FIELDS: &[&str] =
+    &["name", "firing", "alerts", "silenced_until", "unsent", "error", "given_up"];
 
 /// A rule and its state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,21 +29,23 @@ pub struct AlertRuleView {
     /// Why the oldest of them could not be sent, why the latest was given up, or that the rule is full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub given_up: Option<GivenUp>,
 }
 
 impl AlertRuleView {
     #[doc(hidden)]
     pub fn new(name: String, rule: AlertRule, alerts: Vec<Alert>, now: Timestamp) -> Self {
         let silenced_until = rule.silenced_until.filter(|_| rule.is_silenced(now));
-        let AlertRule { spec, firing, unsent, error, .. } = rule;
+        let AlertRule { spec, firing, unsent, sending, .. } = rule;
         let full = || format!("the rule is full: it has {firing} alerts, and further ones get no notification");
-        let error = error.or_else(|| (firing >= crate::limits::ALERTS_FIRING).then(full));
+        let error = sending.error.or_else(|| (firing >= crate::limits::ALERTS_FIRING).then(full));
         let (alerts, unsent) = (alerts.into_iter().map(Into::into).collect(), unsent.end - unsent.start);
-        Self { name, spec, firing, alerts, silenced_until, unsent, error }
+        Self { name, spec, firing, alerts, silenced_until, unsent, error, given_up: sending.given_up }
     }
 }
 
-/// An alert about a task, a queue, a node, a source, a hook or a problem.
+/// An alert about a task, a queue, a node, a worker, a source, a hook or a problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -58,6 +61,8 @@ pub struct AlertView {
     pub hook: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker: Option<String>,
     pub since: Timestamp,
     /// Why the alert fired.
     pub summary: String,
@@ -65,14 +70,24 @@ pub struct AlertView {
 
 impl From<Alert> for AlertView {
     fn from(Alert { subject, since, summary, .. }: Alert) -> Self {
-        let view =
-            Self { task: None, queue: None, node: None, source: None, hook: None, problem: None, since, summary };
+        let view = Self {
+            task: None,
+            queue: None,
+            node: None,
+            source: None,
+            hook: None,
+            problem: None,
+            worker: None,
+            since,
+            summary,
+        };
         match subject {
             AlertSubject::Task(name) => Self { task: Some(name), ..view },
             AlertSubject::Queue(name) => Self { queue: Some(name), ..view },
             AlertSubject::Node(id) => Self { node: Some(id), ..view },
             AlertSubject::Source(name) => Self { source: Some(name), ..view },
             AlertSubject::Problem(name) => Self { problem: Some(name), ..view },
+            AlertSubject::Worker(name) => Self { worker: Some(name), ..view },
             AlertSubject::Hook(name) => Self { hook: Some(name), ..view },
         }
     }

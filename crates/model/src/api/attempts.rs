@@ -52,6 +52,10 @@ pub struct ClaimedAttempt {
     /// The name of the app that has the task now. The worker of another app declines the run as `unhandled`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<String>,
+    /// The work may go on after the lease has ended: the run starts at most once, and no limit or other run depends on
+    /// its end. Report its result with `outlasts`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_outlast: bool,
 }
 
 /// A run that is now leased to the worker. Released programs write all its fields out, so it gets no new ones.

@@ -79,7 +79,7 @@ pub struct SourceView {
     /// The latest gaps, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gaps: Vec<SourceGap>,
-    /// Why a part of the topic is not being read.
+    /// Why a part of the topic is not being read, or may have been skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
     /// The seeks that the next connection will make.

@@ -9,7 +9,7 @@ use crate::{RunId, Timestamp};
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Finding {
-    /// `task`, `queue`, `calendar`, `alert`, `source`, `hook`, `event` or `quota`.
+    /// `task`, `queue`, `worker`, `calendar`, `alert`, `source`, `hook`, `event` or `quota`.
     pub kind: String,
     pub name: String,
     #[serde(flatten)]

@@ -19,6 +19,7 @@ mod history;
 mod inbox;
 mod jobs;
 mod logs;
+mod machines;
 mod namespaces;
 #[cfg(feature = "openapi")]
 mod openapi;
@@ -45,6 +46,7 @@ pub use history::*;
 pub use inbox::*;
 pub use jobs::*;
 pub use logs::*;
+pub use machines::*;
 pub use namespaces::*;
 pub use plugins::*;
 pub use queues::*;

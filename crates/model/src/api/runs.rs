@@ -45,6 +45,9 @@ pub struct RunView {
     pub finished_at: Option<Timestamp>,
     /// The latest finished attempts, oldest first.
     pub attempts: Vec<AttemptRecord>,
+    /// When and where workers have started the run, oldest first. A webhook has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub starts: Vec<crate::AttemptStart>,
     /// How often a worker claimed the run and sent no heartbeat, so that it went back to its queue. These are not attempts.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub returns: u32,
@@ -54,7 +57,7 @@ pub struct RunView {
     /// The run's priority in its queue, or among the runs that wait for its `concurrency` or `rate_limit` key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<i8>,
-    /// The worker that holds the run, or held it last.
+    /// The worker that holds the run, or held it last, or that a part of a broadcast is for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<String>,
     /// The progress that the worker last reported, from 0 to 1.
@@ -100,6 +103,9 @@ pub struct RunView {
     /// The progress of the run's parts, if it fans out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parts: Option<PartsView>,
+    /// The matching workers that a broadcast did not reach.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_out: Option<crate::LeftOut>,
     /// If the run is a part of another run, which part.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
@@ -127,7 +133,7 @@ pub struct RunView {
     /// The first 100 of those pieces and undos of a workflow run. Present only in responses for a single run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsettled: Vec<super::recovery::UnsettledWork>,
-    /// The run did not succeed, but a person has settled its work as made.
+    /// The run did not succeed, but a person or a late result has settled its work as made.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub settled_as_made: bool,
     /// The workflow step that started the run.
@@ -198,7 +204,9 @@ impl RunView {
             cancelled_by: flow.and_then(|flow| flow.cancelled_by).filter(|_| !run.state.is_finished()),
             followed_by,
             callback,
-            worker: lease.map(|lease| lease.worker.clone()),
+            worker: lease.map(|lease| lease.worker.clone()).or_else(|| run.work.as_ref()?.route.worker.clone()),
+            starts: run.details.starts.clone(),
+            left_out: run.details.parts.as_ref().map(|parts| parts.left_out.clone()).filter(|it| it.count > 0),
             progress: lease.and_then(|lease| lease.progress).map(|progress| Ratio(u32::from(progress))),
             queue: run.work.as_ref().map(|work| work.route.queue.clone()),
             payload: None,

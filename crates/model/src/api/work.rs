@@ -242,6 +242,19 @@ impl BeatenRun {
         Self { run, state: Holding::Refused, expires_in: None, reason, code }
     }
 
+    /// Returns the response for a run that has ended in this state.
+    #[doc(hidden)]
+    pub fn ended(run: RunId, state: RunState) -> Self {
+        let reason = Some(format!("the run has ended ({})", state.as_str()));
+        Self { run, state: Holding::Cancel, expires_in: None, reason, code: None }
+    }
+
+    /// Returns whether the run has failed, as an at-most-once run does at the end of its lease.
+    #[doc(hidden)]
+    pub fn has_failed(&self) -> bool {
+        *self == Self::ended(self.run, RunState::Failed)
+    }
+
     /// Adds an error to the response for an item that was only partly accepted.
     pub fn with_error(self, code: Code, message: String) -> Self {
         // Keep the reason to stop: the worker still needs it.
@@ -306,6 +319,7 @@ impl From<CompleteRun> for RunReport {
             output_tail: None,
             unhandled: false,
             unreadable: false,
+            outlasts: false,
         }
     }
 }
@@ -343,6 +357,9 @@ pub struct RunReport {
     /// other workers, and fails without a retry once all have refused it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unreadable: bool,
+    /// With `succeed` or `fail`, for a run that `may_outlast`: if the lease has ended, the result settles the run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub outlasts: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -558,6 +575,9 @@ pub struct WorkerView {
     /// Why the worker claims no runs for now, such as the load of its machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub busy: Option<String>,
+    /// Present if the worker is a machine: an agent that reports under this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<super::MachineView>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -568,22 +588,31 @@ pub enum WorkerLife {
     /// Suspected to be dead: silent for its queues' `weak_after` (by default three quarters of `lost_after`, or 45 s).
     /// If it holds runs, its next claim returns at most one.
     Weak,
-    /// Silent for its queues' `lost_after` (by default one minute). Its leases have ended.
+    /// Silent for its queues' `lost_after` (by default one minute), or signed off. Its leases have ended.
     Lost,
 }
 
 impl WorkerView {
     pub fn new(name: String, row: crate::WorkerState, now: Timestamp) -> Self {
-        let state = match now.since(row.heard_at) {
-            silence if silence >= row.lost_after() => WorkerLife::Lost,
-            _ if row.is_weak(now) => WorkerLife::Weak,
-            _ => WorkerLife::Alive,
+        let state = match row.is_weak(now) {
+            _ if row.is_gone(now) => WorkerLife::Lost,
+            true => WorkerLife::Weak,
+            false => WorkerLife::Alive,
         };
+        let machine = row.machine.0.map(|machine| super::MachineView {
+            duplicate: machine.is_shared(now),
+            tasks: machine.report.tasks,
+            more_tasks: machine.report.more_tasks,
+            any_task: machine.report.any_task,
+            running: machine.report.running,
+            signed_off_at: machine.signed_off_at,
+            last_runs: Vec::new(),
+        });
         let labels = row.about.own_labels();
         let busy = row.about.busy().map(str::to_owned);
         let AboutWorker { capacity, zone, version, queues, .. } = row.about;
         let crate::WorkerState { since, heard_at, order, .. } = row;
-        Self { name, state, since, heard_at, order, capacity, labels, zone, version, queues, busy }
+        Self { name, state, since, heard_at, order, capacity, labels, zone, version, queues, busy, machine }
     }
 }
 

@@ -211,6 +211,14 @@ pub const RETURN_DELAY_MAX: Millis = Millis::from_mins(5);
 pub const WORKER_LOST_AFTER: Millis = Millis::from_mins(1);
 /// How long a worker may be silent before it is forgotten.
 pub const WORKER_FORGOTTEN_AFTER: Millis = Millis::from_days(1);
+/// The same for a machine, unless its agent had no `--name` and has signed off.
+pub const MACHINE_FORGOTTEN_AFTER: Millis = Millis::from_days(14);
+/// Names of tasks in a machine's report.
+pub const MACHINE_TASKS: usize = 200;
+/// Workers that a broadcast names as left out.
+pub const LEFT_OUT_NAMES: usize = 100;
+/// Starts kept in a run's history: the first, and the latest of the others.
+pub const START_HISTORY: usize = 20;
 /// Longest timeout of an attempt that a worker makes.
 pub const WORK_TIMEOUT_MAX: Millis = Millis::from_days(7);
 /// Shortest `retention` of a queue's dead letters.

@@ -1,9 +1,11 @@
 //! The stored state of alerts: rules, the alerts that are firing, and the notifications that are still to be sent.
 
+use std::collections::BTreeMap;
+
 use bincode::{Decode, Encode};
 
 use super::codec::{Versioned, extended_layout};
-use crate::{AlertSpec, AlertSubject, Labels, Timestamp};
+use crate::{AlertSpec, AlertSubject, GivenUp, Labels, Timestamp};
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct AlertRule {
@@ -15,9 +17,20 @@ pub struct AlertRule {
     /// The numbers of the notifications that are still to be sent. They start at the log position of the rule's
     /// creation, so that an earlier rule of the same name has only lower ones.
     pub unsent: std::ops::Range<u64>,
-    /// Why the oldest of them could not be sent, or why the latest was given up.
-    pub error: Option<String>,
+    pub sending: AlertSending,
 }
+
+/// What has become of a rule's notifications.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AlertSending {
+    /// Why the oldest unsent one could not be sent, or why the latest was given up.
+    pub error: Option<String>,
+    /// The recipients who are past the oldest unsent one, each with the number of their next.
+    pub ahead: BTreeMap<String, u64>,
+    pub given_up: Option<GivenUp>,
+}
+
+extended_layout! { AlertSending, [error], [ahead, given_up] }
 
 impl Versioned for AlertRule {
     const NAME: &'static str = "alert rule";
@@ -26,6 +39,35 @@ impl Versioned for AlertRule {
 impl AlertRule {
     pub fn is_silenced(&self, now: Timestamp) -> bool {
         self.silenced_until.is_some_and(|until| now < until)
+    }
+
+    /// Returns the number of a recipient's next notification.
+    pub fn next_for(&self, recipient: &str) -> u64 {
+        self.sending.ahead.get(recipient).copied().unwrap_or(self.unsent.start)
+    }
+
+    /// Returns the number of the oldest notification that a recipient still needs.
+    pub fn first_needed(&self) -> u64 {
+        self.spec.recipients().iter().map(|recipient| self.next_for(recipient)).min().unwrap_or(self.unsent.start)
+    }
+
+    /// Moves recipients forward to these numbers, and forgets those who have left the rule. Returns whether any moved.
+    pub fn advance(&mut self, numbers: &BTreeMap<String, u64>) -> bool {
+        let recipients = self.spec.recipients();
+        self.sending.ahead.retain(|recipient, _| recipients.contains(recipient));
+        let mut has_moved = false;
+        for (recipient, &next) in numbers {
+            if recipients.contains(recipient) && self.next_for(recipient) < next && next <= self.unsent.end {
+                self.sending.ahead.insert(recipient.clone(), next);
+                has_moved = true;
+            }
+        }
+        has_moved
+    }
+
+    pub fn count_given_up(&mut self, count: u64, error: String, at: Timestamp) {
+        let before = self.sending.given_up.as_ref().map_or(0, |given_up| given_up.count);
+        self.sending.given_up = Some(GivenUp { count: before + count, at, error });
     }
 }
 

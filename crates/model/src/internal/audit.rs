@@ -157,6 +157,8 @@ impl Command {
                 ("purge_dead_letters", Operate, namespace, format!("{} runs", runs.len()))
             }
             Self::OrderWorker { worker, .. } => ("order_worker", Operate, &worker.namespace, worker.name.clone()),
+            Self::ForgetWorker { worker } => ("forget_worker", Operate, &worker.namespace, worker.name.clone()),
+            Self::ReportMachine { worker, .. } => ("report_machine", Work, &worker.namespace, worker.name.clone()),
             Self::Claim(claim) => ("claim", Work, &claim.worker.namespace, claim.worker.name.clone()),
             Self::Beat(beat) => ("beat", Work, &beat.worker.namespace, beat.worker.name.clone()),
             Self::Complete(complete) => ("complete", Work, &complete.worker.namespace, complete.worker.name.clone()),

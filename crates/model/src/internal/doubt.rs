@@ -26,6 +26,11 @@ impl Run {
         self.step().map(|link| (link.run, link.key)).or(self.details.for_step).filter(|_| !self.details.is_detached)
     }
 
+    /// Returns whether the run works for no other run, as a step or as a part.
+    pub fn stands_alone(&self) -> bool {
+        self.for_step().is_none() && self.part().is_none()
+    }
+
     /// Returns the id and the state of the run's work.
     pub fn work_record(&self) -> crate::WorkRecord {
         crate::WorkRecord { state: self.work_state(), id: Some(self.work_id()), ..Default::default() }

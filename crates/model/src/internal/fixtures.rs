@@ -9,7 +9,6 @@
 //! level may still hold them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 use std::path::PathBuf;
 
 use super::codec;
@@ -41,7 +40,7 @@ impl Fixtures {
     pub fn add<T: Versioned>(&mut self, value: &T) {
         self.types.insert(T::NAME, |bytes, level| Ok(codec::encode(&codec::decode::<T>(bytes)?, level)));
         for level in (Level::FIRST.0..=Level::NEWEST.0).map(Level).filter(|level| !level.is_unreleased()) {
-            self.written.insert(format!("{} | {level} | {}", T::NAME, to_hex(&codec::encode(value, level))));
+            self.written.insert(format!("{} | {level} | {}", T::NAME, hex::encode(codec::encode(value, level))));
         }
     }
 
@@ -71,7 +70,7 @@ impl Fixtures {
         let intermediate = std::fs::read_to_string(intermediate).unwrap_or_default();
         for line in released.into_iter().chain(unreleased).chain(intermediate.lines()) {
             let [name, level, hex] = line.split(" | ").collect::<Vec<_>>()[..] else { panic!("not a fixture: {line}") };
-            let bytes = from_hex(hex);
+            let bytes = hex::decode(hex).expect("pairs of hexadecimal digits");
             let level = Level(level.parse().expect("a level"));
             let recode = self.types.get(name).unwrap_or_else(|| panic!("{name} is no longer known"));
             match recode(&bytes, if level.is_unreleased() { Level::BASELINE } else { level }) {
@@ -80,21 +79,6 @@ impl Fixtures {
             }
         }
     }
-}
-
-pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut hex, byte| {
-        // Writing to a string cannot fail.
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    })
-}
-
-/// # Panics
-///
-/// If the text is not pairs of hexadecimal digits.
-pub fn from_hex(hex: &str) -> Vec<u8> {
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("two digits")).collect()
 }
 
 /// Returns the names of all [`Versioned`] types in the sources under these directories.

@@ -103,6 +103,8 @@ pub struct RunDetails {
     pub owes_undo: bool,
     pub parts: Option<Box<PartRecords>>,
     pub refusals: Option<Box<crate::Refusals>>,
+    /// Oldest first, at most [`crate::limits::START_HISTORY`].
+    pub starts: Vec<crate::AttemptStart>,
 }
 
 super::codec::extended_layout! {
@@ -111,6 +113,7 @@ super::codec::extended_layout! {
         is_counted, has_stack, priority, labels, submitted_at, turn, error, retried_as, starters, is_undone, sharers,
         occurrence, retries, extension, may_delay, has_tagged_id, has_output_tail, grace, restarts,
     ],
+    [starts],
     [work_id, work_state, for_step, is_detached, in_doubt, owes_undo, parts],
     [refusals],
 }
@@ -124,6 +127,7 @@ pub struct PartRecords {
     pub made: crate::StepSet,
     /// The run keeps the parts that earlier runs have made.
     pub keeps_made: bool,
+    pub left_out: crate::LeftOut,
 }
 
 impl RunDetails {

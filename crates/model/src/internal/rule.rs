@@ -170,6 +170,17 @@ rules! {
         HandlersAsWorkers,
         /// A successor that cannot start becomes a dead letter.
         FailedSuccessors,
+        /// Agents report as machines, runs record their starts, and a broadcast names the workers that it leaves out.
+        /// A paused worker does not expire.
+        Machines,
+        /// An alert rule records how far each recipient of its mail is, and counts what it has given up.
+        AlertRecipients,
+        /// Mail can log in with an access token, and greet with a name of its own.
+        MailSettings,
+        /// A Kafka source's position has fingerprints of the last records.
+        RecordFingerprints,
+        /// The cookies of single sign-on hold sealed claims, and a refresh token without base64.
+        SealedSessions,
     }
 }
 

@@ -1,5 +1,7 @@
 //! The stored rows of hooks, brokers and sources.
 
+use std::collections::BTreeMap;
+
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +62,7 @@ pub struct SourceDetails {
     pub seeks: Vec<SourceSeek>,
     /// See [`crate::SourceRead::caught_up_in`].
     pub caught_up_in: Option<u64>,
-    /// Why a part of the topic is not being read.
+    /// Why a part of the topic is not being read, or may have been skipped.
     pub warning: Option<String>,
     pub streak: RejectStreak,
     /// The messages that the gaps are known to have had, the number of gaps, and the latest, oldest first.
@@ -199,9 +201,18 @@ pub struct SourcePosition {
     pub partitions: Vec<SourcePartition>,
     /// Identifies the message before the position, in a way that the broker's client defines. From level 17 on.
     pub last: Option<u64>,
+    /// For Kafka: the last record that was read from each partition. From level 18 on.
+    pub fingerprints: BTreeMap<i32, RecordFingerprint>,
 }
 
-extended_layout! { SourcePosition, [stream, partitions], [last] }
+extended_layout! { SourcePosition, [stream, partitions], [last], [fingerprints] }
+
+/// Tells a record from another at the same offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct RecordFingerprint {
+    pub offset: i64,
+    pub hash: u64,
+}
 
 /// A source's position in one partition. Only Kafka has more than one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]

@@ -94,9 +94,12 @@ pub struct TaskDetails {
     pub fired_early: Vec<(Timestamp, Timestamp)>,
     /// For a part that has not fired: the work that it sends again.
     pub work: Option<Box<crate::WorkRecord>>,
+    /// See [`crate::TaskSpec::coalesce`]. Such a task remembers the last run that its schedule has fired.
+    pub coalesces: bool,
+    pub last_fired: Option<RunId>,
 }
 
-codec::extended_layout! { TaskDetails, [occurrence, recent, covered, matches], [fired_early, work] }
+codec::extended_layout! { TaskDetails, [occurrence, recent, covered, matches], [fired_early, work, coalesces, last_fired] }
 
 /// The value of [`TaskState::route`] for a version 1 row, which lacks it.
 const NO_ROUTE: Option<QueueBinding> = None;

@@ -6,7 +6,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{extended_layout, is_default};
-use crate::{Json, Labels, Level, Millis, Rate, Ratio, secrets};
+use crate::{Json, Labels, Level, Millis, OAuth2, Rate, Ratio, Timestamp, secrets};
 
 /// A rule. It has one alert for each task, queue, node, source or hook that meets its condition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,8 +48,12 @@ impl AlertSpec {
         );
         if matches!(self.when, AlertCondition::Unsettled(_) | AlertCondition::ApprovalWaiting(_)) {
             crate::Rule::WorkRecords.since()
+        } else if matches!(self.when, AlertCondition::WorkerLost(_)) {
+            crate::Rule::Machines.since()
         } else if matches!(self.when, AlertCondition::Problems(_)) {
             crate::Rule::NodeHealth.since()
+        } else if self.mail().is_some_and(|mail| mail.oauth2.is_some() || mail.ehlo.is_some()) {
+            crate::Rule::MailSettings.since()
         } else if is_about_events || self.holds_for.is_some() || self.notify.as_ref().is_some_and(is_new) {
             Level::V17
         } else {
@@ -57,12 +61,24 @@ impl AlertSpec {
         }
     }
 
+    fn mail(&self) -> Option<&AlertMail> {
+        self.notify.as_ref()?.mail.as_ref()
+    }
+
+    /// Returns those who take or refuse a message each on their own: the addresses of a mail, or else the URL.
+    #[doc(hidden)]
+    pub fn recipients(&self) -> &[String] {
+        let Some(receiver) = &self.notify else { return &[] };
+        self.mail().map_or(std::slice::from_ref(&receiver.url), |mail| mail.to.as_slice())
+    }
+
     /// Returns the secrets that the rule's notifications need.
     #[doc(hidden)]
     pub fn named_secrets(&self) -> BTreeSet<&str> {
         let Some(to) = &self.notify else { return BTreeSet::new() };
         let password = to.mail.iter().flat_map(|mail| &mail.password);
-        let texts = to.urls().chain(to.headers.values()).chain(password).map(String::as_str);
+        let client_secret = to.mail.iter().flat_map(|mail| &mail.oauth2).map(|oauth2| &oauth2.client_secret);
+        let texts = to.urls().chain(to.headers.values()).chain(password).chain(client_secret).map(String::as_str);
         // JSON has no `{{` outside its strings.
         let texts = texts.chain(to.body.as_ref().map(Json::as_str));
         texts.flat_map(secrets::parts).filter_map(|(_, name)| name).collect()
@@ -124,6 +140,8 @@ pub enum AlertCondition {
     Unsettled(bool),
     /// A step has waited this long for a signal.
     ApprovalWaiting(Millis),
+    /// A machine is lost, and has been silent for this long. One that has signed off is not lost.
+    WorkerLost(Millis),
 }
 
 impl AlertCondition {
@@ -213,7 +231,7 @@ impl AlertReceiver {
 }
 
 /// The sender and the recipients of mail, and how the server is used.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -228,7 +246,15 @@ pub struct AlertMail {
     /// Sends without TLS, and so without a login.
     #[serde(default, skip_serializing_if = "is_default")]
     pub plaintext: bool,
+    /// Logs in with an access token instead of a password. `client_secret` must be a reference to a secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oauth2: Option<Box<OAuth2>>,
+    /// The name with which a node greets the server. Default: the domain of `from`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ehlo: Option<String>,
 }
+
+extended_layout! { AlertMail, [from, to, username, password, plaintext], [oauth2, ehlo] }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -244,6 +270,19 @@ pub enum AlertFormat {
     Alertmanager,
 }
 
+/// The notifications that a rule has given up, for some or all of its recipients.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct GivenUp {
+    /// Their number since the rule was created.
+    pub count: u64,
+    /// When the latest was given up.
+    pub at: Timestamp,
+    /// Why the latest was given up.
+    pub error: String,
+}
+
 /// What an alert is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum AlertSubject {
@@ -253,6 +292,7 @@ pub enum AlertSubject {
     Source(String),
     Hook(String),
     Problem(String),
+    Worker(String),
 }
 
 impl AlertSubject {
@@ -264,6 +304,7 @@ impl AlertSubject {
             Self::Node(id) => ("node", id.to_string()),
             Self::Source(name) => ("source", name.clone()),
             Self::Problem(name) => ("problem", name.clone()),
+            Self::Worker(name) => ("worker", name.clone()),
             Self::Hook(name) => ("hook", name.clone()),
         }
     }

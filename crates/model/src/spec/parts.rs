@@ -28,6 +28,21 @@ pub struct Broadcast {
     pub labels: Labels,
 }
 
+/// What a broadcast does about matching workers that are lost, signed off, paused or draining.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum AbsentWorkers {
+    /// They get no part, and the run names them.
+    #[default]
+    LeaveOut,
+    /// Their parts wait for them, until `start_by` or for 10 minutes.
+    Wait,
+    /// Their parts are missed at once.
+    Fail,
+}
+
 /// Identifies one part of a run that fans out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -7,7 +7,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::secrets;
-use crate::internal::codec::{Versioned, encoded_len, extended_layout};
+use crate::internal::codec::{Versioned, encoded_len, extended_layout, is_default};
 use crate::{
     Broadcast, Concurrency, Dedup, HttpTarget, Json, Level, Millis, Part, RateLimit, Ratio, RunContext, Schedule,
     Target, Timestamp, Workflow,
@@ -42,6 +42,9 @@ pub struct TaskSpec {
     pub deadline: Option<Millis>,
     #[serde(default)]
     pub overlap: Overlap,
+    /// While the last scheduled run still waits to start, further occurrences are missed. Jobs are never dropped.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub coalesce: bool,
     #[serde(default)]
     pub catch_up: CatchUp,
     #[serde(default)]
@@ -98,6 +101,8 @@ pub struct TaskSpec {
     /// Executes each run once on every active worker, instead of on one of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broadcast: Option<Broadcast>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub absent_workers: crate::AbsentWorkers,
     /// The fraction of the parts that must succeed for the run to succeed. Default: all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub success_ratio: Option<Ratio>,
@@ -114,7 +119,7 @@ pub struct TaskSpec {
     pub for_worker: Option<String>,
 }
 
-// `keep_versions` and `triggers` belong to level 16, and the last group to level 17.
+// `keep_versions` and `triggers` belong to level 16, `description` to level 17, and the last group to level 18.
 // To add a field, see the header of `codec`.
 extended_layout! {
     TaskSpec,
@@ -128,6 +133,7 @@ extended_layout! {
     [keep_versions],
     [triggers],
     [description],
+    [coalesce, absent_workers],
 }
 
 impl Versioned for TaskSpec {
@@ -185,6 +191,8 @@ impl TaskSpec {
             callback: None,
             shards: None,
             broadcast: None,
+            absent_workers: crate::AbsentWorkers::default(),
+            coalesce: false,
             success_ratio: None,
             keep_versions: None,
             carried: None,
@@ -195,6 +203,9 @@ impl TaskSpec {
 
     /// Returns the lowest feature level that supports everything in this definition.
     pub fn since(&self) -> Level {
+        if self.coalesce || !is_default(&self.absent_workers) {
+            return crate::Rule::Machines.since();
+        }
         let steps = || self.target.workflow().into_iter().flat_map(Workflow::all_steps);
         if steps().any(|(_, step)| step.repeatable || step.repeat.iter().any(|it| !it.while_status.is_empty())) {
             return crate::Rule::WorkRecords.since();

@@ -34,6 +34,8 @@ const REMAINING_POLL_NANOS: u64 = 50_000_000;
 const MAX_NAMED_PROCESSES: usize = 8;
 /// How long to keep reading after a program has ended, if other processes still hold its pipes.
 const DRAIN_OUTPUT_NANOS: u64 = 200_000_000;
+/// The deadline of remaining processes that may keep running.
+const KEPT: u64 = u64::MAX;
 /// Seconds of CPU time between `SIGXCPU` and `SIGKILL`.
 const CPU_GRACE: u64 = 1;
 /// How much nicer programs are than their node, as with `nice(1)`. On a busy CPU, one node thread gets as much time as
@@ -167,7 +169,7 @@ impl Child {
     }
 
     /// Records that the main process has exited, after using `cpu_time`.
-    pub fn on_exit(&mut self, end: End, cpu_time: Millis) {
+    pub fn on_exit(&mut self, end: End, cpu_time: Millis, keeps_processes: bool) {
         let reason =
             self.stop_reason.take().or_else(|| self.start_failure()).or_else(|| self.limit_failure(&end, cpu_time));
         let now = crate::messages::monotonic();
@@ -176,6 +178,7 @@ impl Child {
             // clean up.
             Some(End::TimedOut | End::Stopped) => self.kill_at,
             Some(_) => None,
+            None if keeps_processes && matches!(end, End::Exited(_)) => Some(KEPT),
             None => Some(now.saturating_add(limits::BACKGROUND_GRACE.0 * 1_000_000)),
         };
         self.exit = Some((reason.unwrap_or(end), now));
@@ -254,6 +257,13 @@ impl Child {
         let is_cleared = self.cgroup.as_ref().is_none_or(Cgroup::clear);
         let is_gone = killpg(self.pid, Signal::SIGKILL) == Err(Errno::ESRCH) && !has_orphans && is_cleared;
         (is_gone && is_drained).then_some(end)
+    }
+
+    /// Returns the result of a program whose remaining processes may keep running, once its output has been read.
+    pub fn try_keep(&mut self, now: u64) -> Option<End> {
+        let (end, exited_at) = self.exit.clone().filter(|_| self.remaining_deadline == Some(KEPT))?;
+        self.input = None;
+        (self.output_fds().count() == 0 || now >= exited_at + DRAIN_OUTPUT_NANOS).then_some(end)
     }
 
     /// Returns the lease deadline, if it is still in the future.

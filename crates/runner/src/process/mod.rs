@@ -6,6 +6,7 @@
 
 mod cgroups;
 mod child;
+mod kept;
 mod orphans;
 mod rules;
 mod watchdog;
@@ -92,11 +93,17 @@ pub fn serve() -> io::Result<()> {
         // A node of an older build starts the runner under its path, and cannot decode this message.
         reports_isolation: name == NAME,
         node_is_gone: false,
+        keeps_processes: false,
+        kept: None,
     };
     // Report the cgroup before any program runs, so that the node can clean up if the runner dies.
     runner.flush()?;
     while !runner.node_is_gone || !runner.running.is_empty() {
         runner.step()?;
+    }
+    if let Some(child) = runner.kept.take() {
+        runner.watchdog.dismiss();
+        kept::wait_for_processes(child);
     }
     Ok(())
 }
@@ -209,6 +216,10 @@ struct Runner {
     /// Whether to report the isolation method to the node.
     reports_isolation: bool,
     node_is_gone: bool,
+    /// See [`ToRunner::KeepProcesses`].
+    keeps_processes: bool,
+    /// The program that has exited, and whose remaining processes keep running.
+    kept: Option<Child>,
 }
 
 impl Runner {
@@ -231,12 +242,14 @@ impl Runner {
                     messages::write(&FromRunner::Output { id: *id, stream, bytes }, &mut self.write_buffer);
                 }
             }
-            if let Some(end) = child.try_finish(now, orphans.contains(&None) || orphans.contains(&Some(*id))) {
-                ended.push((*id, end));
+            if has_capacity && let Some(end) = child.try_keep(now) {
+                ended.push((*id, end, true));
+            } else if let Some(end) = child.try_finish(now, orphans.contains(&None) || orphans.contains(&Some(*id))) {
+                ended.push((*id, end, false));
             }
         }
-        for (id, end) in ended {
-            self.running.remove(&id);
+        for (id, end, is_kept) in ended {
+            self.kept = self.running.remove(&id).filter(|_| is_kept);
             self.report_end(id, end);
         }
         self.flush()
@@ -301,6 +314,7 @@ impl Runner {
             match message {
                 _ if self.node_is_gone => {}
                 ToRunner::Start { id, program, until } => self.start(id, &program, &rules, until),
+                ToRunner::KeepProcesses => self.keeps_processes = true,
                 ToRunner::Renew { id, until } => {
                     if let Some(child) = self.running.get_mut(&id) {
                         child.renew(until);
@@ -346,7 +360,7 @@ impl Runner {
             };
             self.orphans.forget(pid);
             if let Some(child) = self.running.values_mut().find(|child| child.pid == pid) {
-                child.on_exit(end, Millis(children_cpu_millis().saturating_sub(before)));
+                child.on_exit(end, Millis(children_cpu_millis().saturating_sub(before)), self.keeps_processes);
             } else if self.watchdog.has_pid(pid) {
                 // A watchdog that exited by itself would do so again. No program may run without one, so exit, which
                 // kills them all.

@@ -55,6 +55,12 @@ impl Watchdog {
         Ok(Self { process, pipe: super::nonblocking(pipe.into())?, deadline: u64::MAX })
     }
 
+    /// Ends the watchdog without letting it kill anything.
+    pub fn dismiss(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+
     pub fn has_pid(&self, process: Pid) -> bool {
         self.process.id() == process.as_raw() as u32
     }

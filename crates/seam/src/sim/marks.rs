@@ -123,6 +123,8 @@ named! {
         ReplacedAtQuota, "replaced_in_full", "a run replaced another with the same dedup key in a namespace without quota for both";
         OldNamespaceEventsHidden, "old_namespace_events_hidden", "a subscriber was not sent the events of an earlier namespace with the same name";
         BroadcastBegun, "broadcast_begun", "a run was broadcast to every worker";
+        WorkerLeftOut, "worker_left_out", "a broadcast left out a worker that was absent";
+        LateResultTaken, "late_result_taken", "a result that came after its lease settled its run";
         NodeNotSelected, "node_not_meant", "a run was broadcast to the nodes with a label, and a node without it got none";
         ChildRunsCancelled, "parts_taken_back", "a run was cancelled together with its child runs";
         ChildRunsGivenGrace, "parts_told_to_end", "a run was cancelled, and the workers of its child runs got a grace period";

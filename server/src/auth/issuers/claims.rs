@@ -18,6 +18,28 @@ pub fn find<'c>(claims: &'c Map<String, Value>, name: &str) -> Option<&'c Value>
     })
 }
 
+pub fn is_missing(claims: &Map<String, Value>, name: &str) -> bool {
+    find(claims, name).is_none_or(Value::is_null)
+}
+
+/// Adds to an ID token's claims those of `names` that only UserInfo has. What either marks as unverified stays so.
+pub fn add_user_info(claims: &mut Map<String, Value>, info: Map<String, Value>, names: &[&str]) {
+    for &name in names {
+        let Some(value) = find(&info, name) else { continue };
+        let marks_another_value = name
+            .strip_suffix("_verified")
+            .is_some_and(|marked| !is_missing(claims, marked) && find(claims, marked) != find(&info, marked));
+        if is_missing(claims, name) && !marks_another_value {
+            claims.insert(name.to_owned(), value.clone());
+        }
+        if find(claims, name) == Some(value) && is_unverified(&info, name) {
+            claims.insert(format!("{name}_verified"), Value::Bool(false));
+        }
+    }
+    // Marks count at any depth, so these reach the token's own claims that repeat an address.
+    claims.insert("campanile:userinfo".to_owned(), Value::Object(info));
+}
+
 /// Returns the strings of a claim that is a string or a list.
 pub fn strings<'c>(claims: &'c Map<String, Value>, name: &str) -> Vec<&'c str> {
     match find(claims, name) {
@@ -137,6 +159,40 @@ mod tests {
             claims["groups"] = json!(["staff@corp.test"]);
             let found = ["upn", "groups"].map(|name| is_unverified(claims.as_object().unwrap(), name));
             assert_eq!(found, [expected, false], "{claims}");
+        }
+    }
+
+    fn merged(token: &Value, info: &Value, names: &[&str]) -> Map<String, Value> {
+        let mut claims = token.as_object().unwrap().clone();
+        add_user_info(&mut claims, info.as_object().unwrap().clone(), names);
+        claims
+    }
+
+    #[test]
+    fn user_info_adds_only_what_the_token_lacks() {
+        let token = json!({"email": "a@corp.test", "realm": {"id": 1}});
+        let info = json!({"email": "b@corp.test", "email_verified": true, "realm": {"roles": ["dev"]}, "exp": 1});
+        let claims = merged(&token, &info, &["email_verified", "email", "realm.roles"]);
+        assert_eq!(strings(&claims, "email"), ["a@corp.test"]);
+        assert_eq!(strings(&claims, "realm.roles"), ["dev"]);
+        assert!(is_missing(&claims, "exp"));
+        assert!(is_missing(&claims, "email_verified"), "that mark is for another address");
+    }
+
+    #[test]
+    fn a_mark_in_the_token_or_in_user_info_counts() {
+        let unverified = json!({"email": "a@corp.test", "email_verified": false});
+        let verified = json!({"email": "a@corp.test", "email_verified": true});
+        for (token, info, name, expected) in [
+            (json!({}), &verified, "email", false),
+            (json!({}), &unverified, "email", true),
+            (json!({"email_verified": true}), &unverified, "email", true),
+            (json!({"email_verified": false}), &verified, "email", true),
+            (json!({"upn": "a@corp.test"}), &unverified, "upn", true),
+            (json!({"email": "b@corp.test"}), &unverified, "email", false),
+            (json!({}), &json!({"phone": "1", "phone_verified": false}), "phone", true),
+        ] {
+            assert_eq!(is_unverified(&merged(&token, info, &[name]), name), expected, "{token} {info}");
         }
     }
 

@@ -1,10 +1,11 @@
-//! Requests to an identity provider: for its keys, its endpoints (OpenID Connect Discovery) and tokens.
+//! Requests to an identity provider: for its keys, its endpoints (OpenID Connect Discovery), tokens and claims.
 
 use std::time::Duration;
 
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use campanile_model::text::percent_encode;
 use campanile_seam as seam;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use http::{Request, StatusCode, request};
@@ -14,7 +15,6 @@ use serde::Deserialize;
 
 use super::is_protected;
 use crate::egress::{Connector, Egress, root_cause};
-use crate::policy::placeholders::percent_encode;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_BYTES: usize = 256 << 10;
@@ -25,6 +25,7 @@ pub(super) struct Metadata {
     issuer: String,
     pub authorization_endpoint: String,
     pub token_endpoint: String,
+    pub userinfo_endpoint: Option<String>,
     pub revocation_endpoint: Option<String>,
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
     #[serde(default)]
@@ -37,8 +38,7 @@ pub(super) type ClientCredentials<'a> = (&'a str, Option<&'a str>);
 pub(super) struct ProviderClient(Client<Connector, Body>);
 
 pub(super) fn form<'a>(fields: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
-    let pairs = fields.into_iter().map(|(name, value)| format!("{}={}", percent_encode(name), percent_encode(value)));
-    pairs.collect::<Vec<_>>().join("&")
+    form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish()
 }
 
 impl ProviderClient {
@@ -77,6 +77,10 @@ impl ProviderClient {
             return Err(format!("{url} names the endpoint {endpoint:?}, which is not an https URL"));
         }
         Ok(found)
+    }
+
+    pub async fn get_with_token(&self, url: &str, token: &str) -> Result<(StatusCode, String), String> {
+        self.send(Request::get(url).header(AUTHORIZATION, format!("Bearer {token}")), String::new()).await
     }
 
     /// Posts a form to one of the provider's endpoints, as the client.

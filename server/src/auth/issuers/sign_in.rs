@@ -1,23 +1,27 @@
 //! Single sign-on: OpenID Connect's authorization code flow, with PKCE (RFC 7636).
 //!
-//! It ends with an ID token, which is then checked like any other JWT. The node stores nothing: the browser holds a
-//! [`PendingSignIn`] and a [`Renewal`], so any node can take the next step, and neither is trusted.
+//! It ends with an ID token, which is checked like any other JWT, once UserInfo has added the claims that it lacks. The
+//! node stores nothing: the browser holds a [`PendingSignIn`] and a [`Renewal`], so any node can take the next step, and
+//! neither is trusted.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use campanile_model::api::{FinishSignIn, SignInProvider, StartSignIn};
-use campanile_model::{Code, Timestamp, limits, text};
+use campanile_model::{Code, Level, Rule, Timestamp, limits, text};
 use campanile_seam::Clock;
+use http::StatusCode;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::provider::{Metadata, ProviderClient, form};
-use super::{IssuerConfig, Issuers, SignInConfig, caller_prefix};
+use super::session::Session;
+use super::{IssuerConfig, Issuers, JwtIdentity, SignInConfig, caller_prefix, claims, is_protected};
 use crate::auth::token_format::new_secret;
 use crate::egress::Egress;
 use crate::error::{ServiceError, ServiceResult};
+use crate::secrets::vault::Vault;
 
 /// How much of a provider's error is quoted.
 const QUOTED_BYTES: usize = 300;
@@ -36,12 +40,14 @@ pub struct PendingSignIn {
 /// What gets the next ID token.
 #[derive(Serialize, Deserialize)]
 pub struct Renewal {
-    provider: String,
-    token: String,
+    pub provider: String,
+    pub token: String,
 }
 
+/// What follows from the tokens that a provider has issued.
 pub struct SignedIn {
-    pub id_token: String,
+    /// A sealed session, or else the ID token. Even after an error here, the previous refresh token may be used up.
+    pub session: ServiceResult<String>,
     /// `None` if the provider has sent no new refresh token.
     pub renewal: Option<Renewal>,
 }
@@ -49,6 +55,7 @@ pub struct SignedIn {
 pub struct SingleSignOn {
     issuers: Issuers,
     client: ProviderClient,
+    vault: Vault,
     /// Anyone can make the node call a provider.
     requests: Semaphore,
 }
@@ -66,6 +73,10 @@ fn refused(why: impl Into<String>) -> ServiceError {
     ServiceError::new(Code::Unauthenticated, why.into())
 }
 
+fn invalid(why: &str) -> ServiceError {
+    refused(format!("the identity provider's ID token is not accepted: {why}"))
+}
+
 fn unreachable(provider: &str, why: &str) -> ServiceError {
     tracing::warn!(issuer = provider, why, "cannot use the identity provider");
     ServiceError::new(Code::NotReady, format!("the identity provider {provider:?} cannot be used: {why}"))
@@ -75,9 +86,26 @@ fn describe(error: &str, description: Option<&str>) -> String {
     text::shorten(description.map_or_else(|| error.to_owned(), |more| format!("{error} ({more})")), QUOTED_BYTES)
 }
 
+/// Tells a refusal of the person, which ends a session, from an outage, which does not. `error` is the answer's code. Its
+/// description is left out: it may echo the client's secret to anyone who asks.
+fn failure(provider: &str, endpoint: &str, status: StatusCode, error: Option<&str>) -> ServiceError {
+    let answer = error.map_or_else(|| status.to_string(), |error| describe(error, None));
+    let why = format!("its {endpoint} endpoint answered {answer}");
+    let is_outage = matches!(status.as_u16(), 300..=399 | 408 | 429 | 500..)
+        || matches!(error, Some("invalid_client" | "server_error" | "temporarily_unavailable"));
+    if is_outage {
+        unreachable(provider, &why)
+    } else if error == Some("invalid_grant") {
+        refused("the identity provider says that the sign-in has expired or was used before; sign in again")
+    } else {
+        refused(format!("the identity provider refused: {why}; sign in again"))
+    }
+}
+
 impl SingleSignOn {
-    pub fn new(issuers: Issuers, egress: Egress) -> Self {
-        Self { issuers, client: ProviderClient::new(egress), requests: Semaphore::new(limits::PROVIDER_REQUESTS) }
+    pub fn new(issuers: Issuers, egress: Egress, vault: Vault) -> Self {
+        let requests = Semaphore::new(limits::PROVIDER_REQUESTS);
+        Self { issuers, client: ProviderClient::new(egress), vault, requests }
     }
 
     pub fn providers(&self) -> Vec<SignInProvider> {
@@ -134,6 +162,7 @@ impl SingleSignOn {
         &self,
         pending: Option<&PendingSignIn>,
         answer: &FinishSignIn,
+        level: Level,
         clock: &Clock,
     ) -> ServiceResult<SignedIn> {
         let Some(pending) = pending.filter(|pending| pending.state == answer.state && clock.now() < pending.until)
@@ -159,13 +188,13 @@ impl SingleSignOn {
             ("redirect_uri", provider.redirect_uri(&pending.return_to)?),
             ("code_verifier", &pending.verifier),
         ];
-        self.exchange(&provider, &grant, Some(&pending.nonce), clock).await
+        self.exchange(&provider, &grant, Some(&pending.nonce), level, clock).await
     }
 
-    pub async fn renew(&self, renewal: &Renewal, clock: &Clock) -> ServiceResult<SignedIn> {
+    pub async fn renew(&self, renewal: &Renewal, level: Level, clock: &Clock) -> ServiceResult<SignedIn> {
         let provider = self.provider(&renewal.provider).await?;
-        self.exchange(&provider, &[("grant_type", "refresh_token"), ("refresh_token", &renewal.token)], None, clock)
-            .await
+        let grant = [("grant_type", "refresh_token"), ("refresh_token", renewal.token.as_str())];
+        self.exchange(&provider, &grant, None, level, clock).await
     }
 
     /// Tells the provider that a refresh token is no longer needed (RFC 7009), if it can. A failure is only logged.
@@ -188,38 +217,102 @@ impl SingleSignOn {
         provider: &Provider<'_>,
         grant: &[(&str, &str)],
         nonce: Option<&str>,
+        level: Level,
         clock: &Clock,
     ) -> ServiceResult<SignedIn> {
         let endpoint = (&provider.metadata, provider.metadata.token_endpoint.as_str());
         let answer = self.client.post(endpoint, provider.credentials(), grant).await;
         let (status, answer) = answer.map_err(|why| unreachable(provider.name, &why))?;
         let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
-        let token = match (answer["id_token"].as_str(), answer["error"].as_str()) {
-            (Some(token), _) if status.is_success() => token,
-            (_, Some("invalid_grant")) => {
-                return Err(refused(
-                    "the identity provider says that the sign-in has expired or was used before; sign in again",
-                ));
-            }
-            // The description is left out: it may echo the client's secret to anyone who asks.
-            (_, Some(error)) => {
-                return Err(unreachable(provider.name, &format!("it answered {}", describe(error, None))));
-            }
-            _ if status.is_success() => return Err(refused("the identity provider sent no ID token")),
-            _ => return Err(unreachable(provider.name, &format!("it answered {status}"))),
-        };
-        self.issuers.fetch_missing_key(token, true).await;
-        self.check(provider, token, nonce, clock.now())?;
+        if !status.is_success() || (answer["id_token"].is_null() && answer["error"].is_string()) {
+            return Err(failure(provider.name, "token", status, answer["error"].as_str()));
+        }
+        let session = self.session(provider, &answer, nonce, level, clock).await;
         let renewal = |token: &str| Renewal { provider: provider.name.to_owned(), token: token.to_owned() };
-        Ok(SignedIn { id_token: token.to_owned(), renewal: answer["refresh_token"].as_str().map(renewal) })
+        Ok(SignedIn { session, renewal: answer["refresh_token"].as_str().map(renewal) })
     }
 
-    /// Checks an ID token, and that it gives its caller a role.
-    fn check(&self, provider: &Provider<'_>, token: &str, nonce: Option<&str>, now: Timestamp) -> ServiceResult<()> {
-        let invalid = |why: &str| refused(format!("the identity provider's ID token is not accepted: {why}"));
-        let (issuer, keys) =
-            (&provider.issuer, self.issuers.entries().get(provider.name).map(|entry| entry.keys.verify(token)));
-        let claims = keys.ok_or_else(|| invalid("its issuer was removed"))?.map_err(|why| invalid(&why.to_string()))?;
+    /// Makes the value of the session's cookie from the answer of the token endpoint.
+    async fn session(
+        &self,
+        provider: &Provider<'_>,
+        tokens: &Value,
+        nonce: Option<&str>,
+        level: Level,
+        clock: &Clock,
+    ) -> ServiceResult<String> {
+        let id_token = tokens["id_token"].as_str().ok_or_else(|| refused("the identity provider sent no ID token"))?;
+        self.issuers.fetch_missing_key(id_token, true).await;
+        let mut claims = self.id_token_claims(provider, id_token, nonce)?;
+        let used = provider.issuer.used_claims();
+        let mut user_info_error = None;
+        if used.iter().any(|name| claims::is_missing(&claims, name)) {
+            let info = self.user_info(provider, tokens, claims.get("sub"), level).await;
+            match info {
+                Ok(info) => claims::add_user_info(&mut claims, info, &used),
+                Err(error) => user_info_error = Some(error),
+            }
+        }
+        let identity = match (provider.admit(&claims, clock.now()), user_info_error) {
+            (admitted, None) => admitted?,
+            // Some providers omit an empty list of groups, and serve UserInfo only to some clients.
+            (Ok(identity), Some(error)) => {
+                let caller = identity.actor.name.as_str();
+                let why = error.0.message.as_str();
+                tracing::warn!(caller, why, "this caller's groups are unknown, so only the grants for everyone apply");
+                identity
+            }
+            (Err(refusal), Some(error)) if error.0.code == Code::Unauthenticated => {
+                return Err(refused(format!("{}; {}", refusal.0.message, error.0.message)));
+            }
+            (Err(_), Some(outage)) => return Err(outage),
+        };
+        if provider.issuer.distrusts(&claims, &provider.issuer.name) {
+            self.issuers.warn_of_unverified_name(&identity.actor.name, &claims, clock.now());
+        }
+        self.cookie_value(&Session::new(provider.name, &provider.issuer, &claims, identity), id_token, level)
+    }
+
+    /// Returns what the cluster lacks to seal sessions, if anything.
+    fn needed_to_seal(&self, level: Level) -> Option<String> {
+        if !self.vault.has_keys() {
+            return Some("--secret-keys on all nodes".to_owned());
+        }
+        let since = Rule::SealedSessions.since();
+        (!level.has(Rule::SealedSessions)).then(|| format!("feature level {since} (see --max-level)"))
+    }
+
+    fn cookie_value(&self, session: &Session, id_token: &str, level: Level) -> ServiceResult<String> {
+        let needed = self.needed_to_seal(level);
+        let sealed = if needed.is_none() { session.seal(&self.vault) } else { None };
+        let value = sealed.unwrap_or_else(|| id_token.to_owned());
+        if value.len() <= limits::SESSION_TOKEN_BYTES {
+            return Ok(value);
+        }
+        let size = format!("has {} bytes, and a cookie holds {}", value.len(), limits::SESSION_TOKEN_BYTES);
+        let message = match needed {
+            Some(needed) => format!("the identity provider's ID token {size}; a longer one needs {needed}"),
+            None => format!("the session {size}; in --issuers, give grants to fewer groups, or require fewer claims"),
+        };
+        Err(ServiceError::new(Code::LimitExceeded, message))
+    }
+
+    /// Returns the claims of a JWT that the provider has signed.
+    fn signed_claims(&self, provider: &Provider<'_>, token: &str) -> Result<Map<String, Value>, String> {
+        let entries = self.issuers.entries();
+        let entry = entries.get(provider.name).ok_or("its issuer was removed")?;
+        entry.keys.verify(token).map_err(|why| why.to_string())
+    }
+
+    /// Returns the claims of an ID token that belongs to this sign-in.
+    fn id_token_claims(
+        &self,
+        provider: &Provider<'_>,
+        token: &str,
+        nonce: Option<&str>,
+    ) -> ServiceResult<Map<String, Value>> {
+        let issuer = &provider.issuer;
+        let claims = self.signed_claims(provider, token).map_err(|why| invalid(&why))?;
         let claim = |name| claims.get(name).and_then(Value::as_str);
         if claim("iss") != Some(&issuer.issuer) || claim("azp").is_some_and(|client| client != issuer.audience) {
             return Err(invalid("it is from another issuer, or for another client"));
@@ -227,15 +320,53 @@ impl SingleSignOn {
         if nonce.is_some_and(|nonce| claim("nonce") != Some(nonce)) {
             return Err(invalid("it belongs to another sign-in"));
         }
-        let identity = issuer.identity(provider.name, &claims, now).map_err(|why| invalid(&why))?;
-        if identity.expires_at <= now {
-            return Err(invalid(&format!("it expired at {}; check the clocks", identity.expires_at)));
+        Ok(claims)
+    }
+
+    /// Asks for the claims of the person with this `sub` (OpenID Connect Core, section 5.3). Only a sealed session can
+    /// keep them.
+    async fn user_info(
+        &self,
+        provider: &Provider<'_>,
+        tokens: &Value,
+        sub: Option<&Value>,
+        level: Level,
+    ) -> ServiceResult<Map<String, Value>> {
+        let url = provider.metadata.userinfo_endpoint.as_deref().filter(|url| is_protected(url));
+        let (Some(url), Some(token)) = (url, tokens["access_token"].as_str()) else {
+            return Err(refused("the identity provider offers no UserInfo over https"));
+        };
+        if let Some(needed) = self.needed_to_seal(level) {
+            return Err(refused(format!("claims from UserInfo need {needed}")));
         }
-        identity.hint.map_or(Ok(()), |hint| Err(refused(format!("{} has no role here: {hint}", identity.actor.name))))
+        let answer = self.client.get_with_token(url, token).await;
+        let (status, text) = answer.map_err(|why| unreachable(provider.name, &format!("{url}: {why}")))?;
+        if !status.is_success() {
+            return Err(failure(provider.name, "UserInfo", status, None));
+        }
+        let info = serde_json::from_str::<Map<String, Value>>(&text)
+            .or_else(|_| self.signed_claims(provider, text.trim()))
+            .map_err(|_| unreachable(provider.name, "its UserInfo is neither a JSON object nor a valid JWT"))?;
+        if sub.is_none() || info.get("sub") != sub {
+            return Err(refused("the identity provider's UserInfo does not have the ID token's `sub`"));
+        }
+        Ok(info)
     }
 }
 
 impl Provider<'_> {
+    /// Checks a person's claims, and that they give a role.
+    fn admit(&self, claims: &Map<String, Value>, now: Timestamp) -> ServiceResult<JwtIdentity> {
+        let identity = self.issuer.identity(self.name, claims, now).map_err(|why| invalid(&why))?;
+        if identity.expires_at <= now {
+            return Err(invalid(&format!("it expired at {}; check the clocks", identity.expires_at)));
+        }
+        if let Some(hint) = &identity.hint {
+            return Err(refused(format!("{} has no role here: {hint}", identity.actor.name)));
+        }
+        Ok(identity)
+    }
+
     fn credentials(&self) -> (&str, Option<&str>) {
         (&self.issuer.audience, self.settings.client_secret.as_deref())
     }

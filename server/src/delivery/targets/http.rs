@@ -1,6 +1,7 @@
 //! Webhooks: sends the request for an attempt, and classifies the response.
 
 mod body;
+mod mail;
 mod oauth2;
 mod post;
 mod request;
@@ -64,6 +65,7 @@ pub(super) struct Http {
     default_secret: Option<String>,
     secrets: Secrets,
     tokens: oauth2::Tokens,
+    login_pauses: mail::LoginPauses,
     replica: Replica,
 }
 
@@ -163,8 +165,19 @@ impl Http {
     ) -> Self {
         let clients = Clients::new(Connector::restricted(policy.clone(), egress.clone()));
         let clients_by_rules = Mutex::new(LruCache::new(NonZeroUsize::new(MAX_RULE_POOLS).expect("it is not zero")));
-        let tokens = oauth2::Tokens::default();
-        Self { clients, clients_by_rules, policy, egress, max_open, clock, default_secret, secrets, tokens, replica }
+        Self {
+            clients,
+            clients_by_rules,
+            policy,
+            egress,
+            max_open,
+            clock,
+            default_secret,
+            secrets,
+            tokens: oauth2::Tokens::default(),
+            login_pauses: mail::LoginPauses::default(),
+            replica,
+        }
     }
 
     /// Returns separate clients if the namespace has network rules or the task may reach denied networks.

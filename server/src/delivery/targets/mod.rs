@@ -14,7 +14,7 @@ use campanile_seam::Clock;
 use futures::future::BoxFuture;
 
 use super::Attempt;
-use crate::egress::{Egress, Mail, NetworkPolicy, Refusal};
+use crate::egress::{Egress, Mail, NetworkPolicy, Refusal, Refusals};
 use crate::policy::attempt::SendResult;
 use crate::secrets::vault::Secrets;
 
@@ -76,8 +76,8 @@ impl Targets {
         self.http.post(namespace, to, id, body).await
     }
 
-    /// Sends a mail once, under the network rules of a namespace.
-    pub async fn mail(&self, namespace: &str, url: &str, mail: &Mail<'_>) -> Result<(), Refusal> {
+    /// Sends a mail once, under the network rules and with the secrets of a namespace.
+    pub async fn mail(&self, namespace: &str, url: &str, mail: &Mail<'_>) -> Result<Refusals, Refusal> {
         self.http.mail(namespace, url, mail).await
     }
 

@@ -171,6 +171,9 @@ impl Source {
             seeks,
         };
         let reader = with_timeout(connector.subscribe(subscription)).await?;
+        if let Some(detail) = reader.position_warning() {
+            tracing::warn!(namespace = self.namespace, source = self.name, detail, "a source may have a gap");
+        }
         let mut read = SourceRead::new(&self.name, self.holder, row.revision, Err(String::new()));
         read.behind_since = failing_since.unwrap_or(self.service.clock.now()).saturating_sub(HANDOVER);
         let kept = if row.details.kept.count > 0 {
@@ -238,6 +241,9 @@ impl Source {
         for (messages, detail) in &gaps {
             tracing::warn!(namespace = self.namespace, source = self.name, messages, detail, "a source has a gap");
         }
+        if !self.service.view().level().has(Rule::RecordFingerprints) {
+            position.fingerprints.clear();
+        }
         let before = (read.caught_up_in, read.warning.clone(), read.client_id.is_some());
         if self.records_progress() {
             let current_term = self.service.replica.status().term;
@@ -248,7 +254,8 @@ impl Source {
             if is_at_end && clock.instant().saturating_duration_since(term.1) >= IDLE_WAIT {
                 read.caught_up_in = Some(current_term);
             }
-            (read.caught_up_in, read.warning) = (read.caught_up_in.filter(|_| warning.is_none()), warning);
+            read.caught_up_in = read.caught_up_in.filter(|_| warning.is_none());
+            read.warning = warning.or_else(|| reader.position_warning());
             read.gaps =
                 gaps.into_iter().map(|(messages, detail)| SourceGap::new(clock.now(), messages, detail)).collect();
             read.client_id = Some(connection.client_id.clone());

@@ -50,8 +50,7 @@ fn base64(text: &str) -> Option<Vec<u8>> {
 }
 
 fn hex(text: &str) -> Option<Vec<u8>> {
-    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    (0..text.len()).step_by(2).map(byte).collect()
+    hex::decode(text).ok()
 }
 
 fn header<'h>(headers: &'h HeaderMap, name: &str) -> Result<&'h str, String> {
@@ -199,6 +198,6 @@ impl Verifier {
         };
         let valid = macs.iter().find(is_expected).or_else(|| signatures.iter().take(MAX_SIGNATURES).find(is_signed));
         let valid = valid.ok_or("the signature does not match the body and the hook's secret")?;
-        Ok(Verified { id, signature: valid.iter().map(|byte| format!("{byte:02x}")).collect() })
+        Ok(Verified { id, signature: hex::encode(valid) })
     }
 }

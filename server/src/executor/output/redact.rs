@@ -2,10 +2,13 @@
 //! or transforms is not.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use campanile_model::secrets::is_secret_variable;
 use campanile_runner::Stream;
+
+use crate::secrets::vault::is_common_word;
 
 /// The replacement for a secret.
 const MASK: &[u8] = b"***";
@@ -23,6 +26,12 @@ pub struct Redactor {
 }
 
 impl Redactor {
+    /// Returns the values to redact of an `env` that refers to no secrets, such as that of an agent's program.
+    pub fn secrets_in(env: &BTreeMap<String, String>) -> Vec<String> {
+        let secrets = env.iter().filter(|(name, value)| is_secret_variable(name) && !is_common_word(value.trim()));
+        secrets.map(|(_, value)| value.clone()).collect()
+    }
+
     pub fn new(secrets: Vec<String>) -> Self {
         let trimmed = secrets.iter().map(|secret| secret.trim().as_bytes().to_vec());
         let secrets: BTreeSet<Vec<u8>> = trimmed.filter(|secret| secret.len() >= MIN_SECRET_BYTES).collect();

@@ -88,7 +88,8 @@ impl Subject<'_> {
             | AlertCondition::NodeDown(_)
             | AlertCondition::Problems(_)
             | AlertCondition::SourceFaults(_)
-            | AlertCondition::HookRefusals(_) => Ok(Verdict::Clear),
+            | AlertCondition::HookRefusals(_)
+            | AlertCondition::WorkerLost(_) => Ok(Verdict::Clear),
         }
     }
 

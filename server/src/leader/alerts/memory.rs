@@ -29,6 +29,8 @@ pub struct Memory {
     pub changed: BTreeMap<String, BTreeSet<TaskId>>,
     /// Where the sweep of each namespace continues.
     pub sweeps: BTreeMap<String, Vec<u8>>,
+    /// The same for its workers.
+    pub worker_sweeps: BTreeMap<String, Vec<u8>>,
     pub members: Vec<NodeId>,
     /// Since when this leader has seen each member down.
     pub down_since: BTreeMap<NodeId, Timestamp>,

@@ -15,4 +15,4 @@ mod tests;
 pub use evaluator::evaluate;
 pub use notifier::notify;
 pub use rules::selects;
-pub use sender::send;
+pub use sender::{Envelope, send};

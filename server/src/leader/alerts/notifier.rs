@@ -1,20 +1,22 @@
 //! Posts each rule's notifications in order, and removes them through the log. A receiver that is down delays only the
-//! notifications of its own rules.
+//! notifications of its own rules, and a recipient of mail who is put off delays no other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use campanile_model::{AlertFormat, AlertReceiver, AlertRule, AlertSpec, Command, EventStep, Notification, limits};
+use campanile_model::{
+    AlertFormat, AlertReceiver, AlertRule, AlertSpec, Command, EventStep, Notification, Rule, limits,
+};
 use campanile_raft::{Lane, Replica};
 use campanile_store::{Effect, StoreResult};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::sync::mpsc;
 
-use super::sender::send;
+use super::sender::{Envelope, send};
 use crate::delivery::Targets;
-use crate::egress::Refusal;
+use crate::egress::{Refusal, Refusals};
 use crate::leader::leading::{wait_for_resume, while_leading};
 
 /// The most rules of one [`Pool`] whose notifications are posted at once.
@@ -51,23 +53,8 @@ enum Paced {
 
 /// Posts notifications whenever this node leads, until the node stops.
 pub async fn notify(replica: Replica, targets: Targets) -> StoreResult<()> {
-    let (deferred, mut mails) = mpsc::channel(CONCURRENT_RULES);
-    let notifier = Notifier { replica, targets, booked_until: Mutex::default(), deferred };
-    let mails = futures::stream::poll_fn(|context| mails.poll_recv(context));
-    tokio::select! {
-        biased;
-        result = while_leading(&notifier.replica, || notifier.run()) => result,
-        () = mails.for_each_concurrent(CONCURRENT_RULES, |mail| notifier.send_later(mail)) => Ok(()),
-    }
-}
-
-/// A mail that some of its recipients have yet to get. It waits in memory, so that it holds up no later one.
-struct DeferredMail {
-    rule: RuleName,
-    spec: AlertSpec,
-    id: String,
-    notifications: Vec<Notification>,
-    recipients: Vec<String>,
+    let notifier = Notifier { replica, targets, booked_until: Mutex::default() };
+    while_leading(&notifier.replica, || notifier.run()).await
 }
 
 struct Notifier {
@@ -75,23 +62,50 @@ struct Notifier {
     targets: Targets,
     /// Until when the messages so far have used up each rate.
     booked_until: Mutex<BTreeMap<Paced, Instant>>,
-    deferred: mpsc::Sender<DeferredMail>,
 }
 
-/// How the serving of a rule has ended.
-enum Served {
-    /// Nothing is left, or the rest waits for its group or its rate.
-    Well,
-    /// The receiver may have said how long to wait.
-    Failed(Option<Duration>),
-}
-
-/// When a rule is next served, and what for.
-#[derive(Clone, Copy, Default)]
+/// When a rule is next served, and for whom.
+#[derive(Clone, Default)]
 struct Pace {
+    /// The recipients who have not taken their last message, and wait for `retry_at`.
+    put_off: BTreeSet<String>,
     retry_at: Option<Instant>,
     delay: Duration,
     refresh_at: Option<Instant>,
+    /// The rule's `sending.ahead`, which is not stored without [`Rule::AlertRecipients`].
+    ahead: BTreeMap<String, u64>,
+}
+
+impl Pace {
+    /// Returns the recipients who may be sent something, by the number of their next notification.
+    fn ready(&self, rule: &AlertRule) -> BTreeMap<u64, Vec<String>> {
+        let mut ready = BTreeMap::<u64, Vec<String>>::new();
+        for recipient in rule.spec.recipients() {
+            let next = rule.next_for(recipient);
+            if next < rule.unsent.end && !self.put_off.contains(recipient) {
+                ready.entry(next).or_default().push(recipient.clone());
+            }
+        }
+        ready
+    }
+
+    /// Makes a recipient wait for the next retry. The receiver may have `asked` for a longer pause.
+    fn defer(&mut self, recipient: String, asked: Option<Duration>, now: Instant) {
+        if self.put_off.is_empty() {
+            self.delay = (self.delay * 2).clamp(RETRY_DELAYS.0, RETRY_DELAYS.1);
+            self.retry_at = Some(now + asked.unwrap_or_default().min(MAX_RETRY_AFTER).max(self.delay));
+        }
+        self.put_off.insert(recipient);
+    }
+}
+
+/// The notifications of one message, and the recipients who get them next.
+struct Batch {
+    numbers: Range<u64>,
+    notifications: Vec<Notification>,
+    to: Vec<String>,
+    /// Whether it is too old to be retried.
+    is_last_try: bool,
 }
 
 impl Notifier {
@@ -103,32 +117,36 @@ impl Notifier {
         let mut serving = FuturesUnordered::new();
         loop {
             let (now, mut before, mut due) = (clock.instant(), std::mem::take(&mut paces), Vec::new());
-            for (namespace, name, rule) in self.replica.store().view().all_named::<AlertRule>(None)? {
+            for (namespace, name, mut rule) in self.replica.store().view().all_named::<AlertRule>(None)? {
                 let needs_refresh = rule.firing > 0
                     && rule.spec.notify.as_ref().is_some_and(|to| to.format == AlertFormat::Alertmanager);
                 if rule.unsent.is_empty() && !needs_refresh {
                     continue;
                 }
                 let name = (namespace, name);
-                let pace = before.remove(&name).unwrap_or_default();
+                let mut pace = before.remove(&name).unwrap_or_default();
+                rule.advance(&pace.ahead);
                 // A change of the rule clears its error.
-                let due_at = if rule.unsent.is_empty() {
-                    pace.refresh_at
+                if rule.sending.error.is_none() || pace.retry_at.is_none_or(|at| at <= now) {
+                    pace.put_off.clear();
+                }
+                let is_due = if rule.unsent.is_empty() {
+                    pace.refresh_at.is_none_or(|at| at <= now)
                 } else {
-                    pace.retry_at.filter(|_| rule.error.is_some())
+                    pace.put_off.is_empty() || !pace.ready(&rule).is_empty()
                 };
-                if due_at.is_none_or(|at| at <= now) && !busy.contains_key(&name) {
-                    due.push((pace.retry_at, name.clone(), rule));
+                if is_due && !busy.contains_key(&name) {
+                    due.push((pace.clone(), name.clone(), rule));
                 }
                 paces.insert(name, pace);
             }
-            due.sort_by_key(|(waits_since, ..)| *waits_since);
-            for (_, name, rule) in due {
+            due.sort_by_key(|(pace, ..)| pace.retry_at);
+            for (pace, name, rule) in due {
                 let is_mail = rule.spec.notify.as_ref().is_some_and(|to| to.mail.is_some());
-                let pool = Pool { is_mail, has_failed: rule.error.is_some() };
+                let pool = Pool { is_mail, has_failed: rule.sending.error.is_some() };
                 if busy.values().filter(|other| **other == pool).count() < CONCURRENT_RULES {
                     busy.insert(name.clone(), pool);
-                    serving.push(async move { (self.serve(&name, rule).await, name) });
+                    serving.push(async move { (self.serve(&name, rule, pace).await, name) });
                 }
             }
             if paces.is_empty() && serving.is_empty() && changes.next().await.is_none() {
@@ -141,87 +159,112 @@ impl Notifier {
                     Some(served) = serving.next() => served,
                     () = &mut pause => break,
                 };
-                let (pace, now) = (paces.entry(name.clone()).or_default(), clock.instant());
-                let (delay, asked) = match result? {
-                    Served::Well => (Duration::ZERO, None),
-                    Served::Failed(asked) => ((pace.delay * 2).clamp(RETRY_DELAYS.0, RETRY_DELAYS.1), asked),
-                };
-                let retry_at = now + asked.unwrap_or_default().min(MAX_RETRY_AFTER).max(delay);
-                *pace = Pace { delay, retry_at: Some(retry_at), refresh_at: Some(now + REFRESH_INTERVAL) };
                 busy.remove(&name);
+                paces.insert(name, result?);
             }
         }
     }
 
-    /// Sends a rule's notifications until one fails or must wait, and then refreshes its Alertmanager.
-    async fn serve(&self, rule_name: &RuleName, mut rule: AlertRule) -> StoreResult<Served> {
-        let (namespace, name) = rule_name;
-        let Some(receiver) = rule.spec.notify.clone() else { return Ok(Served::Well) };
-        while !rule.unsent.is_empty() {
-            let (first, backlog) = (rule.unsent.start, (rule.unsent.end - rule.unsent.start) as usize);
-            let is_text = receiver.body.is_none() && interval_of_format(&receiver).is_some();
-            let is_grouped = receiver.group.is_some() || (is_text && backlog > BURST as usize);
-            let next = first + if is_grouped { backlog.min(limits::NOTIFICATION_GROUP) as u64 } else { 1 };
-            let (view, now) = (self.replica.store().view(), self.replica.clock().now());
-            let stored = (first..next).filter_map(|number| view.notification(namespace, name, number).transpose());
+    /// Sends a rule's notifications until each recipient has all or must wait, and then refreshes its Alertmanager.
+    async fn serve(&self, name: &RuleName, mut rule: AlertRule, mut pace: Pace) -> StoreResult<Pace> {
+        let Some(receiver) = rule.spec.notify.clone() else { return Ok(pace) };
+        // The recipient who was furthest behind may have been removed from the rule.
+        if rule.first_needed() > rule.unsent.start {
+            rule.sending.error = None;
+            self.record(name, &mut rule, None).await;
+        }
+        loop {
+            let batches = self.next_batches(name, &rule, &receiver, &pace)?;
+            if batches.is_empty() || !self.book(name, &receiver) {
+                break;
+            }
+            for batch in batches {
+                self.deliver(name, &mut rule, &mut pace, batch).await;
+            }
+        }
+        if receiver.format == AlertFormat::Alertmanager && rule.unsent.is_empty() {
+            self.refresh(name, &rule.spec).await?;
+        }
+        let now = self.replica.clock().instant();
+        if pace.put_off.is_empty() {
+            pace.retry_at = Some(now);
+        }
+        Ok(Pace { refresh_at: Some(now + REFRESH_INTERVAL), ahead: rule.sending.ahead, ..pace })
+    }
+
+    /// Returns at most one message for each recipient.
+    fn next_batches(
+        &self,
+        (namespace, name): &RuleName,
+        rule: &AlertRule,
+        receiver: &AlertReceiver,
+        pace: &Pace,
+    ) -> StoreResult<Vec<Batch>> {
+        let view = self.replica.store().view();
+        let is_text = receiver.body.is_none() && interval_of_format(receiver).is_some();
+        let mut batches = Vec::new();
+        for (first, to) in pace.ready(rule) {
+            let backlog = rule.unsent.end - first;
+            let is_grouped = receiver.group.is_some() || (is_text && backlog > u64::from(BURST));
+            let count = if is_grouped { backlog.min(limits::NOTIFICATION_GROUP as u64) } else { 1 };
+            let numbers = first..first + count;
+            let stored = numbers.clone().filter_map(|number| view.notification(namespace, name, number).transpose());
             let notifications = stored.collect::<StoreResult<Vec<_>>>()?;
-            drop(view);
             // The rule has changed since it was read.
-            let Some(oldest) = notifications.first().map(|notification| notification.at) else {
-                return Ok(Served::Well);
-            };
-            if receiver.group.is_some_and(|wait| now.since(oldest) < wait) || !self.book(rule_name, &receiver) {
-                return Ok(Served::Well);
-            }
-            let id = if next == first + 1 { first.to_string() } else { format!("{first}-{}", next - 1) };
-            let refusal = self.send(rule_name, &rule.spec, &id, &notifications).await.err();
-            let is_given_up = |refusal: &Refusal| refusal.is_final || now.since(oldest) > limits::NOTIFICATION_KEPT;
-            let is_done = refusal.as_ref().is_none_or(is_given_up);
-            let recipients = refusal.as_ref().map(|refusal| refusal.deferred.clone()).filter(|to| !to.is_empty());
-            let is_deferred = recipients.is_some_and(|recipients| {
-                let mail =
-                    DeferredMail { rule: rule_name.clone(), spec: rule.spec.clone(), id, notifications, recipients };
-                self.deferred.try_send(mail).is_ok()
-            });
-            let error = refusal.as_ref().map(|refusal| {
-                if is_deferred {
-                    format!("a mail was put off for some recipients: {}", refusal.error)
-                } else if is_done {
-                    format!("a notification was given up: {}", refusal.error)
-                } else {
-                    refusal.error.clone()
-                }
-            });
-            if is_done || error != rule.error {
-                rule.unsent.start = if is_done { next } else { first };
-                rule.error.clone_from(&error);
-                let step = EventStep::Notified { rule: name.clone(), next: rule.unsent.start, error };
-                let command = Command::EventStep { namespace: namespace.clone(), step: Box::new(step) };
-                // Sending again would be a duplicate, so only the record is repeated.
-                while self.replica.propose_as_leader(Lane::Outcome, vec![command.clone()]).await.is_err() {
-                    self.replica.clock().sleep(RETRY_DELAYS.0).await;
-                }
-            }
-            if let Some(refusal) = refusal.filter(|_| !is_done) {
-                return Ok(Served::Failed(refusal.wait.map(|wait| wait.to_std())));
+            let Some(oldest) = notifications.first() else { continue };
+            let age = self.replica.clock().now().since(oldest.at);
+            if receiver.group.is_none_or(|wait| age >= wait) {
+                batches.push(Batch { numbers, notifications, to, is_last_try: age > limits::NOTIFICATION_KEPT });
             }
         }
-        if receiver.format == AlertFormat::Alertmanager {
-            self.refresh(rule_name, &rule.spec).await?;
-        }
-        Ok(Served::Well)
+        Ok(batches)
     }
 
-    /// Tries a mail again with pauses that double, for about two hours.
-    async fn send_later(&self, DeferredMail { rule, mut spec, id, notifications, mut recipients }: DeferredMail) {
-        for doublings in 0..14 {
-            self.replica.clock().sleep(RETRY_DELAYS.0 * (1 << doublings)).await;
-            spec.notify.iter_mut().flat_map(|to| &mut to.mail).for_each(|mail| mail.to.clone_from(&recipients));
-            match self.send(&rule, &spec, &id, &notifications).await {
-                Err(refusal) if !refusal.deferred.is_empty() => recipients = refusal.deferred,
-                Err(refusal) if !refusal.is_final => {}
-                _ => return,
+    /// Sends a message, and records for each recipient whether it was taken, given up or put off.
+    async fn deliver(&self, name: &RuleName, rule: &mut AlertRule, pace: &mut Pace, batch: Batch) {
+        let Batch { numbers: Range { start, end }, notifications, mut to, is_last_try } = batch;
+        let id = if end == start + 1 { start.to_string() } else { format!("{start}-{}", end - 1) };
+        let refusals = self.send(name, &rule.spec, &id, &notifications, &to).await;
+        // One recipient's success does not hide why another waits.
+        let mut error = if pace.put_off.is_empty() { None } else { rule.sending.error.clone() };
+        let mut given_up = None;
+        for (recipient, refusal) in refusals {
+            if refusal.is_final || is_last_try {
+                error = Some(format!("a notification was given up: {}", refusal.error));
+                given_up = Some((notifications.len() as u64, refusal.error));
+            } else {
+                to.retain(|other| *other != recipient);
+                pace.defer(recipient, refusal.wait.map(|wait| wait.to_std()), self.replica.clock().instant());
+                error = Some(refusal.error);
             }
+        }
+        if pace.put_off.is_empty() {
+            pace.delay = Duration::ZERO;
+        }
+        let done: BTreeMap<String, u64> = to.into_iter().map(|recipient| (recipient, end)).collect();
+        if rule.advance(&done) || error != rule.sending.error {
+            rule.sending.error = error;
+            self.record(name, rule, given_up).await;
+        }
+    }
+
+    /// Commits how far a rule's recipients are, its error, and how many notifications were just given up and why.
+    async fn record(&self, (namespace, name): &RuleName, rule: &mut AlertRule, given_up: Option<(u64, String)>) {
+        let next = rule.first_needed();
+        rule.unsent.start = next;
+        rule.sending.ahead.retain(|_, number| *number > next);
+        let error = rule.sending.error.clone();
+        let ahead = rule.sending.ahead.clone();
+        let is_partial = given_up.is_some() || !ahead.is_empty();
+        let step = if is_partial && self.replica.store().view().level().has(Rule::AlertRecipients) {
+            EventStep::NotifiedPartly { rule: name.clone(), next, error, ahead, given_up }
+        } else {
+            EventStep::Notified { rule: name.clone(), next, error }
+        };
+        let command = Command::EventStep { namespace: namespace.clone(), step: Box::new(step) };
+        // Sending again would be a duplicate, so only the record is repeated.
+        while self.replica.propose_as_leader(Lane::Outcome, vec![command.clone()]).await.is_err() {
+            self.replica.clock().sleep(RETRY_DELAYS.0).await;
         }
     }
 
@@ -232,7 +275,7 @@ impl Notifier {
         let firing: Vec<_> =
             alerts.filter(|alert| alert.is_announced).map(|alert| Notification::new(alert, false, now)).collect();
         if !firing.is_empty() {
-            drop(self.send(rule, spec, &format!("refresh-{}", now.as_millis()), &firing).await);
+            self.send(rule, spec, &format!("refresh-{}", now.as_millis()), &firing, spec.recipients()).await;
         }
         Ok(())
     }
@@ -265,16 +308,18 @@ impl Notifier {
         spec: &AlertSpec,
         id: &str,
         notifications: &[Notification],
-    ) -> Result<(), Refusal> {
+        to: &[String],
+    ) -> Refusals {
         // The numbers of two rules can overlap.
         let rule =
             xxhash_rust::xxh3::xxh3_64(format!("{:?} {namespace} {alert}", self.replica.cluster_id()).as_bytes());
         let id = format!("alert_{rule:016x}_{id}");
-        let sent =
-            send(&self.targets, (namespace, alert), spec, (&id, notifications), self.replica.clock().now()).await;
-        sent.inspect_err(|Refusal { error, .. }| {
+        let envelope = Envelope { id: &id, notifications, to, is_test: false };
+        let refusals = send(&self.targets, (namespace, alert), spec, envelope, self.replica.clock().now()).await;
+        if let Some((_, Refusal { error, .. })) = refusals.last() {
             tracing::warn!(namespace, alert, error, "cannot send the notification of an alert");
-        })
+        }
+        refusals
     }
 }
 

@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 
 use campanile_model::{
     AlertCondition, AlertFinding, AlertRule, AlertSubject, Command, EventStep, FINISHED_KEPT, HookCounts, HookSpec,
-    Millis, Rule, Run, SourceRow, TaskId, TaskName, TaskState, TaskStatus, Timestamp, labels_match, limits,
-    parse_private_queue,
+    Millis, Rule, Run, SourceRow, TaskId, TaskName, TaskState, TaskStatus, Timestamp, WorkerName, WorkerState,
+    labels_match, limits, parse_private_queue,
 };
-use campanile_store::{StoreResult, TaskQuery, View};
+use campanile_store::{StoreResult, TaskQuery, View, WorkerQuery};
 
 use super::conditions::{Subject, Verdict, rounded};
 use super::memory::{AlertKey, Memory};
 use super::rules::{Rules, is_about_tasks, selects};
 use crate::events::faults;
 
-/// What one round reads at most: live runs, tasks of the sweeps, named tasks, and firing and pending alerts.
+/// What one round reads at most: live runs, tasks of the sweeps, named tasks, workers, and firing and pending alerts.
 const LIVE_RUNS: usize = 2000;
 const SWEPT_TASKS: usize = 500;
 const NAMED_TASKS: usize = 200;
+const SWEPT_WORKERS: usize = 200;
 const FIRING_ALERTS: usize = 1000;
 /// The findings that one round proposes. The others are found again.
 const FINDINGS: usize = 2000;
@@ -81,6 +82,7 @@ impl<'m> Round<'m> {
         if ends_pass != Some(false) {
             self.memory.last_pass = Some(std::mem::take(&mut self.memory.pass));
         }
+        self.judge_workers(namespaces)?;
         self.judge_pending(namespaces)?;
 
         // Only this finds that an alert has resolved.
@@ -159,6 +161,42 @@ impl<'m> Round<'m> {
             }
         }
         Ok(())
+    }
+
+    /// Judges the next workers of each namespace that watches for lost ones.
+    fn judge_workers(&mut self, namespaces: &BTreeMap<String, Rules>) -> StoreResult<()> {
+        let watches = |rule: &AlertRule| matches!(rule.spec.when, AlertCondition::WorkerLost(_));
+        let swept: Vec<_> = namespaces.iter().filter(|(_, it)| it.all.iter().any(|(_, rule)| watches(rule))).collect();
+        let mut sweeps = std::mem::take(&mut self.memory.worker_sweeps);
+        // No machine could be seen during an outage, so all get time to return.
+        let is_recent = |(_, until): &(Timestamp, Timestamp)| self.now.since(*until) < limits::WORKER_LOST_AFTER;
+        if swept.is_empty() || self.view.outages()?.0.iter().any(is_recent) {
+            return Ok(());
+        }
+        for &(namespace, rules) in &swept {
+            let (after, max) = (sweeps.remove(namespace), SWEPT_WORKERS.div_ceil(swept.len()));
+            let page = self.view.list_workers(&WorkerQuery { namespace: namespace.clone(), after, max })?;
+            self.memory.worker_sweeps.extend(page.next.map(|next| (namespace.clone(), next)));
+            for (name, rule) in rules.all.iter().filter(|(_, rule)| watches(rule)) {
+                for (worker, row) in &page.items {
+                    if let Some(why) = self.worker_lost(row, rule) {
+                        let key = (namespace.clone(), name.clone(), AlertSubject::Worker(worker.clone()));
+                        self.fire(key, rule, why, false)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn worker_lost(&self, row: &WorkerState, rule: &AlertRule) -> Option<String> {
+        let AlertCondition::WorkerLost(span) = rule.spec.when else { return None };
+        let selector = &rule.spec.selector;
+        let holds = row.is_lost_machine(self.now)
+            && self.now.since(row.heard_at) >= span
+            && labels_match(&selector.labels, &row.about.labels)
+            && selector.queue.as_ref().is_none_or(|queue| row.about.queues.contains(queue));
+        holds.then(|| format!("it was last seen at {}, and has not signed off", row.heard_at))
     }
 
     fn is_expiring(&self, task: &TaskState) -> StoreResult<bool> {
@@ -250,6 +288,10 @@ impl<'m> Round<'m> {
                 if selector.queue.as_ref().is_none_or(|only| only == queue) =>
             {
                 self.queue_age(&key.0, queue, span)?.into()
+            }
+            (AlertSubject::Worker(name), _) => {
+                let row = self.view.worker(&WorkerName { namespace: key.0.clone(), name: name.clone() })?;
+                row.and_then(|row| self.worker_lost(&row, rule)).into()
             }
             // An earlier leader has counted the time.
             (AlertSubject::Node(node), AlertCondition::NodeDown(span)) => {

@@ -23,6 +23,7 @@ pub fn is_about_tasks(when: &AlertCondition) -> bool {
             | AlertCondition::Problems(_)
             | AlertCondition::SourceFaults(_)
             | AlertCondition::HookRefusals(_)
+            | AlertCondition::WorkerLost(_)
     )
 }
 

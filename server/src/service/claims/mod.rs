@@ -11,14 +11,14 @@ use campanile_model::api::{BeatRequest, ClaimRequest, ClaimResponse, ClaimedAtte
 use campanile_model::codec::encoded_len;
 use campanile_model::{
     APP_NAME_LABEL, AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey,
-    Delivery, Json, Labels, Millis, Rejection, Reply, Rule, Run, RunId, TaskId, Timestamp, WORKER_LABEL, WorkerDetails,
-    WorkerName, WorkerOrder, limits, private_queue, worker_tag,
+    Delivery, Json, Labels, Millis, Overlap, Rejection, Reply, Rule, Run, RunId, TaskId, Timestamp, WORKER_LABEL,
+    WorkerDetails, WorkerName, WorkerOrder, limits, private_queue, worker_tag,
 };
 use campanile_seam::{self as seam, knob};
 use campanile_store::{RunBlob, View};
 use futures::future::{OptionFuture, join3};
 
-use super::workers::{check_bytes, check_count, check_worker};
+use super::field_checks::{check_bytes, check_count, check_worker};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::definition::{check_labels, check_queue_name};
 use crate::error::unexpected_reply;
@@ -50,6 +50,8 @@ struct Definition {
     payload: Option<Json>,
     max_attempts: u32,
     app: Option<String>,
+    /// It starts at most once, and its runs need not wait for each other.
+    may_outlast: bool,
 }
 
 /// How hard a claim looks for runs before it returns without any.
@@ -226,12 +228,14 @@ impl Service {
         Ok(self.probation.applies_to(worker, &self.view(), self.clock.instant())?)
     }
 
-    /// Queues a registration if the log does not know the worker or its current metadata. Returns the mode that an
-    /// operator has set.
+    /// Queues a registration if the log does not know the worker or its current metadata, or takes it for a lost
+    /// machine. Returns the mode that an operator has set.
     fn register_worker(&self, worker: &WorkerName, info: AboutWorker) -> ServiceResult<WorkerOrder> {
         let stored = self.view().worker(worker)?;
         let mode = stored.as_ref().map(|stored| stored.order).unwrap_or_default();
-        if !info.queues.is_empty() && stored.is_none_or(|stored| !stored.about.includes(&info)) {
+        if !info.queues.is_empty()
+            && stored.is_none_or(|it| !it.about.includes(&info) || it.is_lost_machine(self.clock.now()))
+        {
             self.waiters.register(worker.clone(), info);
         }
         Ok(mode)
@@ -469,8 +473,10 @@ fn read_definitions(view: &View, runs: &[Run], definitions: &mut Definitions) ->
         let name = state.map_or_else(|| task.to_string(), |state| state.display_name());
         let spec = spec.ok_or_else(missing)?;
         let max_attempts = if spec.delivery == Delivery::AtMostOnce { 1 } else { spec.retry.max_attempts };
+        let may_outlast =
+            spec.delivery == Delivery::AtMostOnce && spec.overlap == Overlap::Allow && spec.concurrency.is_none();
         let app = newer.map_or(spec.labels, |newer| newer.labels).remove(APP_NAME_LABEL);
-        definitions.insert(key, Definition { name, payload: spec.payload, max_attempts, app });
+        definitions.insert(key, Definition { name, payload: spec.payload, max_attempts, app, may_outlast });
     }
     Ok(())
 }
@@ -499,12 +505,20 @@ fn claimed_run(
         Millis(lease.times_out.since(lease.renewed_at).min(work.route.timeout).0 + waited.0)
     });
     let last_attempt = run.attempt >= definition.max_attempts;
+    let may_outlast = match &run.work {
+        // The result is taken only from the worker of a recorded start.
+        Some(work) if definition.may_outlast && run.stands_alone() && !run.details.starts.is_empty() => {
+            view.queue(&work.route.namespace, &work.route.queue)?.is_some_and(|it| it.settings.concurrency.is_none())
+        }
+        _ => false,
+    };
     Ok(ClaimedAttempt {
         payload,
         checkpoint,
         last_attempt,
         times_out_in,
         app: definition.app.clone(),
+        may_outlast,
         ..described_run(&run, &definition.name, expires_in)
     })
 }
@@ -531,6 +545,7 @@ pub(crate) fn described_run(run: &Run, task: &str, expires_in: Millis) -> Claime
         last_attempt: false,
         times_out_in: None,
         app: None,
+        may_outlast: false,
     }
 }
 

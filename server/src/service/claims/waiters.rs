@@ -187,6 +187,10 @@ impl State {
                 }
             }
             Effect::WorkerModeChanged { worker } => {
+                // Its past claims must not bring back a worker that has been forgotten.
+                if !self.workers.contains_key(worker) {
+                    self.seen.remove(worker);
+                }
                 self.workers
                     .get(worker)
                     .into_iter()

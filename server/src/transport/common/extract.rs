@@ -11,12 +11,12 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use campanile_model::api::{Change, Settled, Written};
 use campanile_model::json::{MAX_DEPTH, check, object};
-use campanile_model::text::percent_decode;
 use campanile_model::{Code, Idempotency, Level, PutMode, Rejection, Rule, TaskName, limits};
 use campanile_seam::{self as seam, knob};
 use http::HeaderMap;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -121,7 +121,7 @@ impl<T: DeserializeOwned> Params<T> {
 
     fn from_uri(uri: &http::Uri) -> Result<Self, ServiceError> {
         // The decoder would silently replace invalid bytes.
-        if String::from_utf8(percent_decode(uri.query().unwrap_or_default().as_bytes())).is_err() {
+        if percent_decode_str(uri.query().unwrap_or_default()).decode_utf8().is_err() {
             return Err(ServiceError::new(
                 Code::InvalidField,
                 "in the query: the percent-encoded bytes are not valid UTF-8",
@@ -379,7 +379,7 @@ mod tests {
 
     #[test]
     fn queries_must_decode_to_utf8() {
-        let decodes_to_utf8 = |query: &str| String::from_utf8(percent_decode(query.as_bytes())).is_ok();
+        let decodes_to_utf8 = |query: &str| percent_decode_str(query).decode_utf8().is_ok();
         assert!(
             ["", "prefix=a%20b&label=%C3%BC%3d1", "a=%", "a=%zz", "a=100%&b=%C3%A9"].into_iter().all(decodes_to_utf8)
         );

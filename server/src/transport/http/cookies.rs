@@ -2,9 +2,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use campanile_model::{Code, Millis, limits};
+use campanile_model::{Code, Level, Millis, Rule, limits};
 use http::header::{ORIGIN, SET_COOKIE};
 use http::{HeaderMap, HeaderValue};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -17,6 +18,8 @@ const RENEWAL_COOKIE: &str = "campanile_renewal";
 const PENDING_COOKIE: &str = "campanile_sign_in_";
 /// Older sign-ins are forgotten, or their cookies would make the browser's requests too large.
 const MAX_PENDING: usize = 4;
+/// What a cookie cannot hold (RFC 6265, section 4.1.1), and the escape character.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b',').add(b';').add(b'\\').add(b'%');
 
 /// Reads the cookies of a request, and collects those of its response.
 pub struct Cookies<'r> {
@@ -26,6 +29,15 @@ pub struct Cookies<'r> {
 
 fn encode(value: &impl Serialize) -> String {
     URL_SAFE_NO_PAD.encode(serde_json::to_vec(value).unwrap_or_default())
+}
+
+/// Writes `PROVIDER:TOKEN`, once all nodes can read that. The older form is a third longer, and has no colon.
+fn encode_renewal(renewal: &Renewal, level: Level) -> String {
+    if !level.has(Rule::SealedSessions) {
+        return encode(renewal);
+    }
+    let provider = utf8_percent_encode(&renewal.provider, NON_ALPHANUMERIC);
+    format!("{provider}:{}", utf8_percent_encode(&renewal.token, ESCAPED))
 }
 
 impl<'r> Cookies<'r> {
@@ -71,26 +83,22 @@ impl<'r> Cookies<'r> {
         self.delete(SESSION_COOKIE);
     }
 
-    /// Stores an ID token and, if the provider has sent one, its refresh token.
-    pub fn set_signed_in(&mut self, signed_in: &SignedIn) -> ServiceResult<()> {
-        self.set_token(&signed_in.id_token).map_err(|mut error| {
-            let (length, max) = (signed_in.id_token.len(), limits::SESSION_TOKEN_BYTES);
-            error.0.message = format!(
-                "the identity provider's ID token has {length} bytes, and a cookie holds {max}; have the provider send \
-                 only the groups that have grants"
-            );
-            error
-        })?;
-        match signed_in.renewal.as_ref().map(encode) {
+    /// Stores the refresh token, if the provider has sent one, and then the session. Returns the session's error.
+    pub fn set_signed_in(&mut self, signed_in: SignedIn, level: Level) -> ServiceResult<()> {
+        match signed_in.renewal.map(|renewal| encode_renewal(&renewal, level)) {
             Some(renewal) if renewal.len() <= limits::SESSION_TOKEN_BYTES => self.set(RENEWAL_COOKIE, &renewal, None),
             Some(_) => tracing::warn!("a refresh token is too long for a cookie, so its session will not be renewed"),
             None => {}
         }
-        Ok(())
+        self.set_token(&signed_in.session?)
     }
 
     pub fn renewal(&self) -> Option<Renewal> {
-        self.decode(RENEWAL_COOKIE)
+        let Some((provider, token)) = cookie(self.request, RENEWAL_COOKIE)?.split_once(':') else {
+            return self.decode(RENEWAL_COOKIE);
+        };
+        let unescape = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        Some(Renewal { provider: unescape(provider), token: unescape(token) })
     }
 
     /// Deletes the refresh token, if there is one, and returns it.
@@ -110,5 +118,25 @@ impl<'r> Cookies<'r> {
     pub fn take_pending(&mut self, state: &str) -> Option<PendingSignIn> {
         let name = format!("{PENDING_COOKIE}{state}");
         self.decode(&name).inspect(|_| self.delete(&name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_forms_of_a_refresh_token_are_read() {
+        let renewal = Renewal { provider: "corp:eu".into(), token: "1//a+b=:~ \",;\\%41ü".into() };
+        let [old, new] = [Level::V17, Level::V18].map(|level| encode_renewal(&renewal, level));
+        assert_eq!(old, encode(&renewal));
+        assert_eq!(new, "corp%3Aeu:1//a+b=:~%20%22%2C%3B%5C%2541%C3%BC");
+        for value in [old, new] {
+            let mut request = HeaderMap::new();
+            request.insert("campanile-session", HeaderValue::from_static("1"));
+            request.insert("cookie", HeaderValue::try_from(format!("{RENEWAL_COOKIE}={value}")).unwrap());
+            let read = Cookies::of(&request).renewal().unwrap();
+            assert_eq!((&read.provider, &read.token), (&renewal.provider, &renewal.token));
+        }
     }
 }

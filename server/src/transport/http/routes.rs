@@ -140,6 +140,8 @@ handlers! {
         PAUSE_WORKER => work::pause_worker,
         DRAIN_WORKER => work::drain_worker,
         RESUME_WORKER => work::resume_worker,
+        FORGET_WORKER => work::forget_worker,
+        REPORT_MACHINE => work::report_machine,
         LIST_SECRETS => secrets::list,
         PUT_SECRET => secrets::put,
         DELETE_SECRET => secrets::delete,

@@ -6,8 +6,8 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use campanile_model::api::{
     AppendLogsRequest, BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimResponse, ClaimedAttempt, CompleteRequest,
-    Completed, DeadAnswer, DeadRequest, LogsAppended, Page, Problem, QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest,
-    RunReport, RunView, Triggered, WhyView, WorkerView,
+    Completed, DeadAnswer, DeadRequest, LogsAppended, MachineReport, MachineStatus, Page, Problem,
+    QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunReport, RunView, Triggered, WhyView, WorkerView,
 };
 use campanile_model::{Code, QueueSettings, WorkerName, WorkerOrder, limits};
 use campanile_store::WorkerQuery;
@@ -367,6 +367,38 @@ pub async fn resume_worker(
     _: NoBody,
 ) -> ServiceResult<Json<WorkerView>> {
     set_worker_mode(api, caller, path, params, WorkerOrder::Work).await
+}
+
+/// Forgets a worker that is lost or has signed off, so that broadcasts and alerts no longer name it.
+#[utoipa::path(delete, path = op::FORGET_WORKER.route, operation_id = op::FORGET_WORKER.name, tag = "work",
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
+    responses((status = 204, description = "Forgotten"), (status = 404, body = Problem)))]
+pub async fn forget_worker(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+    _: NoBody,
+) -> ServiceResult<StatusCode> {
+    let (namespace, name) = path.parts();
+    api.service.forget_worker(&caller, WorkerName { namespace, name }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Reports that a worker is a machine with a lasting name, or signs it off.
+#[utoipa::path(put, path = op::REPORT_MACHINE.route, operation_id = op::REPORT_MACHINE.name, tag = "work",
+    request_body = MachineReport,
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
+    responses((status = 200, body = MachineStatus)))]
+pub async fn report_machine(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<Json<MachineStatus>> {
+    let (namespace, name) = path.parts();
+    api.service.report_machine(&caller, WorkerName { namespace, name }, json(request, &[]).await?).await.map(Json)
 }
 
 async fn set_worker_mode(

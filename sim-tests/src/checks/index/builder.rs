@@ -117,6 +117,7 @@ impl<'h> Facts<'h> {
             | Event::Calendar(_)
             | Event::Inbox(_)
             | Event::Job(_)
+            | Event::Machine(_)
             | Event::Order(_)
             | Event::Restore(_)
             | Event::Definition(_)

@@ -108,7 +108,7 @@ impl Reader for TopicReader {
 
     fn position(&mut self) -> Call<'_, SourcePosition> {
         let partitions = vec![SourcePartition { id: 0, next: self.next as u64, lag: 0 }];
-        Box::pin(async move { Ok(SourcePosition { stream: String::new(), partitions, last: None }) })
+        Box::pin(async move { Ok(SourcePosition { stream: String::new(), partitions, ..Default::default() }) })
     }
 
     fn acknowledge(&mut self) -> Call<'_, ()> {

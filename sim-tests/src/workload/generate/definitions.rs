@@ -61,6 +61,8 @@ fn fields(start: Timestamp) -> Map<String, Value> {
         "callback": [{"url": "https://example.com/done", "signing_secret": "whsec_***"}],
         "shards": [3],
         "broadcast": [{"labels": {"disk": "ssd"}}],
+        "absent_workers": ["wait", "fail"],
+        "coalesce": [true],
         "success_ratio": [0.5],
         "keep_versions": [2],
     }) else {

@@ -162,6 +162,12 @@ pub fn job_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     is_selected.then(|| faults::variant_stream(seed, *b"jobs----"))
 }
 
+/// Returns the random stream of the machine workload, for the share of the seeds that the scenario asks for.
+pub fn machine_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
+    let is_selected = (world_seed(seed) * 59 + 30) % 100 < u64::from(scenario.workload.random_machines);
+    is_selected.then(|| faults::variant_stream(seed, *b"machines"))
+}
+
 /// Returns the random stream of the recovery workload, for the share of the seeds that the scenario asks for.
 pub fn recovery_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     // This factor spreads the seeds evenly.

@@ -3,12 +3,13 @@
 //! The leader judges the conditions. An alert's row, its event and its notification are written by one command, and only
 //! if the row changes, so each happens once however often leaders report the same finding.
 
+use std::collections::BTreeMap;
 use std::mem::discriminant;
 
 use campanile_model::api::AlertMessage;
 use campanile_model::{
-    Alert, AlertFinding, AlertFormat, AlertRule, AlertSpec, AlertSubject, Code, Millis, Notification, OwnEventData,
-    OwnEventType, Reply, Rule, RunState, Stored, TaskName, limits,
+    Alert, AlertFinding, AlertFormat, AlertRule, AlertSending, AlertSpec, AlertSubject, Code, Millis, Notification,
+    OwnEventData, OwnEventType, Reply, Rule, RunState, Stored, TaskName, limits,
 };
 
 use crate::apply::context::{Apply, ApplyResult, reject};
@@ -55,13 +56,15 @@ impl Apply<'_> {
                 if to_alertmanager && spec.labels != rule.spec.labels && self.level().has(Rule::AlertEvidence) {
                     self.relabel_alerts(namespace, name, &mut rule)?;
                 }
-                (AlertRule { spec, error: None, ..rule }, Stored::Updated)
+                rule.sending.error = None;
+                (AlertRule { spec, ..rule }, Stored::Updated)
             }
             None => {
                 self.check_count::<AlertRule>(namespace, Stored::Created, limits::ALERT_RULES)?;
                 let (first, created_at) = (self.next_log_position().0, self.time);
+                let sending = AlertSending::default();
                 let rule =
-                    AlertRule { spec, created_at, silenced_until: None, firing: 0, unsent: first..first, error: None };
+                    AlertRule { spec, created_at, silenced_until: None, firing: 0, unsent: first..first, sending };
                 (rule, Stored::Created)
             }
         };
@@ -190,7 +193,12 @@ impl Apply<'_> {
         let key = schema::numbered_name(name, rule.unsent.end);
         schema::set_named_row(self.overlay, self.partition, (namespace, &key), Some(notification));
         rule.unsent.end += 1;
-        self.drop_notifications(namespace, name, rule, rule.unsent.end.saturating_sub(limits::NOTIFICATIONS));
+        let first_kept = rule.unsent.end.saturating_sub(limits::NOTIFICATIONS);
+        if first_kept > rule.unsent.start && self.level().has(Rule::AlertRecipients) {
+            let error = format!("more than {} notifications were waiting", limits::NOTIFICATIONS);
+            rule.count_given_up(first_kept - rule.unsent.start, error, self.time);
+        }
+        self.drop_notifications(namespace, name, rule, first_kept);
     }
 
     /// Deletes a rule's notifications before the number `next`.
@@ -200,6 +208,26 @@ impl Apply<'_> {
             schema::set_named_row::<Notification>(self.overlay, self.partition, (namespace, &key), None);
             rule.unsent.start += 1;
         }
+        rule.sending.ahead.retain(|_, number| *number > rule.unsent.start);
+    }
+
+    /// Records how far the recipients are. A repeated command moves none of them, and so counts nothing again.
+    pub(super) fn record_recipients(
+        &mut self,
+        namespace: &str,
+        name: &str,
+        next: u64,
+        ahead: &BTreeMap<String, u64>,
+        given_up: Option<(u64, String)>,
+    ) -> ApplyResult<()> {
+        let mut rule = self.existing_rule(namespace, name)?;
+        if rule.advance(ahead) || (rule.unsent.start < next && next <= rule.unsent.end) {
+            if let Some((count, error)) = given_up {
+                rule.count_given_up(count, error, self.time);
+            }
+            self.save_rule(namespace, name, Some(&rule));
+        }
+        Ok(())
     }
 
     /// Returns the number of notifications that were removed.
@@ -215,7 +243,8 @@ impl Apply<'_> {
             return Ok(0);
         };
         self.drop_notifications(namespace, name, &mut rule, next);
-        self.save_rule(namespace, name, Some(&AlertRule { error, ..rule }));
+        rule.sending.error = error;
+        self.save_rule(namespace, name, Some(&rule));
         Ok(removed as u32)
     }
 }

@@ -73,6 +73,10 @@ impl Apply<'_> {
             EventStep::Alerts { rule, findings } => self.record_findings(namespace, rule, findings)?,
             EventStep::DropAlerts { rule, subjects } => self.drop_alerts(namespace, rule, subjects)?,
             EventStep::Notified { rule, next, error } => self.record_notified(namespace, rule, *next, error.clone())?,
+            EventStep::NotifiedPartly { rule, next, error, ahead, given_up } => {
+                self.record_recipients(namespace, rule, *next, ahead, given_up.clone())?;
+                self.record_notified(namespace, rule, *next, error.clone())?
+            }
         };
         Ok(Reply::Lines { done })
     }

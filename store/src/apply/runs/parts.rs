@@ -5,10 +5,10 @@
 //! Parts are created and cancelled in batches, because the work per log entry is bounded. Nothing here executes a part.
 
 use campanile_model::{
-    AttemptItem, CatchUp, CatchUpPolicy, Counts, FanOut, Inherited, Json, Labels, Millis, OnEndState, Origin, Outcome,
-    PARTS_AT_ONCE, Part, PreparedPut, PutMode, PutTask, QueueStage, Ratio, Rule, Run, RunContext, RunState, Schedule,
-    TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkCause, WorkerOrder, WorkerState,
-    labels_match, limits, parse_node_worker,
+    AbsentWorkers, AttemptItem, CatchUp, CatchUpPolicy, Counts, FanOut, Inherited, Json, Labels, LeftOut, Millis,
+    OnEndState, Origin, Outcome, PARTS_AT_ONCE, Part, PreparedPut, PutMode, PutTask, QueueStage, Ratio, Rule, Run,
+    RunContext, RunState, Schedule, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkCause,
+    WorkerOrder, WorkerState, labels_match, limits, parse_node_worker,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -24,6 +24,9 @@ use crate::schema::{self, RunBlob, Subspace};
 /// A catch-up policy under which a part fires however overdue it is.
 const ALWAYS_CATCH_UP: CatchUp =
     CatchUp { grace: Millis::from_days(36_500), window: Millis::from_days(36_500), policy: CatchUpPolicy::FireAll };
+
+/// The `start_by` of a part that is missed because its worker is absent. No task has this value.
+const ABSENT_START_BY: Option<Millis> = Some(Millis(0));
 
 /// Time that nodes need to register as workers of a new queue.
 pub(crate) const NODE_REGISTRATION_DELAY: Millis = Millis::from_secs(2);
@@ -150,6 +153,9 @@ impl Apply<'_> {
                     spec.start_by = Some(start_by);
                     spec.deadline = Some(Millis(start_by.0.saturating_add(spec.timeout.0)));
                 }
+                if parent_spec.absent_workers == AbsentWorkers::Fail && self.is_absent(&task, worker)? {
+                    spec.start_by = ABSENT_START_BY;
+                }
                 spec.for_worker = Some(worker.clone());
             }
             let of = run.occurrence();
@@ -225,7 +231,9 @@ impl Apply<'_> {
         let before = schema::required_spec(&read, task.id, task.version)?;
         let TaskSpec { target, timeout, retry, delivery, .. } =
             schema::required_spec(&read, parent_task.id, parent_task.version)?;
-        let spec = TaskSpec { target, timeout, retry, delivery, ..before.clone() };
+        let start_by =
+            if before.start_by == ABSENT_START_BY { Some(limits::BROADCAST_DEADLINE) } else { before.start_by };
+        let spec = TaskSpec { target, timeout, retry, delivery, start_by, ..before.clone() };
         // A broadcast part is bound to one worker of one queue, so its queue must not change.
         if spec == before || (spec.for_worker.is_some() && spec.target.queue() != before.target.queue()) {
             return Ok(task);
@@ -269,7 +277,17 @@ impl Apply<'_> {
         // A retry of the failed parts uses the original list of workers, not the current one.
         let keeps_made = run.details.parts.as_ref().is_some_and(|records| records.keeps_made);
         let earlier = if keeps_made { Vec::from_iter(self.earlier_parts(run)?.into_keys()) } else { Vec::new() };
-        let workers = if earlier.is_empty() { self.broadcast_workers(&task.namespace, spec)? } else { Ok(earlier) };
+        let mut left_out = LeftOut::default();
+        let workers = if earlier.is_empty() {
+            self.broadcast_workers(&task.namespace, spec, &mut left_out)?
+        } else {
+            let retried = run.retry_of.map(|id| schema::finished_run(&self.read(), id)).transpose()?.flatten();
+            left_out = retried.and_then(|run| run.details.0.parts).map_or(left_out, |parts| parts.left_out);
+            Ok(earlier)
+        };
+        if self.level().has(Rule::Machines) {
+            run.details.parts.get_or_insert_default().left_out = left_out;
+        }
         let workers = workers.and_then(|workers| {
             let parts = workers.len() as u32;
             // The trigger's quota check counted one run, because the number of parts was not known then.
@@ -278,8 +296,14 @@ impl Apply<'_> {
         Ok(workers.map(|workers| Some(self.fix_broadcast_workers(run, workers, ratio))))
     }
 
-    /// Returns the names of the workers that a broadcast would reach now, or an error for the attempt record.
-    fn broadcast_workers(&self, namespace: &str, spec: &TaskSpec) -> StoreResult<Result<Vec<String>, String>> {
+    /// Returns the names of the workers that a broadcast would reach now, or an error for the attempt record. Adds
+    /// the other matching workers to `left_out`.
+    fn broadcast_workers(
+        &self,
+        namespace: &str,
+        spec: &TaskSpec,
+        left_out: &mut LeftOut,
+    ) -> StoreResult<Result<Vec<String>, String>> {
         let (Some(queue), Some(broadcast)) = (spec.target.queue(), &spec.broadcast) else {
             return Ok(Err(self.error_text(AttemptError::BroadcastUnsupported)));
         };
@@ -290,17 +314,25 @@ impl Apply<'_> {
         let selectors = || spec.target.labels().into_iter().chain([&broadcast.labels]);
         let prefix = schema::subspace_key(self.partition, Subspace::Worker, namespace, "");
         let (read, mut found) = (self.read(), Vec::new());
+        let mut absent = Vec::new();
         for row in schema::scan_names(&read, &prefix) {
             let (key, row) = row?;
             let row: WorkerState = schema::decode(&row)?;
             let has_labels = selectors().all(|selector| labels_match(selector, &row.about.labels));
             let serves_queue = row.about.queues.contains(&queue);
             sometimes!(NodeNotSelected, serves_queue && !has_labels && queue.starts_with('@'));
-            if has_labels && serves_queue {
-                let name = schema::parse_subspace_key(&key).map(|(_, name)| name.to_owned());
-                found.extend(name.filter(|name| self.is_worker_available(&queue, name, &row)));
+            let Some((_, name)) = schema::parse_subspace_key(&key).filter(|_| has_labels && serves_queue) else {
+                continue;
+            };
+            if spec.absent_workers != AbsentWorkers::LeaveOut || self.is_worker_available(&queue, name, &row) {
+                found.push(name.to_owned());
+            } else {
+                absent.push((row.machine.is_none(), name.to_owned(), row.absence(self.time)));
             }
         }
+        sometimes!(WorkerLeftOut, !absent.is_empty());
+        absent.sort_by_key(|(is_no_machine, ..)| *is_no_machine);
+        absent.into_iter().for_each(|(_, name, reason)| left_out.add(name, reason));
         Ok(match found.len() {
             0 => {
                 let has_labels = selectors().any(|labels| !labels.is_empty());
@@ -309,6 +341,12 @@ impl Apply<'_> {
             count if count > limits::SHARDS as usize => Err(self.error_text(AttemptError::TooManyParts { count })),
             _ => Ok(found),
         })
+    }
+
+    fn is_absent(&self, task: &TaskState, worker: &str) -> StoreResult<bool> {
+        let key = schema::subspace_key(self.partition, Subspace::Worker, &task.namespace, worker);
+        let known = schema::worker(&self.read(), &key)?.zip(task.route.as_ref());
+        Ok(known.is_none_or(|(row, route)| !self.is_worker_available(&route.queue, worker, &row)))
     }
 
     /// Whether a worker can take a broadcast part. A node must be up: a recent contact is not enough, because the node

@@ -80,7 +80,23 @@ impl Apply<'_> {
         Ok(true)
     }
 
+    /// Returns whether the task coalesces, and its last scheduled run has yet to start. A run that waits for other
+    /// workers than the task's current ones does not count: they may never come.
+    fn last_run_still_waits(&self, task: &TaskState) -> ApplyResult<bool> {
+        let Some(id) = task.details.last_fired.filter(|_| task.details.coalesces) else { return Ok(false) };
+        let Some(run) = schema::live_run(&self.read(), id)? else { return Ok(false) };
+        let is_unconfirmed = run.attempt == 1 && run.lease().is_some_and(|lease| !lease.confirmed);
+        if run.has_begun() && !is_unconfirmed {
+            return Ok(false);
+        }
+        let target = |version| schema::required_spec(&self.read(), task.id, version).map(|spec| spec.target);
+        Ok(run.version == task.version || target(run.version)? == target(task.version)?)
+    }
+
     fn fire_occurrence(&mut self, task: &mut TaskState, next: Next) -> ApplyResult<()> {
+        if self.last_run_still_waits(task)? {
+            return self.record_skipped(task, next.scheduled_at, next.scheduled_at, 1, Reason::Coalesced);
+        }
         let dedup = task.flow.as_ref().and_then(|flow| flow.dedup.clone());
         if task.has_fired_early(next.scheduled_at)
             || self.apply_dedup(task, dedup.as_ref(), Origin::Schedule, next.due_at)?.is_some()
@@ -93,7 +109,9 @@ impl Apply<'_> {
             return self.record_skipped(task, next.scheduled_at, next.scheduled_at, 1, reason);
         }
         let is_buffered = start == OverlapDecision::Buffer;
-        self.start_run(task, next.scheduled_at, next.due_at, Origin::Schedule, is_buffered, &RunInput::default())?;
+        let started =
+            self.start_run(task, next.scheduled_at, next.due_at, Origin::Schedule, is_buffered, &RunInput::default())?;
+        task.details.last_fired = task.details.coalesces.then_some(started.run);
         task.open_line = None;
         task.remaining = task.remaining.map(|left| left.saturating_sub(1));
         Ok(())

@@ -202,6 +202,7 @@ impl Apply<'_> {
         task.one_shot = spec.is_one_shot();
         task.period = prepared.period;
         task.overlap = spec.overlap;
+        task.details.coalesces = spec.coalesce;
         task.pause_on_failure = spec.pause_on_failure;
         if task.retention != spec.retention && task.lines > spec.retention.runs {
             self.emit(crate::Effect::TrimDue { task: task.id });

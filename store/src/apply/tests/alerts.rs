@@ -48,6 +48,26 @@ fn repeated_findings_change_nothing() {
 }
 
 #[test]
+fn recipients_only_move_forward_and_what_is_given_up_counts_once() {
+    let mut m = machine();
+    let spec = json!({"when": {"consecutive_failures": 2},
+        "notify": {"url": "smtp://a.example", "mail": {"from": "me@x", "to": ["a@x", "b@x"]}}});
+    act(&mut m, EventAction::SetAlert { name: "r".into(), spec: Some(serde_json::from_value(spec).unwrap()) });
+    report(&mut m, true);
+    report(&mut m, false);
+    let next = rule(&m).unsent.start;
+    for number in [next + 1, next + 1, next + 2, next + 1, next + 9] {
+        let ahead = [("a@x".to_owned(), number)].into();
+        let given_up = Some((1, "unknown".to_owned()));
+        step(&mut m, EventStep::NotifiedPartly { rule: "r".into(), next, error: None, ahead, given_up });
+    }
+    assert_eq!((rule(&m).next_for("a@x"), rule(&m).next_for("b@x")), (next + 2, next));
+    step(&mut m, EventStep::Notified { rule: "r".into(), next: next + 2, error: None });
+    let sending = rule(&m).sending;
+    assert_eq!((sending.ahead.len(), sending.given_up.unwrap().count), (0, 2));
+}
+
+#[test]
 fn a_silence_delays_an_announcement_and_hides_an_alert_that_resolves_within_it() {
     let mut m = machine();
     silence(&mut m, Some(Millis::from_hours(1)));

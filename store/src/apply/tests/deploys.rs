@@ -1,6 +1,6 @@
 //! Tests of what a deploy meets: unreadable payloads, strict priorities, and runs that kill their node.
 
-use campanile_model::api::RetryAsked;
+use campanile_model::api::{MachineReport, RetryAsked};
 use campanile_model::*;
 
 use crate::apply::testing::*;
@@ -122,5 +122,29 @@ pub(super) fn script_deploys() -> Machine {
     m.run(Command::MoveRun { namespace: "default".into(), run });
     assert_eq!(m.view().queue("default", "new").unwrap().unwrap().waiting, 1);
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
+    m
+}
+
+/// A machine reports and takes a run, signs off, and is left out of a broadcast. Another is forgotten.
+pub(super) fn script_machines() -> Machine {
+    let (mut m, run) = with_job(&[]);
+    let report = |name: &str, signs_off| {
+        let mut report = Box::<MachineReport>::default();
+        (report.instance, report.queues, report.signs_off) = ("1".into(), vec!["mail".into()], signs_off);
+        Command::ReportMachine { worker: worker(name), report }
+    };
+    m.run_all(vec![report("a", false), report("b", false)]);
+    let (_, token) = claim(&mut m, "a").unwrap();
+    let item = CompleteItem { outlasts: true, ..CompleteItem::new(run, token, Completion::Succeeded { output: None }) };
+    m.run(Command::Complete(Box::new(Complete { worker: worker("a"), lines: vec![item] })));
+    let forget = || Command::ForgetWorker { worker: worker("b") };
+    assert_eq!(code(&m.run(forget())), Some(Code::InvalidField));
+    m.run_all(vec![report("a", true), report("b", true)]);
+    assert_eq!(m.run(forget()), Reply::Done);
+    let broadcast = TaskSpec { broadcast: Some(Default::default()), ..queue_task() };
+    m.create("patient", TaskSpec { absent_workers: AbsentWorkers::Wait, ..broadcast.clone() }, None);
+    m.create("once", TaskSpec { coalesce: true, ..queue_task() }, None);
+    m.create("all", broadcast, None);
+    m.trigger("all");
     m
 }

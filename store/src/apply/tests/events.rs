@@ -44,8 +44,11 @@ pub(super) fn match_next(m: &mut Machine, found: Vec<(Candidate, Match)>) {
 pub(super) fn read(m: &Machine, next: u64) -> SourceRead {
     let row: SourceRow = m.view().named("default", "s").unwrap().unwrap();
     let holder = m.view().shards().unwrap().shards[usize::from(row.shard().0)];
-    let position =
-        SourcePosition { stream: "id".into(), partitions: vec![SourcePartition { id: 0, next, lag: 1 }], last: None };
+    let position = SourcePosition {
+        stream: "id".into(),
+        partitions: vec![SourcePartition { id: 0, next, lag: 1 }],
+        ..Default::default()
+    };
     SourceRead::new("s", holder, row.revision, Ok(position))
 }
 

@@ -140,7 +140,7 @@ fn row_text<T: Versioned + std::fmt::Debug>(value: &[u8]) -> String {
 }
 
 fn hex(key: &[u8]) -> String {
-    key.iter().fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
+    hex::encode(key)
 }
 
 fn escaped(key: &[u8]) -> String {
@@ -500,7 +500,7 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
 }
 
 /// Runs the transcript and the other scripts, which together use every command.
-pub(super) fn all_scripts() -> [Machine; 9] {
+pub(super) fn all_scripts() -> [Machine; 10] {
     [
         record_transcript().m,
         super::workflow_formats::script_workflows(),
@@ -511,6 +511,7 @@ pub(super) fn all_scripts() -> [Machine; 9] {
         super::jobs::script_jobs(),
         super::kept_events::script_kept_events(),
         super::deploys::script_deploys(),
+        super::deploys::script_machines(),
     ]
 }
 

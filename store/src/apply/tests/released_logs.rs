@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use campanile_model::fixtures::{from_hex, to_hex};
 use campanile_model::{Entry, Level, codec};
 
 use super::chain_scripts::script_chain;
@@ -32,7 +31,7 @@ fn record() -> String {
         let mut machine = Machine::blank();
         for (index, entry) in &recorded.log {
             let digest = apply(&mut machine, *index, entry);
-            writeln!(text, "{script} {index} {} {digest}", to_hex(&codec::encode(entry, Level::NEWEST))).unwrap();
+            writeln!(text, "{script} {index} {} {digest}", hex::encode(codec::encode(entry, Level::NEWEST))).unwrap();
         }
     }
     text
@@ -49,7 +48,7 @@ fn entries_of_released_levels_write_the_same_bytes() {
         let mut machines = BTreeMap::new();
         for line in text.lines() {
             let [script, index, entry, digest] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
-            let entry: Entry = codec::decode(&from_hex(entry)).unwrap();
+            let entry: Entry = codec::decode(&hex::decode(entry).unwrap()).unwrap();
             let machine = machines.entry(script).or_insert_with(Machine::blank);
             assert_eq!(apply(machine, index.parse().unwrap(), &entry), digest, "level {level}: {entry:?}");
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use campanile_model::api::RetryAsked;
 use campanile_model::codec::Trailing;
 use campanile_model::{
-    Beat, Claim, ClaimReply, ClaimRow, Code, Complete, CompleteItem, CompleteReply, Completion, Delivery,
+    AttemptStart, Beat, Claim, ClaimReply, ClaimRow, Code, Complete, CompleteItem, CompleteReply, Completion, Delivery,
     HeartbeatItem, HeartbeatReply, Json, Lease, LeasedRun, Millis, NodeId, Outcome, QueueBinding, QueueStage, Reply,
     Rule, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp, Token, WorkState, WorkerName,
     limits, parse_private_queue,
@@ -48,6 +48,7 @@ impl Apply<'_> {
             self.claim_new_runs(claim, max, &mut reply, &mut expiries)?;
             if !reply.runs.is_empty() {
                 self.store_claim(&claim.worker, &mut worker, id, &reply.runs);
+                machines::note_last_runs(&mut worker, &reply.runs);
             }
         }
         self.arm_leases(expiries);
@@ -157,6 +158,12 @@ impl Apply<'_> {
         });
         run.state = RunState::Running;
         run.attempt += 1;
+        if self.level().has(Rule::Machines) {
+            if run.details.starts.len() >= limits::START_HISTORY {
+                run.details.starts.remove(1);
+            }
+            run.details.starts.push(AttemptStart::new(run.attempt, claim.worker.name.clone(), self.time));
+        }
         (run.token, run.owner, run.epoch) = (token, NodeId::default(), 0);
         self.emit_run_changed(&run);
         self.renew_lease(&mut run, expiries);
@@ -293,6 +300,11 @@ impl Apply<'_> {
                 None => schema::finished_run(&self.read(), item.run)?,
             };
             return Ok(match stored.filter(|run| self.is_visible_to_worker(run, worker)) {
+                Some(stored) if item.is_late_result(&stored, &worker.name) => {
+                    let state = stored.state;
+                    self.take_late_result(stored, item, worker)?;
+                    CompleteReply::Taken(state)
+                }
                 Some(stored) => reply(&self.read(), &stored, item)?,
                 None => CompleteReply::Lost,
             });
@@ -329,6 +341,7 @@ impl Apply<'_> {
                     run.node().is_some() && item.result.delay().is_some() && self.level().has(Rule::HandlersAsWorkers);
                 let has_started = is_from_handler || (!is_declined && self.has_worker_started(&run));
                 run.work.iter_mut().for_each(|work| work.begun |= has_started);
+                run.details.starts.last_mut().into_iter().for_each(|start| start.released = has_started);
                 if has_started && self.level().has(Rule::CrashLoopGuard) {
                     let restarts = run.details.restarts_of(run.attempt).saturating_add(1);
                     run.details.restarts = Some((run.attempt, restarts));
@@ -435,6 +448,7 @@ impl Apply<'_> {
 
     fn undo_attempt(&mut self, run: &mut Run) -> StoreResult<()> {
         self.leave_queue(run)?;
+        run.details.starts.pop_if(|start| !start.released);
         run.attempt -= 1;
         // Restore the previous attempt's token, if any. Tokens are never reused, so the undone token stays invalid.
         run.token = run.attempts.last().map_or(Token::default(), |last| last.token);
@@ -452,6 +466,7 @@ fn attempt_deadline(now: Timestamp, route: &QueueBinding, deadline: Option<Times
 #[cfg(test)]
 #[path = "lease_tests.rs"]
 mod lease_tests;
+mod machines;
 pub(crate) mod queues;
 mod suspects;
 #[cfg(test)]

@@ -20,7 +20,7 @@ use crate::schema::{self, Subspace};
 const TOUCH_INTERVAL: Millis = Millis::from_secs(5);
 
 impl Apply<'_> {
-    fn worker_key(&self, worker: &WorkerName) -> Vec<u8> {
+    pub(super) fn worker_key(&self, worker: &WorkerName) -> Vec<u8> {
         schema::subspace_key(self.partition, Subspace::Worker, &worker.namespace, &worker.name)
     }
 
@@ -31,7 +31,11 @@ impl Apply<'_> {
     }
 
     /// Like [`Self::touch_worker`], for a row that was already read.
-    fn touch_worker_row(&mut self, worker: &WorkerName, stored: Option<WorkerState>) -> ApplyResult<WorkerState> {
+    pub(super) fn touch_worker_row(
+        &mut self,
+        worker: &WorkerName,
+        stored: Option<WorkerState>,
+    ) -> ApplyResult<WorkerState> {
         if let Some(stored) = stored {
             return Ok(WorkerState { heard_at: self.time, ..stored });
         }
@@ -52,6 +56,7 @@ impl Apply<'_> {
             about: Default::default(),
             order: WorkerOrder::default(),
             claims: Vec::new(),
+            machine: Default::default(),
             next_claim: 0,
             spares_backups: Default::default(),
             lost_after: Trailing(None),
@@ -63,6 +68,10 @@ impl Apply<'_> {
     /// Updates a worker's row with its self-description and with the timeouts of the queues that it claims from. A
     /// worker may claim from each of its queues separately, so queues that it named recently count as well.
     pub fn update_worker(&self, worker: &WorkerName, row: &mut WorkerState, about: &AboutWorker, claimed: &[String]) {
+        // No claim of the agent that signed off is this late, so a worker that sends no reports has the name now.
+        if row.signed_off_at().is_some_and(|at| self.time.since(at) > limits::WORKER_LOST_AFTER) {
+            row.machine.0 = None;
+        }
         let mut recent_queues = row.other_queues.take().map_or_else(Vec::new, |recent_queues| *recent_queues);
         // A node always names all its queues.
         let may_omit_queues = !about.queues.is_empty() && parse_node_worker(&worker.name).is_none();
@@ -180,16 +189,33 @@ impl Apply<'_> {
         Ok(Reply::Lines { done })
     }
 
+    fn existing_worker(&self, worker: &WorkerName) -> ApplyResult<WorkerState> {
+        self.check_namespace(&worker.namespace)?;
+        match schema::worker(&self.read(), &self.worker_key(worker))? {
+            Some(stored) => Ok(stored),
+            None => reject(Code::WorkerNotFound, format!("no worker {:?} was seen in the last day", worker.name)),
+        }
+    }
+
+    pub fn forget_worker(&mut self, worker: &WorkerName) -> ApplyResult {
+        let is_up = parse_node_worker(&worker.name).and_then(|id| self.cached.nodes.get(&id)).is_some_and(|it| it.up);
+        if !self.existing_worker(worker)?.is_gone(self.time) || is_up {
+            let message =
+                format!("worker {:?} is alive; stop it, and forget it once it is lost or signed off", worker.name);
+            return reject(Code::InvalidField, message);
+        }
+        self.delete_worker(&worker.namespace, self.worker_key(worker));
+        self.emit(Effect::WorkerModeChanged { worker: worker.clone() });
+        Ok(Reply::Done)
+    }
+
     pub fn set_worker_mode(
         &mut self,
         worker: &WorkerName,
         order: WorkerOrder,
         spares_backups: Marked<bool>,
     ) -> ApplyResult {
-        self.check_namespace(&worker.namespace)?;
-        let Some(stored) = schema::worker(&self.read(), &self.worker_key(worker))? else {
-            return reject(Code::WorkerNotFound, format!("no worker {:?} was seen in the last day", worker.name));
-        };
+        let stored = self.existing_worker(worker)?;
         if (stored.order, stored.spares_backups) != (order, spares_backups) {
             self.put_worker(worker, &WorkerState { order, spares_backups, ..stored });
             self.emit(Effect::WorkerModeChanged { worker: worker.clone() });
@@ -204,7 +230,7 @@ impl Apply<'_> {
             let key = self.worker_key(worker);
             let row = schema::worker(&self.read(), &key)?;
             if row.is_some_and(|row| {
-                row.heard_at.saturating_add(knob!(WorkerForgotten, limits::WORKER_FORGOTTEN_AFTER)) <= self.time
+                row.has_expired(knob!(WorkerForgotten, limits::WORKER_FORGOTTEN_AFTER), self.time, self.level())
             }) {
                 sometimes!(WorkerRemoved);
                 self.delete_worker(&worker.namespace, key);
@@ -420,6 +446,21 @@ mod tests {
         m.now = at(86_400);
         assert_eq!(m.run(expire()), Reply::Lines { done: 1 });
         assert_eq!(code(&m.run(claim())), None, "the namespace is below its limit again");
+    }
+
+    #[test]
+    fn pause_outlasts_a_long_silence() {
+        let mut m = Machine::new();
+        m.create("a", queue_task(), None);
+        m.claim(claim_of("w", None, 1));
+        let order = |order| Command::OrderWorker { worker: worker("w"), spares_backups: Default::default(), order };
+        let expire = || Command::ForgetWorkers { workers: vec![worker("w")] };
+        m.run(order(WorkerOrder::Pause));
+        m.now = at(30 * 86_400);
+        assert_eq!(m.run(expire()), Reply::Lines { done: 0 });
+        assert_eq!(row(&m).order, WorkerOrder::Pause);
+        m.run(order(WorkerOrder::Work));
+        assert_eq!(m.run(expire()), Reply::Lines { done: 1 });
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl Apply<'_> {
     }
 
     /// Settles a finished run that is no workflow. For a fan-out, that is each part in doubt.
-    fn settle_run(&mut self, mut run: Run, namespace: &str, request: &SettleRequest) -> StoreResult<()> {
+    pub fn settle_run(&mut self, mut run: Run, namespace: &str, request: &SettleRequest) -> StoreResult<()> {
         let parts = run.shards().map(|_| Chains(&self.read()).parts(run.id)).transpose()?.unwrap_or_default();
         for part in parts.into_values().filter_map(|part| part.run).filter(|part| part.in_doubt() > 0) {
             self.settle_run(part, namespace, &SettleRequest::new(request.made))?;

@@ -368,7 +368,8 @@ impl Engine for RocksEngine {
                 Purpose::Log => {
                     let mut options = WriteOptions::default();
                     options.set_sync(true);
-                    self.write_with(batch, &options)
+                    self.write_with(batch, &options)?;
+                    fsync::flush_drive_cache(self.database.db.path())
                 }
                 // The state has no write-ahead log to sync, so only a flush makes earlier writes durable.
                 Purpose::State => {
@@ -390,7 +391,8 @@ impl Engine for RocksEngine {
         let families: Vec<_> = handles.iter().collect();
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        database.db.flush_cfs_opt(&families, &options).map_err(|error| database.error(error))
+        database.db.flush_cfs_opt(&families, &options).map_err(|error| database.error(error))?;
+        fsync::flush_drive_cache(database.db.path())
     }
 
     fn checkpoint(&self, name: &str) -> io::Result<Arc<dyn Read>> {

@@ -2,12 +2,56 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use campanile_client::{Client, RunQuery};
 use campanile_definitions::{Faults, Kind};
-use campanile_model::{Need, TaskSpec};
+use campanile_model::{Code, Need, RunState, TaskSpec};
+use futures::{StreamExt, TryStreamExt, stream};
 
+use super::super::super::failure::Failure;
+use super::super::current::CONCURRENT_READS;
 use super::{Action, Plan, Step};
 
+/// The most runs that a warning names.
+const NAMED_RUNS: usize = 20;
+
+/// Returns a warning about a task that is to be pruned, if it has runs that wait: they outlive it.
+pub async fn waiting_runs_warning(client: &Client, task: &str) -> Result<Option<String>, Failure> {
+    let mut ids: Vec<String> = Vec::new();
+    for state in [RunState::Pending, RunState::Retrying] {
+        let mut query = RunQuery { state: Some(state), limit: Some(NAMED_RUNS + 1), page_token: None };
+        while ids.len() <= NAMED_RUNS {
+            let page = match client.list_runs(task, &query).await {
+                Err(error) if error.code() == Some(Code::TaskNotFound.as_str()) => return Ok(None),
+                page => page?,
+            };
+            // A delayed job makes the deletion fail.
+            ids.extend(page.items.iter().filter(|run| !run.delayed).map(|run| run.id.to_string()));
+            query.page_token = page.next_page_token;
+            if query.page_token.is_none() {
+                break;
+            }
+        }
+    }
+    let more = if ids.len() > NAMED_RUNS { " and more" } else { "" };
+    ids.truncate(NAMED_RUNS);
+    Ok((!ids.is_empty()).then(|| {
+        format!(
+            "task {task:?} has waiting runs, which still execute after it is pruned: {}{more}; cancel them with \
+             `campanile run cancel ID`",
+            ids.join(", ")
+        )
+    }))
+}
+
 impl Plan {
+    pub(super) async fn warn_of_waiting_runs(&mut self, client: &Client) -> Result<(), Failure> {
+        let pruned = self.steps.iter().filter(|step| step.action == Action::Delete && step.kind == Kind::Task);
+        let reads = stream::iter(pruned).map(|step| waiting_runs_warning(client, &step.name));
+        let warnings: Vec<Option<String>> = reads.buffered(CONCURRENT_READS).try_collect().await?;
+        self.warnings.extend(warnings.into_iter().flatten());
+        Ok(())
+    }
+
     /// Adds the deletions, except of what is still in use. Returns an objection if they need `--force`.
     pub(super) fn prune(
         &mut self,

@@ -157,12 +157,24 @@ pub enum EventStep {
     SessionEnded { source: LogPosition },
     /// Like `Tidy`, but removes nothing for its age.
     TidyIndex,
+    /// Like `Notified`, with the recipients who are past `next`, and with how many notifications were given up and why.
+    NotifiedPartly {
+        rule: String,
+        next: u64,
+        error: Option<String>,
+        ahead: std::collections::BTreeMap<String, u64>,
+        given_up: Option<(u64, String)>,
+    },
 }
 
 impl EventStep {
     pub(super) fn since(&self) -> Level {
         match self {
+            Self::NotifiedPartly { .. } => crate::Rule::AlertRecipients.since(),
             Self::TidyIndex => crate::Rule::StepsAwaitSources.since(),
+            Self::Read(SourceRead { position: Ok(position), .. }) if !position.fingerprints.is_empty() => {
+                crate::Rule::RecordFingerprints.since()
+            }
             Self::Read(read) if read.client_id.is_some() => Level::V17,
             Self::Match { .. }
             | Self::FireDelayed
@@ -188,7 +200,10 @@ impl EventStep {
             Self::Read(read) => intake_weight(read.messages.len()),
             Self::Alerts { findings, .. } => findings.len(),
             Self::DropAlerts { subjects, .. } => subjects.len(),
-            Self::Notified { .. } | Self::HookRefused { .. } | Self::SessionEnded { .. } => 0,
+            Self::Notified { .. }
+            | Self::NotifiedPartly { .. }
+            | Self::HookRefused { .. }
+            | Self::SessionEnded { .. } => 0,
         }
     }
 }
@@ -229,7 +244,7 @@ pub struct SourceRead {
     /// Each message that is no event, as it came.
     pub rejected: Vec<BrokerMessage>,
     pub gaps: Vec<SourceGap>,
-    /// Why a part of the topic is not being read.
+    /// Why a part of the topic is not being read, or may have been skipped.
     pub warning: Option<String>,
     /// The Raft term in which the holder, on this connection, has come to the end of the topic.
     pub caught_up_in: Option<u64>,

@@ -349,6 +349,14 @@ pub enum Command {
         namespace: String,
         run: RunId,
     },
+    ReportMachine {
+        worker: WorkerName,
+        report: Box<crate::api::MachineReport>,
+    },
+    /// Deletes a worker that is lost or has signed off.
+    ForgetWorker {
+        worker: WorkerName,
+    },
 }
 
 impl Command {
@@ -387,7 +395,7 @@ impl Command {
             }
             Self::ResumeCluster | Self::ClusterStep(_) => Level::V16,
             Self::CompactLedger { .. } | Self::StartDelayed { .. } | Self::RescheduleRun { .. } => Level::V17,
-            Self::MoveRun { .. } => Level::V18,
+            Self::MoveRun { .. } | Self::ReportMachine { .. } | Self::ForgetWorker { .. } => Level::V18,
             Self::PutQueue { settings, .. } if settings.strict_priority => Level::V18,
             Self::StartRun(start) if start.options.as_ref().is_some_and(|it| it.content_key.is_some()) => Level::V18,
             Self::StartRun(start) if start.options.is_some() || matches!(start.what, RunSource::Forced(_)) => {
@@ -532,6 +540,8 @@ impl Command {
             | Self::SetBroker { .. }
             | Self::Workflow(_)
             | Self::MoveRun { .. }
+            | Self::ReportMachine { .. }
+            | Self::ForgetWorker { .. }
             | Self::RescheduleRun { .. }
             | Self::ReplaceFileToken { .. } => 2,
         }

@@ -91,19 +91,35 @@ pub struct CompleteItem {
     pub stack: Option<String>,
     /// The end of a failed attempt's log, at most [`crate::base::limits::OUTPUT_TAIL_BYTES`].
     pub output_tail: Option<String>,
+    /// See [`crate::api::RunReport::outlasts`].
+    pub outlasts: bool,
 }
 
-extended_layout! { CompleteItem, [run, token, result], [stack, output_tail] }
+extended_layout! { CompleteItem, [run, token, result], [stack, output_tail], [outlasts] }
 
 impl CompleteItem {
     pub fn new(run: RunId, token: Token, result: Completion) -> Self {
-        Self { run, token, result, stack: None, output_tail: None }
+        Self { run, token, result, stack: None, output_tail: None, outlasts: false }
+    }
+
+    /// Returns whether this worker reports the result of a run that has ended for lack of it.
+    pub fn is_late_result(&self, run: &crate::Run, worker: &str) -> bool {
+        let is_unanswered = |last: &crate::AttemptRecord| {
+            last.token == self.token
+                && matches!(last.result, crate::AttemptResult::OutcomeUnknown | crate::AttemptResult::TimedOut)
+        };
+        self.outlasts
+            && run.state.is_finished()
+            && run.stands_alone()
+            && run.attempts.last().is_some_and(is_unanswered)
+            && run.details.starts.last().is_some_and(|start| start.worker == worker)
     }
 
     /// Returns the lowest feature level at which the item may be written to the log.
     pub(super) fn since(&self) -> Level {
         match self.result {
             Completion::Failed { retry: RetryAsked::Unreadable, .. } => Level::V18,
+            _ if self.outlasts => Level::V18,
             Completion::Unhandled => Level::V17,
             _ if self.stack.is_some() || self.output_tail.is_some() => Level::V17,
             Completion::Postponed(_) => Level::V16,

@@ -1,5 +1,6 @@
 //! Queued runs, which wait until a worker claims them: label selectors, priorities, fairness and leases.
 
+mod machine;
 mod queue;
 mod rate;
 mod worker;
@@ -17,6 +18,7 @@ use super::codec::{Extended, decode_extended, encode_extended};
 use crate::base::limits;
 use crate::{Millis, NodeId, Target, TaskSpec, Timestamp, Token};
 
+pub use machine::*;
 pub use queue::*;
 pub use rate::*;
 pub use worker::*;

@@ -141,6 +141,7 @@ pub struct WorkerState {
     /// The order does not apply to backups, because its caller lacked the permission `cluster`.
     pub spares_backups: crate::codec::Marked<bool>,
     pub order: WorkerOrder,
+    pub machine: crate::codec::Marked<Option<Box<super::MachineState>>>,
     /// A ring of the ids of the worker's latest claims, at most [`crate::base::limits::CLAIMS_REMEMBERED`]. A claim without
     /// an id has an empty string. Each slot has a [`ClaimRow`] with its runs.
     pub claims: Vec<String>,
@@ -167,16 +168,20 @@ impl WorkerState {
         self.lost_after.as_deref().copied().unwrap_or(limits::WORKER_LOST_AFTER)
     }
 
+    fn was_seen_lately(&self, now: Timestamp) -> bool {
+        now.since(self.heard_at) < limits::WORKER_LOST_AFTER && !(self.machine.is_some() && self.is_gone(now))
+    }
+
     /// Returns whether the worker accepts runs and was seen in the last minute, so that runs meant only for it are
     /// likely to be claimed.
     pub fn is_accepting_runs(&self, now: Timestamp) -> bool {
-        self.order == WorkerOrder::Work && now.since(self.heard_at) < limits::WORKER_LOST_AFTER
+        self.order == WorkerOrder::Work && self.was_seen_lately(now)
     }
 
     /// Returns whether the worker was seen in the last minute and is not draining. A paused worker counts, because it
     /// may resume.
     pub fn is_present(&self, now: Timestamp) -> bool {
-        self.order != WorkerOrder::Drain && now.since(self.heard_at) < limits::WORKER_LOST_AFTER
+        self.order != WorkerOrder::Drain && self.was_seen_lately(now)
     }
 
     /// Returns how long the worker may be silent before it is suspected to be dead and gets few new runs.

@@ -1,9 +1,8 @@
 //! Encodes a payload as the body of a webhook.
 
 use campanile_model::json::Text;
+use campanile_model::text::percent_encode;
 use campanile_model::{BodyFormat, Json, limits};
-
-use crate::policy::placeholders::percent_encode;
 
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
 

@@ -3,19 +3,17 @@
 use std::time::Duration;
 
 use campanile_model::{AlertFormat, AlertReceiver, HttpTarget};
-use campanile_seam as seam;
 use http::Request;
 use http::header::{CONTENT_TYPE, RETRY_AFTER, USER_AGENT};
 use http_body_util::Full;
 
 use super::request::AGENT;
 use super::{Http, SIGNATURE, describe_status, retry_after};
-use crate::egress::{Mail, Refusal};
+use crate::egress::Refusal;
 use crate::secrets::signature::sign;
 use crate::secrets::vault::Secrets;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const MAIL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Http {
     /// Errors never have the URL, which may contain a secret.
@@ -61,13 +59,6 @@ impl Http {
             None | Some(0) => Ok(()),
             Some(code) => Err(format!("DingTalk answered with the error code {code}").into()),
         }
-    }
-
-    pub async fn mail(&self, namespace: &str, url: &str, mail: &Mail<'_>) -> Result<(), Refusal> {
-        let custom = self.clients_for(namespace, false)?;
-        let sent =
-            seam::timeout(MAIL_TIMEOUT, mail.send(&custom.as_ref().unwrap_or(&self.clients).connector, url)).await;
-        sent.ok_or_else(|| format!("the mail server has not finished within {} s", MAIL_TIMEOUT.as_secs()))?
     }
 
     pub fn secrets(&self) -> &Secrets {

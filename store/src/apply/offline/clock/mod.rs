@@ -116,11 +116,15 @@ impl Repair {
         self.rewrite(schema::NAMES, &subspace(Subspace::Worker), |worker: &mut WorkerState| {
             clock.clamp(&mut worker.since);
             clock.clamp(&mut worker.heard_at);
+            if let Some(machine) = worker.machine.as_mut() {
+                machine.shared_at.iter_mut().chain(&mut machine.signed_off_at).for_each(|at| clock.clamp(at));
+            }
             let queues = worker.other_queues.iter_mut().flat_map(|queues| queues.iter_mut());
             queues.for_each(|(_, until)| clock.shift(until));
         })?;
         self.rewrite(schema::SOURCES, &[partition.0, AlertRule::KIND], |rule: &mut AlertRule| {
             clock.clamp(&mut rule.created_at);
+            rule.sending.given_up.iter_mut().for_each(|given_up| clock.clamp(&mut given_up.at));
             rule.silenced_until.iter_mut().for_each(|until| clock.shift(until));
         })?;
         self.rewrite(schema::SOURCES, &[partition.0, Notification::KIND], |notification: &mut Notification| {

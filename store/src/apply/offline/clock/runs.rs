@@ -146,6 +146,7 @@ impl Apply<'_> {
         if run.fired_at > clock.now {
             clock.clamp(&mut run.due_at);
         }
+        run.details.starts.iter_mut().for_each(|start| clock.clamp(&mut start.at));
         let attempts = run.attempts.iter_mut().map(|attempt| &mut attempt.ended_at);
         attempts.chain(&mut run.finished_at).chain([&mut run.fired_at]).for_each(|at| clock.clamp(at));
         if run.has_immediate_step() || run.waits_for_rate() {

@@ -1,0 +1,112 @@
+//! Operations on machines: takes their agents' reports, describes them, and finds those that are lost.
+
+use campanile_model::api::{Finding, MachineReport, MachineRun, MachineStatus, Warning, WorkerView};
+use campanile_model::{Code, Command, Millis, Timestamp, WorkerName, WorkerState, limits};
+use campanile_store::{View, WorkerQuery};
+
+use super::field_checks::{check_bytes, check_count, check_worker};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
+use crate::definition::check_queue_name;
+
+/// An unchanged report is written if nothing else has shown for this long that its machine is alive.
+const TOUCH_AFTER: Millis = Millis::from_secs(25);
+
+impl Service {
+    pub async fn report_machine(
+        &self,
+        by: &Principal,
+        worker: WorkerName,
+        mut report: MachineReport,
+    ) -> ServiceResult<MachineStatus> {
+        self.authorize(&op::REPORT_MACHINE, by, Some(&worker.namespace)).await?;
+        check_report(&worker.name, &report)?;
+        // Like a claim, a report needs only one queue that the caller may use.
+        let refusal = by.check_work(&worker.namespace, &report.queues[0]);
+        report.queues.retain(|queue| by.rights().may_work(&worker.namespace, queue));
+        if report.queues.is_empty() {
+            refusal?;
+        }
+        let now = self.clock.now();
+        let before = self.view().worker(&worker)?.filter(|row| !row.is_gone(now));
+        let last = before.as_ref().and_then(|row| Some((row.heard_at, &row.machine.as_ref()?.report)));
+        if last.is_none_or(|(heard_at, last)| *last != report || now.since(heard_at) >= TOUCH_AFTER) {
+            self.write(by, Command::ReportMachine { worker: worker.clone(), report: Box::new(report.clone()) }).await?;
+            self.barrier(Consistency::Linearizable).await?;
+        }
+        let mut status = MachineStatus::default();
+        if let Some(row) = self.view().worker(&worker)? {
+            status.order = row.order;
+            status.taken = row.is_taken_for(&report, now);
+            status.replaced = last.is_some_and(|(_, last)| last.instance != report.instance) && !status.taken;
+            status.duplicate = row.machine.as_ref().is_some_and(|machine| machine.is_shared(now));
+        }
+        Ok(status)
+    }
+
+    /// Forgets a worker that is lost or has signed off.
+    pub async fn forget_worker(&self, by: &Principal, worker: WorkerName) -> ServiceResult<()> {
+        self.authorize(&op::FORGET_WORKER, by, Some(&worker.namespace)).await?;
+        self.write(by, Command::ForgetWorker { worker }).await.map(drop)
+    }
+}
+
+fn check_report(name: &str, report: &MachineReport) -> ServiceResult<()> {
+    check_worker(name)?;
+    if report.instance.is_empty() {
+        return Err(ServiceError::field(Code::InvalidField, "instance", "the id of the process must not be empty"));
+    }
+    check_bytes("instance", &report.instance, limits::WORKER_BYTES)?;
+    check_bytes("place", report.place.as_deref().unwrap_or_default(), limits::WORKER_BYTES)?;
+    check_count("queues", report.queues.len(), limits::CLAIM_QUEUES)?;
+    report.queues.iter().try_for_each(|queue| check_queue_name("queues", queue))?;
+    check_count("tasks", report.tasks.len(), limits::MACHINE_TASKS)?;
+    report.tasks.iter().try_for_each(|task| check_bytes("tasks", task, 2 * limits::NAME_BYTES))
+}
+
+/// Describes a worker, and a machine with its last runs.
+pub(super) fn describe(view: &View, name: String, row: WorkerState, now: Timestamp) -> ServiceResult<WorkerView> {
+    let mut last_runs = Vec::new();
+    for id in row.machine.iter().flat_map(|machine| &machine.last_runs) {
+        if let Some(run) = view.run(*id)?
+            && let Some(task) = view.task(run.task)?
+        {
+            last_runs.extend(MachineRun::new(&run, &task.display_name(), &name));
+        }
+    }
+    let mut worker = WorkerView::new(name, row, now);
+    if let Some(machine) = &mut worker.machine {
+        machine.last_runs = last_runs;
+    }
+    Ok(worker)
+}
+
+/// Finds the machines that are lost, or whose name several processes use. The last finding counts those beyond a page.
+pub(super) fn findings(view: &View, namespace: &str, now: Timestamp) -> ServiceResult<Vec<Finding>> {
+    let mut query = WorkerQuery { namespace: namespace.to_owned(), after: None, max: limits::PAGE_ITEMS };
+    let mut findings = Vec::new();
+    loop {
+        let page = view.list_workers(&query)?;
+        for (name, row) in page.items {
+            let warning = if row.is_lost_machine(now) {
+                let advice = "start its agent, or remove it with `campanile worker forget`";
+                Warning::new("worker_lost", format!("it is lost, and was last seen at {}; {advice}", row.heard_at))
+            } else if row.machine.as_ref().is_some_and(|machine| machine.is_shared(now)) {
+                let message =
+                    "several agents have this name, so a broadcast reaches only one; give each its own --name";
+                Warning::new("worker_duplicate", message)
+            } else {
+                continue;
+            };
+            findings.push(Finding::new("worker", name, warning));
+        }
+        query.after = page.next;
+        if query.after.is_none() {
+            break;
+        }
+    }
+    let more = findings.drain(findings.len().min(limits::PAGE_ITEMS_DEFAULT)..).count();
+    if let Some(last) = findings.last_mut().filter(|_| more > 0) {
+        last.warning.message += &format!("; `campanile worker list` shows {more} more");
+    }
+    Ok(findings)
+}
