@@ -4,6 +4,9 @@
 //! Every child is killed when its owner is dropped, or when this process ends for any reason. Nodes are observed only
 //! from outside: through the HTTP API, signals, `/proc` and file sizes.
 
+#[cfg(any(test, not(target_os = "linux")))]
+mod group_launcher;
+#[cfg(target_os = "linux")]
 mod launcher;
 mod ports;
 mod process;
@@ -22,6 +25,9 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::load::Credentials;
+#[cfg(not(target_os = "linux"))]
+pub use group_launcher::Launcher;
+#[cfg(target_os = "linux")]
 pub use launcher::Launcher;
 use ports::Ports;
 pub use process::{NodeProcess, describe_exit, disk_bytes, memory_bytes};

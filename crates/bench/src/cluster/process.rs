@@ -11,8 +11,7 @@ use campanile_client::Client;
 use campanile_model::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::ClusterOptions;
-use super::launcher::Launcher;
+use super::{ClusterOptions, Launcher};
 
 /// How much of a log an error message quotes.
 const LOG_TAIL_BYTES: usize = 4096;

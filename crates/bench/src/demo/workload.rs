@@ -93,7 +93,7 @@ pub async fn import_crontab(cluster: &ProcessCluster, crontab: &str, receiver: &
 async fn run_import(cluster: &ProcessCluster, crontab: &Path) -> Result<()> {
     let mut command = std::process::Command::new(cluster.binary());
     command.args(["--endpoint", &cluster.urls().join(","), "import", "crontab", "--source", "demo"]);
-    command.arg(crontab).stdin(Stdio::null());
+    command.arg(crontab).stdin(Stdio::null()).env_remove("CAMPANILE_PROXY");
     if let Some(keys) = cluster.keys_dir() {
         command.env("CAMPANILE_CA", keys.join("ca.pem"));
         command.env("CAMPANILE_TOKEN", std::fs::read_to_string(keys.join("admin.token"))?.trim());

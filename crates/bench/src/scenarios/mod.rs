@@ -9,6 +9,7 @@ mod events;
 mod everyday;
 mod failover;
 mod fire;
+mod fleet;
 mod growth;
 mod jobs;
 mod neighbours;
@@ -134,6 +135,7 @@ enum Scenario {
     Fairness,
     Commands,
     Agent,
+    Fleet,
     ShardMove,
     Rebalance,
     RebalanceNodes,
@@ -158,7 +160,7 @@ enum Scenario {
 }
 
 /// All scenarios, in running order. `Pending` and those after it come last because they fill the page cache.
-const SCENARIOS: [Scenario; 55] = [
+const SCENARIOS: [Scenario; 56] = [
     Scenario::SubmitSingle { connections: 1 },
     Scenario::SubmitSingle { connections: 64 },
     Scenario::SubmitSingle { connections: 256 },
@@ -193,6 +195,7 @@ const SCENARIOS: [Scenario; 55] = [
     Scenario::Fairness,
     Scenario::Commands,
     Scenario::Agent,
+    Scenario::Fleet,
     Scenario::ShardMove,
     Scenario::Rebalance,
     Scenario::RebalanceNodes,
@@ -261,6 +264,7 @@ impl Scenario {
             Self::Fairness => vec![queues::FAIRNESS.into()],
             Self::Commands => vec![placement::COMMANDS.into(), placement::COMMANDS_BESIDE.into()],
             Self::Agent => [agents::RSS, agents::RATE, agents::LOGS].map(String::from).into(),
+            Self::Fleet => vec![fleet::IDLE.into(), fleet::BROADCAST.into()],
             Self::ShardMove => vec![placement::MOVE.into()],
             Self::Rebalance => vec![placement::REBALANCE.into()],
             Self::RebalanceNodes => vec![placement::REBALANCE_NODES.into()],
@@ -352,6 +356,7 @@ impl Scenario {
             Self::Fairness => queues::fairness(options).await,
             Self::Commands => placement::commands(options).await,
             Self::Agent => agents::measure(options).await,
+            Self::Fleet => fleet::measure(options).await,
             Self::ShardMove => placement::shard_move(options).await,
             Self::Rebalance => placement::rebalance(options).await,
             Self::RebalanceNodes => placement::rebalance_nodes(options).await,
