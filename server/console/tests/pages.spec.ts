@@ -97,6 +97,7 @@ test('empty pages say how to begin', async ({ page, open }) => {
     tasks: 'Create the first task',
     runs: 'No runs yet',
     queues: 'No queues yet',
+    machines: 'campanile worker run',
     events: 'campanile event send',
     'events?tab=sources': 'campanile source put',
     'events?tab=hooks': 'campanile hook put',

@@ -121,6 +121,24 @@ test('a session is renewed in two tabs, outlasts an outage, and ends with its ro
   expect(await cookieNames(page)).toEqual([]);
 });
 
+test('renewals back off while the provider is down', async ({ page, context, cluster, provider }) => {
+  await signIn(page, `${cluster.url()}/console/`, 'ada');
+  await expect(button(page, 'Sign out')).toBeVisible();
+  // The page goes on polling, but its first back-off never ends.
+  await page.evaluate(() => {
+    const now = performance.now();
+    performance.now = () => now;
+  });
+  let renewals = 0;
+  page.on('request', (request) => (renewals += Number(request.url().endsWith(':renew'))));
+  provider.isDown = true;
+  await context.clearCookies({ name: 'campanile_session' });
+  await expect(page.getByText('Your session cannot be renewed')).toBeVisible();
+  const refused = await page.waitForResponse((response) => response.status() === 401);
+  await page.waitForResponse((response) => new URL(response.url()).pathname === new URL(refused.url()).pathname);
+  expect(renewals).toBe(1);
+});
+
 test('a page that is reloaded during a renewal waits with the next', async ({ page, cluster, provider }) => {
   provider.lifetimes.token = 1;
   await signIn(page, `${cluster.url()}/console/`, 'ada');

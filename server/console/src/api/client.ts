@@ -50,7 +50,7 @@ export async function withSessionLock<T>(change: () => Promise<T>): Promise<T> {
 /** Holds the time at which a renewal was sent, until it is answered. */
 const RENEWING = 'campanile.renewing';
 /** A node answers a renewal within this time. */
-const RENEWAL_MS = 11_000;
+const RENEWAL_MS = 16_000;
 
 function mark(use: (storage: Storage) => unknown): unknown {
   try {
@@ -73,9 +73,26 @@ async function requestRenewal(): Promise<Response> {
 
 let renewal: Promise<Response> | undefined;
 
-/** Asks the identity provider for a new token. Concurrent calls share one request. */
+/** The statuses of a renewal after which the session is over. Any other failure is an outage. */
+const SESSION_ENDED = [401, 404];
+/** The wait after a failed renewal doubles between these bounds. */
+const MIN_BACKOFF_MS = 2000;
+const MAX_BACKOFF_MS = 30_000;
+let outage: { response: Response; backoff: number; until: number } | undefined;
+
+function noteOutage(response: Response): Response {
+  const backoff = outage ? Math.min(2 * outage.backoff, MAX_BACKOFF_MS) : MIN_BACKOFF_MS;
+  const isOutage = !response.ok && !SESSION_ENDED.includes(response.status);
+  outage = isOutage ? { response, backoff, until: performance.now() + backoff } : undefined;
+  return response;
+}
+
+/** Asks the identity provider for a new token. Concurrent calls share one answer, and so do those during a back-off. */
 export function renewSession(): Promise<Response> {
-  return (renewal ??= withSessionLock(requestRenewal).finally(() => (renewal = undefined)));
+  if (outage && performance.now() < outage.until) return Promise.resolve(outage.response);
+  return (renewal ??= withSessionLock(requestRenewal)
+    .then(noteOutage)
+    .finally(() => (renewal = undefined)));
 }
 
 /** Sends a request, and once more if its session has expired and can be renewed. A 401 has changed nothing. */
@@ -85,13 +102,15 @@ async function fetchInSession(request: Request): Promise<Response> {
     return response;
   const renewed = await renewSession();
   if (renewed.ok) return fetch(request, { cache: 'no-store' });
-  if ([401, 404].includes(renewed.status)) return response;
+  if (SESSION_ENDED.includes(renewed.status)) return response;
   // While the provider is down, the session is not over.
   const { detail } = (await renewed
     .clone()
     .json()
     .catch(() => ({}))) as { detail?: string };
-  return detail ? Response.json({ code: 'not_renewed', detail, retryable: true }, { status: 503 }) : renewed.clone();
+  if (detail) return Response.json({ code: 'not_renewed', detail, retryable: true }, { status: 503 });
+  // The answer's own `Date` may be old by now, and would set the clock back.
+  return new Response(null, { status: renewed.status });
 }
 
 async function send(request: Request): Promise<Response> {

@@ -1520,6 +1520,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/workers/{name}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post?: never;
+delete: operations["forget_worker"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/workers/{name}/drain": {
 parameters: {
 query?: never;
@@ -1530,6 +1546,22 @@ cookie?: never;
 get?: never;
 put?: never;
 post: operations["drain_worker"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/workers/{name}/machine": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put: operations["report_machine"];
+post?: never;
 delete?: never;
 options?: never;
 head?: never;
@@ -1748,6 +1780,14 @@ trace?: never;
 export type webhooks = Record<string, never>;
 export interface components {
 schemas: {
+/** @enum {string} */
+Absence: "lost" | "signed_off" | "paused" | "draining";
+AbsentWorker: {
+reason: components["schemas"]["Absence"];
+worker: string;
+};
+/** @enum {string} */
+AbsentWorkers: "leave_out" | "wait" | "fail";
 AddNode: {
 id: components["schemas"]["NodeId"];
 peer: string;
@@ -1786,11 +1826,15 @@ problems: boolean;
 unsettled: boolean;
 } | {
 approval_waiting: components["schemas"]["Millis"];
+} | {
+worker_lost: components["schemas"]["Millis"];
 };
 /** @enum {string} */
 AlertFormat: "json" | "slack" | "dingtalk" | "alertmanager";
 AlertMail: {
+ehlo?: string | null;
 from: string;
+oauth2?: null | components["schemas"]["ClientCredentials"];
 password?: string | null;
 plaintext?: boolean;
 to: string[];
@@ -1820,6 +1864,7 @@ alerts: components["schemas"]["AlertView"][];
 error?: string | null;
 /** Format: int64 */
 firing: number;
+given_up?: null | components["schemas"]["GivenUp"];
 name: string;
 silenced_until?: null | components["schemas"]["Timestamp"];
 /** Format: int64 */
@@ -1851,6 +1896,7 @@ since: components["schemas"]["Timestamp"];
 source?: string | null;
 summary: string;
 task?: string | null;
+worker?: string | null;
 };
 Anomaly: {
 /** @default 5 */
@@ -1899,6 +1945,13 @@ token: components["schemas"]["Token"];
 };
 /** @enum {string} */
 AttemptResult: "succeeded" | "failed" | "timed_out" | "cancelled" | "outcome_unknown";
+AttemptStart: {
+at: components["schemas"]["Timestamp"];
+/** Format: int64 */
+attempt: number;
+released?: boolean;
+worker: string;
+};
 AuditPage: {
 items: components["schemas"]["AuditView"][];
 next_page_token?: string | null;
@@ -2171,6 +2224,7 @@ event?: null | components["schemas"]["CloudEvent"];
 expires_in: components["schemas"]["Millis"];
 labels?: components["schemas"]["BTreeMap"];
 last_attempt?: boolean;
+may_outlast?: boolean;
 occurrence: components["schemas"]["OccurrenceId"];
 part?: null | components["schemas"]["Part"];
 payload?: null | components["schemas"]["Json"];
@@ -2251,6 +2305,7 @@ worker: string;
 };
 CompleteRun: {
 error?: string | null;
+outlasts?: boolean;
 output?: null | components["schemas"]["Json"];
 output_tail?: string | null;
 result: components["schemas"]["WorkResult"];
@@ -2482,6 +2537,12 @@ ForecastMinute: {
 count: number;
 minute: components["schemas"]["Timestamp"];
 };
+GivenUp: {
+at: components["schemas"]["Timestamp"];
+/** Format: int64 */
+count: number;
+error: string;
+};
 Grant: {
 namespace?: string | null;
 queues?: string[];
@@ -2621,6 +2682,11 @@ next_page_token?: string | null;
 tally: components["schemas"]["Tally"];
 task_id: components["schemas"]["TaskId"];
 };
+LeftOut: {
+/** Format: int64 */
+count: number;
+workers: components["schemas"]["AbsentWorker"][];
+};
 /** Format: int64 */
 Level: number;
 LoadSample: {
@@ -2640,6 +2706,41 @@ text: string;
 };
 LogsAppended: {
 runs: components["schemas"]["AppendedLines"][];
+};
+MachineReport: {
+any_task?: boolean;
+instance: string;
+/** Format: int64 */
+more_tasks?: number;
+place?: string | null;
+queues: string[];
+/** Format: int64 */
+running?: number;
+signs_off?: boolean;
+tasks?: string[];
+};
+MachineRun: {
+run: components["schemas"]["RunId"];
+started_at: components["schemas"]["Timestamp"];
+state: components["schemas"]["RunState"];
+task: string;
+};
+MachineStatus: {
+duplicate?: boolean;
+order: components["schemas"]["WorkerOrder"];
+replaced?: boolean;
+taken?: boolean;
+};
+MachineView: {
+any_task: boolean;
+duplicate: boolean;
+last_runs: components["schemas"]["MachineRun"][];
+/** Format: int64 */
+more_tasks: number;
+/** Format: int64 */
+running: number;
+signed_off_at?: null | components["schemas"]["Timestamp"];
+tasks: string[];
 };
 MatchSelection: {
 /** @default false */
@@ -3340,6 +3441,7 @@ id: components["schemas"]["RunId"];
 /** Format: int64 */
 in_doubt?: number;
 labels?: components["schemas"]["BTreeMap"];
+left_out?: null | components["schemas"]["LeftOut"];
 node: components["schemas"]["NodeId"];
 occurrence_id: components["schemas"]["OccurrenceId"];
 origin: components["schemas"]["OriginView"];
@@ -3362,6 +3464,7 @@ returns?: number;
 scheduled_at: components["schemas"]["Timestamp"];
 settled_as_made?: boolean;
 stack?: string | null;
+starts?: components["schemas"]["AttemptStart"][];
 state: components["schemas"]["RunState"];
 steps?: null | components["schemas"]["StepCounts"];
 task?: string | null;
@@ -3751,9 +3854,11 @@ TaskId: string;
 *     }
 */
 TaskSpec: {
+absent_workers?: components["schemas"]["AbsentWorkers"];
 broadcast?: null | components["schemas"]["Broadcast"];
 callback?: null | components["schemas"]["HttpTarget"];
 catch_up?: components["schemas"]["CatchUp"];
+coalesce?: boolean;
 concurrency?: null | components["schemas"]["Concurrency"];
 /** @example 2h */
 deadline?: null | components["schemas"]["Millis"];
@@ -3806,9 +3911,11 @@ namespace: string;
 task?: string | null;
 };
 TaskView: {
+absent_workers?: components["schemas"]["AbsentWorkers"];
 broadcast?: null | components["schemas"]["Broadcast"];
 callback?: null | components["schemas"]["HttpTarget"];
 catch_up?: components["schemas"]["CatchUp"];
+coalesce?: boolean;
 concurrency?: null | components["schemas"]["Concurrency"];
 /** @example 2h */
 deadline?: null | components["schemas"]["Millis"];
@@ -3992,9 +4099,11 @@ reason?: string | null;
 rollback_of?: number | null;
 /** Format: int64 */
 version: number;
+absent_workers?: components["schemas"]["AbsentWorkers"];
 broadcast?: null | components["schemas"]["Broadcast"];
 callback?: null | components["schemas"]["HttpTarget"];
 catch_up?: components["schemas"]["CatchUp"];
+coalesce?: boolean;
 concurrency?: null | components["schemas"]["Concurrency"];
 /** @example 2h */
 deadline?: null | components["schemas"]["Millis"];
@@ -4068,6 +4177,7 @@ busy?: string | null;
 capacity?: number | null;
 heard_at: components["schemas"]["Timestamp"];
 labels?: components["schemas"]["BTreeMap"];
+machine?: null | components["schemas"]["MachineView"];
 name: string;
 order?: components["schemas"]["WorkerOrder"];
 queues?: string[];
@@ -4107,6 +4217,7 @@ alerts?: unknown;
 silenced_until?: unknown;
 unsent?: unknown;
 error?: unknown;
+given_up?: unknown;
 };
 /**
 * @example {
@@ -4223,9 +4334,11 @@ seeks?: unknown;
 *     }
 */
 TaskSpecSentBack: {
+absent_workers?: components["schemas"]["AbsentWorkers"];
 broadcast?: null | components["schemas"]["Broadcast"];
 callback?: null | components["schemas"]["HttpTarget"];
 catch_up?: components["schemas"]["CatchUp"];
+coalesce?: boolean;
 concurrency?: null | components["schemas"]["Concurrency"];
 /** @example 2h */
 deadline?: null | components["schemas"]["Millis"];
@@ -8934,6 +9047,42 @@ content: {
 };
 };
 };
+forget_worker: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
 drain_worker: {
 parameters: {
 query?: never;
@@ -8960,6 +9109,40 @@ headers: {
 };
 content: {
 "application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+report_machine: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["MachineReport"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["MachineStatus"];
 };
 };
 default: {

@@ -1,17 +1,27 @@
-<!-- @component A task's latest runs, oldest first. Failures are taller, so that color is not the only sign. -->
+<!-- @component The latest runs, oldest first. Failures are taller, so that color is not the only sign. -->
 <script lang="ts">
   import type { Schemas } from '../api/client';
   import { toneOf } from '../format/states';
-  import { sentenceCase } from '../format/text';
+  import { sentenceCase, visible } from '../format/text';
   import { absoluteTime } from '../format/time';
   import { route } from '../state/route.svelte';
 
-  let { runs = [] }: { runs?: Schemas['RecentRun'][] } = $props();
+  let { runs = [] }: { runs?: (Schemas['RecentRun'] | Schemas['MachineRun'])[] } = $props();
+
+  const bars = $derived(
+    runs
+      .toReversed()
+      .map((run) =>
+        'id' in run
+          ? { id: run.id, state: run.state, at: run.scheduled_at, prefix: '' }
+          : { id: run.run, state: run.state, at: run.started_at, prefix: `${visible(run.task)}: ` },
+      ),
+  );
 </script>
 
 <div>
-  {#each runs.toReversed() as { id, state, scheduled_at } (id)}
-    {const label = $derived(`${sentenceCase(state)}, ${absoluteTime(Date.parse(scheduled_at))}`)}
+  {#each bars as { id, state, at, prefix }, index (index)}
+    {const label = $derived(`${prefix}${sentenceCase(state)}, ${absoluteTime(Date.parse(at))}`)}
     <a href={route.to(['runs', id])} data-tone={toneOf(state)} title={label} aria-label={label} tabindex="-1"></a>
   {:else}
     <span class="muted nowrap">No runs</span>

@@ -1,7 +1,8 @@
 <script lang="ts">
   import type { Schemas } from '../api/client';
   import { errorOf, stateOf } from '../format/runs';
-  import { duration, runDuration } from '../format/time';
+  import { LATE_AFTER_MS } from '../format/states';
+  import { duration, runDuration, runWait } from '../format/time';
   import { route } from '../state/route.svelte';
   import Badge from './Badge.svelte';
   import Labels from './Labels.svelte';
@@ -11,8 +12,8 @@
   import WorkBadges from './WorkBadges.svelte';
 
   /** `current` is the id of a row to highlight. */
-  type Props = { runs: Schemas['RunView'][]; showsTask?: boolean; current?: string };
-  let { runs, showsTask = true, current }: Props = $props();
+  type Props = { runs: Schemas['RunView'][]; showsTask?: boolean; showsWorker?: boolean; current?: string };
+  let { runs, showsTask = true, showsWorker = false, current }: Props = $props();
 
   function note(run: Schemas['RunView']): string {
     if (run.steps) return errorOf(run) || `${run.steps.succeeded ?? 0} of ${run.steps.total} steps succeeded`;
@@ -25,6 +26,7 @@
     <tr>
       <th>Run</th>
       {#if showsTask}<th>Task</th>{/if}
+      {#if showsWorker}<th>Worker</th>{/if}
       <th>State</th>
       <th>Scheduled</th>
       <th class="number wide-only">Duration</th>
@@ -34,6 +36,7 @@
   <tbody>
     {#each runs as run (run.id)}
       {const task = $derived(run.workflow?.task ?? run.task)}
+      {const wait = $derived(runWait(run) ?? 0)}
       <tr class={{ selected: run.id === current }}>
         <td><a class="mono" href={route.to(['runs', run.id])}>{run.id}</a></td>
         {#if showsTask}
@@ -42,12 +45,14 @@
             {#if run.workflow}<ParentRun of={run.workflow} />{/if}
           </td>
         {/if}
+        {#if showsWorker}<td><Text value={run.worker ?? (run.node ? `node ${run.node}` : '–')} clip={30} /></td>{/if}
         <td><Badge state={stateOf(run)} /> <WorkBadges {run} /></td>
         <td><Time at={run.scheduled_at} /></td>
         <td class="number wide-only">{run.delayed ? '–' : duration(runDuration(run))}</td>
         <td class="muted wide-only">
           <div class="row details">
             {#if note(run)}<Text value={note(run)} clip={46} />{/if}
+            {#if wait > LATE_AFTER_MS}<span class="nowrap">Waited {duration(wait)}</span>{/if}
             {#if run.retried_as}
               <a class="nowrap" href={route.to(['runs', run.retried_as])}>Retried as {run.retried_as}</a>
             {/if}

@@ -1,4 +1,4 @@
-import { nodeTime } from '../api/client';
+import { nodeTime, type Schemas } from '../api/client';
 import { clock } from '../state/clock.svelte';
 import { timeFormat } from '../state/preferences.svelte';
 
@@ -69,6 +69,20 @@ export function toInput(at: number): string {
 /** Returns the time from a run's fire to its end, or to now. */
 export function runDuration(run: { fired_at: string; finished_at?: string | null }): number {
   return (run.finished_at ? Date.parse(run.finished_at) : clock.now) - Date.parse(run.fired_at);
+}
+
+/** Returns when a run first started, if that was recorded. */
+export function firstStart({ starts }: Schemas['RunView']): string | undefined {
+  return starts?.[0]?.attempt === 1 ? starts[0].at : undefined;
+}
+
+/** Returns how long a run has waited for its first start, if that is known. A job's delay is no wait. */
+export function runWait(run: Schemas['RunView']): number | undefined {
+  const started = firstStart(run);
+  const isUnstarted = !run.attempts.length && !run.delayed && ['pending', 'missed'].includes(run.state);
+  if (!started && !isUnstarted) return undefined;
+  const end = started ?? run.finished_at;
+  return (end ? Date.parse(end) : clock.now) - Math.max(Date.parse(run.due_at), Date.parse(run.fired_at));
 }
 
 /** Turns an explanation of the API into a sentence, with its times as the user prefers. */

@@ -7,6 +7,7 @@ import {
   Inbox,
   KeyRound,
   LayoutDashboard,
+  Monitor,
   Radio,
   Server,
   UserCheck,
@@ -22,6 +23,7 @@ import Calendar from '../pages/calendars/Calendar.svelte';
 import Calendars from '../pages/calendars/Calendars.svelte';
 import Cluster from '../pages/cluster/Cluster.svelte';
 import Events from '../pages/events/Events.svelte';
+import Machines from '../pages/machines/Machines.svelte';
 import Overview from '../pages/overview/Overview.svelte';
 import Queue from '../pages/queues/Queue.svelte';
 import Queues from '../pages/queues/Queues.svelte';
@@ -48,6 +50,7 @@ export const SECTIONS: Section[] = [
   { path: 'runs', name: 'Runs', icon: Activity, requires: 'read', list: Runs, item: Run },
   { path: 'approvals', name: 'Approvals', icon: UserCheck, requires: 'read', list: Approvals },
   { path: 'queues', name: 'Queues', icon: Inbox, requires: 'read', list: Queues, item: Queue },
+  { path: 'machines', name: 'Machines', icon: Monitor, requires: 'read', list: Machines },
   { path: 'calendars', name: 'Calendars', icon: CalendarDays, requires: 'read', list: Calendars, item: Calendar },
   { path: 'events', name: 'Events', icon: Radio, requires: 'read', list: Events },
   { path: 'alerts', name: 'Alerts', icon: Bell, requires: 'read', list: Alerts, item: Alerts },

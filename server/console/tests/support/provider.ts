@@ -47,7 +47,6 @@ export class IdentityProvider {
       ],
       jwks: { keys: [generateKeyPairSync('rsa', { modulusLength: 2048 }).privateKey.export({ format: 'jwk' })] },
       claims: { openid: ['sub'], groups: ['groups'] },
-      conformIdTokenClaims: false,
       findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, groups: this.groups[sub] }) }),
       features: { devInteractions: { enabled: false }, revocation: { enabled: true } },
       pkce: { required: () => true },

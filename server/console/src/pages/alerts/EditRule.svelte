@@ -28,6 +28,7 @@ unfired_events: 1h
 unsettled: true
 approval_waiting: 4h
 queue_age: 10m
+worker_lost: 5m
 node_down: 1m
 source_faults: 1h
 hook_refusals: 1h

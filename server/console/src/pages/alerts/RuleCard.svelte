@@ -13,7 +13,7 @@
 
   let { rule, children }: { rule: AlertRule; children: Snippet } = $props();
 
-  const { name, when, notify, firing, alerts, silenced_until, unsent, error } = $derived(rule);
+  const { name, when, notify, firing, alerts, silenced_until, unsent, error, given_up } = $derived(rule);
   const facts = $derived({
     'Fires when': describeCondition(when),
     Matches: describeMatch(rule),
@@ -30,6 +30,9 @@
   {/snippet}
   {#if error}
     <p class="notice" data-tone="bad">{plural(unsent ?? 1, 'notification')} not sent: <Text value={error} /></p>
+  {/if}
+  {#if given_up && given_up.error !== error}
+    <p class="notice">{plural(given_up.count, 'notification')} given up so far: <Text value={given_up.error} /></p>
   {/if}
   <dl class="facts">
     {#each Object.entries(facts) as [title, value] (title)}

@@ -27,6 +27,7 @@ export function describeCondition(when: Schemas['AlertCondition']): string {
   if ('queue_age' in when) return `A run has waited in a queue for ${when.queue_age}`;
   if ('lateness' in when) return `An occurrence fires more than ${when.lateness} late`;
   if ('node_down' in when) return `A node has been down for ${when.node_down}`;
+  if ('worker_lost' in when) return `A machine is lost, and has been silent for ${when.worker_lost}`;
   if ('unfired_events' in when)
     return `An error, a quota or a loop left an event unfired within ${when.unfired_events}`;
   if ('source_faults' in when)
@@ -43,6 +44,7 @@ export function describeMatch({ when, match: { task, labels = {}, queue } = {} }
   if ('node_down' in when) return 'All nodes';
   if ('problems' in when) return 'The whole cluster';
   if ('queue_age' in when) return queue ? `Queue ${queue}` : 'All queues';
+  if ('worker_lost' in when) return queue ? `Machines of queue ${queue}` : 'All machines';
   const pairs = Object.entries(labels).map(([key, value]) => `${key}=${value}`);
   const kind = 'source_faults' in when ? 'sources' : 'hook_refusals' in when ? 'hooks' : 'tasks';
   const clauses = [
@@ -54,8 +56,9 @@ export function describeMatch({ when, match: { task, labels = {}, queue } = {} }
 }
 
 /** Returns the name and the page of what an alert is about. */
-export function subjectOf({ task, queue, node, source, hook, problem }: Schemas['AlertView']): Subject {
+export function subjectOf({ task, queue, node, source, hook, problem, worker }: Schemas['AlertView']): Subject {
   if (task) return { name: task, page: ['tasks', task] };
+  if (worker) return { name: `Machine ${worker}`, page: ['machines'], query: { search: worker } };
   if (problem) return { name: problem, page: ['cluster'] };
   if (source) return { name: `Source ${source}`, page: ['events'], query: { tab: 'sources', search: source } };
   if (hook) return { name: `Hook ${hook}`, page: ['events'], query: { tab: 'hooks' } };

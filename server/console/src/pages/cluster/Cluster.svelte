@@ -83,7 +83,7 @@
           <dd>{count(view.applied)}</dd>
         </div>
         <div>
-          <dt>Tasks in all namespaces</dt>
+          <dt>All tasks and parts of runs</dt>
           <dd>{count(view.tasks)}</dd>
         </div>
         <div>

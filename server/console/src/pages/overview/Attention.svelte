@@ -6,10 +6,11 @@
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
   import type { Tone } from '../../format/states';
-  import { plural } from '../../format/text';
+  import { plural, visible } from '../../format/text';
   import { explanation } from '../../format/time';
   import { route } from '../../state/route.svelte';
   import { subjectOf, type AlertRule } from '../alerts/rules';
+  import type { Finding } from './checks';
   import { SHOWN, type Failing, type Stuck } from './problems';
 
   type Props = {
@@ -19,8 +20,9 @@
     cluster?: Schemas['ClusterView'];
     firing: AlertRule[];
     sources: Schemas['SourceView'][];
+    findings: Finding[];
   };
-  let { failing, late = [], stuck = [], cluster, firing, sources }: Props = $props();
+  let { failing, late = [], stuck = [], cluster, firing, sources, findings }: Props = $props();
 
   type Problem = {
     kind: string;
@@ -41,6 +43,37 @@
     cause: 'It was restored, and fires nothing until it is resumed.',
   };
 
+  /** Keeps the first problems, and counts the others in a row that leads to their list. */
+  function shortened(all: Problem[], noun: string, page: string[], query?: Problem['query']): Problem[] {
+    const next = all[SHOWN];
+    if (!next) return all;
+    const name = plural(all.length - SHOWN, `more ${noun}`);
+    return [...all.slice(0, SHOWN), { ...next, name, page, query, cause: '' }];
+  }
+
+  const machines = $derived(
+    findings
+      .filter(({ kind }) => kind === 'worker')
+      .map(({ name, message }): Problem => ({
+        kind: 'lost',
+        tone: 'bad',
+        name: `Machine ${name}`,
+        page: ['machines'],
+        query: { search: name },
+        cause: explanation(message),
+      })),
+  );
+  const queues = $derived(
+    findings
+      .filter(({ kind }) => kind === 'queue')
+      .map(({ name, message }): Problem => ({
+        kind: 'waiting',
+        tone: 'bad',
+        name: `Queue ${name}`,
+        page: ['queues', name],
+        cause: explanation(message),
+      })),
+  );
   const problems: Problem[] = $derived([
     ...(cluster?.held ? [HELD] : []),
     ...firing.slice(0, SHOWN).map(({ name, firing, silenced_until, alerts: [first] }): Problem => ({
@@ -62,6 +95,8 @@
         page: ['cluster'],
         cause: 'It delivers no runs.',
       })),
+    ...shortened(machines, 'machine', ['machines'], { state: 'lost' }),
+    ...shortened(queues, 'queue', ['queues']),
     ...sources.slice(0, SHOWN).map(({ name, error, failing_since }): Problem => ({
       kind: 'failing',
       tone: 'bad',
@@ -102,11 +137,11 @@
 {#if problems.length}
   <Card title="Needs attention">
     <ul>
-      {#each problems as { kind, tone, name, page, query, cause, at, runs } (`${kind} ${name} ${page.join()}`)}
+      {#each problems as { kind, tone, name, page, query, cause, at, runs }, index (index)}
         <li>
           <span><Badge state={kind} {tone} /></span>
           <a class="strong" href={route.to(page, query)}><Text value={name} clip={28} /></a>
-          <span class="muted cause"><Text value={cause} /></span>
+          <span class="muted cause" title={visible(cause)}><Text value={cause} /></span>
           <span class="wide-only">
             {#if runs}<RunStrip {runs} />{/if}
           </span>

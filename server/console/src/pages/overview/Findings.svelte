@@ -1,30 +1,21 @@
 <!-- @component What `campanile doctor` finds in a namespace's definitions, alert rules and dead letters. -->
 <script lang="ts">
-  import { api, call, collect, type Schemas } from '../../api/client';
+  import type { Listed } from '../../api/client';
   import Badge from '../../components/Badge.svelte';
   import Card from '../../components/Card.svelte';
   import Text from '../../components/Text.svelte';
   import { plural, sentenceCase } from '../../format/text';
   import { explanation } from '../../format/time';
-  import { Live } from '../../state/live.svelte';
+  import type { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
   import type { AlertRule } from '../alerts/rules';
+  import { needsAttention, type Finding } from './checks';
 
-  let { rules = [], evicted = 0 }: { rules?: AlertRule[]; evicted?: number } = $props();
+  type Props = { data: Live<Listed<Finding>>; rules?: AlertRule[]; evicted?: number };
+  let { data, rules = [], evicted = 0 }: Props = $props();
 
-  type Finding = Schemas['Finding'];
-
-  const READ = 100;
   const SHOWN = 5;
 
-  const path = { ns: route.ns };
-  const data = new Live(
-    (signal) =>
-      collect(READ, ({ page_token }) =>
-        call(api.GET('/v1/namespaces/{ns}/findings', { params: { path, query: { page_token } }, signal })),
-      ),
-    30_000,
-  );
   const isProblem = ({ code }: Finding): boolean => code.startsWith('backup_');
   const findings: Finding[] = $derived(
     [
@@ -41,13 +32,14 @@
             },
           ]
         : []),
-      ...(data.value?.items ?? []),
+      ...(data.value?.items.filter((finding) => !needsAttention(finding)) ?? []),
     ].sort((a, b) => Number(isProblem(b)) - Number(isProblem(a))),
   );
   let showsAll = $state(false);
 
   function linkTo({ kind, name }: Finding): string {
-    if (['task', 'calendar', 'alert'].includes(kind)) return route.to([`${kind}s`, name]);
+    if (['task', 'calendar', 'alert', 'queue'].includes(kind)) return route.to([`${kind}s`, name]);
+    if (kind === 'worker') return route.to(['machines'], { search: name });
     if (kind === 'concurrency') return route.to(['runs'], { state: 'running' });
     if (kind === 'quota') return route.to(['access']);
     return route.to(['events'], kind === 'event' ? {} : { tab: `${kind}s` });

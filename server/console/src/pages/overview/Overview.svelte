@@ -18,8 +18,10 @@
   import FirstTask from '../tasks/FirstTask.svelte';
   import Activity from './Activity.svelte';
   import Attention from './Attention.svelte';
+  import { needsAttention, readFindings } from './checks';
   import Findings from './Findings.svelte';
   import { findFailing, findLate, findStuck } from './problems';
+  import TaskCount from './TaskCount.svelte';
   import Upcoming from './Upcoming.svelte';
 
   const RANGES = { '1h': '1 hour', '6h': '6 hours', '24h': '24 hours' };
@@ -43,8 +45,10 @@
   );
   const sources = new Live(() => call(api.GET('/v1/namespaces/{ns}/sources', { params: { path } })), 5000);
   const rules = new Live(() => call(api.GET('/v1/namespaces/{ns}/alerts', { params: { path } })), 5000);
+  const findings = new Live((signal) => readFindings(path.ns, signal), 30_000);
   const cluster = new Live(async () => (mayObserve ? call(api.GET('/v1/cluster')) : undefined));
 
+  const urgent = $derived(findings.value?.items.filter(needsAttention) ?? []);
   const failingSources = $derived(sources.value?.items.filter(({ state }) => state === 'failing') ?? []);
   const firing = $derived(firingFirst(rules.value?.items.filter(({ firing }) => firing) ?? []));
   const failed = $derived(
@@ -104,9 +108,9 @@
         value={live_runs}
         href={route.to(['runs'], { state: LIVE_STATES.join() })}
       />
-      <Stat label="Tasks" hint="in this namespace" value={tasks} href={route.to(['tasks'])} />
+      <TaskCount total={tasks} />
     </div>
-    {#if failing.value && (tasks || failingSources.length || firing.length)}
+    {#if failing.value && (tasks || failingSources.length || firing.length || urgent.length)}
       <Attention
         failing={failing.value.items}
         late={late.value?.items}
@@ -114,9 +118,10 @@
         cluster={cluster.value}
         {firing}
         sources={failingSources}
+        findings={urgent}
       />
     {/if}
-    <Findings rules={rules.value?.items} evicted={dead_letters_evicted} />
+    <Findings data={findings} rules={rules.value?.items} evicted={dead_letters_evicted} />
     {#if tasks === 0}<Card title="Get started" hideTitle><FirstTask /></Card>{/if}
     <Activity {counts} {since} />
     <div class="columns">

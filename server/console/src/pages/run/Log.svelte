@@ -68,7 +68,7 @@
   });
 
   const parts = $derived(withGaps(pieces));
-  const shown = $derived(parts.map(printable));
+  const shown = $derived(printable(parts));
   const wanted = $derived(route.get('log'));
   const lines = $derived(wanted ? linesOf(shown) : []);
   const matches = $derived(search(lines, wanted));

@@ -19,6 +19,7 @@
   import Workflow from '../workflow/Workflow.svelte';
   import Attempts from './Attempts.svelte';
   import { readRetries } from './chain';
+  import LeftOut from './LeftOut.svelte';
   import Log, { hasLog } from './Log.svelte';
   import Parts from './Parts.svelte';
   import RunActions from './RunActions.svelte';
@@ -84,6 +85,7 @@
       <p class="notice" data-tone="bad">{plural(run.failed_undos, 'undo')} failed in this run.</p>
     {/if}
     <Unsettled {run} />
+    {#if run.left_out}<LeftOut leftOut={run.left_out} />{/if}
     <RunFacts {run} />
     {#if earlier.length || later.length}
       {const chain = $derived([...earlier, run, ...later])}
@@ -114,7 +116,7 @@
       </Card>
     {/if}
     {#if run.stack}<Card title="Stack trace"><Code label="Stack trace" text={run.stack} /></Card>{/if}
-    {#if run.attempts.length && !run.steps}<Attempts attempts={run.attempts} />{/if}
+    {#if (run.attempts.length || run.starts?.length) && !run.steps}<Attempts {run} />{/if}
     <div class="columns">
       {#each [['Input', run.payload], ['Output', run.output]] as const as [title, json] (title)}
         <Card {title}>

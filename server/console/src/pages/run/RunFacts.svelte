@@ -5,13 +5,15 @@
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
   import { isLive } from '../../format/states';
-  import { duration, runDuration } from '../../format/time';
+  import { duration, firstStart, runDuration, runWait } from '../../format/time';
   import { route } from '../../state/route.svelte';
 
   let { run }: { run: Schemas['RunView'] } = $props();
 
   const ORIGINS = { schedule: 'Scheduled', manual: 'Triggered', event: 'Triggered by an event' };
 
+  const wait = $derived(runWait(run));
+  const started = $derived(firstStart(run));
   const related = $derived(
     Object.entries({
       'Retry of': [run.retry_of],
@@ -34,6 +36,18 @@
       <div>
         <dt>Lateness</dt>
         <dd>{duration(Date.parse(run.fired_at) - Date.parse(run.due_at))}</dd>
+      </div>
+    {/if}
+    {#if wait !== undefined}
+      <div>
+        <dt>Waited</dt>
+        <dd>{duration(wait)}</dd>
+      </div>
+    {/if}
+    {#if started}
+      <div>
+        <dt>Started</dt>
+        <dd><Time at={started} /></dd>
       </div>
     {/if}
     {#if run.delayed}

@@ -20,8 +20,28 @@ export function withGaps(pieces: Schemas['LogLine'][]): Part[] {
   });
 }
 
-export function printable({ text, error }: Part): Part {
-  return { text: visible(text.replace(TERMINAL_CODES, '').replace(/\r\n?/g, '\n')), error };
+/** Text after a carriage return replaces its line, so a progress bar leaves only its last update. */
+export function printable(parts: Part[]): Part[] {
+  const shown: Part[] = [];
+  let hasReturned = false;
+  for (const { text, error } of parts) {
+    const plain = text.replace(TERMINAL_CODES, '').replaceAll('\r\n', '\n');
+    for (const span of plain.split(/(\r)/).filter(Boolean)) {
+      if (span !== '\r') {
+        if (hasReturned && !span.startsWith('\n')) dropOpenLine(shown);
+        shown.push({ text: visible(span), error });
+      }
+      hasReturned = span === '\r';
+    }
+  }
+  return shown;
+}
+
+/** Removes the text after the last line break. */
+function dropOpenLine(parts: Part[]): void {
+  parts.length = parts.findLastIndex(({ text }) => text.includes('\n')) + 1;
+  const last = parts.at(-1);
+  if (last) last.text = last.text.slice(0, last.text.lastIndexOf('\n') + 1);
 }
 
 export function linesOf(parts: Part[]): Part[] {

@@ -32,7 +32,6 @@
   const EXAMPLE = {
     schedules: [{ cron: '0 9 * * mon-fri', time_zone: Intl.DateTimeFormat().resolvedOptions().timeZone }],
     target: { queue: { name: 'reports' } },
-    payload: { format: 'pdf' },
   };
 
   const ns = route.ns;

@@ -1,0 +1,18 @@
+// Reads what `campanile doctor` finds in a namespace.
+import { api, call, collect, type Listed, type Schemas } from '../../api/client';
+
+export type Finding = Schemas['Finding'];
+
+/** Enough that a fleet of lost machines does not end the search among the tasks. */
+const READ = 1000;
+
+export function readFindings(ns: string, signal: AbortSignal): Promise<Listed<Finding>> {
+  return collect(READ, ({ page_token }) =>
+    call(api.GET('/v1/namespaces/{ns}/findings', { params: { path: { ns }, query: { page_token } }, signal })),
+  );
+}
+
+/** A lost machine, and a queue that nobody serves, are shown with the failures instead of the other findings. */
+export function needsAttention({ code }: Finding): boolean {
+  return code === 'worker_lost' || code === 'no_workers';
+}
