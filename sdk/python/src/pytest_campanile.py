@@ -19,7 +19,7 @@ def campanile_node(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.Tem
     from campanile import CampanileError
     from campanile.testing import LocalNode
 
-    for name in ("CAMPANILE_NAMESPACE", "CAMPANILE_TOKEN", "CAMPANILE_CA"):
+    for name in ("CAMPANILE_NAMESPACE", "CAMPANILE_TOKEN", "CAMPANILE_CA", "CAMPANILE_PROXY"):
         monkeypatch.delenv(name, raising=False)
     try:
         node = LocalNode(directory=tmp_path_factory.getbasetemp())

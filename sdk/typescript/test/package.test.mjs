@@ -51,6 +51,10 @@ async function outputOf(task) {
   return (await client.getRun((await waitFor(`a run of ${task}`, find)).id)).output;
 }
 
+test('the package has our licence', () => {
+  assert.match(readFileSync(join(project, 'node_modules/campanile/LICENSE'), 'utf8'), /Apache License/);
+});
+
 test('the package has no dependencies, and its client loads no Node.js module', async () => {
   assert.deepEqual(installed, ['campanile']);
   const hook = `export function resolve(name, context, next) {

@@ -111,6 +111,7 @@ def _summary(app: App, worker: Worker, queues: dict[str, int | None], options: N
     return {
         "app": f"{app.name or 'unnamed'} ({options.app})",
         "cluster": ", ".join(map(str, worker._settings.endpoints)),
+        **({"proxy": str(worker._settings.proxy)} if worker._settings.proxy else {}),
         "namespace": worker._settings.namespace,
         "queues": ", ".join(f"{queue}={weight}" if weight else queue for queue, weight in queues.items()) + order,
         "tasks": ", ".join(app.tasks),

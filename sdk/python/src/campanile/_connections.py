@@ -8,9 +8,11 @@ import time
 from collections import defaultdict, deque
 from contextlib import ExitStack, suppress
 from contextvars import Context
+from dataclasses import replace
 from typing import Any, Generic, TypeVar, cast
 
 from ._http import Endpoint, Request, Response, ResponseReader, TransportError
+from ._proxy import TUNNEL_TIMEOUT, Proxy, TunnelReader
 from ._resolver import Address
 from ._settings import Settings
 
@@ -27,9 +29,13 @@ class Connection:
     def __init__(self, request: Request, settings: Settings) -> None:
         endpoint = request.endpoint
         try:
-            self._socket = _connect(settings.resolver.resolve(request), min(request.timeout, CONNECT_TIMEOUT))
+            addresses = settings.resolver.resolve(_first_hop(request, settings))
+            self._socket = _connect(addresses, min(request.timeout, CONNECT_TIMEOUT))
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if endpoint.is_tls:
+                if settings.proxy:
+                    self._socket.settimeout(min(request.timeout, CONNECT_TIMEOUT + TUNNEL_TIMEOUT))
+                    _tunnel(self._socket, settings.proxy, endpoint)
                 self._socket = settings.tls.context().wrap_socket(self._socket, server_hostname=endpoint.host)
         except OSError as error:
             raise TransportError(error, is_unsent=True) from None
@@ -44,7 +50,7 @@ class Connection:
                 pass
         except (OSError, ValueError) as error:
             raise TransportError(error) from None
-        response.keeps_connection &= is_sent
+        response.keeps_connection &= is_sent and request.keeps_connection
         return response
 
     def _send(self, data: bytes) -> bool:
@@ -79,18 +85,23 @@ class AsyncConnection(asyncio.BufferedProtocol):
     async def open(cls, request: Request, settings: Settings) -> "AsyncConnection":
         loop, endpoint, connection = asyncio.get_running_loop(), request.endpoint, cls()
         try:
-            addresses = await settings.resolver.resolve_async(request)
+            addresses = await settings.resolver.resolve_async(_first_hop(request, settings))
             tls: Any = {"ssl": settings.tls.context(), "server_hostname": endpoint.host} if endpoint.is_tls else {}
         except OSError as error:
             raise TransportError(error, is_unsent=True) from None
+        proxy = settings.proxy if endpoint.is_tls else None
 
         async def connect() -> None:
-            await loop.create_connection(lambda: connection, sock=await _connect_async(addresses), **tls)
+            opened = await _connect_async(addresses)
+            if proxy:
+                await _tunnel_async(opened, proxy, endpoint)
+            await loop.create_connection(lambda: connection, sock=opened, **tls)
 
         # `wait_for` can swallow a cancellation before Python 3.12.
         opening = loop.create_task(connect())
         try:
-            await asyncio.wait([opening], timeout=min(request.timeout, CONNECT_TIMEOUT))
+            limit = CONNECT_TIMEOUT + (TUNNEL_TIMEOUT if proxy else 0)
+            await asyncio.wait([opening], timeout=min(request.timeout, limit))
         except BaseException:
             if not opening.cancel() and not opening.cancelled() and not opening.exception():
                 connection.close()
@@ -116,6 +127,7 @@ class AsyncConnection(asyncio.BufferedProtocol):
             response = await answered
         finally:
             self._pending = None
+        response.keeps_connection &= request.keeps_connection
         response.keeps_connection &= not self._transport.is_closing() and not self._transport.get_write_buffer_size()
         return response
 
@@ -216,6 +228,34 @@ class IdleConnections(Generic[C]):
             with suppress(IndexError):
                 while True:
                     idle.pop()[0].close()
+
+
+def _first_hop(request: Request, settings: Settings) -> Request:
+    """Behind a proxy, the node's name may not resolve at all."""
+    return replace(request, endpoint=settings.proxy.endpoint) if settings.proxy else request
+
+
+def _tunnel(opened: socket.socket, proxy: Proxy, node: Endpoint) -> None:
+    reader = TunnelReader()
+    try:
+        opened.sendall(proxy.tunnel_request(node))
+        while not reader.feed(opened.recv(READ_BYTES)):
+            pass
+    except BaseException:
+        opened.close()
+        raise
+
+
+async def _tunnel_async(opened: socket.socket, proxy: Proxy, node: Endpoint) -> None:
+    loop = asyncio.get_running_loop()
+    reader = TunnelReader()
+    try:
+        await loop.sock_sendall(opened, proxy.tunnel_request(node))
+        while not reader.feed(await loop.sock_recv(opened, READ_BYTES)):
+            pass
+    except BaseException:
+        opened.close()
+        raise
 
 
 def _connect(addresses: list[Address], timeout: float) -> socket.socket:

@@ -17,6 +17,7 @@ from ._call import Call
 from ._connections import CONNECT_TIMEOUT
 from ._errors import ApiError, CampanileError, OutcomeUnknownError, UnreachableError, api_error
 from ._http import Request, Response, TransportError, encode_request
+from ._proxy import refusal
 from ._response import read_body, report_refused_items
 from ._settings import Settings
 
@@ -107,18 +108,23 @@ class Failover:
         if call.is_repeatable:
             # A long poll that is repeated starts its wait again.
             limit = min(max(limit, call.wait and call.wait + CONNECT_TIMEOUT), REQUEST_TIMEOUT + call.wait)
+        if settings.proxy and not endpoint.is_tls:
+            headers.update(settings.proxy.headers)
+            data = encode_request(call.method, endpoint.url + call.target, headers, call.content)
+            # Some proxies close the connection after each response without saying so.
+            return Request(endpoint, data, limit, keeps_connection=False)
         return Request(
             endpoint, encode_request(call.method, endpoint.prefix + call.target, headers, call.content), limit
         )
 
     def parse(self, response: Response) -> Any:
         """Returns the body of a successful response, or raises `Failure`."""
-        endpoint, status = self._settings.endpoints[self._index], response.status
+        status = response.status
         if 200 <= status < 300:
             try:
                 body = read_body(self.call, response)
             except ValueError as error:
-                message = f"{endpoint} returned {status}, but not Campanile's response: {error}"
+                message = f"{self._route()} returned {status}, but not Campanile's response: {error}"
                 raise Failure(Kind.INDETERMINATE, UnreachableError(message, status=status)) from None
             report_refused_items(self.call, body)
             return body
@@ -128,7 +134,9 @@ class Failover:
             kind = KINDS.get(problem["code"], Kind.PERMANENT)
             raise Failure(kind, api_error(problem, status), min(seconds, LONGEST_BACK_OFF))
         # A proxy or another program has responded.
-        message = f"{endpoint} returned {status} without a Campanile error body"
+        if status == 407 and self._settings.proxy:
+            raise Failure(Kind.NODE_UNAVAILABLE, UnreachableError(f"{self._route()}: {refusal(status)}", status=status))
+        message = f"{self._route()} returned {status} without a Campanile error body"
         if status >= 500:
             raise Failure(Kind.INDETERMINATE, UnreachableError(message, status=status), seconds)
         if status == 429:
@@ -137,7 +145,7 @@ class Failover:
 
     def unanswered(self, error: TransportError) -> Failure:
         kind = Kind.NODE_UNAVAILABLE if error.is_unsent else Kind.INDETERMINATE
-        return Failure(kind, UnreachableError(f"{self._settings.endpoints[self._index]}: {error}"))
+        return Failure(kind, UnreachableError(f"{self._route()}: {error}"))
 
     def delay_after(self, failure: Failure) -> float:
         """Returns the seconds to wait before the next request, or raises the error that ends the call."""
@@ -177,6 +185,10 @@ class Failover:
     def interrupt(self) -> None:
         """Records that a request was abandoned, which is no fault of its node."""
         self._may_have_applied = True
+
+    def _route(self) -> str:
+        endpoint = self._settings.endpoints[self._index]
+        return f"{endpoint} through the proxy {self._settings.proxy}" if self._settings.proxy else str(endpoint)
 
     def _final(self, error: CampanileError) -> CampanileError:
         if self._may_have_applied:

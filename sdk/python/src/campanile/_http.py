@@ -40,6 +40,7 @@ class Request:
     data: bytes
     timeout: float
     """The longest silence of the other side."""
+    keeps_connection: bool = True
 
 
 @dataclass(slots=True)
@@ -114,6 +115,15 @@ class ResponseReader:
             response: Response = end.value
             return response
         return None
+
+
+def head_status(received: bytes) -> int | None:
+    """Returns the status of a response once its head is complete. Raises `ValueError` if that is malformed."""
+    if end := _END_OF_HEAD.search(received):
+        return _parse_head(received[: end.end()]).status
+    if len(received) > HEAD_BYTES:
+        raise ValueError("the response's head is too long")
+    return None
 
 
 @functools.lru_cache(16)

@@ -62,7 +62,7 @@ class LocalNode:
                 time.sleep(0.02)
 
             self.endpoint = f"http://{HOST}:{port}"
-            self._options: ClientOptions = {"namespace": "default", "token": ""}
+            self._options: ClientOptions = {"namespace": "default", "token": "", "proxy": ""}
             self.client = stack.enter_context(Client(self.endpoint, **self._options))
             self._stack = stack.pop_all()
 

@@ -1960,6 +1960,19 @@ class Operations:
         )
         return cast("types.PageWorkerView", self._sender.send(call))
 
+    def forget_worker(self, name: str, *, headers: Mapping[str, str] | None = None) -> None:
+        """Forgets a worker that is lost or has signed off, so that broadcasts and alerts no longer name it."""
+        call = build_call(
+            "forget_worker",
+            "DELETE",
+            "/v1/namespaces/{}/workers/{}",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=None,
+        )
+        self._sender.send(call)
+
     def drain_worker(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.WorkerView:
         """Drains a worker: it gets no new runs, and is told to exit after finishing the runs that it holds."""
         call = build_call(
@@ -1972,6 +1985,22 @@ class Operations:
             expects=("name", "state", "since"),
         )
         return cast("types.WorkerView", self._sender.send(call))
+
+    def report_machine(
+        self, name: str, body: types.MachineReport, *, headers: Mapping[str, str] | None = None
+    ) -> types.MachineStatus:
+        """Reports that a worker is a machine with a lasting name, or signs it off."""
+        call = build_call(
+            "report_machine",
+            "PUT",
+            "/v1/namespaces/{}/workers/{}/machine",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("order",),
+        )
+        return cast("types.MachineStatus", self._sender.send(call))
 
     def pause_worker(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.WorkerView:
         """Pauses a worker: it gets no new runs until it is resumed."""
@@ -4108,6 +4137,19 @@ class AsyncOperations:
         )
         return cast("types.PageWorkerView", await self._sender.send(call))
 
+    async def forget_worker(self, name: str, *, headers: Mapping[str, str] | None = None) -> None:
+        """Forgets a worker that is lost or has signed off, so that broadcasts and alerts no longer name it."""
+        call = build_call(
+            "forget_worker",
+            "DELETE",
+            "/v1/namespaces/{}/workers/{}",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=None,
+        )
+        await self._sender.send(call)
+
     async def drain_worker(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.WorkerView:
         """Drains a worker: it gets no new runs, and is told to exit after finishing the runs that it holds."""
         call = build_call(
@@ -4120,6 +4162,22 @@ class AsyncOperations:
             expects=("name", "state", "since"),
         )
         return cast("types.WorkerView", await self._sender.send(call))
+
+    async def report_machine(
+        self, name: str, body: types.MachineReport, *, headers: Mapping[str, str] | None = None
+    ) -> types.MachineStatus:
+        """Reports that a worker is a machine with a lasting name, or signs it off."""
+        call = build_call(
+            "report_machine",
+            "PUT",
+            "/v1/namespaces/{}/workers/{}/machine",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("order",),
+        )
+        return cast("types.MachineStatus", await self._sender.send(call))
 
     async def pause_worker(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.WorkerView:
         """Pauses a worker: it gets no new runs until it is resumed."""

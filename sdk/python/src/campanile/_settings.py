@@ -1,4 +1,4 @@
-"""A client's endpoints, token, trusted CAs and headers, from its arguments or the environment."""
+"""A client's endpoints, token, trusted CAs, proxy and headers, from its arguments or the environment."""
 
 import inspect
 import os
@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 from ._errors import CampanileError
 from ._http import Endpoint
+from ._proxy import Proxy
 from ._resolver import Resolver
 from ._times import Seconds, seconds
 
@@ -27,6 +28,7 @@ class ClientOptions(TypedDict, total=False):
     token: str | Callable[[], str] | None
     token_file: str | os.PathLike[str] | None
     ca: str | os.PathLike[str] | ssl.SSLContext | None
+    proxy: str | None
     reason: str | None
     timeout: Seconds
 
@@ -43,6 +45,9 @@ class Settings:
         self.namespace = options.get("namespace") or _variable("NAMESPACE") or "default"
         self.token = Token(options)
         self.tls = Tls(options.get("ca") or _variable("CA"), self.endpoints)
+        if (proxy := options.get("proxy")) is None:
+            proxy = _variable("PROXY")
+        self.proxy = Proxy(proxy) if proxy else None
         self.resolver = Resolver()
         self.timeout = seconds(options.get("timeout", 30.0))
         if not self.timeout > 0:

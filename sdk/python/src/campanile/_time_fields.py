@@ -17,6 +17,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
         "source_faults": "duration",
         "hook_refusals": "duration",
         "approval_waiting": "duration",
+        "worker_lost": "duration",
     },
     "AlertReceiver": {"group": "duration"},
     "BackupTarget": {"keep_for": "duration"},

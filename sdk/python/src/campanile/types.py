@@ -12,6 +12,11 @@ from typing import Any, Literal, TypeAlias
 from typing_extensions import NotRequired, TypedDict
 
 
+class AbsentWorker(TypedDict):
+    reason: Absence
+    worker: str
+
+
 class AddNode(TypedDict):
     """The body of `POST /v1/cluster/nodes`."""
 
@@ -137,10 +142,19 @@ class AlertConditionUnsettled(TypedDict):
     """`true`: a job or a workflow run has ended with work in doubt, or owes an undo."""
 
 
+class AlertConditionWorkerLost(TypedDict):
+    """A machine is lost, and has been silent for this long. One that has signed off is not lost."""
+
+    worker_lost: Millis
+    """A machine is lost, and has been silent for this long. One that has signed off is not lost."""
+
+
 AlertMail = TypedDict(
     "AlertMail",
     {
+        "ehlo": "NotRequired[str | None]",
         "from": "str",
+        "oauth2": "NotRequired[ClientCredentials | None]",
         "password": "NotRequired[str | None]",
         "plaintext": "NotRequired[bool]",
         "to": "list[str]",
@@ -182,6 +196,7 @@ AlertRuleView = TypedDict(
         "alerts": "list[AlertView]",
         "error": "NotRequired[str | None]",
         "firing": "int",
+        "given_up": "NotRequired[GivenUp | None]",
         "name": "str",
         "silenced_until": "NotRequired[Timestamp | None]",
         "unsent": "NotRequired[int]",
@@ -227,6 +242,7 @@ AlertSpecSentBack = TypedDict(
         "silenced_until": "NotRequired[Any]",
         "unsent": "NotRequired[Any]",
         "error": "NotRequired[Any]",
+        "given_up": "NotRequired[Any]",
     },
 )
 """A rule. It has one alert for each task, queue, node, source or hook that meets its condition."""
@@ -242,7 +258,7 @@ class AlertTest(TypedDict):
 
 
 class AlertView(TypedDict):
-    """An alert about a task, a queue, a node, a source, a hook or a problem."""
+    """An alert about a task, a queue, a node, a worker, a source, a hook or a problem."""
 
     hook: NotRequired[str | None]
     node: NotRequired[NodeId | None]
@@ -253,6 +269,7 @@ class AlertView(TypedDict):
     summary: str
     """Why the alert fired."""
     task: NotRequired[str | None]
+    worker: NotRequired[str | None]
 
 
 class Anomaly(TypedDict):
@@ -319,6 +336,16 @@ class AttemptRecord(TypedDict):
     status: NotRequired[int | None]
     """The target's own status code, such as the HTTP status, if it responded."""
     token: Token
+
+
+class AttemptStart(TypedDict):
+    """One time that a worker started a run."""
+
+    at: Timestamp
+    attempt: int
+    released: NotRequired[bool]
+    """The worker gave the run back, so the attempt was not counted, and its number is used again."""
+    worker: str
 
 
 class AuditPage(TypedDict):
@@ -737,6 +764,9 @@ class ClaimedRun(TypedDict):
     """The run's own labels."""
     last_attempt: NotRequired[bool]
     """The task allows no further attempt if this one fails."""
+    may_outlast: NotRequired[bool]
+    """The work may go on after the lease has ended: the run starts at most once, and no limit or other run depends
+    on its end. Report its result with `outlasts`."""
     occurrence: OccurrenceId
     """The run's idempotency key, the same for all attempts."""
     part: NotRequired[Part | None]
@@ -861,6 +891,9 @@ class CompleteRun(TypedDict):
 
     error: NotRequired[str | None]
     """With `fail`: what went wrong."""
+    outlasts: NotRequired[bool]
+    """With `succeed` or `fail`, for a run that `may_outlast`: if the lease has ended, the result settles the
+    run."""
     output: NotRequired[Json | None]
     output_tail: NotRequired[str | None]
     """With `fail`: the end of the attempt's log. The last 4 KiB are kept."""
@@ -1130,7 +1163,7 @@ class Finding(TypedDict):
     field: NotRequired[str | None]
     message: str
     kind: str
-    """`task`, `queue`, `calendar`, `alert`, `source`, `hook`, `event` or `quota`."""
+    """`task`, `queue`, `worker`, `calendar`, `alert`, `source`, `hook`, `event` or `quota`."""
     name: str
 
 
@@ -1179,6 +1212,17 @@ class ForecastMinute(TypedDict):
     count: int
     minute: Timestamp
     """The start of the minute."""
+
+
+class GivenUp(TypedDict):
+    """The notifications that a rule has given up, for some or all of its recipients."""
+
+    at: Timestamp
+    """When the latest was given up."""
+    count: int
+    """Their number since the rule was created."""
+    error: str
+    """Why the latest was given up."""
 
 
 class Grant(TypedDict):
@@ -1403,6 +1447,14 @@ class LedgerView(TypedDict):
     task_id: TaskId
 
 
+class LeftOut(TypedDict):
+    """The matching workers that a broadcast did not reach."""
+
+    count: int
+    workers: list[AbsentWorker]
+    """The first 100 of them, with machines before other workers."""
+
+
 class LoadSample(TypedDict):
     at: Timestamp
     """The start of the sample."""
@@ -1429,6 +1481,68 @@ class LogsAppended(TypedDict):
     """The response of `POST …/logs`: one item per run, in the order of the request."""
 
     runs: list[AppendedLines]
+
+
+class MachineReport(TypedDict):
+    """The body of `PUT …/workers/{name}/machine`. An agent sends it at its start, after a change, every 20 seconds,
+    and at its exit."""
+
+    any_task: NotRequired[bool]
+    """It has a program for all other tasks."""
+    instance: str
+    """A random id of the process."""
+    more_tasks: NotRequired[int]
+    """How many more there are."""
+    place: NotRequired[str | None]
+    """For a name that the agent has derived by itself: an id of the host or container, in which it knows the name
+    to be free. A drain of such a name ends with its process."""
+    queues: list[str]
+    """The queues that it claims from."""
+    running: NotRequired[int]
+    """How many programs are running."""
+    signs_off: NotRequired[bool]
+    """The process exits."""
+    tasks: NotRequired[list[str]]
+    """The names of the tasks and steps that it has programs for: at most 200."""
+
+
+class MachineRun(TypedDict):
+    """A run that a machine has started."""
+
+    run: RunId
+    started_at: Timestamp
+    state: RunState
+    task: str
+
+
+class MachineStatus(TypedDict):
+    """The response to a `MachineReport`."""
+
+    duplicate: NotRequired[bool]
+    """Several processes use the name at once."""
+    order: WorkerOrder
+    """The mode that an operator has set."""
+    replaced: NotRequired[bool]
+    """Another process had the name within the last minute, and has not signed off. It may have been killed."""
+    taken: NotRequired[bool]
+    """A live agent in another `place` has the name, so nothing was recorded."""
+
+
+class MachineView(TypedDict):
+    """What is known of a worker that is a machine."""
+
+    any_task: bool
+    """It has a program for all other tasks."""
+    duplicate: bool
+    """Several processes use the name at once."""
+    last_runs: list[MachineRun]
+    """The last runs that it has started, newest first."""
+    more_tasks: int
+    running: int
+    """How many programs are running, accurate to a few seconds."""
+    signed_off_at: NotRequired[Timestamp | None]
+    tasks: list[str]
+    """The tasks and steps that it has programs for, and how many more there are."""
 
 
 class MatchSelection(TypedDict):
@@ -2416,6 +2530,7 @@ class RunView(TypedDict):
     """For a finished run that has no retry: how many pieces of its work may have had their effect."""
     labels: NotRequired[BTreeMap]
     """The run's own labels, which its trigger gave."""
+    left_out: NotRequired[LeftOut | None]
     node: NodeId
     """The node that makes or made the attempt; 0 if a worker does."""
     occurrence_id: OccurrenceId
@@ -2442,9 +2557,11 @@ class RunView(TypedDict):
     attempts."""
     scheduled_at: Timestamp
     settled_as_made: NotRequired[bool]
-    """The run did not succeed, but a person has settled its work as made."""
+    """The run did not succeed, but a person or a late result has settled its work as made."""
     stack: NotRequired[str | None]
     """The stack trace of the latest failure that had one. Present only in responses for a single run."""
+    starts: NotRequired[list[AttemptStart]]
+    """When and where workers have started the run, oldest first. A webhook has none."""
     state: RunState
     steps: NotRequired[StepCounts | None]
     task: NotRequired[str | None]
@@ -2458,7 +2575,7 @@ class RunView(TypedDict):
     """The version of the task that fired the run."""
     work_id: NotRequired[OccurrenceId | None]
     worker: NotRequired[str | None]
-    """The worker that holds the run, or held it last."""
+    """The worker that holds the run, or held it last, or that a part of a broadcast is for."""
     workflow: NotRequired[StepContext | None]
 
 
@@ -2746,7 +2863,7 @@ class SourceView(TypedDict):
     """The seeks that the next connection will make."""
     state: SourceState
     warning: NotRequired[str | None]
-    """Why a part of the topic is not being read."""
+    """Why a part of the topic is not being read, or may have been skipped."""
 
 
 class StaleResult(TypedDict):
@@ -2945,9 +3062,12 @@ class TargetWorkflow(TypedDict):
 class TaskFields(TypedDict):
     """The fields of a task, all optional."""
 
+    absent_workers: NotRequired[AbsentWorkers]
     broadcast: NotRequired[Broadcast | None]
     callback: NotRequired[HttpTarget | None]
     catch_up: NotRequired[CatchUp | CatchUpOptions]
+    coalesce: NotRequired[bool]
+    """While the last scheduled run still waits to start, further occurrences are missed. Jobs are never dropped."""
     concurrency: NotRequired[Concurrency | None]
     deadline: NotRequired[Millis | float | timedelta | None]
     dedup: NotRequired[Dedup | DedupOptions | None]
@@ -2996,9 +3116,12 @@ class TaskFields(TypedDict):
 class TaskSpec(TypedDict):
     """One version of a task: immutable once written, kept while a run refers to it."""
 
+    absent_workers: NotRequired[AbsentWorkers]
     broadcast: NotRequired[Broadcast | None]
     callback: NotRequired[HttpTarget | None]
     catch_up: NotRequired[CatchUp]
+    coalesce: NotRequired[bool]
+    """While the last scheduled run still waits to start, further occurrences are missed. Jobs are never dropped."""
     concurrency: NotRequired[Concurrency | None]
     deadline: NotRequired[Millis | None]
     dedup: NotRequired[Dedup | None]
@@ -3047,9 +3170,12 @@ class TaskSpec(TypedDict):
 class TaskSpecSentBack(TypedDict):
     """One version of a task: immutable once written, kept while a run refers to it."""
 
+    absent_workers: NotRequired[AbsentWorkers]
     broadcast: NotRequired[Broadcast | None]
     callback: NotRequired[HttpTarget | None]
     catch_up: NotRequired[CatchUp]
+    coalesce: NotRequired[bool]
+    """While the last scheduled run still waits to start, further occurrences are missed. Jobs are never dropped."""
     concurrency: NotRequired[Concurrency | None]
     deadline: NotRequired[Millis | None]
     dedup: NotRequired[Dedup | None]
@@ -3132,9 +3258,12 @@ class TaskStorage(TypedDict):
 class TaskView(TypedDict):
     """A task's definition and its current state."""
 
+    absent_workers: NotRequired[AbsentWorkers]
     broadcast: NotRequired[Broadcast | None]
     callback: NotRequired[HttpTarget | None]
     catch_up: NotRequired[CatchUp]
+    coalesce: NotRequired[bool]
+    """While the last scheduled run still waits to start, further occurrences are missed. Jobs are never dropped."""
     concurrency: NotRequired[Concurrency | None]
     deadline: NotRequired[Millis | None]
     dedup: NotRequired[Dedup | None]
@@ -3344,9 +3473,11 @@ VersionView = TypedDict(
         "reason": "NotRequired[str | None]",
         "rollback_of": "NotRequired[int | None]",
         "version": "int",
+        "absent_workers": "NotRequired[AbsentWorkers]",
         "broadcast": "NotRequired[Broadcast | None]",
         "callback": "NotRequired[HttpTarget | None]",
         "catch_up": "NotRequired[CatchUp]",
+        "coalesce": "NotRequired[bool]",
         "concurrency": "NotRequired[Concurrency | None]",
         "deadline": "NotRequired[Millis | None]",
         "dedup": "NotRequired[Dedup | None]",
@@ -3416,6 +3547,7 @@ class WorkerView(TypedDict):
     heard_at: Timestamp
     """When the worker was last seen, accurate to a few seconds."""
     labels: NotRequired[BTreeMap]
+    machine: NotRequired[MachineView | None]
     name: str
     order: NotRequired[WorkerOrder]
     """`pause` or `drain`, if an operator has set that mode."""
@@ -3451,6 +3583,12 @@ class Written(TypedDict):
     warnings: NotRequired[list[Warning]]
 
 
+Absence: TypeAlias = Literal["lost", "signed_off", "paused", "draining"] | str
+"""Why a worker takes no runs."""
+
+AbsentWorkers: TypeAlias = Literal["leave_out", "wait", "fail"] | str
+"""What a broadcast does about matching workers that are lost, signed off, paused or draining."""
+
 NodeId: TypeAlias = int
 """id of a node"""
 
@@ -3477,10 +3615,14 @@ AlertCondition: TypeAlias = (
     | AlertConditionProblems
     | AlertConditionUnsettled
     | AlertConditionApprovalWaiting
+    | AlertConditionWorkerLost
 )
 """When an alert fires. It resolves when the condition no longer holds."""
 
 AlertFormat: TypeAlias = Literal["json", "slack", "dingtalk", "alertmanager"] | str
+
+ClientAuth: TypeAlias = Literal["basic", "post"] | str
+"""How a token request carries the client's id and secret."""
 
 Json: TypeAlias = Any
 """any JSON value"""
@@ -3535,9 +3677,6 @@ WorkerOrder: TypeAlias = Literal["work", "pause", "drain"] | str
 
 OccurrenceId: TypeAlias = str
 """task, nominal instant and origin"""
-
-ClientAuth: TypeAlias = Literal["basic", "post"] | str
-"""How a token request carries the client's id and secret."""
 
 Level: TypeAlias = int
 """A feature level."""

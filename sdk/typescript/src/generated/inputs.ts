@@ -19,7 +19,8 @@ export type AlertCondition =
   | { hook_refusals: Millis }
   | { problems: boolean }
   | { unsettled: boolean }
-  | { approval_waiting: Millis };
+  | { approval_waiting: Millis }
+  | { worker_lost: Millis };
 export type AlertReceiver = {
   body?: null | T.Json;
   format?: T.AlertFormat;
@@ -42,6 +43,7 @@ export type AlertSpecSentBack = {
   silenced_until?: unknown;
   unsent?: unknown;
   error?: unknown;
+  given_up?: unknown;
 };
 export type BackfillRequest = {
   again?: boolean;
@@ -85,6 +87,7 @@ export type ClaimRequest = {
 export type CompleteRequest = { runs: CompleteRun[]; worker: string };
 export type CompleteRun = {
   error?: string | null;
+  outlasts?: boolean;
   output?: null | T.Json;
   output_tail?: string | null;
   result: T.WorkResult;
@@ -259,9 +262,11 @@ export type Target =
   | { backup: BackupTarget }
   | { plugin: T.PluginTarget };
 export type TaskSpecSentBack = {
+  absent_workers?: T.AbsentWorkers;
   broadcast?: null | T.Broadcast;
   callback?: null | T.HttpTarget;
   catch_up?: CatchUp;
+  coalesce?: boolean;
   concurrency?: null | T.Concurrency;
   deadline?: null | Millis;
   dedup?: null | Dedup;
@@ -352,6 +357,7 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
     source_faults: 'duration',
     hook_refusals: 'duration',
     approval_waiting: 'duration',
+    worker_lost: 'duration',
   },
   AlertReceiver: { group: 'duration' },
   AlertSpecSentBack: { for: 'duration', notify: 'AlertReceiver', when: 'AlertCondition' },

@@ -1642,6 +1642,17 @@ export class Operations {
     return this.#send(operation, {}, undefined, options);
   }
 
+  /** `DELETE /v1/namespaces/{ns}/workers/{name}` */
+  forgetWorker(name: string, options?: CallOptions): Promise<void> {
+    const operation = {
+      id: 'forget_worker',
+      method: 'DELETE',
+      path: '/v1/namespaces/{ns}/workers/{name}',
+      statuses: [204],
+    };
+    return this.#send(operation, { name }, undefined, options);
+  }
+
   /** `POST /v1/namespaces/{ns}/workers/{name}/drain` */
   drainWorker(name: string, options?: CallOptions): Promise<T.WorkerView> {
     const operation = {
@@ -1651,6 +1662,17 @@ export class Operations {
       fields: ['name', 'state', 'since', 'heard_at'],
     };
     return this.#send(operation, { name }, undefined, options);
+  }
+
+  /** `PUT /v1/namespaces/{ns}/workers/{name}/machine` */
+  reportMachine(name: string, body: T.MachineReport, options?: CallOptions): Promise<T.MachineStatus> {
+    const operation = {
+      id: 'report_machine',
+      method: 'PUT',
+      path: '/v1/namespaces/{ns}/workers/{name}/machine',
+      fields: ['order'],
+    };
+    return this.#send(operation, { name }, body, options);
   }
 
   /** `POST /v1/namespaces/{ns}/workers/{name}/pause` */

@@ -1,4 +1,7 @@
 // Generated from the OpenAPI document by `make generate`. Do not edit.
+export type Absence = 'lost' | 'signed_off' | 'paused' | 'draining' | (string & {});
+export type AbsentWorker = { reason: Absence; worker: string };
+export type AbsentWorkers = 'leave_out' | 'wait' | 'fail' | (string & {});
 export type AddNode = { id: NodeId; peer: string; votes?: boolean };
 export type AlertCondition =
   | { consecutive_failures: number }
@@ -16,10 +19,13 @@ export type AlertCondition =
   | { hook_refusals: Millis }
   | { problems: boolean }
   | { unsettled: boolean }
-  | { approval_waiting: Millis };
+  | { approval_waiting: Millis }
+  | { worker_lost: Millis };
 export type AlertFormat = 'json' | 'slack' | 'dingtalk' | 'alertmanager' | (string & {});
 export type AlertMail = {
+  ehlo?: string | null;
   from: string;
+  oauth2?: null | ClientCredentials;
   password?: string | null;
   plaintext?: boolean;
   to: string[];
@@ -44,6 +50,7 @@ export type AlertRuleView = {
   alerts: AlertView[];
   error?: string | null;
   firing: number;
+  given_up?: null | GivenUp;
   name: string;
   silenced_until?: null | Timestamp;
   unsent?: number;
@@ -66,6 +73,7 @@ export type AlertView = {
   source?: string | null;
   summary: string;
   task?: string | null;
+  worker?: string | null;
 };
 export type Anomaly = { deviations?: Ratio; runs?: number };
 export type AppendLogsRequest = { runs: RunLines[]; worker: string };
@@ -96,6 +104,7 @@ export type AttemptRecord = {
   token: Token;
 };
 export type AttemptResult = 'succeeded' | 'failed' | 'timed_out' | 'cancelled' | 'outcome_unknown' | (string & {});
+export type AttemptStart = { at: Timestamp; attempt: number; released?: boolean; worker: string };
 export type AuditPage = { items: AuditView[]; next_page_token?: string | null; note?: string | null };
 export type AuditView = {
   at: Timestamp;
@@ -241,6 +250,7 @@ export type ClaimedRun = {
   expires_in: Millis;
   labels?: BTreeMap;
   last_attempt?: boolean;
+  may_outlast?: boolean;
   occurrence: OccurrenceId;
   part?: null | Part;
   payload?: null | Json;
@@ -300,6 +310,7 @@ export type ClusterView = {
 export type CompleteRequest = { runs: CompleteRun[]; worker: string };
 export type CompleteRun = {
   error?: string | null;
+  outlasts?: boolean;
   output?: null | Json;
   output_tail?: string | null;
   result: WorkResult;
@@ -412,6 +423,7 @@ export type Forecast = {
 };
 export type ForecastItem = { due_at: Timestamp; scheduled_at: Timestamp; task: string };
 export type ForecastMinute = { count: number; minute: Timestamp };
+export type GivenUp = { at: Timestamp; count: number; error: string };
 export type Grant = { namespace?: string | null; queues?: string[]; role: string };
 export type HandlerTarget = { labels?: BTreeMap; name: string };
 export type Held = { run: RunId; token: Token };
@@ -501,10 +513,32 @@ export type LedgerView = {
   tally: Tally;
   task_id: TaskId;
 };
+export type LeftOut = { count: number; workers: AbsentWorker[] };
 export type Level = number;
 export type LoadSample = { at: Timestamp; decisions: number; requests: number; webhooks: number };
 export type LogLine = { error?: boolean; number: number; text: string };
 export type LogsAppended = { runs: AppendedLines[] };
+export type MachineReport = {
+  any_task?: boolean;
+  instance: string;
+  more_tasks?: number;
+  place?: string | null;
+  queues: string[];
+  running?: number;
+  signs_off?: boolean;
+  tasks?: string[];
+};
+export type MachineRun = { run: RunId; started_at: Timestamp; state: RunState; task: string };
+export type MachineStatus = { duplicate?: boolean; order: WorkerOrder; replaced?: boolean; taken?: boolean };
+export type MachineView = {
+  any_task: boolean;
+  duplicate: boolean;
+  last_runs: MachineRun[];
+  more_tasks: number;
+  running: number;
+  signed_off_at?: null | Timestamp;
+  tasks: string[];
+};
 export type MatchSelection = {
   force?: boolean;
   id?: string | null;
@@ -849,6 +883,7 @@ export type RunView = {
   id: RunId;
   in_doubt?: number;
   labels?: BTreeMap;
+  left_out?: null | LeftOut;
   node: NodeId;
   occurrence_id: OccurrenceId;
   origin: OriginView;
@@ -869,6 +904,7 @@ export type RunView = {
   scheduled_at: Timestamp;
   settled_as_made?: boolean;
   stack?: string | null;
+  starts?: AttemptStart[];
   state: RunState;
   steps?: null | StepCounts;
   task?: string | null;
@@ -1069,9 +1105,11 @@ export type Target =
   | { plugin: PluginTarget };
 export type TaskId = string;
 export type TaskSpec = {
+  absent_workers?: AbsentWorkers;
   broadcast?: null | Broadcast;
   callback?: null | HttpTarget;
   catch_up?: CatchUp;
+  coalesce?: boolean;
   concurrency?: null | Concurrency;
   deadline?: null | Millis;
   dedup?: null | Dedup;
@@ -1105,9 +1143,11 @@ export type TaskSpec = {
 export type TaskStatus = 'active' | 'paused' | 'finished' | 'deleted' | (string & {});
 export type TaskStorage = { bytes: number; namespace: string; task?: string | null };
 export type TaskView = {
+  absent_workers?: AbsentWorkers;
   broadcast?: null | Broadcast;
   callback?: null | HttpTarget;
   catch_up?: CatchUp;
+  coalesce?: boolean;
   concurrency?: null | Concurrency;
   deadline?: null | Millis;
   dedup?: null | Dedup;
@@ -1241,9 +1281,11 @@ export type VersionView = {
   reason?: string | null;
   rollback_of?: number | null;
   version: number;
+  absent_workers?: AbsentWorkers;
   broadcast?: null | Broadcast;
   callback?: null | HttpTarget;
   catch_up?: CatchUp;
+  coalesce?: boolean;
   concurrency?: null | Concurrency;
   deadline?: null | Millis;
   dedup?: null | Dedup;
@@ -1298,6 +1340,7 @@ export type WorkerView = {
   capacity?: number | null;
   heard_at: Timestamp;
   labels?: BTreeMap;
+  machine?: null | MachineView;
   name: string;
   order?: WorkerOrder;
   queues?: string[];
@@ -1328,6 +1371,7 @@ export type AlertSpecSentBack = {
   silenced_until?: unknown;
   unsent?: unknown;
   error?: unknown;
+  given_up?: unknown;
 };
 export type CalendarSpecSentBack = {
   dates?: string[];
@@ -1395,9 +1439,11 @@ export type SourceSpecSentBack = {
   seeks?: unknown;
 };
 export type TaskSpecSentBack = {
+  absent_workers?: AbsentWorkers;
   broadcast?: null | Broadcast;
   callback?: null | HttpTarget;
   catch_up?: CatchUp;
+  coalesce?: boolean;
   concurrency?: null | Concurrency;
   deadline?: null | Millis;
   dedup?: null | Dedup;
