@@ -3,16 +3,17 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY scripts/setup.sh scripts/
-RUN scripts/setup.sh
+RUN scripts/setup.sh && apt-get update && apt-get install --yes --no-install-recommends python3
 COPY . .
 # The cache mounts keep RocksDB and the dependencies between builds.
 RUN --mount=type=cache,target=/root/.cache/campanile \
     --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    make build && install --strip target/release/campanile /usr/local/bin/
+    make build && install --strip target/release/campanile /usr/local/bin/ \
+    && python3 scripts/notices.py >/THIRD-PARTY-NOTICES
 
 FROM debian:bookworm-slim
-# The health check needs curl, and the Helm chart's restore needs the base image's perl.
+# The health check needs curl.
 # A new volume takes its owner from the directory that it is mounted on.
 RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates curl libstdc++6 \
     && rm -rf /var/lib/apt/lists/* \
@@ -21,7 +22,7 @@ RUN apt-get update && apt-get install --yes --no-install-recommends ca-certifica
 COPY --from=build /usr/local/bin/campanile /usr/local/bin/
 COPY deploy/healthcheck.sh /usr/local/bin/campanile-healthcheck
 COPY LICENSE /usr/share/doc/campanile/copyright
-COPY server/dist/licenses.txt /usr/share/doc/campanile/console-licenses.txt
+COPY --from=build /THIRD-PARTY-NOTICES /usr/share/doc/campanile/
 USER 10001:10001
 EXPOSE 7701 7801
 VOLUME /var/lib/campanile

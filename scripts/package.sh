@@ -37,7 +37,7 @@ gzip -9n usr/share/man/man1/*
 "$binary" completions zsh | put share/zsh/vendor-completions/_campanile
 "$binary" completions fish | put share/fish/vendor_completions.d/campanile.fish
 put share/doc/campanile/copyright <"$repo/LICENSE"
-put share/doc/campanile/console-licenses.txt <"$repo/server/dist/licenses.txt"
+python3 "$repo/scripts/notices.py" --simulator | put share/doc/campanile/THIRD-PARTY-NOTICES
 [[ -z $manual ]] || cp -r --no-preserve=mode "$manual" usr/share/doc/campanile/manual
 install -D -m 644 -t usr/lib/systemd/system "$repo"/deploy/systemd/*.service
 install -D -t usr/share/campanile/agent "$repo"/examples/agent/*.sh

@@ -1,4 +1,4 @@
-"""Builds the Python SDK's pure wheel, and a second one that also has the binary. Needs hatchling and binutils."""
+"""Builds the Python SDK's pure wheel, and a second that also has the binary. Needs hatchling, binutils and cargo."""
 
 import argparse
 import base64
@@ -15,6 +15,7 @@ from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 from hatchling.builders.wheel import WheelBuilder
 
 ROOT = Path(__file__).resolve().parents[1]
+NOTICES = ROOT / "scripts/notices.py"
 PURE = "py3-none-any"
 ARCHITECTURES = {"Advanced Micro Devices X86-64": "x86_64", "AArch64": "aarch64"}
 SYSTEM_LIBRARY = re.compile(r"(ld-linux-[\w-]+|lib(c|dl|gcc_s|m|pthread|rt|stdc\+\+|util|z))\.so\.\d")
@@ -66,7 +67,7 @@ def add_binary(pure: Path, binary: Path, level: int) -> Path:
 
     with ZipFile(pure) as source:
         files = {script: binary.read_bytes()} | {path: source.read(path) for path in source.namelist()}
-    files[f"{info}/licenses/console-licenses.txt"] = (ROOT / "server/dist/licenses.txt").read_bytes()
+    files[f"{info}/licenses/THIRD-PARTY-NOTICES"] = subprocess.check_output([sys.executable, NOTICES])
     metadata = files[f"{info}/WHEEL"].decode()
     files[f"{info}/WHEEL"] = metadata.replace(PURE, tag).replace("Purelib: true", "Purelib: false").encode()
     del files[f"{info}/RECORD"]

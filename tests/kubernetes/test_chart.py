@@ -26,7 +26,7 @@ class Release:
         result = subprocess.run(
             command, input=json.dumps(values), env=variables, capture_output=True, text=True, check=False
         )
-        assert (result.returncode, result.stderr) == (0, "")
+        assert (result.returncode, result.stderr) == (0, ""), result.stderr
         return result.stdout
 
     def call(self, method, path, body=None, group="api/v1"):
@@ -75,8 +75,6 @@ def test_the_restore_can_be_taken_out_by_an_upgrade(kubernetes):
     notes = release.helm("install", BASE | {"restore": {"source": "s3://backups/prod", "hold": True}})
     assert "campanile cluster resume" in notes
     assert all(pod["spec"]["initContainers"] for pod in release.pods())
-    script = release.call("GET", "configmaps/jobs")["data"]["restore.pl"]
-    assert script == (CHART / "files/restore.pl").read_text()
 
     release.helm("upgrade", {}, "--reuse-values", "--set", "restore.source=")
 
@@ -88,6 +86,13 @@ def test_the_restore_can_be_taken_out_by_an_upgrade(kubernetes):
         return not any("initContainers" in pod["spec"] for pod in pods)
 
     wait_for("the rolling update", has_rolled)
+
+
+def test_an_installed_release_cannot_get_another_name(kubernetes):
+    release = Release(kubernetes)
+    release.helm("install", BASE)
+    with pytest.raises(AssertionError, match="would get empty volumes"):
+        release.helm("upgrade", BASE | {"fullnameOverride": "other"})
 
 
 def test_an_unready_pod_gets_no_clients_and_does_not_block_a_drain(kubernetes):

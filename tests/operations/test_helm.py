@@ -82,6 +82,28 @@ def test_an_existing_service_account_is_not_created():
     assert not any(name.startswith("ServiceAccount/") for name in objects)
 
 
+def render_as_subchart(parent: Path, values):
+    shutil.copytree(CHART, parent / "charts/campanile")
+    (parent / "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 1.0.0}")
+    return render({"campanile": {"image": {"repository": "campanile"}, "insecure": True, **values}}, chart=parent)
+
+
+def test_a_subchart_with_its_own_name_never_uses_that_of_the_release(tmp_path: Path):
+    values = {"serviceAccount": {"create": True}}
+    objects = render_as_subchart(tmp_path, values | {"fullnameOverride": "scheduler"})
+    assert objects == json.loads(json.dumps(render(values)).replace("jobs", "scheduler"))
+
+
+def test_the_pods_security_context_changes_key_by_key(tmp_path: Path):
+    kept = {"fsGroupChangePolicy": "OnRootMismatch", "seccompProfile": {"type": "RuntimeDefault"}}
+    ids = dict.fromkeys(["runAsUser", "runAsGroup", "fsGroup"], 10001)
+    assert pod(render({}))["securityContext"] == kept | ids | {"runAsNonRoot": True}
+    changed = {"runAsNonRoot": False, "runAsUser": 0, "fsGroup": 1000680000, "supplementalGroups": [5]}
+    values = {"podSecurityContext": changed | {"runAsGroup": None}}
+    for objects in (render(values), render_as_subchart(tmp_path, values)):
+        assert pod(objects)["securityContext"] == kept | changed
+
+
 def test_the_eviction_policy_is_set_where_kubernetes_has_it():
     for version, policy in [("1.26.0", None), ("1.31.2-eks-1", "AlwaysAllow")]:
         budget = render({}, "--kube-version", version)["PodDisruptionBudget/jobs"]
@@ -94,6 +116,7 @@ def test_the_eviction_policy_is_set_where_kubernetes_has_it():
         ({"replicaCount": 5}, "no value replicaCount: use replicas"),
         ({"serviceAccountName": "ours"}, "use serviceAccount.name"),
         ({"serviceAccount": {"annotations": {"a": "b"}}}, "needs serviceAccount.create"),
+        ({"fullnameOverride": "My Jobs"}, "fullnameOverride"),
         ({"persistence": {}}, "persistence"),
         ({"storage": {"class": "ssd"}}, "class"),
         ({"replicas": "three"}, "replicas"),

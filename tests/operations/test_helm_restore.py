@@ -78,7 +78,7 @@ class Pod:
         self.volume.mkdir()
 
 
-@pytest.mark.requires("helm", "perl")
+@pytest.mark.requires("helm")
 class Restore(BackupCase):
     def setUp(self):
         super().setUp()
@@ -185,12 +185,12 @@ class Restore(BackupCase):
         content = part.read_bytes()
         part.write_bytes(content[:-1])
         last.create(objects)
-        last.expect_failure("`campanile restore` failed")
+        last.expect_failure("the restore failed, so the node does not start")
         self.assertEqual([one.has_data() for one in self.pods], [False] * 3)
 
         # A waiting pod stops when it is told to, and keeps what it has restored.
         others[0].init.terminate()
-        self.assertEqual(others[0].init.wait(DEADLINE_SECONDS), 143)
+        self.assertEqual(others[0].init.wait(DEADLINE_SECONDS), 1)
         others[0].create(objects)
         others[0].wait_for_log("waiting for node 3")
 

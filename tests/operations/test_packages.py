@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import tomllib
+from itertools import pairwise
 from pathlib import Path
 from unittest import mock
 
@@ -31,6 +32,35 @@ def output(*command, **variables):
     if result.returncode != 0:
         raise AssertionError(f"{command} failed:\n{result.stdout}{result.stderr}")
     return result.stdout
+
+
+def check_notices(text):
+    """Checks that each kind of code in the binary is named, and has its own licence text."""
+    sections = text.split("\n" + "=" * 80 + "\n")
+    for name, words in [
+        ("tokio 1.", "Tokio Contributors"),
+        ("openraft 0.", "Apache License"),
+        ("cel 0.", "Permission is hereby granted"),
+        ("RocksDB", "The LevelDB Authors"),
+        ("OpenSSL", "Apache License"),
+        ("librdkafka", "Magnus Edenhill"),
+        ("mimalloc", "Microsoft Corporation"),
+        ("npm packages", "Marijn Haverbeke"),
+    ]:
+        assert any(name in titles and words in body for titles, body in pairwise(sections)), name
+    assert "GENERAL PUBLIC LICENSE" not in text
+
+
+def test_the_sdks_and_the_chart_have_our_licence():
+    for directory in (CHART, *REPOSITORY.glob("sdk/*/")):
+        assert (directory / "LICENSE").read_text() == (REPOSITORY / "LICENSE").read_text(), directory
+
+
+def test_no_page_installs_an_sdk_by_its_name():
+    by_name = re.compile(r"""(pip3? install|uv add|npm install|go get)( -\S+)* ['"]?campanile(?![-/\w])""")
+    for page in (REPOSITORY / "README.md", *REPOSITORY.glob("docs/**/*.md"), *REPOSITORY.glob("sdk/*/README.md")):
+        assert not by_name.search(page.read_text()), page
+    assert "on PyPI is another project" in (REPOSITORY / "docs/guide/python.md").read_text()
 
 
 def path_with_binary(directory):
@@ -93,6 +123,9 @@ class Packages(Case):
         self.assertEqual(simulator.with_suffix(".commit").read_text(), "abc1234\n")
         self.assertTrue((root / "share/campanile/scenarios/split-brain.toml").is_file())
         self.assertIn("Apache License", (root / "share/doc/campanile/copyright").read_text())
+        notices = (root / "share/doc/campanile/THIRD-PARTY-NOTICES").read_text()
+        check_notices(notices)
+        self.assertIn("\nmadsim 0.", notices)
         output("diff", "-r", self.packages / "manual", root / "share/doc/campanile/manual")
         self.assertIn("Replacing cron", (root / "share/doc/campanile/manual/index.html").read_text())
         for pattern in ("bash-completion/completions/campanile", "zsh/*/_campanile", "fish/*/campanile.fish"):

@@ -11,12 +11,13 @@ import sys
 import tempfile
 from importlib.metadata import version
 from pathlib import Path
+from zipfile import ZipFile
 
 import pytest
 
 from harness import BINARY, DEADLINE_SECONDS, HOST, ROOT, environment, free_ports, wait_for
 from sdk_support import GUIDE_ENDPOINT, guide_example
-from test_packages import output
+from test_packages import check_notices, output
 
 pytestmark = [pytest.mark.long, pytest.mark.requires("strip", "readelf")]
 
@@ -95,6 +96,16 @@ def run_pytest(venv, directory, **variables):
             return process.communicate(timeout=DEADLINE_SECONDS)[0]
         finally:
             process.kill()
+
+
+def test_the_wheels_have_the_licences_of_what_they_contain(wheels):
+    def licences(wheel):
+        with ZipFile(wheel) as archive:
+            return {Path(name).name: archive.read(name).decode() for name in archive.namelist() if "/licenses/" in name}
+
+    pure, with_binary = map(licences, wheels)
+    check_notices(with_binary.pop("THIRD-PARTY-NOTICES"))
+    assert pure == with_binary == {"LICENSE": (ROOT / "LICENSE").read_text()}
 
 
 def test_campanile_dev(venv, tmp_path):

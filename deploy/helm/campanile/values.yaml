@@ -15,6 +15,10 @@ keysSecret: ""
 # No authentication and no TLS: anyone who can reach a pod can read and change everything.
 insecure: false
 
+# The name of the StatefulSet and the other objects. The default is the release's name, so set it in a subchart.
+# It is part of the nodes' addresses and of their volumes' names, and cannot change after the installation.
+fullnameOverride: ""
+
 replicas: 3
 clusterDomain: cluster.local
 
@@ -43,14 +47,14 @@ envFrom: []
 
 serviceAccount:
   create: false
-  # The default is the release's name if `create` is set, and otherwise the namespace's default account.
+  # The default is the StatefulSet's name if `create` is set, and otherwise the namespace's default account.
   name: ""
   # Such as eks.amazonaws.com/role-arn.
   annotations: {}
   # Mounts a token for the Kubernetes API. The node does not need one.
   automountToken: false
 
-# The service RELEASE-client, which lists only the ready pods.
+# The service NAME-client, which lists only the ready pods.
 clientService:
   type: ClusterIP
   annotations: {}
@@ -82,6 +86,10 @@ tolerations: []
 podLabels: {}
 affinity: {}
 priorityClassName: ""
+# Each key replaces one of these defaults, and null removes it:
+#   {runAsNonRoot: true, runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch,
+#    seccompProfile: {type: RuntimeDefault}}
+podSecurityContext: {}
 
 # In the format of a pod. The init containers run before the restore. The node and the restore get the mounts.
 initContainers: []

@@ -7,7 +7,13 @@
     {{- fail (printf "this chart has no value %s: use %s" $wrong $right) }}
   {{- end }}
 {{- end }}
-{{- $name := .Release.Name }}
+{{- $name := include "campanile.name" . }}
+{{- if ne $name .Release.Name }}
+  {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+  {{- if eq (dig "metadata" "labels" "app.kubernetes.io/name" "" $installed) "campanile" }}
+    {{- fail "this release is installed without fullnameOverride; with it, its nodes would get empty volumes" }}
+  {{- end }}
+{{- end }}
 {{- $domain := printf "%s.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain }}
 {{- $pods := list }}
 {{- $members := list }}
@@ -23,9 +29,10 @@ metadata:
   name: {{ $name }}
   labels: {{ include "campanile.labels" . }}
 data:
-  {{- /* Also without restore.source, because pods of the previous revision may still run it. */}}
-  restore.pl: |
-    {{- .Files.Get "files/restore.pl" | trim | nindent 4 }}
+  {{- /* Pods of the chart's version 0.4 run this script whenever they start, until the upgrade has replaced them. */}}
+  {{- with lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" "restore.pl" "" }}
+  restore.pl: {{ toJson . }}
+  {{- end }}
   {{- range $ordinal, $pod := $pods }}
   {{- $base := dict "cluster" (join "," $members) "listen" "0.0.0.0:7701" "peer" "0.0.0.0:7801" }}
   {{- /* A subdirectory, because the volume's root belongs to root and may contain lost+found. */}}

@@ -1,7 +1,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "campanile.name" . }}
   labels: {{ include "campanile.labels" . }}
 spec:
   maxUnavailable: 1

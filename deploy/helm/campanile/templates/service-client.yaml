@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-client
+  name: {{ include "campanile.name" . }}-client
   labels: {{ include "campanile.labels" . }}
   annotations: {{ $service.annotations | default dict | toJson }}
 spec:

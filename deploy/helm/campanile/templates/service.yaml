@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "campanile.name" . }}
   labels: {{ include "campanile.labels" . }}
 spec:
   clusterIP: None

@@ -3,7 +3,7 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ $account.name | default .Release.Name | quote }}
+  name: {{ $account.name | default (include "campanile.name" .) | quote }}
   labels: {{ include "campanile.labels" . }}
   annotations: {{ $account.annotations | default dict | toJson }}
 {{- else if $account.annotations }}

@@ -7,10 +7,10 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "campanile.name" . }}
   labels: {{ $labels }}
 spec:
-  serviceName: {{ .Release.Name }}
+  serviceName: {{ include "campanile.name" . }}
   replicas: {{ .Values.replicas }}
   # A cluster forms only when all its nodes are up.
   podManagementPolicy: Parallel
@@ -23,7 +23,7 @@ spec:
       annotations: {{ merge $checksum .Values.podAnnotations | toJson }}
     spec:
       {{- if or $account.create $account.name }}
-      serviceAccountName: {{ $account.name | default .Release.Name | quote }}
+      serviceAccountName: {{ $account.name | default (include "campanile.name" .) | quote }}
       {{- end }}
       automountServiceAccountToken: {{ $account.automountToken | default false }}
       enableServiceLinks: false
@@ -52,13 +52,14 @@ spec:
             matchLabels: {{ $labels }}
         {{- end }}
         {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      {{- $security := dict "runAsNonRoot" true "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001 }}
+      {{- $_ := set $security "fsGroupChangePolicy" "OnRootMismatch" }}
+      {{- $_ := set $security "seccompProfile" (dict "type" "RuntimeDefault") }}
+      {{- range $key, $value := .Values.podSecurityContext }}
+        {{- $_ := set $security $key $value }}
+        {{- if kindIs "invalid" $value }}{{ $_ := unset $security $key }}{{ end }}
+      {{- end }}
+      securityContext: {{ toJson $security }}
       {{- if or .Values.initContainers $restore.source }}
       initContainers:
         {{- range .Values.initContainers }}
@@ -66,7 +67,7 @@ spec:
         {{- end }}
         {{- if $restore.source }}
         - name: restore
-          command: [perl, /etc/campanile/config/restore.pl]
+          command: [campanile, restore-pod]
           args:
             - {{ quote $config }}
             - {{ quote $restore.source }}
@@ -104,7 +105,7 @@ spec:
         {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
-        - {name: config, configMap: {name: {{ .Release.Name }}}}
+        - {name: config, configMap: {name: {{ include "campanile.name" . }}}}
         {{- with .Values.keysSecret }}
         - {name: keys, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
         {{- end }}

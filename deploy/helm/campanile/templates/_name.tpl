@@ -1,0 +1,3 @@
+{{- define "campanile.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
