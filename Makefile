@@ -34,12 +34,12 @@ PROFILE := release
 # Says how long a first build takes. The arguments are its processor minutes, and its profile's directory.
 announce = [ -e "$(TARGET)/$(or $2,$(PROFILE))/campanile" ] || echo "setup: compiling Campanile takes $$(scripts/estimate.sh $1)" >&2
 # Puts the binary where the docs say, if cargo's target directory is another.
-keep-binary = [ "$(TARGET)" = target ] || install -D "$(TARGET)/$(PROFILE)/campanile" target/$(PROFILE)/campanile
+keep-binary = [ "$(TARGET)" = target ] || { mkdir -p target/$(PROFILE) && install "$(TARGET)/$(PROFILE)/campanile" target/$(PROFILE)/; }
 
 .PHONY: build install docs package demo check check-sim test test-long lint lint-sim test-build unit doc-tests pytest usage \
 	jobs brokers brokers-long operations openapi sdks grpc plugins console console-test generate compat kubernetes sim sim-build sim-unit stories scenarios \
 	regressions sweep sim-usage cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup \
-	dev-binary release-binary format pytest-short sim-short-build sim-short properties month books bench-rough
+	dev-binary release-binary format pytest-short sim-short-build sim-short properties month books bench-rough arm64 check-macos linux
 
 build: tools
 	@$(call announce,$(if $(filter dist,$(PROFILE)),48,24))
@@ -53,7 +53,7 @@ install: tools
 docs:
 	PATH=$$PATH:$$($(find-program) mdbook) $(VENV)/python scripts/manual.py target
 
-package: docs sim-build
+package: linux docs sim-build
 	$(MAKE) --no-print-directory build PROFILE=dist
 	scripts/package.sh target/dist/campanile "$(SIMULATOR)" target/package target/manual
 	$(VENV)/python scripts/wheels.py target/dist/campanile target/package
@@ -78,7 +78,7 @@ release-binary: tools
 		$(keep-binary); \
 	fi
 
-check: setup
+check: linux setup
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets --locked -- $(DENY)
 	$(run-tests) --lib --bins
@@ -87,7 +87,7 @@ check-sim: stories
 	"$(SIMULATOR)" sweep --seeds 8
 
 # Each stage is a target. The simulator's stages run beside the others, at a lower priority.
-test: tools
+test: linux tools
 ifneq ($(call on,$(FULL)),)
 	@$(VENV)/python scripts/stages.py lint test-build unit doc-tests pytest \
 		--beside lint-sim sim-build stories scenarios regressions sweep sim-usage cost
@@ -96,8 +96,9 @@ else
 		--last-line '`make test FULL=1` adds clippy and the other linters, the SDKs, the console, brokers, gRPC, plug-ins, operations, released clients, and all simulated stories, scenarios and 60 seeds.'
 endif
 
-test-long: tools
-	@SEEDS=300 $(VENV)/python scripts/stages.py test-build properties compat kubernetes brokers-long month books --beside sim-build hunt sweep
+test-long: linux tools
+	@SEEDS=300 $(VENV)/python scripts/stages.py test-build properties compat kubernetes brokers-long month books check-macos arm64 \
+		--beside sim-build hunt sweep
 
 properties: test-build
 	scripts/properties.sh $(SEED)
@@ -123,7 +124,7 @@ lint-sim: tools
 	$(sim-cargo) clippy --release --locked $(SIM_PACKAGES) -- $(DENY)
 
 # Builds the tests with the binary, so that all of them share one build of each dependency.
-test-build: setup
+test-build: linux setup
 	cargo build --workspace --locked --bins --tests --example conformance
 
 unit: test-build
@@ -184,6 +185,10 @@ books: test-build
 	cargo test --workspace --locked --lib -- --ignored all_histories_of_four
 	$(VENV)/pytest tests/long/test_orders.py
 
+# These install their toolchains in the cache, and build in `cross` in the target directory.
+arm64 check-macos: linux tools
+	$(VENV)/pytest -n0 -s tests/long/test_platforms.py -k $(@:check-%=%)
+
 # The Helm chart in a real Kubernetes API server.
 kubernetes: test-build
 	$(VENV)/pytest -n0 tests/kubernetes
@@ -192,7 +197,7 @@ kubernetes: test-build
 SIMULATOR = $(abspath $(TARGET))/sim/release/campanile-sim
 SEEDS ?= 60
 
-sim-build: tools
+sim-build: linux tools
 	$(sim-cargo) build --release --locked -p campanile-sim-tests
 	@git rev-parse --short HEAD > "$(SIMULATOR).commit" 2>/dev/null || true
 	@mkdir -p target/sim/release
@@ -282,6 +287,9 @@ bench-micro: tools
 
 bench-embedded: tools
 	$(release-cargo) bench --locked -p campanile --bench embedded
+
+linux:
+	@[ "$$(uname)" = Linux ] || { echo 'tests, packages and the simulator need Linux; here, use `make build` or `make demo`' >&2; exit 1; }
 
 tools:
 	@scripts/setup.sh

@@ -4,6 +4,7 @@
 #     scripts/npm.sh server/console run build
 #     scripts/npm.sh server/console              only installs
 set -euo pipefail
+scripts=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cd "${1:?usage: scripts/npm.sh DIRECTORY [npm arguments]}"
 
 is_recent='const [major, minor] = process.versions.node.split("."); process.exitCode = +(major * 100 + +minor < 2019)'
@@ -13,7 +14,7 @@ if ! command -v npm >/dev/null || ! node -e "$is_recent"; then
 fi
 
 (
-    flock 9
+    "$scripts/lock.sh"
     if ! cmp -s package-lock.json node_modules/.installed; then
         echo "installing package-lock.json in $PWD/node_modules"
         npm ci --prefer-offline --no-audit --no-fund --loglevel=error

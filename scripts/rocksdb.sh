@@ -9,14 +9,14 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-cache=$(realpath -m "${CAMPANILE_CACHE:-$HOME/.cache/campanile}")
+cache=${CAMPANILE_CACHE:-$HOME/.cache/campanile}
+cache=$(mkdir -p "$cache" && cd "$cache" && pwd -P)
 # The crate's version is 0.19.0+11.8.1 or the like: the second part is RocksDB's.
-version=$(sed -n '/^name = "librocksdb-sys"/{n;s/.*+\(.*\)"/\1/p}' Cargo.lock)
+version=$(sed -n '/^name = "librocksdb-sys"/{n;s/.*+\(.*\)"/\1/p;}' Cargo.lock)
 prebuilt=$cache/rocksdb-$version
 static=$cache/rocksdb-$version-static
-mkdir -p "$cache"
 exec 9>"$prebuilt.lock"
-flock 9
+scripts/lock.sh
 
 compile() {
     [ ! -e "$static/librocksdb.a" ] || return 0

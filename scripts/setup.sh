@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks what a build needs: Linux, Rust, and for RocksDB and the Kafka client a C++ compiler, libclang and OpenSSL. As
+# Checks what a build needs: Rust, and for RocksDB and the Kafka client a C++ compiler, libclang and OpenSSL. As
 # root, installs missing packages with apt. Otherwise prints the command to run and fails. Prints nothing if all is there.
 set -euo pipefail
 
@@ -9,12 +9,20 @@ refuse() {
 }
 
 rust=1.95
-[ "$(uname)" = Linux ] || refuse "Campanile builds only on Linux; use a container or a virtual machine"
-[ "$(uname -m)" != x86_64 ] || grep -qw sse4_2 /proc/cpuinfo || refuse "this processor lacks SSE 4.2, which RocksDB needs"
 command -v cargo >/dev/null || refuse "cargo is missing; install Rust $rust or later (https://rustup.rs)"
 found=$(rustc --version | cut -d' ' -f2)
-printf '%s\n' "$rust" "$found" | sort --version-sort --check=quiet ||
+printf '%s\n' "$rust" "$found" | sort -c -t. -k1,1n -k2,2n 2>/dev/null ||
     refuse "Rust $found is older than $rust; run: rustup update"
+
+if [ "$(uname)" = Darwin ]; then
+    xcode-select -p >/dev/null 2>&1 || refuse "the C++ compiler and libclang are missing; run: xcode-select --install"
+    # The places that the crate openssl-sys searches.
+    [ -n "${OPENSSL_DIR:-}" ] || [ -d "$(brew --prefix openssl@3 2>/dev/null)" ] || pkg-config --exists openssl 2>/dev/null ||
+        refuse "OpenSSL is missing; run: brew install openssl@3, or set OPENSSL_DIR"
+    exit 0
+fi
+[ "$(uname)" = Linux ] || refuse "Campanile builds only on Linux and macOS; use a container or a virtual machine"
+[ "$(uname -m)" != x86_64 ] || grep -qw sse4_2 /proc/cpuinfo || refuse "this processor lacks SSE 4.2, which RocksDB needs"
 
 has_libclang() {
     # The paths that bindgen searches.

@@ -13,12 +13,12 @@ fi
 
 # Other requirements or another interpreter get another environment, so checkouts can share the cache.
 key=$({ python3 -c 'import sys; print(sys.base_prefix, sys.version)'; cat "$requirements"; } | cksum)
-cache=$(realpath -m "${CAMPANILE_CACHE:-$HOME/.cache/campanile}")
+cache=${CAMPANILE_CACHE:-$HOME/.cache/campanile}
+cache=$(mkdir -p "$cache" && cd "$cache" && pwd -P)
 venv=$cache/venv-${key%% *}
-mkdir -p "$cache"
 
 exec 9>"$venv.lock"
-flock 9
+"$(dirname "${BASH_SOURCE[0]}")/lock.sh"
 # The marker is written last: an interrupted installation starts again.
 if [[ ! -e $venv/installed ]]; then
     echo "installing tests/requirements.txt in $venv"

@@ -68,13 +68,17 @@ def conda_forge(package: str) -> Path:
     return install(package.replace("=", "-"), lambda directory: call(*create, "--prefix", directory, package))
 
 
-def unpack_debian(directory: Path, *packages: str) -> None:
+def unpack_debian(directory: Path, *packages: str, architecture: str | None = None) -> None:
     """Unpacks packages and those of their dependencies that the system lacks. It runs none of their scripts."""
     with tempfile.TemporaryDirectory() as scratch:
         for name in ("lists", "archives"):
             Path(scratch, name, "partial").mkdir(parents=True)
         settings = [f"Dir::State::Lists={scratch}/lists", f"Dir::Cache={scratch}", "Debug::NoLocking=true"]
         settings += [f"APT::Sandbox::User={getpass.getuser()}"]
+        if architecture:
+            # No installed package counts for another architecture.
+            settings += [f"APT::Architecture={architecture}", f"APT::Architectures={architecture}"]
+            settings += [f"Dir::State::status={os.devnull}"]
         apt = ["apt-get", "-qq", *(f"--option={setting}" for setting in settings)]
         call(*apt, "update")
         call(*apt, "install", "--download-only", "--reinstall", "--no-install-recommends", *packages)
@@ -148,11 +152,14 @@ SOURCES: dict[str, Callable[[], Path]] = {
     "mosquitto": lambda: conda_forge("mosquitto=2.0"),
     "mosquitto_passwd": lambda: conda_forge("mosquitto=2.0"),
     "nats-server": lambda: debian("nats-server"),
+    "nginx": lambda: debian("nginx"),
+    "postcat": lambda: debian("postfix"),
     "postgres": lambda: conda_forge("postgresql=17"),
     "prometheus": lambda: debian("prometheus"),
     "prometheus-alertmanager": lambda: install("prometheus-alertmanager", unpack_alertmanager),
     "promtool": lambda: debian("prometheus"),
     "rabbitmq-server": lambda: conda_forge("rabbitmq-server=4.2"),
+    "tinyproxy": lambda: debian("tinyproxy-bin"),
     "wasi-clang": wasi_clang,
     "wat2wasm": lambda: debian("wabt"),
 }
