@@ -411,6 +411,12 @@ class KafkaMock(Kafka):
         error = self.control("partition_delete_records", topic.encode(), partition, ctypes.c_int64(before))
         expect(error == 0, f"cannot delete records: {error}")
 
+    def set_topic_ids(self, has_ids):
+        """Restarts the brokers with or without the versions of the request Metadata (key 3) that have topic ids."""
+        self.stop()
+        self.control("set_apiversion", 3, 0, 12 if has_ids else 8)
+        self.start()
+
     def advertise(self, ports):
         for broker, port in zip(self.BROKERS, ports, strict=True):
             self.control("broker_set_host_port", broker, HOST.encode(), port)

@@ -326,6 +326,85 @@ def a_server_without_persistence_leaves_a_gap(play):
     return Account(ran=15, lost=20)
 
 
+# Kafka without topic ids.
+
+
+def use_old_kafka(play):
+    play.use_own_server()
+    play.server.set_topic_ids(False)
+    play.server.create_topic(play.name)
+
+
+@row(KafkaMock)
+def a_broker_that_gains_and_loses_topic_ids_has_the_same_topic(play):
+    use_old_kafka(play)
+    play.server.publish(play.name, [Message(b'{"n": -1}')] * 20)
+    play.read(start="latest")
+    play.ran(play.send(10))
+    for has_ids in (True, False):
+        play.pause()
+        play.server.set_topic_ids(has_ids)
+        play.resume()
+        play.ran(play.send(3))
+        assert not play.source().keys() & {"gap_count", "warning"}
+    return Account(ran=16)
+
+
+@row(KafkaMock, after_it_was_read="earliest", before_anything_was_read="latest")
+def a_topic_without_an_id_is_created_again(play, place):
+    use_old_kafka(play)
+    older = play.send(30)
+    play.read(start=place)
+    if place == "earliest":
+        play.ran(older)
+    else:
+        play.destroyed = len(older)
+    play.pause()
+    play.server.stop()
+    play.server.delete_topic(play.name)
+    play.server.create_topic(play.name)
+    play.server.start()
+    # The first two partitions end before the position.
+    play.send(50, native={"partition": 2})
+    play.resume()
+    play.source(gap_count=1)
+    assert "the topic was created again, and" in play.doctor()
+    return Account(ran=80 - play.destroyed, lost=play.destroyed)
+
+
+def goes_on_with_a_warning(play):
+    play.resume()
+    play.ran(play.send(3))
+    wait_for("the warning", lambda: "kept without a check" in play.doctor())
+    assert "gap_count" not in play.source()
+
+
+@row(KafkaMock)
+def a_position_whose_last_record_has_expired_is_kept(play):
+    use_old_kafka(play)
+    play.read()
+    play.ran(play.send(5, native={"partition": 0}))
+    play.pause()
+    play.server.discard(play.name, partition=0, before=5)
+    goes_on_with_a_warning(play)
+    return Account(ran=8)
+
+
+@row(KafkaMock, slow=True)
+def a_position_without_fingerprints_is_kept(play):
+    release = subprocess.run([ROOT / "scripts/build-release.sh", "2f2ea2f"], stdout=subprocess.PIPE, check=True)
+    play.use_own_node(Path(release.stdout.decode().strip()))
+    use_old_kafka(play)
+    play.read()
+    play.ran(play.send(5))
+    play.pause()
+    play.node.stop()
+    play.server.set_topic_ids(True)
+    start(play.node)
+    goes_on_with_a_warning(play)
+    return Account(ran=8)
+
+
 # Sessions of MQTT.
 
 

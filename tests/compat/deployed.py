@@ -67,6 +67,16 @@ class Imported(Deployed):
         expect_equal(self.tasks(), tasks, "the tasks after a line was removed")
         self.expect_idle()
 
+    def edit_variables(self, binary: Path) -> None:
+        tasks = self.tasks()
+        for name, line in (("nodes.cron", IMPORTS[0]), ("agents.cron", IMPORTS[2])):
+            crontab = self.directory / name
+            text = crontab.read_text()
+            for variables in ("PATH=/bin\n", ""):
+                crontab.write_text(variables + text)
+                self.cli(binary, f"{line} --prune")
+        expect_equal(self.tasks(), tasks, "the tasks after a variable was added and removed")
+
 
 def python_shop(package: Path, command: str, **variables: str) -> str:
     return execute(sys.executable, RELEASE / "python/shop.py", command, PYTHONPATH=str(package), **variables)

@@ -177,6 +177,7 @@ class Test2f2ea2f:
 
     def test_a_second_import_finds_its_tasks(self, node: Node) -> None:
         Imported(node, "imported").finish(BINARY)
+        Imported(node, "imported").edit_variables(BINARY)
 
     def test_a_python_app_finds_its_tasks(self, node: Node) -> None:
         Synced(node, "python").finish(python_shop, ROOT / "sdk/python/src")

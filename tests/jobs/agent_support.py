@@ -17,9 +17,9 @@ def is_alive(pid):
 
 
 class AgentCase(Case):
-    def agent(self, *arguments, script=None):
+    def agent(self, *arguments, script=None, endpoints=None):
         """Starts an agent for the queue `q`, in the test's directory. Its `log` is the file of its messages."""
-        endpoints = ",".join(f"{HOST}:{node.port}" for node in self.nodes)
+        endpoints = endpoints or ",".join(f"{HOST}:{node.port}" for node in self.nodes)
         program = ["--", "sh", "-c", script] if script else []
         log = self.directory / f"agent-{unique()}.log"
         with log.open("w") as messages:
@@ -34,6 +34,10 @@ class AgentCase(Case):
         self.addCleanup(agent.wait, DEADLINE_SECONDS)
         self.addCleanup(agent.kill)
         return agent
+
+    def logged(self, agent, text, count=1):
+        """Waits until an agent has logged a text this often."""
+        wait_for(f"the message {text!r}", lambda: agent.log.read_text().count(text) >= count)
 
     def run_of(self, run):
         return self.node.get(f"{DEFAULT}/runs/{run}")

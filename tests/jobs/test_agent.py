@@ -137,7 +137,7 @@ class AgentTest(AgentCase):
         self.assertIn("/no/such", self.cli("worker", "run", "--queue", "q", "--", "/no/such", status=2))
         file = self.directory / "programs.yaml"
         for text, expected in [
-            ("job: [true]", "the single key `programs`"),
+            ("job: [true]", "the file's keys are `programs`"),
             ("programs:\n  job: echo hi", "programs.yaml:2:3: job: write a list"),
             ("programs:\n  job: {args: [a]}", "unknown field `args`"),
             ("programs:\n  job: []", "there is no program"),

@@ -1,10 +1,13 @@
 """Webhooks that get their tokens from a real OAuth2 provider."""
 
 import base64
+import itertools
 import json
 import socket
 import subprocess
+import time
 import urllib.request
+from datetime import UTC, datetime, timedelta
 from urllib.parse import quote, urlencode
 
 import pytest
@@ -117,6 +120,49 @@ class OAuth2(ApiCase):
         self.put("call", target)
         self.job(None)
         self.assertEqual([request.headers["authorization"] for request in requests], [None])
+
+    def scripted_provider(self, *failures):
+        """Returns the URL and the requests of a provider that gives these answers, and then numbered tokens."""
+        tokens = ((200, json.dumps({"access_token": f"token-{n}"}).encode(), {}) for n in itertools.count())
+        answers = itertools.chain(failures, tokens)
+        return self.api(lambda _: next(answers))
+
+    def test_retry_after_of_the_provider_holds_for_all_runs_with_those_credentials(self):
+        token_url, asked = self.scripted_provider((429, b"", {"retry-after": "3600"}))
+        for task in ("a", "b", "c"):
+            self.put(task, self.target(token_url=token_url))
+            run = self.node.trigger(DEFAULT, task)
+            self.node.wait_for_run(DEFAULT, run, "retrying")
+            run = self.node.get(f"{DEFAULT}/runs/{run}")
+            self.assertIn("the provider answered 429", run["attempts"][0]["error"])
+            wait = datetime.fromisoformat(run["retry_at"]) - datetime.now(UTC)
+            self.assertGreater(wait, timedelta(minutes=50))
+        self.assertEqual((len(asked), self.requests), (1, []))
+
+    def test_the_only_attempt_outlasts_temporary_failures_of_the_provider(self):
+        token_url, asked = self.scripted_provider((503, b"", {}), (429, b"", {"retry-after": "1"}))
+        url, requests = self.api()
+        self.put("call", self.target(url, token_url=token_url), delivery="at_most_once")
+        self.assertEqual((self.job(None)["attempt"], len(asked), len(requests)), (1, 3, 1))
+
+    def test_an_api_that_refuses_every_token_does_not_cost_one_for_each_run(self):
+        token_url, asked = self.scripted_provider()
+        url, _ = self.api(lambda _: (401, b"", {}))
+        self.put("call", self.target(url, token_url=token_url))
+        started = time.monotonic()
+        for _ in range(10):
+            self.assertIn("401", self.error())
+        self.assertLessEqual(len(asked), 2 + (time.monotonic() - started) // 30)
+
+    def test_a_young_token_is_replaced_as_long_as_that_helps(self):
+        token_url, _ = self.scripted_provider()
+        valid = set()
+        url, _ = self.api(lambda request: (200 if request.headers["authorization"] in valid else 401, b"", {}))
+        self.put("call", self.target(url, token_url=token_url), retry=ONCE)
+        for n in range(4):
+            valid.clear()
+            valid.add(f"Bearer token-{n}")
+            self.job(None)
 
     def test_the_token_url_obeys_the_network_rules(self):
         self.put("call", self.target(token_url=f"http://127.0.0.2:{self.port}/token"))

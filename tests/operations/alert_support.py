@@ -37,7 +37,9 @@ class Receiver(ThreadingHTTPServer):
 
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
-        body = json.loads(self.rfile.read(int(self.headers["content-length"])) or "null")
+        body = self.rfile.read(int(self.headers["content-length"])).decode()
+        if self.headers["content-type"] != "application/x-www-form-urlencoded":
+            body = json.loads(body or "null")
         status, reply = self.server.status, self.server.reply
         self.server.times.append(time.monotonic())
         self.server.requests.append((self.path, self.headers))

@@ -1,8 +1,10 @@
 """Notifications by mail, against aiosmtpd on loopback, and the end of a failed command's output."""
 
+import base64
 import email
 import email.policy
 import json
+import re
 import socket
 import ssl
 import subprocess
@@ -14,12 +16,13 @@ from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 
 from alert_support import FAILED, AlertCase
-from harness import DEADLINE_SECONDS, HOST, free_ports, wait_for
+from harness import BINARY, DEADLINE_SECONDS, HOST, free_ports, wait_for
 from workflow_support import FAIL, succeed
 
 PASSWORD = "hush wörd"
 ADDRESSES = {"from": "campanile@example.com", "to": ["ops@example.com", "dev@example.com"]}
 LOGIN = {"username": "campanile", "password": "{{ secrets.smtp }}"}
+TOKEN = "hush-token"
 COMMANDS = ("--exec-allow", "/bin/*,/usr/bin/*", "--exec-shell")
 TAIL_BYTES = 4096
 
@@ -31,12 +34,22 @@ class Mailbox:
         self.url, self.reply, self.unknown, self.envelopes, self.logins = url, "250 OK", [], [], []
         self.refused_ids = []
         self.greylisted = []
+        self.greetings = []
 
     def authenticate(self, server, session, envelope, mechanism, login):
         self.logins.append(mechanism)
         return AuthResult(success=(login.login, login.password) == (b"campanile", PASSWORD.encode()), handled=False)
 
+    async def auth_XOAUTH2(self, server, arguments):
+        self.logins.append("XOAUTH2")
+        response = base64.b64decode(arguments[1]) if arguments[1:] else await server.challenge_auth("")
+        is_valid = re.fullmatch(f"user=campanile\1auth=Bearer ({TOKEN})+\1\1", response.decode()) is not None
+        if not is_valid:
+            await server.challenge_auth('{"status": "401"}')
+        return AuthResult(success=is_valid, handled=False)
+
     async def handle_RCPT(self, server, session, envelope, address, options):
+        self.greetings.append(session.host_name)
         if address in self.unknown:
             return "550 no such user"
         if address in self.greylisted:
@@ -56,6 +69,10 @@ class Mailbox:
         """Waits for this many mails, and returns all."""
         wait_for(f"{count} mails", lambda: len(self.envelopes) >= count)
         return [email.message_from_bytes(one.content, policy=email.policy.default) for one in self.envelopes]
+
+    def statuses(self, recipient):
+        pairs = zip(self.mails(0), self.envelopes, strict=False)
+        return [mail["subject"].split()[0] for mail, envelope in pairs if recipient in envelope.rcpt_tos]
 
 
 def text(mail):
@@ -206,18 +223,84 @@ class Mail(AlertCase):
         self.call("PUT", "secrets/smtp", {"value": PASSWORD})
         self.assertIn("boom", text(mailbox.mails(1)[0]))
 
+    def test_a_wrong_password_is_tried_once_for_all_rules_and_again_by_a_test(self):
+        mailbox = self.server()
+        self.call("PUT", "secrets/smtp", {"value": "hush-wrong"})
+        for name in "abc":
+            self.mail_rule(mailbox.url, name=name, rate="100/s")
+        self.execute(FAIL)
+        error = self.error("535")
+        self.assertIn("tried only every 5 minutes", error)
+        for name in "bc":
+            self.rule_with(name, error=error)
+        self.pass_rounds()
+        self.assertEqual(mailbox.logins, ["PLAIN"])
+        self.assertIn("535", self.send_test()["error"])
+        self.assertEqual(mailbox.logins, ["PLAIN"] * 2)
+
+    def oauth2(self, token=TOKEN):
+        """Starts a provider that issues this token. Returns it, and the settings for a login."""
+        provider = self.new_receiver()
+        provider.reply = json.dumps({"access_token": token}).encode()
+        client = {"token_url": provider.url, "client_id": "id", "client_secret": "{{ secrets.smtp }}"}
+        return provider, {"username": "campanile", "oauth2": client}
+
+    def test_only_an_offered_method_is_used(self):
+        for excluded, login, error in [
+            (["PLAIN", "LOGIN"], LOGIN, "only by XOAUTH2; set `oauth2`"),
+            (["XOAUTH2"], self.oauth2()[1], "only by LOGIN, PLAIN; `oauth2` needs XOAUTH2"),
+            (["PLAIN", "LOGIN", "XOAUTH2"], LOGIN, "offers no login"),
+        ]:
+            with self.subTest(excluded=excluded):
+                self.mail_rule(self.server(auth_exclude_mechanism=excluded).url, login)
+                self.assertIn(error, self.send_test()["error"])
+
+    def test_a_token_is_replaced_after_a_refusal_and_then_reused(self):
+        mailbox = self.server(auth_exclude_mechanism=["PLAIN", "LOGIN"])
+        provider, login = self.oauth2("hush-revoked")
+        self.mail_rule(mailbox.url, login)
+        self.assertIn("refused the login: 535", self.send_test()["error"])
+        # This one is too long for the line of the command.
+        provider.reply = json.dumps({"access_token": TOKEN * 50}).encode()
+        self.assertEqual(self.send_test(), {"delivered": True})
+        self.execute(FAIL)
+        self.assertIn("boom", text(mailbox.mails(2)[1]))
+        self.assertEqual((mailbox.logins, len(provider.requests)), (["XOAUTH2"] * 3, 2))
+        self.assertNotIn("hush", json.dumps(self.get("alerts")) + self.node.log.read_text())
+        for url in (mailbox.url, provider.url):
+            self.call("PUT", "secrets/smtp", {"value": PASSWORD, "hosts": [url.split("//")[1]]})
+            self.assertIn("may only go to", self.send_test()["error"])
+
+    def test_flags_set_the_token_login_and_the_greeting(self):
+        mailbox = self.server()
+        provider, _ = self.oauth2()
+        flags = f"--notify {mailbox.url} --mail-from a@example.com --mail-to b@example.com --mail-ehlo jobs.test"
+        flags += f" --mail-user campanile --mail-secret smtp --mail-token-url {provider.url} --mail-client-id id"
+        self.cli("alert", "put", "a", "--when", "missed", *flags.split(), "--mail-scope", "send")
+        self.assertEqual(self.send_test(), {"delivered": True})
+        self.assertEqual((mailbox.logins, mailbox.greetings), (["XOAUTH2"], ["jobs.test"]))
+        self.assertEqual(provider.accepted, ["grant_type=client_credentials&scope=send"])
+        self.cli("diff", "-f", "-", stdin=self.cli("export"))
+
     def test_a_temporary_refusal_is_retried_and_a_permanent_one_is_passed(self):
         mailbox = self.server()
         mailbox.reply = "451 try again"
         self.mail_rule(mailbox.url)
         self.execute(FAIL)
         self.error("451 try again")
+        mailbox.reply = "550 5.4.5 enough for today"
+        self.assertNotIn("given up", self.error("550 5.4.5"))
         mailbox.reply = "554 spam"
         self.error("given up: the mail server refused the mail: 554 spam")
         self.assertEqual(len(set(mailbox.refused_ids)), 1)
         mailbox.reply = "250 OK"
         self.execute(succeed())
         self.assertIn("[RESOLVED]", mailbox.mails(1)[0]["subject"])
+        rule = self.rule_with(unsent=None, error=None)
+        self.assertEqual(rule["given_up"]["count"], 1)
+        self.assertRegex(self.cli("alert", "get", "a"), "given up.* 1, .*554 spam")
+        self.assertRegex(self.doctor(), "given up 1 notification, .*554 spam")
+        self.assertEqual(self.call("PUT", "alerts/a", rule)["change"], "unchanged")
 
     def test_an_unknown_recipient_does_not_keep_the_mail_from_the_others(self):
         mailbox = self.server()
@@ -236,10 +319,27 @@ class Mail(AlertCase):
         self.mail_rule(mailbox.url)
         self.fire_and_resolve()
         mailbox.mails(2)
+        # A rule sends one mail at a time, so a further retry shows that the last mail has been recorded.
+        tries = len(mailbox.greetings)
+        wait_for("a retry", lambda: len(mailbox.greetings) > tries)
+        self.assertIn("ops@example.com: 451", self.rule_with(unsent=2)["error"])
+        self.node.kill()
         mailbox.greylisted = []
-        mailbox.mails(4)
-        recipients = [envelope.rcpt_tos for envelope in mailbox.envelopes]
-        self.assertEqual(recipients, [["dev@example.com"]] * 2 + [["ops@example.com"]] * 2)
+        self.node.start(BINARY)
+        self.node.wait_until_ready()
+        self.rule_with(unsent=None, error=None, given_up=None)
+        for recipient in ADDRESSES["to"]:
+            self.assertEqual(mailbox.statuses(recipient), ["[FIRING]", "[RESOLVED]"])
+
+    def test_nothing_waits_for_a_recipient_who_has_left_the_rule(self):
+        mailbox = self.server()
+        mailbox.greylisted = ["ops@example.com"]
+        self.mail_rule(mailbox.url)
+        self.execute(FAIL)
+        self.error("451")
+        self.mail_rule(mailbox.url, LOGIN | {"to": ["dev@example.com"]})
+        self.rule_with(unsent=None, error=None)
+        self.assertEqual([envelope.rcpt_tos for envelope in mailbox.envelopes], [["dev@example.com"]])
 
     def test_a_server_that_is_down_loses_nothing(self):
         [port] = free_ports(1)
@@ -278,7 +378,15 @@ class Mail(AlertCase):
 
     def test_an_invalid_rule_names_the_field(self):
         address = f"{HOST}:{free_ports(1)[0]}"
+        _, login = self.oauth2()
         for field, notify, mail in [
+            ("mail", {}, LOGIN | login),
+            ("mail", {}, {"oauth2": login["oauth2"]}),
+            ("mail.oauth2.client_secret", {}, login | {"oauth2": login["oauth2"] | {"client_secret": "hush"}}),
+            ("mail.oauth2.token_url", {}, login | {"oauth2": login["oauth2"] | {"token_url": "token"}}),
+            ("mail.plaintext", {}, login | {"plaintext": True}),
+            ("mail.ehlo", {}, {"ehlo": ""}),
+            ("mail.ehlo", {}, {"ehlo": "jobs\r\nQUIT"}),
             ("mail", {"mail": None}, {}),
             ("mail", {"format": "slack"}, {}),
             ("mail", {"body": {}}, {}),

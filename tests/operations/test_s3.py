@@ -151,6 +151,57 @@ class Keys(AwsCase):
         self.assertIn("has no [partial] with", self.list(1, AWS_PROFILE="partial"))
         self.assertEqual(self.used(), [("a", None), ("c", "t==")])
 
+    def test_a_service_that_fails_once_is_asked_again(self):
+        identity = {"AWS_ROLE_ARN": "r", "AWS_WEB_IDENTITY_TOKEN_FILE": self.write("token", "t")}
+        refusals = []
+        self.aws.refuse = lambda _: refusals and refusals.pop()
+        for variables, refusal in [
+            (identity, error(400, "IDPCommunicationError", "No answer")),
+            ({"AWS_CONTAINER_CREDENTIALS_FULL_URI": f"{self.url}/pod"}, (429, b"", {})),
+            ({"AWS_EC2_METADATA_SERVICE_ENDPOINT": self.url}, (503, b"", {})),
+        ]:
+            refusals.append(refusal)
+            self.list(**variables)
+        self.assertEqual([key for key, _ in self.used()], ["key-2", "key-4", "key-8"])
+
+    def test_profiles_are_read_as_the_tools_of_aws_write_them(self):
+        keys = "aws_access_key_id: {}\naws_secret_access_key = x\n".format
+        self.write(".aws/credentials", f"[c] # note\n; aws_access_key_id = old\n{keys('c')}")
+        text = f'[profile c]\ncredential_process = false\n[profile "d e"]\n{keys("d")}'
+        text += f"[profile web]\nrole_arn = r\nweb_identity_token_file = {self.write('token', 't')}\n"
+        self.write(".aws/config", text)
+        for name in ("c", "d e", "web"):
+            self.list(AWS_PROFILE=name)
+        self.list(AWS_CONFIG_FILE=self.write("other", f"[default]\n{keys('f')}"))
+        self.assertEqual([key for key, _ in self.used()], ["c", "d", "key-1", "f"])
+
+    def test_a_credential_process_runs_without_a_shell(self):
+        keys = '{"Version": 1, "AccessKeyId": "%s", "SecretAccessKey": "hush", "SessionToken": "%s"}'
+        self.write(".aws/config", f"[profile p]\ncredential_process = printf '{keys}' p $HOME;\n")
+        self.list(AWS_PROFILE="p")
+        self.assertEqual(self.used(), [("p", "$HOME;")])
+        for command, reason in [
+            ("false hush", "exit status: 1"),
+            ("echo hush", "has no AccessKeyId"),
+            ("yes hush", "more than 65536 bytes"),
+            ("echo 'hush", "unclosed quote"),
+            ("./missing hush", "cannot run ./missing"),
+        ]:
+            self.write(".aws/config", f"[profile p]\ncredential_process = {command}\n")
+            printed = self.list(1, AWS_PROFILE="p")
+            self.assertIn(reason, printed)
+            self.assertNotIn("hush", printed)
+
+    def test_only_a_profile_without_credential_settings_leads_to_the_next_source(self):
+        text = "[default]\ncredential_process = false\n[profile plain]\nregion = us-east-1\n"
+        config = self.write(".aws/config", f"{text}[profile role]\nrole_arn = r\nsource_profile = default\n")
+        os.environ["AWS_CONTAINER_CREDENTIALS_FULL_URI"] = f"{self.url}/pod"
+        self.assertIn("role_arn", self.list(1, AWS_PROFILE="role"))
+        self.assertIn("has no [typo]", self.list(1, AWS_PROFILE="typo"))
+        self.list(AWS_PROFILE="plain")
+        self.list(AWS_CONFIG_FILE=config)
+        self.assertEqual(self.used(), [("key-1", "session"), ("key-2", "session")])
+
     def test_static_keys_come_first(self):
         container = {"AWS_CONTAINER_CREDENTIALS_FULL_URI": f"{self.url}/pod"}
         self.list(AWS_ACCESS_KEY_ID="static", AWS_SECRET_ACCESS_KEY="x", **container)

@@ -278,6 +278,17 @@ class Slack(HookCase):
         self.assertEqual([self.slack(check, secret="wrong"), self.slack(check, age=600)], [UNSIGNED] * 2)
         self.assertEqual(self.inbox()["stored"], 0)
 
+    def test_only_the_certificate_check_needs_no_signature(self):
+        checks = ["ssl_check=1&token=x", "token=x&ssl_check=1"]
+        self.assertEqual([self.deliver(check, FORM) for check in checks], [(200, "")] * 2)
+        others = ["", "token=x", "ssl_check=0", "ssl_check=1&command=%2Fdeploy", checks[0] + "x" * 1024]
+        self.assertEqual([self.deliver(other, FORM) for other in others], [UNSIGNED] * len(others))
+        self.assertEqual(self.slack(checks[0], FORM, secret="wrong"), UNSIGNED)
+        self.hook("github", "other")
+        self.assertEqual(self.deliver(checks[0], FORM, "other"), UNSIGNED)
+        wait_for("only the others to count", lambda: self.get("hooks/h").get("refused") == len(others) + 1)
+        self.assertEqual(self.inbox()["stored"], 0)
+
     def test_a_retried_event_fires_once(self):
         mention = json.dumps({"type": "event_callback", "event_id": "Ev1", "event": {"type": "app_mention"}})
         self.assertEqual([self.slack(mention, age=60), self.slack(mention)], [(200, "")] * 2)

@@ -88,9 +88,17 @@ class Import(Case):
         self.assertEqual(
             (task["catch_up"]["window"], task["deadline"], task["retry"]["max_attempts"]), ("5m", "10m", 3)
         )
+        self.assertEqual(task["start_by"], "5m")
         command = task["target"]["exec"]
         self.assertEqual(command["argv"], ["/usr/bin/env", "report", "--region=no", "$(REGION)"])
         self.assertEqual(command["env"]["KEY"], "{{ secrets.api.api-key }}")
+
+    def test_a_cronjob_for_agents_keeps_its_retries_and_inherits_its_secrets(self):
+        result = self.translate("cronjob", "-", "--queue", "q", "--programs", "p.json", "--json", stdin=CRONJOBS)
+        task = json.loads(result.stdout)["tasks"][0]["definition"]
+        self.assertEqual((task["retry"]["max_attempts"], task.get("delivery")), (3, None))
+        program = json.loads((self.directory / "p.json").read_text())["programs"]["report"]
+        self.assertEqual(program["inherit"], ["LANG", "PATH", "TZ", "KEY"])
 
     def test_a_cronjob_is_read_as_kubernetes_reads_it(self):
         manifests = CRONJOBS.replace("emptyDir: {}", "configMap: {name: a, defaultMode: 0777}").replace("true", "yes")

@@ -1,0 +1,106 @@
+"""The commands of docs/guide/cron.md take three machines from cron to Campanile and back.
+
+A file stands in for each machine's crontab, and the test runs its lines as cron would. Clocks are shifted, not awaited.
+"""
+
+import os
+import re
+import subprocess
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, ROOT, environment, wait_for
+from page_support import blocks
+from shifted_clock import shifted_clock
+from support import Case
+
+MACHINES = ("web-1", "web-2", "web-3")
+FAKE_CRONTAB = 'crontab() { if [ "$1" = -l ]; then cat spool; else cp "$1" spool; fi; }\n'
+CRONTAB = """\
+HOME={home}
+@reboot ./job boot
+# Every machine has this line.
+1 * * * *\t./job shared
+@hourly ./job {home.name}
+"""
+JOB = '#!/bin/sh\necho "$1 ${CRON_AT:-$CAMPANILE_SCHEDULED_AT} ${CAMPANILE_QUEUE:-cron}" >> done\n'
+
+
+@pytest.mark.requires("cc", "jq")
+class CronGuide(Case):
+    def shell(self, machine, script):
+        variables = environment() | self.variables | {"MACHINE": machine, "HOME": str(self.directory / machine)}
+        command = ["bash", "-euo", "pipefail", "-c", FAKE_CRONTAB + script]
+        process = subprocess.Popen(command, cwd=self.directory / machine, env=variables, stdin=subprocess.DEVNULL)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+        return process
+
+    def on_each_machine(self, script):
+        for machine in MACHINES:
+            self.assertEqual(self.shell(machine, script).wait(DEADLINE_SECONDS), 0, script)
+
+    def cron(self, at, schedule):
+        """Runs the installed lines that have this schedule."""
+        for home in (self.directory / machine for machine in MACHINES):
+            lines = (home / "spool").read_text().splitlines()
+            self.assertIn("@reboot ./job boot", lines)
+            (line,) = [line.removeprefix(schedule) for line in lines if line.startswith(schedule)]
+            command = re.split(r"(?<!\\)%", line)[0].replace(r"\%", "%")
+            with shifted_clock(at + timedelta(seconds=2) - datetime.now(UTC), home):
+                variables = environment() | {"CRON_AT": at.isoformat()}
+                subprocess.run(["sh", "-c", command], cwd=home, env=variables, check=True)
+
+    def pass_hour(self, hour, total_runs):
+        """Lets the first two minutes of an hour pass, for cron and for the cluster."""
+        self.cron(hour, "@hourly")
+        self.cron(hour + timedelta(minutes=1), "1 * * * *")
+        self.node.kill()
+        with shifted_clock(hour + timedelta(minutes=2) - datetime.now(UTC), self.directory):
+            self.node.start(BINARY)
+        self.node.wait_until_ready()
+        wait_for("the runs", lambda: len(self.node.get(f"{DEFAULT}/runs?state=succeeded")["items"]) >= total_runs)
+
+    def test_each_job_runs_once_on_either_side_of_both_switches(self):
+        _, imports, agent, stop_cron, again, _, back, clean_up = blocks((ROOT / "docs/guide/cron.md").read_text())
+        self.start()
+        first = datetime.now(UTC).replace(minute=0, second=0, microsecond=0) + timedelta(hours=2)
+        second = first + timedelta(hours=1)
+        (self.directory / "campanile").symlink_to(BINARY)
+        self.variables = {
+            "PATH": f"{self.directory}{os.pathsep}{os.environ['PATH']}",
+            "CAMPANILE_ENDPOINT": f"{HOST}:{self.node.port}",
+            "CAMPANILE_TOKEN": self.token,
+            "ZONE": "UTC",
+            "SWITCH": first.replace(second=30).isoformat(),
+            "BACK": second.replace(second=30).isoformat(),
+        }
+        for home in (self.directory / machine for machine in MACHINES):
+            home.mkdir()
+            (home / "spool").write_text(CRONTAB.format(home=home))
+            (home / "job").write_text(JOB)
+            (home / "job").chmod(0o755)
+
+        self.on_each_machine(imports + stop_cron)
+        agents = [self.shell(machine, f"exec {agent}") for machine in MACHINES]
+        self.pass_hour(first, total_runs=3)
+        self.on_each_machine(again + stop_cron.partition("guard -lt")[0] + back)
+        self.pass_hour(second, total_runs=6)
+        wait_for("the tasks' end", lambda: all(task["next"] is None for task in self.node.items(f"{DEFAULT}/tasks")))
+        self.assertEqual(len(self.node.items(f"{DEFAULT}/runs")), 6)
+        self.on_each_machine(clean_up)
+        self.assertEqual([process.wait(DEADLINE_SECONDS) for process in agents], [0, 0, 0])
+        self.assertEqual(self.node.items(f"{DEFAULT}/tasks"), [])
+
+        for machine in MACHINES:
+            home = self.directory / machine
+            lines = map(str.split, (home / "done").read_text().splitlines())
+            expected = [
+                (first, machine, "cron"),
+                (first.replace(minute=1), "shared", machine),
+                (second, machine, machine),
+                (second.replace(minute=1), "shared", "cron"),
+            ]
+            self.assertEqual(sorted((datetime.fromisoformat(at), job, by) for job, at, by in lines), expected)
+            self.assertEqual((home / "spool").read_text(), CRONTAB.format(home=home))
