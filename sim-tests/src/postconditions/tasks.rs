@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    Command, Decision, FireItem, Part, Reply, Rule, TaskChange, TaskId, TaskSpec, TaskState, TaskStatus,
+    AbsentWorkers, Command, Decision, FireItem, Millis, Part, Reply, Rule, TaskChange, TaskId, TaskSpec, TaskState,
+    TaskStatus,
 };
 
 use super::Step;
@@ -96,9 +97,12 @@ fn check_child_spec(step: &Step, part: Part, spec: &TaskSpec) {
     };
     // A child task for a specific worker gets a deadline if the parent has none.
     let gets_deadline = spec.for_worker.is_some() && parent.deadline.is_none();
+    // With `absent_workers: fail`, the part of an absent worker is missed at once.
+    let is_missed = parent.absent_workers == AbsentWorkers::Fail && spec.start_by == Some(Millis(0));
+    let start_by = if is_missed { spec.start_by } else { parent.start_by };
     let deadlines_match = match gets_deadline {
-        true => spec.deadline.is_some() && parent.start_by.is_none_or(|start_by| spec.start_by == Some(start_by)),
-        false => (spec.start_by, spec.deadline) == (parent.start_by, parent.deadline),
+        true => spec.deadline.is_some() && start_by.is_none_or(|start_by| spec.start_by == Some(start_by)),
+        false => (spec.start_by, spec.deadline) == (start_by, parent.deadline),
     };
     let trace = run.flow.as_ref().and_then(|flow| flow.flow.trace.as_ref());
     step.require_of_run(
