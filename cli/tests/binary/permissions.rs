@@ -125,6 +125,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("worker pause", "a"),
     ("worker drain", "a"),
     ("worker resume", "a"),
+    ("worker forget", "a"),
     ("namespace list", ""),
     ("namespace show", "default"),
     ("namespace create", "a"),
