@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub enum MachineEvent {
     /// A broadcast to this fleet has succeeded. These machines did its work, and the run names those as left out.
     BroadcastSucceeded { run: RunId, fleet: BTreeSet<String>, reached: BTreeSet<String>, left_out: BTreeSet<String> },
-    /// A machine returned, and one claim gave it so many runs of a task that coalesces.
+    /// The number of runs of a coalescing task in one claim of a machine that has returned.
     Returned { runs: usize },
     /// A machine has reported a result after its lease. The run then showed its work as made, as not made, or in doubt.
     ReportedLate { run: RunId, has_succeeded: bool, shown_as_made: Option<bool> },

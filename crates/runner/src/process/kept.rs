@@ -16,7 +16,7 @@ const REAP_INTERVAL_MS: u16 = 250;
 
 /// Discards the output of the program's processes and reaps them, until none is left.
 pub fn wait_for_processes(mut child: Child) {
-    // Whoever reads the agent's messages must see their end when the agent exits.
+    // A reader of the agent's output must get end-of-file when the agent exits.
     if let Ok(null) = File::options().write(true).open("/dev/null") {
         let _ = dup2_stderr(&null);
     }

@@ -15,7 +15,7 @@ const PAUSE: Duration = Duration::from_secs(300);
 /// The longest command, without its line break.
 const COMMAND_BYTES: usize = 510;
 
-/// Until when a set of credentials is not tried, and why. A login holds the lock, so many rules cause one refusal.
+/// The back-off deadline and error of a set of credentials. A login holds the lock, so rules share one refusal.
 #[derive(Default)]
 pub struct LoginPause(Mutex<Option<(Instant, String)>>);
 
