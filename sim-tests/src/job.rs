@@ -101,6 +101,9 @@ pub enum CostWorkload {
     Submit,
     /// Queue jobs from trigger to completion, done by the SDK's worker.
     Job,
+    /// The same from one producer, which awaits each job's result.
+    #[value(name = "lone_job")]
+    LoneJob,
 }
 
 /// A request for one run with real processes.

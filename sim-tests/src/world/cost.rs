@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use campanile_client::{Client, Condition, Job, JobError, Worker};
 use campanile_model::{
-    DEFAULT_NAMESPACE, HttpTarget, Level, Millis, NodeId, QueueTarget, Schedule, Target, TaskSpec, Timestamp,
+    DEFAULT_NAMESPACE, HttpTarget, Level, Millis, NodeId, QueueTarget, RunState, Schedule, Target, TaskSpec, Timestamp,
 };
 use campanile_store::engine::mem::DiskStats;
 use futures::{TryStreamExt, stream};
@@ -34,6 +34,8 @@ const FIRING_TIME: Duration = Duration::from_secs(60);
 /// The number of submits or jobs, and how many requests for them are in flight.
 const REQUESTS: u64 = 2000;
 const CONCURRENCY: u32 = 16;
+/// The number of jobs that are done one after another.
+const LONE_JOBS: u64 = 200;
 const QUEUE: &str = "jobs";
 
 /// Runs a workload. Call it once per process, instead of [`super::simulate`].
@@ -76,6 +78,7 @@ async fn run(workload: CostWorkload) -> Result<Measurement> {
             REQUESTS
         }
         CostWorkload::Job => machine.spawn(do_jobs(client)).await??,
+        CostWorkload::LoneJob => machine.spawn(do_lone_jobs(client)).await??,
     };
     let work = work_so_far(&nemesis, &recorder).since(before);
     ensure!(units > 0, "nothing was delivered");
@@ -96,7 +99,9 @@ fn standing_tasks(workload: CostWorkload) -> Vec<TaskSpec> {
         CostWorkload::Standing => (0..10).map(|number| every(1, number * 100)).collect(),
         CostWorkload::Burst => (0..500).map(|_| every(10, 0)).collect(),
         CostWorkload::Submit => Vec::new(),
-        CostWorkload::Job => vec![TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(QUEUE)))],
+        CostWorkload::Job | CostWorkload::LoneJob => {
+            vec![TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(QUEUE)))]
+        }
     }
 }
 
@@ -124,6 +129,23 @@ async fn do_jobs(client: Client) -> Result<u64> {
     handle.drain(SETTLE_TIME);
     working.await?;
     Ok(REQUESTS)
+}
+
+/// Triggers each job when the one before has succeeded. Returns their number.
+async fn do_lone_jobs(client: Client) -> Result<u64> {
+    let handler = |_: Job| std::future::ready(Ok::<(), JobError>(()));
+    let worker = Worker::builder(client.clone(), "worker").capacity(CONCURRENCY).on_queue(QUEUE, handler).build()?;
+    let handle = worker.handle();
+    let working = tokio::spawn(worker.run());
+    for _ in 0..LONE_JOBS {
+        let id = client.trigger_task("task-0", None).await?.run;
+        let ended =
+            tokio::time::timeout(FIRING_TIME, client.wait_for_end(id)).await.context("a job was not done")??;
+        ensure!(ended.state == RunState::Succeeded, "job {id} did not succeed");
+    }
+    handle.drain(SETTLE_TIME);
+    working.await?;
+    Ok(LONE_JOBS)
 }
 
 /// Returns the totals since the start, but the peer calls since the last count.
