@@ -1,6 +1,8 @@
 //! Creates many tasks in one request, and has what other batches share with that. The request and the response are
 //! NDJSON, with one result per input line, in order. An invalid line never fails the other lines.
 
+use std::io::BufRead;
+
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -122,6 +124,16 @@ fn result_line(line: usize, result: Result<TaskWritten, Rejection>) -> BatchLine
 /// The numbers of the lines that are not blank, and their content.
 type NumberedLines<T> = (Vec<usize>, Vec<Result<T, Rejection>>);
 
+/// Returns the lines without their newlines. Unlike `split`, this searches many bytes at a time.
+pub(super) fn split_lines(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let start = rest;
+        let length = rest.skip_until(b'\n').ok().filter(|length| *length > 0)?;
+        let line = &start[..length];
+        Some(line.strip_suffix(b"\n").unwrap_or(line))
+    })
+}
+
 /// Parses the lines that are not blank. `what` names the content of a line.
 pub(super) fn parse_lines<T>(
     bytes: &[u8],
@@ -130,7 +142,7 @@ pub(super) fn parse_lines<T>(
 ) -> ServiceResult<NumberedLines<T>> {
     let (mut numbers, mut items) = (Vec::new(), Vec::new());
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-    for (text, number) in bytes.split(|byte| *byte == b'\n').zip(1..) {
+    for (text, number) in split_lines(bytes).zip(1..) {
         if text.trim_ascii().is_empty() {
             continue;
         }

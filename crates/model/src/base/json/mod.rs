@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use serde::de::{Error as _, MapAccess, Visitor};
@@ -23,20 +24,20 @@ pub(crate) use number::map_numbers;
 pub use text::{Fields, Text, object};
 
 /// Any JSON value, stored as its text. Numbers, strings and field order stay as written. Only whitespace between tokens
-/// is removed, so that a document fits on one line. Equality compares the text.
+/// is removed, so that a document fits on one line. Equality compares the text, and clones share it.
 #[derive(Clone, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct Json(String);
+pub struct Json(Arc<String>);
 
 /// The private name under which serde_json passes a value's raw text.
 const RAW: &str = "$serde_json::private::RawValue";
 
 impl Json {
     pub fn from_value(value: &Value) -> Self {
-        Self(value.to_string())
+        Self(Arc::new(value.to_string()))
     }
 
     pub fn null() -> Self {
-        Self("null".to_owned())
+        Self(Arc::new("null".to_owned()))
     }
 
     /// Serializes any value to JSON.
@@ -49,7 +50,7 @@ impl Json {
     /// Builds an array without parsing its items. A missing item becomes `null`.
     pub fn list<'a>(items: impl IntoIterator<Item = Option<&'a Self>>) -> Self {
         let items: Vec<&str> = items.into_iter().map(|item| item.map_or("null", Self::as_str)).collect();
-        Self(format!("[{}]", items.join(",")))
+        Self(Arc::new(format!("[{}]", items.join(","))))
     }
 
     /// Returns the items of a list, and none for any other value.
@@ -89,7 +90,7 @@ impl Json {
     /// Returns a text that equivalent documents share.
     pub(crate) fn canonical(&self) -> String {
         self.canonical_value().map_or_else(
-            || self.0.clone(),
+            || self.as_str().to_owned(),
             |mut value| {
                 value.sort_all_objects();
                 value.to_string()
@@ -108,10 +109,26 @@ impl Json {
     }
 }
 
+/// Returns whether there is no whitespace outside strings. This is much faster than looking at each character.
+fn is_compact(text: &str) -> bool {
+    if text.bytes().fold(u8::MAX, u8::min) > b' ' {
+        return true;
+    }
+    let mut in_string = false;
+    for part in text.split('"') {
+        if !in_string && part.bytes().any(|byte| byte.is_ascii_whitespace()) {
+            return false;
+        }
+        let escapes_quote = part.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1;
+        in_string ^= !escapes_quote;
+    }
+    true
+}
+
 /// Removes whitespace outside strings.
-fn compact(text: &str) -> String {
-    if !text.bytes().any(|byte| byte.is_ascii_whitespace()) {
-        return text.to_owned();
+fn compact(mut text: String) -> Json {
+    if is_compact(&text) {
+        return Json(Arc::new(text));
     }
     let (mut in_string, mut is_escaped) = (false, false);
     let keep = |c: char| {
@@ -120,9 +137,8 @@ fn compact(text: &str) -> String {
         is_escaped = escapes;
         in_string || !c.is_ascii_whitespace()
     };
-    let mut compact = text.to_owned();
-    compact.retain(keep);
-    compact
+    text.retain(keep);
+    Json(Arc::new(text))
 }
 
 impl FromStr for Json {
@@ -130,7 +146,7 @@ impl FromStr for Json {
 
     /// Accepts only JSON that all parsers interpret the same way; see [`check()`].
     fn from_str(text: &str) -> Result<Self, InvalidJson> {
-        check(text.as_bytes(), MAX_DEPTH).map(|text| Self(compact(text.as_str())))
+        check(text.as_bytes(), MAX_DEPTH).map(|text| compact(text.as_str().to_owned()))
     }
 }
 
@@ -165,7 +181,7 @@ impl<'de> Visitor<'de> for JsonVisitor {
     /// Receives the raw text from serde_json.
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Json, A::Error> {
         match map.next_entry::<String, String>()? {
-            Some((name, text)) if name == RAW => Ok(Json(compact(&text))),
+            Some((name, text)) if name == RAW => Ok(compact(text)),
             _ => Err(A::Error::custom("expected the raw text of a JSON value")),
         }
     }
@@ -210,6 +226,15 @@ mod tests {
         }
         let spaced: Json = " {\t\"a b\" : [ 1 ,\r\n 2 ] } ".parse().unwrap();
         assert_eq!(spaced.as_str(), r#"{"a b":[1,2]}"#);
+    }
+
+    #[test]
+    fn whitespace_is_found_after_any_string() {
+        for string in [r#""""#, r#""a b""#, r#""\" ""#, r#"" \\""#, r#""\\\" é""#] {
+            let expected = format!("[{string},{string}]");
+            assert!(is_compact(&expected), "{expected}");
+            assert_eq!(format!("[{string},\n{string}]").parse::<Json>().unwrap().as_str(), expected);
+        }
     }
 
     #[test]
