@@ -21,13 +21,13 @@ class JobCase(Case):
         body = fields if payload is None else {"payload": payload, **fields}
         return self.node.call("POST", TRIGGER, body, headers)
 
-    def batch(self, lines, headers=None):
+    def batch(self, lines, headers=None, task="mail"):
         """Submits lines, given as objects or as text. Returns the status, and the answer's lines."""
         body = "\n".join(line if isinstance(line, str) else json.dumps(line) for line in lines)
         sent = {"authorization": f"Bearer {self.token}", "content-type": "application/x-ndjson", **(headers or {})}
         connection = http.client.HTTPConnection(HOST, self.node.port, timeout=DEADLINE_SECONDS)
         self.addCleanup(connection.close)
-        connection.request("POST", f"{TRIGGER}:batch", body.encode(), sent)
+        connection.request("POST", f"{DEFAULT}/tasks/{task}/trigger:batch", body.encode(), sent)
         response = connection.getresponse()
         return response.status, [json.loads(line) for line in response.read().splitlines()]
 

@@ -1,5 +1,6 @@
 //! Operations on jobs, which are triggered runs: submit one or many, reschedule one, and wait for one.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use campanile_model::api::{EndedRun, JobRequest, RescheduleRequest, RunView, Triggered};
@@ -17,6 +18,9 @@ use crate::definition::check_labels;
 
 /// How long a wait goes on after its time is up, for this node to catch up with the run.
 const CATCH_UP: Duration = Duration::from_millis(250);
+/// Stands for the task of a batch whose jobs each name their own. No task can have this name. Under any other path a
+/// job cannot name a task, so a proxy that allows only some tasks' paths stays effective.
+const ANY_TASK: &str = "-";
 
 /// A request for one job. Its key, if any, is in the request.
 pub struct Job {
@@ -46,11 +50,35 @@ impl JobContext {
         }
     }
 
+    /// Checks that a job names its task if, and only if, its request does not.
+    fn check_task(request: &JobRequest, is_mixed: bool) -> Result<(), Rejection> {
+        let (code, message) = match (request.task.as_ref().map(String::len), is_mixed) {
+            (None, false) | (Some(1..=limits::NAME_BYTES), true) => return Ok(()),
+            (Some(_), false) => (Code::UnknownField, "only a line of tasks/-/trigger:batch can name a task".to_owned()),
+            (_, true) => {
+                (Code::InvalidField, format!("give a task's name or id, of 1 to {} bytes", limits::NAME_BYTES))
+            }
+        };
+        Err(Rejection::new(code, message).with_field("task"))
+    }
+
+    fn task_of<'a>(&'a self, request: &'a JobRequest) -> &'a str {
+        request.task.as_deref().unwrap_or(&self.task.name)
+    }
+
     /// Hashes what a request means, so that a batch's line and a single trigger are the same job.
+    ///
+    /// The hash is stored. It is that of a JSON array, which is fed in parts because serializing a payload parses it.
     fn fingerprint(&self, request: &JobRequest) -> u128 {
         let JobRequest { payload, delay, at, priority, labels, .. } = request;
-        let text = serde_json::to_vec(&(&self.task.name, payload, delay, at, priority, labels)).unwrap_or_default();
-        xxhash_rust::xxh3::xxh3_128(&text)
+        let task = serde_json::to_string(self.task_of(request)).unwrap_or_default();
+        let payload = payload.as_ref().map_or("null", |payload| payload.as_str());
+        let options = serde_json::to_string(&(delay, at, priority, labels)).unwrap_or_default();
+        let mut hash = xxhash_rust::xxh3::Xxh3::new();
+        for part in ["[", task.as_str(), ",", payload, ",", options.strip_prefix('[').unwrap_or_default()] {
+            hash.update(part.as_bytes());
+        }
+        hash.digest128()
     }
 
     /// Validates a request, and builds its command.
@@ -69,10 +97,11 @@ impl JobContext {
         if key.is_none() && content_key.is_some() {
             return Err(ServiceError::field(Code::InvalidField, "content_key", "it needs a `key` as well"));
         }
+        let task = TaskName { namespace: self.task.namespace.clone(), name: self.task_of(request).to_owned() };
         let hash = |text: &str| xxhash_rust::xxh3::xxh3_128(text.as_bytes());
         let content_key = content_key
             .filter(|_| level.has(Rule::ContentKeys))
-            .map(|key| ContentKey { key: hash(&key), task: hash(&self.task.name) });
+            .map(|key| ContentKey { key: hash(&key), task: hash(&task.name) });
         let options = JobOptions {
             due: RescheduleRequest::new(delay, at).due(now)?,
             priority,
@@ -83,11 +112,11 @@ impl JobContext {
         let options = (options != JobOptions::default()).then(|| Box::new(options));
         let idempotency = key.map(|key| Idempotency { key, fingerprint });
         if payload.is_none() && self.trace.is_none() && options.is_none() {
-            return Ok(Command::TriggerTask(TriggerTask { task: self.task.clone(), idempotency }));
+            return Ok(Command::TriggerTask(TriggerTask { task, idempotency }));
         }
         Ok(Command::StartRun(Box::new(StartRun {
-            namespace: self.task.namespace.clone(),
-            what: RunSource::Task(self.task.name.clone()),
+            namespace: task.namespace,
+            what: RunSource::Task(task.name),
             payload,
             carried: RunContext { trace: self.trace.clone(), ..RunContext::default() },
             idempotency,
@@ -111,6 +140,7 @@ impl Service {
         let namespace = &context.task.namespace;
         self.authorize(&op::TRIGGER_TASK, by, Some(namespace)).await?;
         context.check()?;
+        JobContext::check_task(&job.request, false)?;
         self.check_app(&context).await?;
         let level = self.replica.levels().current();
         wait.map_or(Ok(()), check_wait)?;
@@ -137,25 +167,35 @@ impl Service {
     }
 
     /// Refuses the jobs of an app if another app has a task of that name, because its function would do them.
-    async fn check_app(&self, JobContext { task, app, .. }: &JobContext) -> ServiceResult<()> {
-        let Some(app) = app else { return Ok(()) };
+    async fn check_app(&self, context: &JobContext) -> ServiceResult<()> {
+        let mut refusals = self.app_refusals(context, std::slice::from_ref(&context.task.name)).await?;
+        refusals.pop_first().map_or(Ok(()), |(_, refusal)| Err(ServiceError(refusal)))
+    }
+
+    /// Returns the refusal for each of these tasks that belongs to another app than the caller.
+    async fn app_refusals(&self, context: &JobContext, tasks: &[String]) -> ServiceResult<BTreeMap<String, Rejection>> {
+        let mut refusals = BTreeMap::new();
+        let Some(app) = &context.app else { return Ok(refusals) };
         // `None` if there is no such task.
-        let other_app = || -> ServiceResult<Option<Option<String>>> {
+        let other_app = |name: &str| -> ServiceResult<Option<Option<String>>> {
             let view = self.view();
-            let spec = view.find_task(task)?.map(|task| view.spec(task.id, task.version)).transpose()?.flatten();
+            let task = TaskName { namespace: context.task.namespace.clone(), name: name.to_owned() };
+            let spec = view.find_task(&task)?.map(|task| view.spec(task.id, task.version)).transpose()?.flatten();
             Ok(spec.map(|mut spec| spec.labels.remove(APP_NAME_LABEL).filter(|owner| owner != app)))
         };
-        if other_app()? == Some(None) {
-            return Ok(());
+        if tasks.iter().all(|name| matches!(other_app(name), Ok(Some(None)))) {
+            return Ok(refusals);
         }
         // This node may be behind.
         self.barrier(Consistency::Linearizable).await?;
-        let Some(owner) = other_app()?.flatten() else { return Ok(()) };
-        let message = format!(
-            "task {:?} belongs to the app {owner:?}, not to {app:?}; give one of the two tasks another name",
-            task.name
-        );
-        Err(ServiceError::field(Code::InvalidField, "Campanile-App", message))
+        for name in tasks {
+            let Some(owner) = other_app(name)?.flatten() else { continue };
+            let message = format!(
+                "task {name:?} belongs to the app {owner:?}, not to {app:?}; give one of the two tasks another name"
+            );
+            refusals.insert(name.clone(), ServiceError::field(Code::InvalidField, "Campanile-App", message).0);
+        }
+        Ok(refusals)
     }
 
     /// Adds the run's state to the response to its trigger, and its result if the caller may read that.
@@ -212,7 +252,7 @@ impl Service {
         run_view(&self.view(), namespace, run)
     }
 
-    /// Submits many jobs of one task, in order, and returns a result for each. An invalid one never fails the others.
+    /// Submits many jobs, in order, and returns a result for each. An invalid one never fails the others.
     pub async fn trigger_batch(
         &self,
         by: &Principal,
@@ -221,7 +261,14 @@ impl Service {
     ) -> ServiceResult<Vec<Result<Triggered, Rejection>>> {
         self.authorize(&op::TRIGGER_BATCH, by, Some(&context.task.namespace)).await?;
         context.check()?;
-        self.check_app(&context).await?;
+        let is_mixed = context.task.name == ANY_TASK;
+        let refusals = if is_mixed {
+            let tasks = named_tasks(&jobs)?;
+            self.app_refusals(&context, &tasks).await?
+        } else {
+            self.check_app(&context).await?;
+            BTreeMap::new()
+        };
         let level = self.replica.levels().current();
         if jobs.len() > limits::BATCH_TASKS {
             return Err(batch_too_long());
@@ -232,6 +279,10 @@ impl Service {
             let (mut commands, mut checked, mut bytes, now) = (Vec::new(), Vec::new(), 0, self.clock.now());
             while let Some(job) = jobs.next_if(|_| commands.len() < CHUNK_ITEMS && bytes < CHUNK_BYTES) {
                 checked.push(job.and_then(|job| {
+                    JobContext::check_task(&job, is_mixed)?;
+                    if let Some(refusal) = refusals.get(context.task_of(&job)) {
+                        return Err(refusal.clone());
+                    }
                     bytes += job.payload.as_ref().map_or(0, |payload| payload.len());
                     bytes += job.labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
                     commands
@@ -254,7 +305,7 @@ impl Service {
         }
         let lacks_task =
             |result: &Result<_, Rejection>| result.as_ref().is_err_and(|error| error.code == Code::TaskNotFound);
-        if results.iter().all(lacks_task) {
+        if !is_mixed && results.iter().all(lacks_task) {
             find_task(&self.view(), &context.task)?;
         }
         Ok(results)
@@ -278,6 +329,16 @@ impl Service {
     }
 }
 
+/// Returns the tasks that the jobs name. Their number is limited, because each one's definition may have to be read.
+fn named_tasks(jobs: &[Result<JobRequest, Rejection>]) -> ServiceResult<Vec<String>> {
+    let tasks: BTreeSet<&String> = jobs.iter().flatten().filter_map(|job| job.task.as_ref()).collect();
+    if tasks.len() > limits::SHORT_BATCH_JOBS {
+        let message = format!("the batch names {} tasks, the limit is {}", tasks.len(), limits::SHORT_BATCH_JOBS);
+        return Err(ServiceError::field(Code::LimitExceeded, "task", message));
+    }
+    Ok(tasks.into_iter().cloned().collect())
+}
+
 fn check_wait(wait: Millis) -> ServiceResult<()> {
     if wait > limits::RUN_WAIT {
         return Err(ServiceError::field(
@@ -287,4 +348,21 @@ fn check_wait(wait: Millis) -> ServiceResult<()> {
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fingerprint_is_the_one_that_earlier_releases_stored() {
+        let task = TaskName { namespace: "default".into(), name: "mail".into() };
+        let context = JobContext { task, trace: None, key_ttl: None, app: None };
+        let long = format!(r#"{{"payload": ["{}", 1.0]}}"#, "a b".repeat(5000));
+        for body in ["{}", r#"{"payload": 1, "delay": "1h", "priority": 3, "labels": {"a": "b"}}"#, long.as_str()] {
+            let job: JobRequest = serde_json::from_str(body).unwrap();
+            let text = serde_json::to_vec(&("mail", &job.payload, job.delay, job.at, job.priority, &job.labels));
+            assert_eq!(context.fingerprint(&job), xxhash_rust::xxh3::xxh3_128(&text.unwrap()));
+        }
+    }
 }

@@ -33,6 +33,9 @@ pub struct JobRequest {
     /// content and its count among equal jobs. If the list is sent again, a job that has moved gets its first run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub content_key: Option<String>,
+    /// The name or id of the job's task. Only for the lines of a batch whose path has `-` in place of a task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub task: Option<String>,
 }
 
 impl JobRequest {

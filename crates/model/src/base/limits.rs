@@ -73,7 +73,8 @@ pub const BATCH_LINE_BYTES: usize = BODY_BYTES;
 pub const BATCHES: usize = 32;
 /// Concurrent batch requests of one namespace on one node, which leaves capacity for other namespaces.
 pub const BATCHES_PER_NAMESPACE: usize = 24;
-/// A batch of at most this many jobs and [`BODY_BYTES`] does not count towards those two limits.
+/// A batch of at most this many jobs and [`BODY_BYTES`] does not count towards those two limits. No batch of jobs
+/// may name more tasks than this.
 pub const SHORT_BATCH_JOBS: usize = 128;
 /// Total bytes of concurrent batch bodies. A body without `Content-Length` counts as the largest allowed.
 pub const BATCHES_BYTES: usize = 64 << 20;

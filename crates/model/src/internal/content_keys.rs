@@ -14,7 +14,8 @@ pub struct ContentKeys(BTreeMap<u128, u32>);
 impl ContentKeys {
     /// Returns the content key of the call's next job.
     pub fn next(&mut self, call_key: &str, job: &JobRequest) -> String {
-        let JobRequest { payload, delay, at, priority, labels, .. } = job;
+        let JobRequest { payload, delay, at, priority, labels, task, .. } = job;
+        let call_key = task.as_ref().map_or_else(|| call_key.to_owned(), |task| format!("{call_key}\n{task}"));
         let content = (call_key, payload.as_ref().map(sorted), delay, at, priority, labels);
         let hash = xxh3_128(&serde_json::to_vec(&content).unwrap_or_default());
         let count = self.0.entry(hash).or_default();

@@ -1,5 +1,6 @@
 //! Middleware that authenticates every request, and has the service admit it before its body is read.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -25,6 +26,10 @@ use crate::service::operations::{self as op, Operation};
 /// The peer address of the request's connection, stored as a request extension.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerIp(pub IpAddr);
+
+/// What a caller was denied, if the request's body names it instead of its path. Stored as a response extension.
+#[derive(Clone, Default)]
+pub struct DeniedResources(pub BTreeSet<String>);
 
 /// How often a caller's permission is rechecked during a stream. A `GET` that takes this long is rechecked too.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -93,7 +98,12 @@ pub async fn authorize_request(api: &Api, request: Request, next: Next) -> Respo
     let started = api.service.clock.instant();
     let response = next.run(Request::from_parts(parts, body)).await;
     let error_code = response.extensions().get::<Code>().copied();
-    if let Some(code @ (Code::Unauthenticated | Code::Forbidden)) = error_code {
+    if let Some(DeniedResources(names)) = response.extensions().get::<DeniedResources>() {
+        for name in names {
+            let info = RequestInfo { resource: hide_tokens(name), ..info.clone() };
+            info.record_denial(api, &caller.to_string(), Code::Forbidden);
+        }
+    } else if let Some(code @ (Code::Unauthenticated | Code::Forbidden)) = error_code {
         // The service or the leader denied the request.
         info.record_denial(api, &caller.to_string(), code);
     }
@@ -252,7 +262,6 @@ impl<S: Send + Sync> FromRequestParts<S> for Principal {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::fmt::Write;
 
     use campanile_model::{ROLES, built_in_role};

@@ -11,12 +11,13 @@ use futures::future::Either;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 
-use super::batch::{line_key, parse_lines, respond};
+use super::batch::{line_key, parse_lines, respond, split_lines};
 use super::runs::RunPath;
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Job, JobContext, Principal, RunAction, ServiceError};
 use crate::transport::common::admission::{self, BatchPermit, BodyPermit};
+use crate::transport::common::auth_layer::DeniedResources;
 use crate::transport::common::extract::{
     Empty, Params, ResourcePath, Segments, body, check_idempotency_key, fingerprint, idempotency_key, json, read_json,
     reject_conditions,
@@ -59,7 +60,7 @@ pub async fn trigger(
 /// Submits one job per line, in order. A line that is rejected does not affect the others.
 #[utoipa::path(post, path = op::TRIGGER_BATCH.route, operation_id = op::TRIGGER_BATCH.name, tag = "tasks",
     request_body(content = String, content_type = "application/x-ndjson", description = "One body of a trigger per line, each with its own `key`"),
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id, or `-` if each line has a `task`"),
         ("Idempotency-Key" = Option<String>, Header, description = "Gives each line without a `key` one, from its line number"),
         ("Idempotency-TTL" = Option<String>, Header, description = "How long the keys are remembered: 10m by default, at most 30d")),
     responses((status = 200, body = JobLine, content_type = "application/x-ndjson", description = "One result per line, in order")))]
@@ -85,8 +86,19 @@ pub async fn trigger_batch(
         Ok(job)
     };
     let (numbers, jobs) = api.batches.compute_on(bytes.len(), move || parse_lines(&bytes, "job", parse)).await??;
+    let tasks: Vec<Option<String>> = jobs.iter().map(|job| job.as_ref().ok()?.task.clone()).collect();
     let results = api.service.trigger_batch(&caller, context, jobs).await?;
-    respond(&api, numbers.into_iter().zip(results).collect(), result_line).await
+    let mut denied = DeniedResources::default();
+    for (task, result) in tasks.into_iter().zip(&results) {
+        if result.as_ref().is_err_and(|error| error.code == Code::Forbidden) {
+            denied.0.extend(task);
+        }
+    }
+    let mut response = respond(&api, numbers.into_iter().zip(results).collect(), result_line).await?;
+    if !denied.0.is_empty() {
+        response.extensions_mut().insert(denied);
+    }
+    Ok(response)
 }
 
 /// Admits a batch of jobs and reads it. A short one counts as an ordinary request, and takes no slot for batches: the
@@ -101,7 +113,7 @@ async fn read_batch<'a>(
         && let Ok(permit) = api.bodies.admit(&api.service.caller_key(caller), &request)
     {
         let bytes = body(request, limits::BODY_BYTES).await?;
-        if bytes.trim_ascii_end().split(|byte| *byte == b'\n').nth(limits::SHORT_BATCH_JOBS).is_none() {
+        if split_lines(bytes.trim_ascii_end()).nth(limits::SHORT_BATCH_JOBS).is_none() {
             return Ok((bytes, Either::Left(permit)));
         }
         request = bytes.into();
