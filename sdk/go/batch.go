@@ -239,6 +239,10 @@ func (d destination) batchRequest(jobs ...*submission) Request {
 	for _, job := range jobs {
 		key, _ := json.Marshal(job.key)
 		body = append(append(body, `{"key":`...), key...)
+		if d.task == anyTask {
+			task, _ := json.Marshal(job.task)
+			body = append(append(body, `,"task":`...), task...)
+		}
 		if job.contentKey != "" {
 			body = fmt.Appendf(body, `,"content_key":"%s"`, job.contentKey)
 		}

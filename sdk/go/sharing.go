@@ -1,6 +1,6 @@
 package campanile
 
-// Concurrent jobs of one task share batch requests, which cost the cluster much less. A shared request takes the place
+// Concurrent jobs of any tasks share batch requests, which cost the cluster much less. A shared request takes the place
 // of each call's first try: a job that it does not store goes on alone, with its own key, retries and error.
 
 import (
@@ -16,13 +16,17 @@ const (
 	maxShareWait = 50 * time.Millisecond // A request in flight may never be answered.
 	// A node admits a batch of up to 128 jobs and 1 MiB like a single request.
 	maxSharedJobs     = 128
-	maxSharedJobBytes = 7 << 10
+	maxSharedJobBytes = 64 << 10
+	fullBatchBytes    = 512 << 10
+	// anyTask is in the path of a mixed batch, whose lines each name their task.
+	anyTask = "-"
 )
 
 type sharing struct {
-	batchRoute feature
-	mu         sync.Mutex
-	lanes      map[laneKey]*lane
+	batchRoute   feature
+	mixedBatches feature
+	mu           sync.Mutex
+	lanes        map[laneKey]*lane
 }
 
 type laneKey struct {
@@ -39,6 +43,7 @@ type lane struct {
 
 type sharedBatch struct {
 	jobs  []*submission
+	bytes int
 	timer *time.Timer
 	done  chan struct{}
 }
@@ -48,7 +53,12 @@ func (c *Client) triggerShared(ctx context.Context, to destination, job *submiss
 	if c.customTransport || len(job.body) > maxSharedJobBytes || !s.batchRoute.isLikely() || ctx.Err() != nil {
 		return c.trigger(ctx, to, job)
 	}
-	l, batch := c.enterLane(laneKey{to, traceOf(ctx)}, job)
+	job.task = to.task
+	key := laneKey{to, traceOf(ctx)}
+	if s.mixedBatches.isLikely() {
+		key.task = anyTask
+	}
+	l, batch := c.enterLane(key, job)
 	if batch == nil {
 		defer c.leaveLane(l)
 		return c.trigger(ctx, to, job)
@@ -99,7 +109,9 @@ func (c *Client) enterLane(key laneKey, job *submission) (*lane, *sharedBatch) {
 		})
 		l.next = batch
 	}
-	if batch.jobs = append(batch.jobs, job); len(batch.jobs) == maxSharedJobs {
+	batch.jobs = append(batch.jobs, job)
+	batch.bytes += len(job.body)
+	if len(batch.jobs) == maxSharedJobs || batch.bytes >= fullBatchBytes {
 		c.sendNext(l)
 	}
 	return l, batch
@@ -125,14 +137,28 @@ func (c *Client) sendNext(l *lane) {
 	go func() {
 		defer c.leaveLane(l)
 		defer close(batch.done)
-		if len(batch.jobs) == 0 {
-			return
-		}
-		// No caller's context may end the request of the others.
-		ctx := WithTrace(context.Background(), l.key.trace.parent, l.key.trace.state)
-		failure := c.triggerBatch(ctx, l.key.destination, batch.jobs, minTryTimeout)
-		if failure != nil && (failure.lacksRoute() || failure.Status == http.StatusForbidden) {
-			c.sharing.batchRoute.setMissing()
+		if len(batch.jobs) > 0 {
+			c.sendShared(l.key, batch.jobs)
 		}
 	}()
+}
+
+// sendShared sends a batch, and remembers if the node or a proxy takes none of its kind.
+func (c *Client) sendShared(key laneKey, jobs []*submission) {
+	to := destination{jobs[0].task, key.keyTTL}
+	kind := &c.sharing.batchRoute
+	if slices.ContainsFunc(jobs, func(job *submission) bool { return job.task != to.task }) {
+		to.task = anyTask
+		kind = &c.sharing.mixedBatches
+	}
+	// No caller's context may end the request of the others.
+	ctx := WithTrace(context.Background(), key.trace.parent, key.trace.state)
+	failure := c.triggerBatch(ctx, to, jobs, minTryTimeout)
+	if failure != nil && (failure.lacksRoute() || failure.Status == http.StatusForbidden) {
+		kind.setMissing()
+	}
+	// A node of release 0.4 does not know a line's task.
+	if first := jobs[0].failure; to.task == anyTask && first != nil && first.Code == "unknown_field" {
+		c.sharing.mixedBatches.setMissing()
+	}
 }

@@ -163,6 +163,7 @@ func (s *jobSettings) encode() (*submission, error) {
 
 // A submission is one job on its way to the cluster.
 type submission struct {
+	task       string // Only for a shared request.
 	key        string
 	contentKey string // Only a line of a batch can carry it.
 	body       []byte // A JSON object.

@@ -163,6 +163,53 @@ func TestConcurrentJobsShareRequestsAndKeepTheirOwnResults(t *testing.T) {
 	}
 }
 
+func TestLargeJobsOfSeveralTasksShareRequestsUnlessThatIsRefused(t *testing.T) {
+	for name, serveMixed := range map[string]func(*exchange){
+		"answered": (*exchange).forward,
+		"proxy":    func(e *exchange) { http.Error(e, "no", 403) },
+		"release 0.4": func(e *exchange) {
+			for range strings.Lines(e.body) {
+				fmt.Fprintln(e, `{"error": {"code": "unknown_field", "status": 400}}`)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := setUp(t)
+			f.putTask("a/b", Definition{Queue: "jobs"})
+			var mixed list[int]
+			client := f.busyLane(func(e *exchange) {
+				if !strings.Contains(e.request.URL.Path, "/-/") {
+					e.forward()
+					return
+				}
+				mixed.add(len(e.body))
+				serveMixed(e)
+			})
+			const count = 60
+			tasks := []Task[any, any]{anyJob, {"a/b"}}
+			jobs, errs := make([]*Triggered, count), make([]error, count)
+			var calls sync.WaitGroup
+			calls.Add(count)
+			for index := range count {
+				go func() {
+					defer calls.Done()
+					jobs[index], errs[index] = tasks[index%2].Enqueue(f.ctx, client, strings.Repeat("x", 20_000))
+				}()
+			}
+			calls.Wait()
+			f.ok(errors.Join(errs...))
+			for index, job := range jobs {
+				f.equal(f.get(job.RunID).Task, tasks[index%2].Name)
+			}
+			for _, size := range mixed.all() {
+				f.equal(size <= 1<<20, true)
+			}
+			f.equal([]any{f.countRuns(), len(mixed.all()) > 0, client.sharing.batchRoute.isLikely()}, []any{count, true, true})
+			f.equal(client.sharing.mixedBatches.isLikely(), name == "answered")
+		})
+	}
+}
+
 func TestAJobThatIsAbandonedInASharedRequestHasAnUnknownOutcome(t *testing.T) {
 	f := setUp(t)
 	ctx, cancel := context.WithCancel(f.ctx)

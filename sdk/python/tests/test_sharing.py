@@ -84,16 +84,14 @@ class Sharing(Case):
 
     def test_only_calls_that_agree_in_their_headers_share_a_request(self):
         url, requests = self.proxy()
-        self.client.put_task("other", queue="q")
 
         async def main(client):
-            async def trigger(payload, name="job", trace=None, **options):
+            async def trigger(payload, trace=None, **options):
                 with trace_context(trace):
-                    return await client.trigger(name, payload, **options)
+                    return await client.trigger("job", payload, **options)
 
             kinds = {
                 "plain": {},
-                "task": {"name": "other"},
                 "ttl": {"idempotency_ttl": 3600},
                 "trace": {"trace": f"00-{'1' * 32}-{'2' * 16}-01"},
                 "wait": {"wait": "1ms"},
@@ -102,7 +100,27 @@ class Sharing(Case):
             await asyncio.gather(*(trigger(kind, **options) for _ in range(3) for kind, options in kinds.items()))
 
         self.with_client(url, main)
-        self.assertCountEqual(batches(requests), [[kind] * 2 for kind in ("plain", "task", "ttl", "trace")])
+        self.assertCountEqual(batches(requests), [[kind] * 2 for kind in ("plain", "ttl", "trace")])
+
+    def test_large_jobs_of_several_tasks_share_a_request_unless_that_is_refused(self):
+        self.client.put_task("a/b", queue="q")
+        names = ["job", "a/b"] * 3
+        error = problem(400, "unknown_field", retryable=False)[1]
+
+        async def main(client):
+            for _ in range(2):
+                jobs = await asyncio.gather(*(client.trigger(name, "x" * 20_000) for name in names))
+                self.assertEqual([self.client.get_run(job["run"])["task"] for job in jobs], names)
+
+        for refusal, expected in (
+            ((200, [{"line": n + 1, "status": 400, "error": error} for n in range(5)]), [5, 2, 2]),
+            ((403, b"no"), [5, 2, 2]),
+            (None, [5, 5]),
+        ):
+            url, requests = self.proxy(lambda path, _, forward, no=refusal: no if no and "/-/" in path else forward())
+            self.with_client(url, main)
+            self.assertEqual(list(map(len, batches(requests))), expected)
+        self.assertEqual(len(self.stored()), 18)
 
     def test_a_bad_or_huge_job_fails_alone(self):
         bad = [{"priority": 101, "idempotency_key": "k"}, "x" * 300_000, "x" * 2_000_000, {"idempotency_key": "a\nb"}]

@@ -50,9 +50,31 @@ test('a shared request has at most 128 jobs and 1 MiB', async (t) => {
   const { requests, triggerAll, countWaiting } = await proxiedQueue(t, passOn);
   await triggerAll(Array(200).fill(1));
   assert.deepEqual(new Set(requests.map(jobsIn)), new Set([128, 72]));
-  await triggerAll(Array(100).fill('€'.repeat(16_000)));
+  await triggerAll(Array(100).fill('€'.repeat(20_000)));
   assert.ok(requests.every((request) => isBatch(request) && Buffer.byteLength(request.body) <= 1 << 20));
   assert.equal(await countWaiting(), 300);
+});
+
+test('the jobs of several tasks share a request, unless the node or a proxy refuses that', async () => {
+  const client = new Client(node.endpoint);
+  const names = ['mixed/a', 'mixed:b', 'mixed/a', 'mixed:b'];
+  for (const name of new Set(names)) await client.putTask(name, { queue: 'mixed' });
+  const likeOlderNode = ({ body }, forward) => forward({ body: body.replaceAll('"task":', '"new_task":') });
+  const likeProxy = ({ url }, forward) => (url.includes('/-/') ? { status: 403, body: 'no' } : forward());
+  for (const [decide, expected] of [
+    [likeOlderNode, [4, 1, 1, 1, 1, 2, 2]],
+    [likeProxy, [4, 1, 1, 1, 1, 2, 2]],
+    [passOn, [4, 4]],
+  ]) {
+    const { endpoint, requests } = await startProxy(node.endpoint, decide);
+    const proxied = new Client(endpoint);
+    for (let round = 0; round < 2; round++) {
+      const jobs = await Promise.all(names.map((name) => proxied.trigger(name)));
+      assert.deepEqual(await Promise.all(jobs.map(async ({ run }) => (await client.getRun(run)).task)), names);
+    }
+    assert.deepEqual(requests.map(jobsIn), expected);
+  }
+  assert.equal((await client.getQueue('mixed')).waiting, 24);
 });
 
 test('a bad or huge job fails alone, with the error of a single trigger', async (t) => {

@@ -140,7 +140,7 @@ def trigger_call(namespace: str, name: str, body: Any, key: str, ttl: Duration |
     if body:
         headers["content-type"], content = JSON, encode_json(body)
     # A header loses the spaces around its value, and a line does not.
-    shares = (target, trace, ttl, app) if key.isprintable() and key == key.strip() else None
+    shares = (namespace, trace, ttl, app) if key.isprintable() and key == key.strip() else None
     return Call("POST", target, headers, content, False, True, ("run", "occurrence_id"), False, 0.0, None, shares)
 
 

@@ -86,12 +86,13 @@ class Sender:
         pool = self._pools.get(os.getpid()) or self._pools.setdefault(os.getpid(), _Pool(_Semaphore))
         if not pool.groups.admits(call):
             return self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
-        if not pool.groups.start_alone(call.shares):
+        key = pool.groups.key_of(call)
+        if not pool.groups.start_alone(key):
             return self._send_in_group(pool, call)
         try:
             return self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
         finally:
-            pool.groups.end_request(call.shares)
+            pool.groups.end_request(key)
 
     def _send_in_group(self, pool: _BlockingPool, call: Call) -> Any:
         woken = threading.Lock()
@@ -122,7 +123,7 @@ class Sender:
 
     def _send_shared(self, pool: _BlockingPool, group: Group) -> None:
         try:
-            group.settle(self._request(pool, group.share(self.settings), group))
+            pool.groups.settle(group, self._request(pool, group.share(self.settings), group))
         except Failure as failure:
             pool.groups.refuse(group, failure)
         except CampanileError:
@@ -190,12 +191,13 @@ class AsyncSender:
         pool = self._pool()
         if not pool.groups.admits(call):
             return await self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
-        if not pool.groups.start_alone(call.shares):
+        key = pool.groups.key_of(call)
+        if not pool.groups.start_alone(key):
             return await self._send_in_group(pool, call)
         try:
             return await self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
         finally:
-            pool.groups.end_request(call.shares)
+            pool.groups.end_request(key)
 
     async def send_once(self, call: Call) -> Any:
         """Makes one request. After a failure the client still turns to the next node, for its later calls."""
@@ -227,7 +229,7 @@ class AsyncSender:
 
     async def _send_shared(self, pool: _AsyncPool, group: Group) -> None:
         try:
-            group.settle(await self._request(pool, group.share(self.settings), group))
+            pool.groups.settle(group, await self._request(pool, group.share(self.settings), group))
         except Failure as failure:
             pool.groups.refuse(group, failure)
         except CampanileError:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
+from urllib.parse import unquote
 
 from ._call import NDJSON, Call
 from ._encode import encode_json
@@ -19,7 +20,7 @@ from ._http import Request
 from ._settings import Settings
 
 IN_FLIGHT = 2
-"""While this many requests for a task are in flight, further triggers of it gather."""
+"""While this many requests for a namespace are in flight, further triggers in it gather."""
 PATIENCE = 0.05
 """The longest that a group waits for one of those requests to end."""
 GROUP_JOBS = 128
@@ -27,7 +28,7 @@ GROUP_JOBS = 128
 GROUP_BYTES = 512 * 1024
 """Many proxies take at most 1 MiB."""
 REFUSED_SECONDS = 300.0
-"""How long triggers go alone after an older node or a proxy has refused the batch route."""
+"""How long no more batches are sent of a kind that an older node or a proxy has refused."""
 
 
 @dataclass(slots=True)
@@ -54,6 +55,8 @@ class Group:
         self.size = 0
         self.must_wait = False
         self.is_in_flight = False
+        self.is_mixed = False
+        """Whether the shared request is for several tasks, so that each line names its own."""
         self.failover: Failover | None = None
         """Of the shared request, if there is one."""
         self.awaits_outcome = False
@@ -64,14 +67,18 @@ class Group:
         first = self.first
         headers = {name: value for name, value in first.call.headers.items() if name != "idempotency-key"}
         headers["content-type"] = NDJSON
-        call = Call("POST", f"{first.call.target}:batch", headers, None, False, True, NDJSON, False)
+        target = first.call.target
+        self.is_mixed = any(member.call.target != target for member in self.members)
+        if self.is_mixed:
+            target = target.rsplit("/", 2)[0] + "/-/trigger"
+        call = Call("POST", f"{target}:batch", headers, None, False, True, NDJSON, False)
         self.failover = Failover(settings, call, first.joined_at)
         return self.failover
 
     def request(self, failover: Failover) -> Request:
         """Returns the shared request. It must be sent at once, because members leave during any wait."""
         self.drop_cancelled()
-        failover.call.content = b"".join([_line(member.call) for member in self.members])
+        failover.call.content = b"".join([_line(member.call, self.is_mixed) for member in self.members])
         request = failover.request(0)
         self.awaits_outcome = True
         return request
@@ -107,9 +114,14 @@ class Groups:
         self._gathering: dict[object, Group] = {}
         self._in_flight: dict[object, int] = {}
         self._refused_until = -math.inf
+        self._unmixed_until = -math.inf
 
     def admits(self, call: Call) -> bool:
         return call.shares is not None and time.monotonic() >= self._refused_until
+
+    def key_of(self, call: Call) -> object:
+        """Equal for the calls that may share a request now."""
+        return call.shares if time.monotonic() >= self._unmixed_until else (call.shares, call.target)
 
     def start_alone(self, key: object) -> bool:
         """Returns true if there is no call to share a request with. The caller must then call `end_request`."""
@@ -129,7 +141,7 @@ class Groups:
     def join(self, member: Member) -> Group:
         """The group's first member must call `close` and then `end`."""
         call = member.call
-        key = call.shares
+        key = self.key_of(call)
         size = len(call.content or b"") + len(call.headers["idempotency-key"])
         with self._lock:
             group = self._gathering.get(key)
@@ -158,11 +170,21 @@ class Groups:
             member.has_left = not group.is_in_flight
             return member.has_left
 
+    def settle(self, group: Group, lines: list[Any]) -> None:
+        """Records the answer to the shared request."""
+        group.settle(lines)
+        # A node of release 0.4 does not know a line's `task`.
+        if group.is_mixed and any("job" not in line and line["error"]["code"] == "unknown_field" for line in lines):
+            self._unmixed_until = time.monotonic() + REFUSED_SECONDS
+
     def refuse(self, group: Group, failure: Failure) -> None:
         """Records that the shared request has failed as a whole."""
         error = failure.error
         if error.status in (403, 404, 405) and error.code not in ("task_not_found", "namespace_not_found"):
-            self._refused_until = time.monotonic() + REFUSED_SECONDS
+            if group.is_mixed:
+                self._unmixed_until = time.monotonic() + REFUSED_SECONDS
+            else:
+                self._refused_until = time.monotonic() + REFUSED_SECONDS
         # A single trigger may succeed where the batch was refused for good, and reads the token again if it must.
         if failure.kind not in (Kind.PERMANENT, Kind.UNAUTHENTICATED):
             for member in group.members:
@@ -187,6 +209,7 @@ class Groups:
             group.first.wake()
 
 
-def _line(call: Call) -> bytes:
+def _line(call: Call, names_task: bool) -> bytes:
     fields = (call.content or b"{}")[1:-1]
-    return b'{"key":%b%b%b}\n' % (encode_json(call.headers["idempotency-key"]), fields and b",", fields)
+    task = b',"task":' + encode_json(unquote(call.target.rsplit("/", 2)[1])) if names_task else b""
+    return b'{"key":%b%b%b%b}\n' % (encode_json(call.headers["idempotency-key"]), task, fields and b",", fields)

@@ -1,4 +1,4 @@
-// Lets concurrent triggers of a task share one batch request.
+// Lets concurrent triggers in a namespace share one batch request.
 //
 // This takes the place of one attempt of each call, which keeps its own key, timeout and retries. A call that the batch
 // route refuses is sent alone, so that its error is that of a single trigger.
@@ -16,12 +16,14 @@ const MAX_REQUESTS = 4;
 /** A request counts towards that limit only for this long, because it may never be answered. */
 const MAX_WAIT_MS = 50;
 /** Larger jobs go alone. */
-const MAX_JOB_LENGTH = 16 << 10;
+const MAX_JOB_LENGTH = 64 << 10;
 /** A node admits a batch of up to 128 jobs and 1 MiB like a single request. A character has up to three bytes. */
 const MAX_JOBS = 128;
 const MAX_BATCH_LENGTH = 256 << 10;
-/** How long an endpoint that lacks the batch route gets only single calls. */
+/** How long an endpoint gets no more batches of a kind that it has refused. */
 const TRY_AGAIN_MS = 5 * 60_000;
+/** The end of a trigger's path, after the name of its task. */
+const ROUTE = '/trigger';
 
 interface Member {
   call: Call;
@@ -31,7 +33,7 @@ interface Member {
   reject: (error: unknown) => void;
 }
 
-/** The calls that differ only in their bodies and keys. */
+/** The calls that differ only in their tasks, bodies and keys. */
 interface Group {
   key: string;
   endpoint: string;
@@ -44,6 +46,7 @@ interface Group {
 export class TriggerSharing {
   readonly #groups = new Map<string, Group>();
   readonly #singleUntil = new Map<string, number>();
+  readonly #unmixedUntil = new Map<string, number>();
 
   /** Makes one attempt of a call. `exchange` sends a request to `endpoint` with `token`. */
   async send(
@@ -57,7 +60,8 @@ export class TriggerSharing {
     if (!isSmall || hasActiveSpan() || performance.now() < (this.#singleUntil.get(endpoint) ?? 0)) {
       return exchange(call, cancellation);
     }
-    let key = `${endpoint}${call.target}\n${token}`;
+    const mayMix = performance.now() >= (this.#unmixedUntil.get(endpoint) ?? 0);
+    let key = `${endpoint}${mayMix ? tasksPath(call) : call.target}\n${token}`;
     for (const name in call.headers) if (name !== 'idempotency-key') key += `\n${name}:${call.headers[name]}`;
     const group = this.#groups.get(key) ?? {
       key,
@@ -120,14 +124,20 @@ export class TriggerSharing {
         if (--left === 0) cancellation.cancel(reason);
       };
     }
-    const outcome = await exchange(batchOf(members.map(({ call }) => call)), cancellation);
+    const calls = members.map(({ call }) => call);
+    const isMixed = calls.some(({ target }) => target !== calls[0]?.target);
+    const outcome = await exchange(batchOf(calls, isMixed), cancellation);
     if (outcome.kind === 'success') {
       const lines = outcome.value as JobLine[];
+      // A node of release 0.4 does not know a line's `task`.
+      if (isMixed && lines.some((line) => 'error' in line && line.error.code === 'unknown_field')) {
+        this.#unmixedUntil.set(endpoint, performance.now() + TRY_AGAIN_MS);
+      }
       return members.forEach(({ resolve }, index) => resolve(outcomeOf(lines[index] as JobLine)));
     }
     const { code, status = 0 } = outcome.error;
     if ([403, 404, 405].includes(status) && !code.endsWith('_not_found')) {
-      this.#singleUntil.set(endpoint, performance.now() + TRY_AGAIN_MS);
+      (isMixed ? this.#unmixedUntil : this.#singleUntil).set(endpoint, performance.now() + TRY_AGAIN_MS);
     }
     // A node that is at its limit of batches still takes single triggers.
     const mayWorkAlone = (outcome.kind === 'permanent' && status !== 401) || code === 'overloaded';
@@ -147,16 +157,25 @@ function takeBatch(waiting: Set<Member>): Member[] {
   return members;
 }
 
-function batchOf(calls: Call[]): Call {
+/** Returns a trigger's path up to the name of its task. */
+function tasksPath({ target }: Call): string {
+  return target.slice(0, target.lastIndexOf('/', target.length - ROUTE.length - 1) + 1);
+}
+
+/** In a mixed batch, each line names its task. */
+function batchOf(calls: Call[], isMixed: boolean): Call {
   const first = calls[0] as Call;
   const headers: Call['headers'] = { ...first.headers, 'content-type': NDJSON_TYPE };
   delete headers['idempotency-key'];
-  const lineOf = ({ idempotencyKey, body = '{}' }: Call): string =>
-    `{"key":${JSON.stringify(idempotencyKey)}${body === '{}' ? '' : ','}${body.slice(1)}\n`;
+  const path = tasksPath(first);
+  const taskField = (target: string): string =>
+    isMixed ? `,"task":${JSON.stringify(decodeURIComponent(target.slice(path.length, -ROUTE.length)))}` : '';
+  const lineOf = ({ target, idempotencyKey, body = '{}' }: Call): string =>
+    `{"key":${JSON.stringify(idempotencyKey)}${taskField(target)}${body === '{}' ? '' : ','}${body.slice(1)}\n`;
   return {
     ...first,
     operation: { ...first.operation, returns: NDJSON_TYPE, statuses: [200], fields: ['line', 'status'] },
-    target: `${first.target}:batch`,
+    target: isMixed ? `${path}-${ROUTE}:batch` : `${first.target}:batch`,
     headers,
     body: calls.map(lineOf).join(''),
     lines: calls.length,
