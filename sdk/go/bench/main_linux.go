@@ -1,10 +1,11 @@
-// Bench measures whole jobs on one node, enqueued and worked by one process. It does the same work as bench.mjs of the
+// Bench measures whole jobs on one node, under several loads. It does the same work as bench.mjs of the
 // TypeScript SDK, and prints the medians of its rounds.
 //
-//	CAMPANILE_BINARY=... go run ./bench [-jobs 15000] [-concurrency 64] [-rounds 3]
+//	CAMPANILE_BINARY=... go run ./bench [-loads busy,idle] [-rounds 3] [-jobs N] [-concurrency N]
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -23,112 +24,187 @@ import (
 	"campanile/internal/devnode"
 )
 
-const producers = 64
+const idlePause = 100 * time.Millisecond
 
-type order struct {
-	Order int64  `json:"order"`
-	To    string `json:"to"`
+// A load has producers that await each enqueue. They are in the worker's process, or in each of its other processes.
+type load struct {
+	name                                                string
+	jobs                                                int64
+	producers, processes, concurrency, tasks, textBytes int
+	lone, idle                                          bool
 }
 
-var task = campanile.Task[order, any]{Name: "bench"}
+var loads = []load{
+	{name: "busy", jobs: 20_000, producers: 64, concurrency: 200, tasks: 1, lone: true},
+	{name: "one-producer", jobs: 1000, producers: 1, concurrency: 200, tasks: 1},
+	{name: "four-slots", jobs: 2000, producers: 64, concurrency: 4, tasks: 1},
+	{name: "many-tasks", jobs: 8000, producers: 64, concurrency: 200, tasks: 50},
+	{name: "large-payloads", jobs: 4000, producers: 64, concurrency: 200, tasks: 1, textBytes: 20_000},
+	{name: "idle", jobs: 1000, producers: 1, concurrency: 200, tasks: 1, idle: true},
+	{name: "eight-processes", jobs: 4000, producers: 1, concurrency: 200, tasks: 1, processes: 8},
+}
 
-// A measurement has jobs a second, and the microseconds of processor time for each job.
-type measurement struct{ rate, application, servers, lone float64 }
+// timedJobs is a twentieth as many for idle jobs, which take long.
+func (l load) timedJobs() int64 {
+	if l.idle {
+		return (l.jobs + 19) / 20
+	}
+	return l.jobs
+}
+
+// A measurement has jobs a second, the microseconds of processor time for each job, and those until its handler.
+type measurement struct{ rate, application, servers, lone, latency float64 }
 
 func main() {
-	jobs := flag.Int64("jobs", 15000, "the jobs of each round")
-	concurrency := flag.Int("concurrency", 64, "the worker's concurrency")
+	var names []string
+	for _, l := range loads {
+		names = append(names, l.name)
+	}
+	list := flag.String("loads", strings.Join(names, ","), "the loads to measure")
+	jobs := flag.Int64("jobs", 0, "the jobs of each round, instead of the load's")
+	concurrency := flag.Int("concurrency", 0, "the worker's concurrency, instead of the load's")
 	rounds := flag.Int("rounds", 3, "the rounds, each with a new node")
+	produceFor := flag.String("produce-for", "", "internal: be a producing process for this endpoint")
 	flag.Parse()
-	if *jobs < 1 || *concurrency < 1 || *concurrency > 1000 || *rounds < 1 {
+	if *jobs < 0 || *concurrency < 0 || *concurrency > 1000 || *rounds < 1 {
 		log.Fatal("-jobs and -rounds must be positive, and -concurrency from 1 to 1000")
 	}
-	var columns [4][]float64
-	for range *rounds {
-		m, err := round(*jobs, *concurrency)
-		if err != nil {
+	var chosen []load
+	for name := range strings.SplitSeq(*list, ",") {
+		index := slices.Index(names, name)
+		if index < 0 {
+			log.Fatalf("-loads: %q is not one of %s", name, strings.Join(names, ", "))
+		}
+		l := loads[index]
+		l.jobs = cmp.Or(*jobs, l.jobs)
+		l.concurrency = cmp.Or(*concurrency, l.concurrency)
+		chosen = append(chosen, l)
+	}
+	if *produceFor != "" {
+		if err := runProducer(*produceFor, chosen[0]); err != nil {
 			log.Fatal(err)
 		}
-		for index, value := range []float64{m.rate, m.application, m.servers, m.lone} {
-			columns[index] = append(columns[index], value)
+		return
+	}
+	for _, l := range chosen {
+		var results []measurement
+		for range *rounds {
+			m, err := round(l)
+			if err != nil {
+				log.Fatalf("%s: %v", l.name, err)
+			}
+			results = append(results, m)
 		}
+		printTable(l, results)
 	}
-	fmt.Printf("%d jobs from %d producers, and a worker with a concurrency of %d\n", *jobs, producers, *concurrency)
-	for index, title := range []string{"Jobs/s", "App µs/job", "Servers µs/job", "Lone enqueue µs"} {
-		slices.Sort(columns[index])
-		fmt.Printf("%-16s %6.0f\n", title, columns[index][*rounds/2])
+}
+
+func printTable(l load, results []measurement) {
+	row := func(title string, field func(measurement) float64) {
+		var values []float64
+		for _, m := range results {
+			values = append(values, field(m))
+		}
+		fmt.Printf("%-22s %6.0f\n", title, median(values))
 	}
+	fmt.Printf("%s: %d jobs, and a worker with a concurrency of %d\n", l.name, l.timedJobs(), l.concurrency)
+	if l.idle {
+		row("Enqueue to handler µs", func(m measurement) float64 { return m.latency })
+	} else {
+		row("Jobs/s", func(m measurement) float64 { return m.rate })
+		row("App µs/job", func(m measurement) float64 { return m.application })
+		row("Servers µs/job", func(m measurement) float64 { return m.servers })
+	}
+	if l.lone {
+		row("Lone enqueue µs", func(m measurement) float64 { return m.lone })
+	}
+	fmt.Println()
+}
+
+func median(values []float64) float64 {
+	slices.Sort(values)
+	return values[len(values)/2]
 }
 
 // round does a quarter as many jobs first, to warm up.
-func round(jobs int64, concurrency int) (measurement, error) {
+func round(l load) (measurement, error) {
 	node, err := devnode.Start()
 	if err != nil {
 		return measurement{}, err
 	}
 	defer node.Stop()
-	client, err := campanile.NewClient(campanile.Config{Endpoints: node.Endpoints, Namespace: "default"})
+	app, err := connect(node.Endpoints[0], l)
 	if err != nil {
 		return measurement{}, err
 	}
-	ctx, drain := context.WithCancel(context.Background())
-	defer drain()
-	if _, err := client.PutTask(ctx, task.Name, campanile.Definition{Queue: "bench"}); err != nil {
-		return measurement{}, err
+	var children []*child
+	for range l.processes {
+		c, err := startProducer(node.Endpoints[0], l)
+		if err != nil {
+			return measurement{}, err
+		}
+		defer c.stop()
+		children = append(children, c)
 	}
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
 
 	var left atomic.Int64
-	handled, drained := make(chan struct{}, 1), make(chan error, 1)
-	worker := &campanile.Worker{Client: client, Queues: []string{"bench"}, Concurrency: concurrency}
-	task.Handle(worker, func(context.Context, *campanile.Job, order) (any, error) {
-		if left.Add(-1) == 0 {
-			handled <- struct{}{}
+	handled, drained := make(chan time.Time, 1), make(chan error, 1)
+	worker := &campanile.Worker{Client: app.client, Queues: []string{"bench"}, Concurrency: l.concurrency}
+	for _, task := range app.tasks {
+		if _, err := app.client.PutTask(ctx, task.Name, campanile.Definition{Queue: "bench"}); err != nil {
+			return measurement{}, err
 		}
-		return nil, nil
-	})
+		task.Handle(worker, func(context.Context, *campanile.Job, order) (any, error) {
+			if left.Add(-1) == 0 {
+				handled <- time.Now()
+			}
+			return nil, nil
+		})
+	}
 	go func() { drained <- worker.Run(ctx) }()
-	doJobs := func(count int64) error {
+	drain := func() error {
+		cancel()
+		return <-drained
+	}
+	doJobs := func(count int64) (lastHandledAt time.Time, err error) {
 		left.Store(count)
-		err := produce(client, count, producers)
-		if err == nil {
-			<-handled
+		if l.processes > 0 {
+			err = produceIn(children, count)
+		} else {
+			err = app.produce(count, l.producers)
 		}
-		return err
+		if err != nil {
+			return time.Time{}, err
+		}
+		return <-handled, nil
 	}
 
-	warmUp, loneCalls := (jobs+3)/4, (jobs+29)/30
-	if err := doJobs(warmUp); err != nil {
+	warmUp := (l.jobs + 3) / 4
+	if _, err := doJobs(warmUp); err != nil {
 		return measurement{}, err
 	}
-	whole, err := measure(jobs, node.Pid(), func() error {
-		err := doJobs(jobs)
-		drain()
-		return errors.Join(err, <-drained)
-	})
-	if err = errors.Join(err, checkSucceeded(client, warmUp+jobs), produce(client, loneCalls, 1)); err != nil {
+	var whole measurement
+	if l.idle {
+		whole.latency, err = measureLatency(l.timedJobs(), doJobs)
+		err = errors.Join(err, drain())
+	} else {
+		whole, err = measure(l.jobs, node.Pid(), children, func() error {
+			_, err := doJobs(l.jobs)
+			return errors.Join(err, drain())
+		})
+	}
+	if err = errors.Join(err, checkSucceeded(app.client, warmUp+l.timedJobs())); err != nil || !l.lone {
+		return whole, err
+	}
+	loneCalls := (l.jobs + 29) / 30
+	if err := app.produce(loneCalls, 1); err != nil {
 		return measurement{}, err
 	}
-	lone, err := measure(loneCalls, node.Pid(), func() error { return produce(client, loneCalls, 1) })
+	lone, err := measure(loneCalls, node.Pid(), nil, func() error { return app.produce(loneCalls, 1) })
 	whole.lone = lone.application
 	return whole, err
-}
-
-func produce(client *campanile.Client, count int64, goroutines int) (err error) {
-	var taken atomic.Int64
-	ended := make(chan error)
-	for range goroutines {
-		go func() {
-			var err error
-			for number := taken.Add(1); number <= count && err == nil; number = taken.Add(1) {
-				_, err = task.Enqueue(context.Background(), client, order{number, "ann@example.org"})
-			}
-			ended <- err
-		}()
-	}
-	for range goroutines {
-		err = errors.Join(err, <-ended)
-	}
-	return err
 }
 
 func checkSucceeded(client *campanile.Client, expected int64) error {
@@ -144,22 +220,40 @@ func checkSucceeded(client *campanile.Client, expected int64) error {
 	return err
 }
 
-func measure(count int64, serverPid int, action func() error) (measurement, error) {
+func measureLatency(count int64, doJobs func(int64) (time.Time, error)) (float64, error) {
+	var latencies []float64
+	for range count {
+		time.Sleep(idlePause)
+		startedAt := time.Now()
+		handledAt, err := doJobs(1)
+		if err != nil {
+			return 0, err
+		}
+		latencies = append(latencies, float64(handledAt.Sub(startedAt).Microseconds()))
+	}
+	return median(latencies), nil
+}
+
+func measure(count int64, serverPid int, children []*child, action func() error) (measurement, error) {
 	pid := strconv.Itoa(serverPid)
-	servers, own, startedAt := processorTime(pid), ownProcessorTime(), time.Now()
+	servers, own, startedAt := processorTime(pid), applicationTime(children), time.Now()
 	err := action()
 	n := float64(count)
 	return measurement{
 		rate:        n / time.Since(startedAt).Seconds(),
-		application: (ownProcessorTime() - own) / n,
+		application: (applicationTime(children) - own) / n,
 		servers:     (processorTime(pid) - servers) / n,
 	}, err
 }
 
-func ownProcessorTime() float64 {
+func applicationTime(children []*child) float64 {
 	var usage syscall.Rusage
 	syscall.Getrusage(syscall.RUSAGE_SELF, &usage)
-	return float64(usage.Utime.Nano()+usage.Stime.Nano()) / 1000
+	total := float64(usage.Utime.Nano()+usage.Stime.Nano()) / 1000
+	for _, c := range children {
+		total += processorTime(strconv.Itoa(c.command.Process.Pid))
+	}
+	return total
 }
 
 // processorTime returns the microseconds that a process and its descendants have used.
