@@ -26,20 +26,20 @@ impl Client {
     /// Most programs should use a [`Worker`](crate::Worker), which claims, sends heartbeats and completes runs for
     /// them.
     pub async fn claim(&self, request: &ClaimRequest) -> Result<Claimed> {
-        self.send_claim(request).await?.json()
+        self.claim_within(request, Duration::MAX).await?.json()
     }
 
     /// Like [`claim`](Self::claim), with the results of the request's `completions` and `heartbeats`, and the runs'
     /// timeouts.
     pub async fn claim_and_report(&self, request: &ClaimRequest) -> Result<ClaimResponse> {
-        self.send_claim(request).await?.json()
+        self.claim_within(request, Duration::MAX).await?.json()
     }
 
-    pub(crate) async fn send_claim(&self, request: &ClaimRequest) -> Result<Reply> {
+    pub(crate) async fn claim_within(&self, request: &ClaimRequest, limit: Duration) -> Result<Reply> {
         let idempotency = if request.claim_id.is_some() { Idempotency::Idempotent } else { Idempotency::NonIdempotent };
         let call =
             Call::new(Method::POST, self.namespace_path().literal("/claims").finish(), idempotency).json(request)?;
-        self.send(call.min_timeout(request.wait.to_std() + CLAIM_RESPONSE_MARGIN)).await
+        self.send(call.min_timeout(request.wait.to_std() + CLAIM_RESPONSE_MARGIN).max_timeout(limit)).await
     }
 
     /// Sends a heartbeat, which renews the worker's leases on the listed runs.

@@ -1,8 +1,8 @@
 //! Claims runs, and confirms them with a first heartbeat.
 //!
-//! No handler may see a run before that heartbeat succeeds. Until then the worker cannot know that it holds the run:
-//! the claim may have waited a long time, and the cluster takes back runs that are not confirmed in time. This costs
-//! one more round trip, and guarantees that an attempt that is not counted never started.
+//! Unless the claim itself has confirmed a run, no handler may see it before that heartbeat succeeds. Until then the
+//! worker cannot know that it holds the run: the claim may have waited a long time, and the cluster takes back runs
+//! that are not confirmed in time. This guarantees that an attempt that is not counted never started.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,11 +21,17 @@ use crate::error::Result;
 
 /// The delay before a failed heartbeat is retried.
 pub(super) const HEARTBEAT_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Leaves time to repeat a short claim on another node before the runs that it has confirmed are lost.
+const SHORT_CLAIM_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The result of a claim and its first heartbeat.
+type Claimed = ClaimResponse<ClaimedAttempt>;
+/// A finished claim call: when it was sent, the request, and the response.
+pub(super) type ClaimExchange = (Instant, ClaimRequest, Result<Claimed>);
+
+/// The result of a claim, and of its first heartbeat if it needed one.
 #[derive(Debug)]
 pub(super) struct ConfirmedClaim {
-    /// Runs whose leases the heartbeat confirmed, with their timeouts if the worker enforces those.
+    /// The runs that the worker holds, with their timeouts if the worker enforces those.
     pub runs: Vec<(ClaimedAttempt, Lease, Option<Millis>)>,
     /// Runs claimed earlier that have since been cancelled.
     pub cancelled: Vec<Held>,
@@ -35,32 +41,59 @@ pub(super) struct ConfirmedClaim {
     pub cluster_tag: Option<Arc<str>>,
 }
 
-/// Waits for runs and confirms them. Returns `None` if the worker starts to drain or its filter changes during the
-/// wait. After that or an error, the next claim must have the same id: the cluster may have assigned runs to it.
-pub(super) async fn claim_and_confirm(
+impl ConfirmedClaim {
+    /// Keeps the runs that have a lease. `leases` has an item for each run.
+    pub fn new(claimed: Claimed, leases: Vec<Option<Lease>>) -> Self {
+        let mut timeouts = claimed.timeouts.into_iter();
+        let runs = claimed.runs.into_iter().zip(leases).filter_map(|(run, lease)| {
+            let timeout = timeouts.next();
+            Some((run, lease?, timeout))
+        });
+        Self {
+            runs: runs.collect(),
+            cancelled: claimed.cancelled,
+            order: claimed.order,
+            refused: claimed.refused,
+            cluster_tag: claimed.cluster_tag.map(Arc::from),
+        }
+    }
+}
+
+/// Waits for runs. Returns `None` if the worker starts to drain or its filter changes during the wait. After that or
+/// an error, the next claim must have the same id: the cluster may have assigned runs to it.
+pub(super) async fn long_poll(
     client: Client,
     request: ClaimRequest,
     drain: watch::Receiver<Option<Instant>>,
     filters: Option<watch::Receiver<JobFilter>>,
-    on_error: OnError,
-) -> Result<Option<ConfirmedClaim>> {
-    let claimed = tokio::select! {
+) -> Option<ClaimExchange> {
+    tokio::select! {
         biased;
-        // If the abandoned claim gets runs, the cluster takes them back when they are not confirmed.
-        () = drain_requested(drain) => return Ok(None),
-        claimed = client.send_claim(&request) => claimed?.json::<ClaimResponse<ClaimedAttempt>>()?,
-        Some(()) = filter_changed(filters) => return Ok(None),
-    };
-    let confirmed = ConfirmedClaim {
-        runs: Vec::new(),
-        cancelled: claimed.cancelled,
-        order: claimed.order,
-        refused: claimed.refused,
-        cluster_tag: claimed.cluster_tag.map(Arc::from),
-    };
-    let Some(give_up_at) = (!claimed.runs.is_empty()).then(|| Instant::now() + request.lease.to_std()) else {
-        return Ok(Some(confirmed));
-    };
+        () = drain_requested(drain) => None,
+        exchange = send(client, request, Duration::MAX) => Some(exchange),
+        Some(()) = filter_changed(filters) => None,
+    }
+}
+
+/// Like [`long_poll`], for a claim that hardly waits. It is never aborted.
+pub(super) async fn send_short(client: Client, request: ClaimRequest) -> Option<ClaimExchange> {
+    Some(send(client, request, SHORT_CLAIM_TIMEOUT).await)
+}
+
+async fn send(client: Client, request: ClaimRequest, limit: Duration) -> ClaimExchange {
+    let sent_at = Instant::now();
+    let response = client.claim_within(&request, limit).await.and_then(|reply| reply.json::<Claimed>());
+    (sent_at, request, response)
+}
+
+/// Sends the first heartbeat for all runs of a claim. After an error, the next claim must have the same id.
+pub(super) async fn confirm(
+    client: Client,
+    request: ClaimRequest,
+    claimed: Claimed,
+    on_error: OnError,
+) -> Result<ConfirmedClaim> {
+    let give_up_at = Instant::now() + request.lease.to_std();
     let item = |run: &ClaimedAttempt| BeatRun { run: run.run, token: run.token, progress: None, checkpoint: None };
     let heartbeat = BeatRequest { worker: request.worker, runs: claimed.runs.iter().map(item).collect() };
     loop {
@@ -68,13 +101,11 @@ pub(super) async fn claim_and_confirm(
         // Leave time for three unresponsive nodes before the cluster takes the runs back.
         match client.heartbeat_within(&heartbeat, claimed.beat_within.to_std() / 3).await {
             Ok(response) => {
-                let mut timeouts = claimed.timeouts.into_iter();
-                let runs = claimed.runs.into_iter().zip(response.runs).filter_map(|(run, item_result)| {
-                    let timeout = timeouts.next();
+                let leases = response.runs.into_iter().map(|item_result| {
                     let duration = item_result.expires_in.filter(|_| item_result.state == Holding::Ok)?;
-                    Some((run, Lease::new(sent_at, duration.to_std()), timeout))
+                    Some(Lease::new(sent_at, duration.to_std()))
                 });
-                return Ok(Some(ConfirmedClaim { runs: runs.collect(), ..confirmed }));
+                return Ok(ConfirmedClaim::new(claimed, leases.collect()));
             }
             Err(error) if sent_at >= give_up_at => return Err(error),
             // The heartbeat may have confirmed the runs although its response was lost, so keep trying.

@@ -4,38 +4,34 @@
 //! The loop must never block on a single call: leases are renewed while a claim waits for runs and while a completion
 //! gets no response. Handlers run in their own tasks ([`super::attempt`]).
 
+mod claiming;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use campanile_model::api::{
-    BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimedAttempt, CompleteRun, Completed, Held, Holding, RefusedQueue,
-    RetryAsked, RunReport, WorkResult,
+    BeatRequest, BeatRun, Beaten, ClaimedAttempt, CompleteRun, Completed, Held, Holding, RetryAsked, RunReport,
+    WorkResult,
 };
-use campanile_model::{Code, Json, Millis, RunId, Token, WorkerOrder, limits, text};
+use campanile_model::{Code, Json, Millis, RunId, Token, limits};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use self::claiming::Claims;
 use super::Worker;
 use super::attempt::{HandlerExit, Outcome, run_handler};
-use super::claim::{ConfirmedClaim, HEARTBEAT_RETRY_DELAY, claim_and_confirm};
+use super::claim::{ClaimExchange, ConfirmedClaim, HEARTBEAT_RETRY_DELAY};
 use super::job::{Job, JobError, PendingUpdate};
 use super::lease::Lease;
 use super::log::{AttemptLog, Outbox};
 use super::report::{decline_completion, outcome_completion, release_completion};
 use crate::error::{Error, ErrorKind, Result};
 
-/// How long a claim long-polls for runs.
-const CLAIM_WAIT: Millis = Millis::from_secs(20);
-/// The same for a worker whose room for runs may change meanwhile.
-const SHORT_CLAIM_WAIT: Millis = Millis::from_secs(1);
 /// The delay after a failed call (on top of the client's own back-off), and the minimum interval between empty claims.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long a worker uses only the fields of release 0.3 after it has met such a node.
-const OLD_NODE_RECHECK: Duration = Duration::from_secs(300);
 /// A handler is hung if it still runs this long after its lease has ended.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// The maximum number of completions in one call.
@@ -52,10 +48,9 @@ type CompletionExchange = (Vec<RunReport>, Result<Completed>);
 
 pub(super) struct EventLoop {
     worker: Worker,
-    /// The id of the next claim. It changes only after a response, so that a retried claim is idempotent.
-    claim_id: ClaimIds,
-    /// The queues that the cluster rejected in the last claim.
-    refused_queues: Vec<RefusedQueue>,
+    claims: Claims,
+    /// Whether a completion has been accepted, and no call has failed since.
+    is_healthy: bool,
     attempts: BTreeMap<Held, Attempt>,
     /// The runs of hung handlers, which have no slot any more.
     hung: BTreeSet<RunId>,
@@ -68,34 +63,22 @@ pub(super) struct EventLoop {
     room: std::result::Result<u32, String>,
     /// When `room` is next updated, if it can change.
     admission_at: Option<Instant>,
-    claim_call: InFlight<Result<Option<ConfirmedClaim>>>,
+    claim_call: InFlight<Option<ClaimExchange>>,
+    /// The first heartbeat for the runs of the last claim. The next claim waits for it.
+    confirm_call: InFlight<Result<ConfirmedClaim>>,
     heartbeat_call: InFlight<HeartbeatExchange>,
     completion_call: InFlight<CompletionExchange>,
     /// The maximum number of completions in the next call. Reduced while a call is rejected as too large.
     completion_batch: usize,
     claim_at: Instant,
-    /// When claims may have the newer fields again, after a node of release 0.3 has rejected one.
-    new_fields_at: Instant,
     /// When the next heartbeat is due. `None` while there is no lease to renew, or a heartbeat is in flight.
     heartbeat_at: Option<Instant>,
     complete_at: Instant,
 }
 
-/// Generates claim ids that no other process has used under this worker's name.
-struct ClaimIds {
-    /// A random number that identifies this process.
-    process: u64,
-    number: u64,
-}
-
-impl ClaimIds {
-    fn current(&self) -> String {
-        format!("{:016x}-{}", self.process, self.number)
-    }
-}
-
 /// A run that occupies a slot, until the cluster has its result or has taken the lease away.
 struct Attempt {
+    started_at: Instant,
     lease: watch::Sender<Lease>,
     update: Arc<PendingUpdate>,
     log: Arc<AttemptLog>,
@@ -106,6 +89,8 @@ struct Attempt {
     outlasts: bool,
     /// The result to report, once the handler has ended.
     completion: Option<RunReport>,
+    /// Whether a call in flight has that result.
+    is_reporting: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,6 +124,7 @@ impl Attempt {
     fn ready_completion(&self) -> Option<&RunReport> {
         self.completion
             .as_ref()
+            .filter(|_| !self.is_reporting)
             .filter(|completion| completion.result == WorkResult::Succeed || !self.update.has_checkpoint())
     }
 }
@@ -152,18 +138,18 @@ impl EventLoop {
             room: Ok(worker.capacity()),
             admission_at: worker.admission.as_ref().map(|_| now),
             worker,
-            claim_id: ClaimIds { process: RandomState::new().hash_one(()), number: 0 },
-            refused_queues: Vec::new(),
+            claims: Claims::new(now),
+            is_healthy: false,
             attempts: BTreeMap::new(),
             hung: BTreeSet::new(),
             exits,
             checkpoint_saved: Arc::default(),
             claim_call: None,
+            confirm_call: None,
             heartbeat_call: None,
             completion_call: None,
             completion_batch: MAX_COMPLETION_BATCH,
             claim_at: now,
-            new_fields_at: now,
             heartbeat_at: None,
             complete_at: now,
         }
@@ -180,10 +166,13 @@ impl EventLoop {
             let times_out_at = self.stop_timed_out(now);
             let hung_at = self.give_up_hung(now);
             self.update_room(now);
-            self.start_claim(now, drain_until.is_some());
             self.start_heartbeat(now);
-            self.start_completion(now);
-            if drain_until.is_some() && self.attempts.is_empty() && self.claim_call.is_none() {
+            let gather_until = self.gather_until(now);
+            if gather_until.is_none() {
+                self.start_claim(now, drain_until.is_some());
+                self.start_completion(now);
+            }
+            if drain_until.is_some() && self.attempts.is_empty() && !self.is_claiming() {
                 return;
             }
             let wakes = [
@@ -193,6 +182,7 @@ impl EventLoop {
                 drain_until,
                 times_out_at,
                 hung_at,
+                gather_until,
                 self.admission_at,
             ];
             // Deadlines in the past were handled above.
@@ -203,11 +193,17 @@ impl EventLoop {
                     self.on_heartbeat_response(sent_at, request, response);
                 }
                 () = self.checkpoint_saved.notified() => self.heartbeat_at = Some(Instant::now()),
-                Some((held, outcome)) = self.exits.1.recv() => self.on_handler_exit(held, outcome),
+                Some((held, outcome)) = self.exits.1.recv() => {
+                    self.on_handler_exit(held, outcome);
+                    while let Ok((held, outcome)) = self.exits.1.try_recv() {
+                        self.on_handler_exit(held, outcome);
+                    }
+                }
                 (request, response) = wait_for_call(&mut self.completion_call) => {
                     self.on_completion_response(request, response);
                 }
-                claimed = wait_for_call(&mut self.claim_call) => self.on_claim_response(claimed),
+                exchange = wait_for_call(&mut self.claim_call) => self.on_claim_response(exchange),
+                claimed = wait_for_call(&mut self.confirm_call) => self.on_claim_confirmed(claimed),
                 _ = drain.changed() => {}
                 () = sleep_until(wake_at) => {}
             }
@@ -264,86 +260,6 @@ impl EventLoop {
         }
     }
 
-    /// Starts a claim for as many runs as there are free slots, if there are any. A worker that has a reason to claim
-    /// none reports it in a claim.
-    fn start_claim(&mut self, now: Instant, is_draining: bool) {
-        let is_current = now >= self.new_fields_at;
-        let free = self.room.as_ref().map_or(is_current.into(), |room| room.saturating_sub(self.attempts.len() as u32));
-        if self.claim_call.is_some() || free == 0 || is_draining || now < self.claim_at {
-            return;
-        }
-        if let Some((filter, filters)) = &mut self.worker.filter
-            && filters.has_changed().unwrap_or(false)
-        {
-            // The cluster keeps a declined run from the handlers of the latest claim, so declines must arrive first.
-            if self.attempts.values().any(|attempt| attempt.completion.as_ref().is_some_and(|it| it.unhandled)) {
-                return;
-            }
-            *filter = filters.borrow_and_update().clone();
-        }
-        self.claim_at = now + RETRY_DELAY;
-        let request = ClaimRequest {
-            claim_id: Some(self.claim_id.current()),
-            handlers: self.worker.handlers_id().filter(|_| is_current),
-            grace: self.worker.claim.grace.filter(|_| is_current),
-            busy: self.room.clone().err().map(|reason| text::shorten(reason, limits::LABEL_BYTES)),
-            max: free,
-            queues: self.worker.queues_in_turn(self.claim_id.number),
-            wait: if self.worker.admission.is_some() { SHORT_CLAIM_WAIT } else { CLAIM_WAIT },
-            ..self.worker.claim.clone()
-        };
-        let (client, drain) = (self.worker.client.clone(), self.worker.drain.subscribe());
-        let filters = self.worker.filter.as_ref().map(|(_, filters)| filters.clone());
-        let on_error = self.worker.on_error.clone();
-        self.claim_call = Some(Box::pin(claim_and_confirm(client, request, drain, filters, on_error)));
-    }
-
-    fn on_claim_response(&mut self, claimed: Result<Option<ConfirmedClaim>>) {
-        let now = Instant::now();
-        let ConfirmedClaim { runs, cancelled, order, refused, cluster_tag } = match claimed {
-            Ok(Some(claimed)) => claimed,
-            Ok(None) => return,
-            Err(error) if error.code() == Some(Code::UnknownField.as_str()) && now >= self.new_fields_at => {
-                (self.claim_at, self.new_fields_at) = (now, now + OLD_NODE_RECHECK);
-                return;
-            }
-            Err(error) => {
-                self.claim_at = now + RETRY_DELAY;
-                return (self.worker.on_error)(&error);
-            }
-        };
-        self.claim_id.number += 1;
-        for RefusedQueue { queue, detail, .. } in refused.iter().filter(|queue| !self.refused_queues.contains(queue)) {
-            (self.worker.on_error)(&Error::new(
-                ErrorKind::Refused,
-                format!("cannot claim from queue {queue:?}: {detail}"),
-            ));
-        }
-        self.refused_queues = refused;
-        if (self.worker.on_order)(order) == WorkerOrder::Drain {
-            // A drain ordered by an operator has no deadline of its own. Keep the deadline of an earlier local drain.
-            let until = now + limits::WORK_TIMEOUT_MAX.to_std();
-            self.worker.drain.send_if_modified(|drain| drain.is_none().then(|| *drain = Some(until)).is_some());
-        }
-        let is_cancelled = cancelled.iter().any(|held| self.attempts.contains_key(held));
-        if !runs.is_empty() {
-            self.claim_at = now;
-        }
-        for (run, lease, timeout) in runs {
-            self.start_attempt(
-                run,
-                cluster_tag.clone(),
-                lease,
-                timeout.map(|timeout| (now + timeout.to_std(), timeout)),
-            );
-        }
-        self.schedule_heartbeat(now);
-        if is_cancelled {
-            // The heartbeat response says whether the cancelled runs have a grace period.
-            self.heartbeat_at = Some(now);
-        }
-    }
-
     fn start_attempt(
         &mut self,
         run: ClaimedAttempt,
@@ -359,6 +275,7 @@ impl EventLoop {
         let (lease, lease_receiver) = watch::channel(lease);
         let update = Arc::new(PendingUpdate::new(self.checkpoint_saved.clone()));
         let mut attempt = Attempt {
+            started_at: Instant::now(),
             lease,
             update: update.clone(),
             log: log.clone(),
@@ -366,6 +283,7 @@ impl EventLoop {
             ownership: Ownership::Leased,
             outlasts,
             completion: None,
+            is_reporting: false,
         };
         if self.worker.drain.borrow().is_some() {
             attempt.completion = Some(decline_completion(held));
@@ -453,6 +371,7 @@ impl EventLoop {
         let heartbeat = match response {
             Ok(heartbeat) => heartbeat,
             Err(error) => {
+                self.is_healthy = false;
                 self.drop_expired_completions(now);
                 self.heartbeat_at = Some(now + HEARTBEAT_RETRY_DELAY);
                 if error.is_too_large() {
@@ -530,18 +449,11 @@ impl EventLoop {
         if self.completion_call.is_some() || now < self.complete_at {
             return;
         }
-        let mut budget = MAX_ATTACHED_BYTES;
-        let fits = |completion: &&RunReport| {
-            let left = budget.checked_sub(completion.output.as_ref().map_or(0, Json::len));
-            budget = left.unwrap_or(budget);
-            left.is_some()
-        };
-        let completions =
-            self.attempts.values().filter_map(Attempt::ready_completion).filter(fits).take(self.completion_batch);
-        let runs: Vec<_> = completions.cloned().collect();
+        let runs = self.next_completions(|_| true);
         if runs.is_empty() {
             return;
         }
+        self.set_reporting(&runs, true);
         let (client, worker) = (self.worker.client.clone(), self.worker.claim.worker.clone());
         self.completion_call = Some(Box::pin(async move {
             let response = client.report(&worker, &runs).await;
@@ -549,10 +461,32 @@ impl EventLoop {
         }));
     }
 
+    /// Returns the wanted completions that are ready, as many as fit in one call.
+    fn next_completions(&self, is_wanted: impl Fn(&RunReport) -> bool) -> Vec<RunReport> {
+        let mut budget = MAX_ATTACHED_BYTES;
+        let fits = |completion: &&RunReport| {
+            let left = budget.checked_sub(completion.output.as_ref().map_or(0, Json::len));
+            budget = left.unwrap_or(budget);
+            left.is_some()
+        };
+        let ready = self.attempts.values().filter_map(Attempt::ready_completion);
+        ready.filter(|&completion| is_wanted(completion)).filter(fits).take(self.completion_batch).cloned().collect()
+    }
+
+    fn set_reporting(&mut self, runs: &[RunReport], is_reporting: bool) {
+        for report in runs {
+            if let Some(attempt) = self.attempts.get_mut(&Held { run: report.run, token: report.token }) {
+                attempt.is_reporting = is_reporting;
+            }
+        }
+    }
+
     fn on_completion_response(&mut self, runs: Vec<RunReport>, response: Result<Completed>) {
+        self.set_reporting(&runs, false);
         let completed = match response {
             Ok(completed) => completed,
             Err(error) => {
+                self.is_healthy = false;
                 let now = Instant::now();
                 self.drop_expired_completions(now);
                 self.complete_at = now + RETRY_DELAY;
@@ -563,6 +497,7 @@ impl EventLoop {
             }
         };
         self.completion_batch = MAX_COMPLETION_BATCH;
+        self.is_healthy = completed.runs.iter().all(|item_result| item_result.status == 200);
         for (RunReport { run, token, result, unhandled, unreadable, output_tail, .. }, item_result) in
             runs.into_iter().zip(completed.runs)
         {

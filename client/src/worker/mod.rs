@@ -13,6 +13,8 @@ mod log;
 mod report;
 #[cfg(not(madsim))]
 mod running;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

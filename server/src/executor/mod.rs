@@ -405,6 +405,7 @@ impl Executor {
         }
         self.claims += 1;
         let claim = Claim {
+            confirm: false,
             worker: self.worker(&queue.0),
             id: Some(format!("{:016x}-{}", self.claim_id_prefix, self.claims)),
             queues: vec![queue.1.clone()],

@@ -128,7 +128,15 @@ fn claim() -> Applied {
     let runs = vec![LeasedRun { run: run.id, token: run.token, task: run.task, version: 1 }];
     let remembered = ClaimRow { runs: vec![(run.id, run.token)], since: Trailing(Some(Box::new(NOW))) };
     Applied {
-        command: Command::Claim(Box::new(Claim { worker: worker(), id: None, queues, max: 1, lease, about })),
+        command: Command::Claim(Box::new(Claim {
+            worker: worker(),
+            id: None,
+            queues,
+            max: 1,
+            lease,
+            about,
+            confirm: false,
+        })),
         reply: Reply::Claimed(ClaimReply { runs, again_in: None }),
         effects: vec![Hint::RunChanged(run.id, RunState::Running, 1), Hint::LeasesArmed(after(4))],
         others: vec![

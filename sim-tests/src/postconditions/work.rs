@@ -135,6 +135,11 @@ fn check_lease(step: &Step, claim: &Claim, before: &Run, run: &Run, lease: &Leas
     let Some(work) = &before.work else { return };
     let route = &work.route;
     let timeout_at = step.time.saturating_add(route.timeout).saturating_add(claim.about.grace());
+    let has_retry =
+        |spec: &campanile_model::TaskSpec| spec.delivery != Delivery::AtMostOnce && spec.retry.max_attempts > 1;
+    // A step has its settings in its workflow.
+    let is_retried = run.step().is_some() || step.spec(run.task, run.version).is_none_or(has_retry);
+    let may_confirm = claim.confirm && run.attempt == 1 && is_retried;
     let is_at_work = step.before.workers.get(&claim.worker).is_none_or(|row| row.order == WorkerOrder::Work);
     step.require_of_run(
         run,
@@ -159,7 +164,10 @@ fn check_lease(step: &Step, claim: &Claim, before: &Run, run: &Run, lease: &Leas
                 "the attempt's timeout follows from the task's timeout and deadline, and the worker's grace",
                 lease.times_out == run.ends_by().map_or(timeout_at, |deadline| deadline.min(timeout_at)),
             ),
-            ("only a node's claim starts the run at once", lease.confirmed == route.queue.starts_with('@')),
+            (
+                "only a node's claim, or one that may confirm, starts the run at once",
+                if route.queue.starts_with('@') { lease.confirmed } else { !lease.confirmed || may_confirm },
+            ),
         ],
     );
 }

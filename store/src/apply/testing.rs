@@ -54,7 +54,15 @@ pub fn gpu() -> Labels {
 
 pub fn claim_of(name: &str, id: Option<&str>, max: u32) -> Claim {
     let (lease, about) = (Millis::from_secs(30), AboutWorker::default());
-    Claim { worker: worker(name), id: id.map(str::to_owned), queues: vec!["mail".into()], max, lease, about }
+    Claim {
+        worker: worker(name),
+        id: id.map(str::to_owned),
+        queues: vec!["mail".into()],
+        max,
+        lease,
+        about,
+        confirm: false,
+    }
 }
 
 pub fn with_overlap(overlap: Overlap) -> TaskSpec {

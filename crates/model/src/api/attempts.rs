@@ -56,6 +56,9 @@ pub struct ClaimedAttempt {
     /// its end. Report its result with `outlasts`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_outlast: bool,
+    /// The claim has confirmed the run, so it may start without a heartbeat, and `expires_in` applies at once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confirmed: bool,
 }
 
 /// A run that is now leased to the worker. Released programs write all its fields out, so it gets no new ones.

@@ -48,7 +48,12 @@ pub struct ClaimRequest {
     /// Why the worker has no room for runs. The claim then gets none, and the reason is shown with the worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub busy: Option<String>,
-    /// Results to report, as in `POST …/completions`. A claim that has completions or heartbeats never waits.
+    /// Asks to start runs without a first heartbeat: see their `confirmed`. If the worker never gets the response,
+    /// they wait for their leases to end, and lose an attempt.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confirm: bool,
+    /// Results to report, as in `POST …/completions`. A claim that has completions or heartbeats waits only with
+    /// `confirm`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub completions: Vec<RunReport>,
     /// Leases to confirm or renew, as in `POST …/heartbeats`.
@@ -81,6 +86,7 @@ impl ClaimRequest {
             handlers: None,
             grace: None,
             busy: None,
+            confirm: false,
             completions: Vec::new(),
             heartbeats: Vec::new(),
         }

@@ -173,6 +173,8 @@ rules! {
         /// Agents report as machines, runs record their starts, and a broadcast names the workers that it leaves out.
         /// A paused worker does not expire.
         Machines,
+        /// A claim can confirm a first attempt that is not the last.
+        ConfirmedClaims,
         /// An alert rule records how far each recipient of its mail is, and counts what it has given up.
         AlertRecipients,
         /// Mail can log in with an access token, and greet with a name of its own.

@@ -626,7 +626,8 @@ mod tests {
         let leased = node.trigger("work").await;
         let worker = WorkerName { namespace: "default".into(), name: "w".into() };
         let (queues, lease, about) = (vec!["mail".into()], Millis::from_secs(30), AboutWorker::default());
-        node.write(Command::Claim(Box::new(Claim { worker, id: None, queues, max: 1, lease, about }))).await;
+        node.write(Command::Claim(Box::new(Claim { worker, id: None, queues, max: 1, lease, about, confirm: false })))
+            .await;
         let deleted = node.put("gone", webhook(Vec::new())).await;
         let delete = DeleteTask { task: named("gone"), if_version: None, cancel_runs: false };
         node.write(Command::DeleteTask(delete)).await;

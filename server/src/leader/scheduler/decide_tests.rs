@@ -214,7 +214,7 @@ async fn lease_expiry_depends_on_heartbeats_and_leader_changes() {
     let run = node.trigger("a").await;
     let worker = WorkerName { namespace: "default".into(), name: "w".into() };
     let (queues, lease, about) = (vec!["mail".into()], Millis::from_secs(30), AboutWorker::default());
-    let claim = Claim { worker: worker.clone(), id: None, queues, max: 1, lease, about };
+    let claim = Claim { worker: worker.clone(), id: None, queues, max: 1, lease, about, confirm: false };
     node.write(Command::Claim(Box::new(claim))).await;
     let context = leader_context(&node);
     let leading_since = |secs| Context { leader_since: at(secs), ..Context::clone(&context) };

@@ -262,7 +262,8 @@ async fn clock_jump_does_not_shorten_a_workers_lease() {
         let run = node.trigger("a").await;
         let (worker, queues, about) = (worker.clone(), vec!["mail".into()], AboutWorker::default());
         let lease = Millis::from_mins(1);
-        node.write(Command::Claim(Box::new(Claim { worker, id: None, queues, max: 1, lease, about }))).await;
+        node.write(Command::Claim(Box::new(Claim { worker, id: None, queues, max: 1, lease, about, confirm: false })))
+            .await;
         run
     };
     // Until its first heartbeat, a lease lasts only a few seconds.

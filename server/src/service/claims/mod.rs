@@ -65,8 +65,8 @@ enum Effort {
 impl Service {
     /// Claims runs for a worker, waiting up to `request.wait` for some to become available.
     ///
-    /// A claim that carries completions or heartbeats does not wait. Its three parts are proposed at the same time, so
-    /// that they can share a log entry, and each is carried out even if another fails.
+    /// A claim that carries completions or heartbeats waits only with `confirm`. Its three parts are proposed at the same
+    /// time, so that they can share a log entry, and each is carried out even if another fails.
     pub async fn claim(&self, by: &Principal, namespace: String, mut request: ClaimRequest) -> ServiceResult<Claimed> {
         self.authorize(&op::CLAIM, by, Some(&namespace)).await?;
         check_claim(&request)?;
@@ -79,7 +79,9 @@ impl Service {
             .then(|| self.complete(by, namespace.clone(), worker.clone(), completions.into_iter().map(Ok).collect()));
         let renewing = (!heartbeats.is_empty())
             .then(|| self.heartbeat(by, namespace.clone(), BeatRequest { worker, runs: heartbeats }));
-        let claiming = self.claim_runs(by, namespace, ClaimRequest { wait: Millis(0), ..request }, Effort::Quick);
+        let (wait, effort) =
+            if request.confirm { (request.wait, Effort::Thorough) } else { (Millis(0), Effort::Quick) };
+        let claiming = self.claim_runs(by, namespace, ClaimRequest { wait, ..request }, effort);
         // Boxed, so that the many claims that only wait stay small.
         let (renewed, completed, claimed) =
             Box::pin(join3(OptionFuture::from(renewing), OptionFuture::from(completing), claiming)).await;
@@ -103,6 +105,7 @@ impl Service {
         if self.replica.levels().current().has(Rule::UnreadablePayloads) {
             request.labels.insert(WORKER_LABEL.to_owned(), worker_tag(&request.worker));
         }
+        request.confirm &= self.replica.levels().current().has(Rule::ConfirmedClaims);
         let started = self.clock.instant();
         let refused = self.filter_queues(by, &namespace, &mut request.queues).await?;
         let mut response = self.wait_for_runs(by, namespace, request, started, effort).await?;
@@ -344,6 +347,7 @@ impl Service {
             max,
             lease: request.lease,
             about: request.worker_info(),
+            confirm: request.confirm,
         };
         match self.write(by, Command::Claim(Box::new(claim))).await {
             Ok(Reply::Claimed(reply)) => Ok(reply),
@@ -397,14 +401,18 @@ impl Service {
                     continue;
                 }
                 if bytes >= knob!(PageBytes, limits::PAGE_BYTES) {
-                    surplus.push(CompleteItem::new(run.id, run.token, Completion::Released));
+                    let result = if request.confirm { Completion::Declined } else { Completion::Released };
+                    surplus.push(CompleteItem::new(run.id, run.token, result));
                     continue;
                 }
                 let definition = &definitions[&run.definition_key()];
                 // The queue's settings may make the lease shorter than the default deadline.
                 beat_within = run.lease().map_or(beat_within, |lease| beat_within.min(lease.period));
-                let run =
+                let is_cancelled = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
+                let may_start = request.confirm && !is_cancelled && run.lease().is_some_and(|lease| lease.confirmed);
+                let mut run =
                     claimed_run(&view, self.tracer.with_attempt_context(run), definition, self.clock.now(), waited)?;
+                run.confirmed = may_start;
                 let length = |json: &Option<Json>| json.as_ref().map_or(0, |json| json.len());
                 bytes += length(&run.payload)
                     + length(&run.checkpoint)
@@ -546,6 +554,7 @@ pub(crate) fn described_run(run: &Run, task: &str, expires_in: Millis) -> Claime
         times_out_in: None,
         app: None,
         may_outlast: false,
+        confirmed: false,
     }
 }
 

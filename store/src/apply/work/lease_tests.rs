@@ -447,3 +447,20 @@ fn final_state_is_reported_only_to_the_last_lease_holder() {
         assert_eq!(completed, Reply::Completed { lines: vec![complete_reply] }, "{namespace}, {token}");
     }
 }
+
+#[test]
+fn a_claim_confirms_only_a_first_attempt_that_is_not_the_last() {
+    let mut once = queue_task();
+    once.retry.max_attempts = 1;
+    let at_most_once = TaskSpec { delivery: Delivery::AtMostOnce, ..queue_task() };
+    for (spec, is_confirmed) in [(queue_task(), true), (once, false), (at_most_once, false)] {
+        let mut m = Machine::new();
+        m.create("a", spec, None);
+        let run = m.trigger("a");
+        let token = m.claim(Claim { confirm: true, ..claim_of("w", None, 1) })[0].token;
+        let lease = m.get_run(run).lease().cloned().unwrap();
+        assert_eq!((lease.confirmed, lease.duration() == lease.period), (is_confirmed, is_confirmed));
+        m.complete("w", (run, token), Completion::Declined);
+        assert_eq!(m.get_run(run).attempt, 0);
+    }
+}

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use campanile_model::api::RetryAsked;
 use campanile_model::codec::Trailing;
 use campanile_model::{
-    AttemptStart, Beat, Claim, ClaimReply, ClaimRow, Code, Complete, CompleteItem, CompleteReply, Completion, Delivery,
-    HeartbeatItem, HeartbeatReply, Json, Lease, LeasedRun, Millis, NodeId, Outcome, QueueBinding, QueueStage, Reply,
-    Rule, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp, Token, WorkState, WorkerName,
-    limits, parse_private_queue,
+    AttemptStart, Beat, Claim, ClaimReply, ClaimRow, Code, Complete, CompleteItem, CompleteReply, Completion,
+    DefinitionKey, Delivery, HeartbeatItem, HeartbeatReply, Json, Lease, LeasedRun, Millis, NodeId, Outcome,
+    QueueBinding, QueueStage, Reply, Rule, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp,
+    Token, WorkState, WorkerName, limits, parse_private_queue,
 };
 use campanile_seam::{knob, planted, sometimes};
 
@@ -63,6 +63,7 @@ impl Apply<'_> {
         reply: &mut ClaimReply,
         expiries: &mut LeaseExpiries,
     ) -> StoreResult<()> {
+        let mut retried = BTreeMap::new();
         for queue in &claim.queues {
             let remaining = u64::from(max) - reply.runs.len() as u64;
             if remaining == 0 {
@@ -81,11 +82,28 @@ impl Apply<'_> {
                 // A run that was delayed is queued under its turn.
                 let run = run.map_or_else(|| schema::required_live_run(&self.read(), id), Ok)?;
                 if let Some(run) = self.admit_suspect(run, &claim.worker)? {
-                    reply.runs.push(self.grant_lease(run, claim, expiries));
+                    let confirms = claim.confirm && self.can_spare_attempt(&run, &mut retried)?;
+                    reply.runs.push(self.grant_lease(run, claim, confirms, expiries));
                 }
             }
         }
         Ok(())
+    }
+
+    /// Whether the run's next attempt is its first and not its last, so that a lost response can cost it only that one.
+    /// `retried` caches which definitions have a second attempt.
+    fn can_spare_attempt(&self, run: &Run, retried: &mut BTreeMap<DefinitionKey, bool>) -> StoreResult<bool> {
+        if run.attempt > 0 {
+            return Ok(false);
+        }
+        let key = run.definition_key();
+        if let Some(is_retried) = retried.get(&key) {
+            return Ok(*is_retried);
+        }
+        let spec = crate::lookups::run_spec(&self.read(), key)?;
+        let is_retried = spec.is_some_and(|spec| spec.delivery != Delivery::AtMostOnce && spec.retry.max_attempts > 1);
+        retried.insert(key, is_retried);
+        Ok(is_retried)
     }
 
     /// Answers a repeated claim with the runs that the worker still holds. The first reply may have been lost, so
@@ -132,7 +150,7 @@ impl Apply<'_> {
     }
 
     /// Leases a dequeued run to the claiming worker, which starts its next attempt.
-    fn grant_lease(&mut self, mut run: Run, claim: &Claim, expiries: &mut LeaseExpiries) -> LeasedRun {
+    fn grant_lease(&mut self, mut run: Run, claim: &Claim, confirms: bool, expiries: &mut LeaseExpiries) -> LeasedRun {
         let id = run.id;
         let token = Token::at(self.next_log_position());
         assert!(token > run.token, "the token of run {id} must increase: it has {} and got {token}", run.token);
@@ -144,8 +162,8 @@ impl Apply<'_> {
         let times_out = attempt_deadline(self.time.saturating_add(grace), &work.route, deadline);
         let waited_since = if let QueueStage::Waiting { since } = work.stage { since } else { self.time };
         let (worker, renewed_at, until) = (claim.worker.name.clone(), self.time, self.time);
-        // A node's claim confirms the lease at once. Other workers confirm it with their first heartbeat.
-        let (confirmed, progress) = (work.route.queue.starts_with('@'), None);
+        // A node's claim always confirms the lease. Otherwise the first heartbeat does, if the claim has not.
+        let (confirmed, progress) = (confirms || work.route.queue.starts_with('@'), None);
         work.stage = QueueStage::Leased(Lease {
             worker,
             period,

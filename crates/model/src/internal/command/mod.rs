@@ -396,6 +396,7 @@ impl Command {
             Self::ResumeCluster | Self::ClusterStep(_) => Level::V16,
             Self::CompactLedger { .. } | Self::StartDelayed { .. } | Self::RescheduleRun { .. } => Level::V17,
             Self::MoveRun { .. } | Self::ReportMachine { .. } | Self::ForgetWorker { .. } => Level::V18,
+            Self::Claim(claim) if claim.confirm => Level::V18,
             Self::PutQueue { settings, .. } if settings.strict_priority => Level::V18,
             Self::StartRun(start) if start.options.as_ref().is_some_and(|it| it.content_key.is_some()) => Level::V18,
             Self::StartRun(start) if start.options.is_some() || matches!(start.what, RunSource::Forced(_)) => {

@@ -48,7 +48,7 @@ pub struct RetryRun {
 
 /// A worker's request for runs. `apply` picks the most urgent ones by priority and waiting time, round-robin over
 /// fairness buckets.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub worker: WorkerName,
     /// The claim id. Repeating a claim with the same id returns the same runs.
@@ -57,7 +57,11 @@ pub struct Claim {
     pub max: u32,
     pub lease: Millis,
     pub about: AboutWorker,
+    /// See [`crate::api::ClaimRequest::confirm`].
+    pub confirm: bool,
 }
+
+extended_layout! { Claim, [worker, id, queues, max, lease, about], [confirm] }
 
 /// A worker's heartbeat, which renews its leases.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

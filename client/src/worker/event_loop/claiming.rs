@@ -1,0 +1,243 @@
+//! The event loop's claims: when to send one, what it carries, and what follows its response.
+//!
+//! A healthy worker puts its successes into its next claim, and asks the cluster to confirm the new runs, so that a
+//! short job takes one call. A failed claim must hold back no result, and a claim with `confirm` must not be abandoned:
+//! its runs would lose an attempt.
+
+use std::hash::{BuildHasher, RandomState};
+use std::mem::take;
+use std::time::Duration;
+
+use campanile_model::api::{ClaimRequest, Completed, RefusedQueue, WorkResult};
+use campanile_model::{Code, Millis, WorkerOrder, limits, text};
+use tokio::time::Instant;
+
+use super::{EventLoop, RETRY_DELAY};
+use crate::error::{Error, ErrorKind, Result};
+use crate::worker::claim::{self, ClaimExchange, ConfirmedClaim};
+use crate::worker::lease::Lease;
+
+/// How long a claim long-polls for runs.
+const CLAIM_WAIT: Millis = Millis::from_secs(20);
+/// The same for a worker whose room for runs may change meanwhile.
+const SHORT_CLAIM_WAIT: Millis = Millis::from_secs(1);
+/// The same for a claim with `confirm` and completions, whose answers come only with its response.
+const COMBINED_CLAIM_WAIT: Millis = Millis(50);
+/// How long a worker leaves out the fields that an older node has rejected.
+const OLD_NODE_RECHECK: Duration = Duration::from_secs(300);
+/// How long calls wait for handlers that have just started, so that their results can share the next claim.
+const GATHER_TIME: Duration = Duration::from_millis(1);
+
+/// What the worker remembers from one claim to the next.
+pub(super) struct Claims {
+    /// A random number that keeps claim ids apart from those of other processes under this worker's name.
+    process: u64,
+    /// The number in the next claim's id. It changes only after a response, so that a retried claim is idempotent.
+    number: u64,
+    /// Whether a claim with that id has been sent.
+    is_sent: bool,
+    /// Whether it had `confirm`.
+    may_be_confirmed: bool,
+    /// The queues that the cluster rejected in the last claim.
+    refused_queues: Vec<RefusedQueue>,
+    /// Whether the last runs came with a cluster tag. Nodes that send none take no completions in a claim.
+    takes_completions: bool,
+    /// When claims may have the newer fields again, after a node of release 0.3 has rejected one.
+    new_fields_at: Instant,
+    /// The same for `confirm`, which nodes of release 0.4 reject too.
+    confirm_at: Instant,
+}
+
+impl Claims {
+    pub fn new(now: Instant) -> Self {
+        Self {
+            process: RandomState::new().hash_one(()),
+            number: 0,
+            is_sent: false,
+            may_be_confirmed: false,
+            refused_queues: Vec::new(),
+            takes_completions: false,
+            new_fields_at: now,
+            confirm_at: now,
+        }
+    }
+}
+
+impl EventLoop {
+    pub(super) fn is_claiming(&self) -> bool {
+        self.claim_call.is_some() || self.confirm_call.is_some()
+    }
+
+    /// Returns whether the next claim may have completions. A repeat may not: it could miss the runs of the original.
+    fn may_combine(&self, now: Instant) -> bool {
+        self.is_healthy && self.claims.takes_completions && !self.claims.is_sent && now >= self.claims.new_fields_at
+    }
+
+    /// Returns until when claims and completions wait for handlers that have just started, if they do.
+    pub(super) fn gather_until(&self, now: Instant) -> Option<Instant> {
+        if !self.may_combine(now) {
+            return None;
+        }
+        let running = self.attempts.values().filter(|attempt| attempt.completion.is_none());
+        running.map(|attempt| attempt.started_at + GATHER_TIME).find(|until| now < *until)
+    }
+
+    /// Starts a claim for the free slots and those that its completions free, if there are any. A worker that has a
+    /// reason to claim none reports it in a claim.
+    pub(super) fn start_claim(&mut self, now: Instant, is_draining: bool) {
+        if self.is_claiming() {
+            return;
+        }
+        if is_draining {
+            if take(&mut self.claims.may_be_confirmed) {
+                // Learn which runs the unanswered claim got, to decline them.
+                let request = self.claim_request(now, 1);
+                self.claim_call = Some(Box::pin(claim::send_short(self.worker.client.clone(), request)));
+            }
+            return;
+        }
+        if now < self.claim_at {
+            return;
+        }
+        let may_combine = self.may_combine(now) && self.room.is_ok();
+        // Other reports may have fields for which an older node would reject the whole claim.
+        let completions = self.next_completions(|it| may_combine && it.result == WorkResult::Succeed && !it.outlasts);
+        let occupied = (self.attempts.len() - completions.len()) as u32;
+        let is_current = now >= self.claims.new_fields_at;
+        let free = self.room.as_ref().map_or(u32::from(is_current), |room| room.saturating_sub(occupied));
+        if free == 0 {
+            return;
+        }
+        if let Some((filter, filters)) = &mut self.worker.filter
+            && filters.has_changed().unwrap_or(false)
+        {
+            // The cluster keeps a declined run from the handlers of the latest claim, so declines must arrive first.
+            if self.attempts.values().any(|attempt| attempt.completion.as_ref().is_some_and(|it| it.unhandled)) {
+                return;
+            }
+            *filter = filters.borrow_and_update().clone();
+        }
+        // A worker whose room can vanish might be unable to repeat the claim in time.
+        let confirm = may_combine && now >= self.claims.confirm_at && self.worker.admission.is_none();
+        self.claims.is_sent = true;
+        self.claims.may_be_confirmed |= confirm;
+        self.set_reporting(&completions, true);
+        let mut request = ClaimRequest { confirm, completions, ..self.claim_request(now, free) };
+        let client = self.worker.client.clone();
+        if request.completions.is_empty() {
+            self.claim_at = now + RETRY_DELAY;
+            request.wait = if self.worker.admission.is_some() { SHORT_CLAIM_WAIT } else { CLAIM_WAIT };
+            let filters = self.worker.filter.as_ref().map(|(_, filters)| filters.clone());
+            self.claim_call = Some(Box::pin(claim::long_poll(client, request, self.worker.drain.subscribe(), filters)));
+        } else {
+            request.wait = if confirm { COMBINED_CLAIM_WAIT } else { Millis(0) };
+            self.claim_call = Some(Box::pin(claim::send_short(client, request)));
+        }
+    }
+
+    /// Builds a claim with the current id that does not wait.
+    fn claim_request(&self, now: Instant, max: u32) -> ClaimRequest {
+        let is_current = now >= self.claims.new_fields_at;
+        ClaimRequest {
+            claim_id: Some(format!("{:016x}-{}", self.claims.process, self.claims.number)),
+            handlers: self.worker.handlers_id().filter(|_| is_current),
+            grace: self.worker.claim.grace.filter(|_| is_current),
+            busy: self.room.clone().err().map(|reason| text::shorten(reason, limits::LABEL_BYTES)),
+            max,
+            queues: self.worker.queues_in_turn(self.claims.number),
+            ..self.worker.claim.clone()
+        }
+    }
+
+    pub(super) fn on_claim_response(&mut self, exchange: Option<ClaimExchange>) {
+        let Some((sent_at, mut request, response)) = exchange else { return };
+        let mut claimed = match response {
+            Ok(claimed) => claimed,
+            Err(error) => return self.on_claim_error(&request, &error),
+        };
+        if !request.completions.is_empty() {
+            let completed = Completed { runs: take(&mut claimed.completions) };
+            self.on_completion_response(take(&mut request.completions), Ok(completed));
+        }
+        let now = Instant::now();
+        let beat_within = claimed.beat_within.to_std();
+        let is_draining = self.worker.drain.borrow().is_some();
+        let leases = claimed.runs.iter().map(|run| {
+            if is_draining {
+                // The run is declined, which needs no heartbeat.
+                return Some(Lease::new(now, beat_within));
+            }
+            let left = (sent_at + run.expires_in.to_std()).saturating_duration_since(now);
+            (run.confirmed && left >= request.lease.to_std() / 2).then(|| Lease::new(now, left))
+        });
+        let leases: Vec<Option<Lease>> = leases.collect();
+        if leases.iter().all(Option::is_some) {
+            self.on_claim_confirmed(Ok(ConfirmedClaim::new(claimed, leases)));
+        } else {
+            let client = self.worker.client.clone();
+            self.confirm_call = Some(Box::pin(claim::confirm(client, request, claimed, self.worker.on_error.clone())));
+        }
+    }
+
+    fn on_claim_error(&mut self, request: &ClaimRequest, error: &Error) {
+        let now = Instant::now();
+        self.set_reporting(&request.completions, false);
+        self.is_healthy = false;
+        self.claim_at = now;
+        let is_too_new = error.code() == Some(Code::UnknownField.as_str());
+        if is_too_new && request.confirm {
+            self.claims.confirm_at = now + OLD_NODE_RECHECK;
+        } else if is_too_new && now >= self.claims.new_fields_at {
+            self.claims.new_fields_at = now + OLD_NODE_RECHECK;
+        } else if request.completions.is_empty() {
+            // The parts of a combined claim are instead repeated at once, in calls that report their own errors.
+            self.claim_at = now + RETRY_DELAY;
+            (self.worker.on_error)(error);
+        }
+    }
+
+    pub(super) fn on_claim_confirmed(&mut self, claimed: Result<ConfirmedClaim>) {
+        let now = Instant::now();
+        let ConfirmedClaim { runs, cancelled, order, refused, cluster_tag } = match claimed {
+            Ok(claimed) => claimed,
+            Err(error) => {
+                self.is_healthy = false;
+                self.claim_at = now + RETRY_DELAY;
+                return (self.worker.on_error)(&error);
+            }
+        };
+        self.claims.number += 1;
+        self.claims.is_sent = false;
+        self.claims.may_be_confirmed = false;
+        for RefusedQueue { queue, detail, .. } in refused.iter().filter(|it| !self.claims.refused_queues.contains(it)) {
+            (self.worker.on_error)(&Error::new(
+                ErrorKind::Refused,
+                format!("cannot claim from queue {queue:?}: {detail}"),
+            ));
+        }
+        self.claims.refused_queues = refused;
+        if (self.worker.on_order)(order) == WorkerOrder::Drain {
+            // A drain ordered by an operator has no deadline of its own. Keep the deadline of an earlier local drain.
+            let until = now + limits::WORK_TIMEOUT_MAX.to_std();
+            self.worker.drain.send_if_modified(|drain| drain.is_none().then(|| *drain = Some(until)).is_some());
+        }
+        let is_cancelled = cancelled.iter().any(|held| self.attempts.contains_key(held));
+        if !runs.is_empty() {
+            self.claim_at = now;
+            self.claims.takes_completions = cluster_tag.is_some();
+        }
+        for (run, lease, timeout) in runs {
+            self.start_attempt(
+                run,
+                cluster_tag.clone(),
+                lease,
+                timeout.map(|timeout| (now + timeout.to_std(), timeout)),
+            );
+        }
+        self.schedule_heartbeat(now);
+        if is_cancelled {
+            // The heartbeat response says whether the cancelled runs have a grace period.
+            self.heartbeat_at = Some(now);
+        }
+    }
+}
