@@ -199,7 +199,7 @@ test('while runs are waiting, results go with the claim for their slots', async 
   });
   await workBacklog(t, proxy);
   const refills = proxy.requests.filter(isRefill).map(({ body }) => JSON.parse(body));
-  assert.ok(refilled > 0 && refills.every(({ max, completions }) => max === completions.length));
+  assert.ok(refilled > 0 && refills.every(({ max, completions }) => max >= completions.length && max <= 2));
 });
 
 test('a claim with results may be refused, or lose its response', async (t) => {
@@ -215,7 +215,7 @@ test('a claim with results may be refused, or lose its response', async (t) => {
   const older = await startOlderNode(node.endpoint);
   for (const proxy of [lossy, refusing, older]) await workBacklog(t, proxy);
   assert.ok(hasLost && refusing.requests.some(isRefill));
-  assert.equal(older.requests.filter(isRefill).length, 1);
+  assert.equal(older.requests.filter((request) => isRefill(request) && !request.body.includes('"confirm"')).length, 1);
 });
 
 test('a claim with results is tried once, and then they go in a call of their own', async (t) => {

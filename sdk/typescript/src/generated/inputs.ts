@@ -72,6 +72,7 @@ export type ClaimRequest = {
   capacity?: number | null;
   claim_id?: string | null;
   completions?: CompleteRun[];
+  confirm?: boolean;
   grace?: null | Millis;
   handlers?: string | null;
   heartbeats?: T.BeatRun[];

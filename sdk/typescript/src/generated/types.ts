@@ -219,6 +219,7 @@ export type ClaimRequest = {
   capacity?: number | null;
   claim_id?: string | null;
   completions?: CompleteRun[];
+  confirm?: boolean;
   grace?: null | Millis;
   handlers?: string | null;
   heartbeats?: BeatRun[];
@@ -246,6 +247,7 @@ export type ClaimedRun = {
   app?: string | null;
   attempt: number;
   checkpoint?: null | Json;
+  confirmed_for?: null | Millis;
   event?: null | CloudEvent;
   expires_in: Millis;
   labels?: BTreeMap;

@@ -1,35 +1,29 @@
-// The worker's main thread: it claims runs, hands them to the lease thread, and starts their handlers.
+// The worker's main thread: it accepts the runs that the lease thread claims, and starts their handlers.
 //
-// A blocked event loop must claim nothing: the lease thread claims only for the results that it gets from here, and
-// confirms only the runs that have passed through here. A handler must never start before the first heartbeat has
-// confirmed its run, or while an earlier attempt of that run still executes here.
-import { randomUUID } from 'node:crypto';
+// A blocked event loop must take no runs: the lease thread claims only with a permit or a result from here, and keeps
+// only the runs that are accepted here. A handler must never start before a claim or a heartbeat has confirmed its run,
+// or while an earlier attempt of that run still executes here.
 import { setImmediate } from 'node:timers/promises';
 import { Worker as Thread } from 'node:worker_threads';
 
-import { describe, type CampanileError } from '../errors.js';
-import type { ClaimRequest } from '../generated/inputs.js';
-import { Operations } from '../generated/operations.js';
-import type { Claimed, ClaimedRun } from '../generated/types.js';
-import { DEFAULT_BACK_OFFS } from '../http/call.js';
-import { Sender } from '../http/sender.js';
-import { formatSeconds, parseDuration, pause } from '../time.js';
+import { CampanileError, describe } from '../errors.js';
+import type { ClaimedRun } from '../generated/types.js';
 import { Attempt } from './attempt.js';
 import { subjectOf, type Handlers } from './handlers.js';
 import type { JobHandler } from './job.js';
-import { now, RELEASE_UNHANDLED, type FromThread, type Result, type ThreadData, type ToThread } from './messages.js';
+import {
+  now,
+  RELEASE_UNHANDLED,
+  take,
+  type FromThread,
+  type Offer,
+  type Result,
+  type ThreadData,
+  type ToThread,
+} from './messages.js';
 import type { WorkerSettings } from './options.js';
-import { rotation } from './rotation.js';
-import { FieldSupport } from './support.js';
 import { THREAD_SOURCE } from './thread-source.js';
 
-const CLAIM_WAIT = '20s';
-/** The wait of the first claim, and of claims while a queue is missing: only a new claim notices that it exists. */
-const SHORT_CLAIM_WAIT = '1s';
-/** The delay after a failed claim, and the minimum interval between empty claims. */
-const RETRY_DELAY_MS = 1000;
-/** So many claims in a row that get all they ask for suggest that more runs are waiting. */
-const BACKLOG_CLAIMS = 2;
 /** The same error is reported again only after this time. */
 const REPEAT_ERROR_MS = 60_000;
 const MAX_RECENT_ERRORS = 1000;
@@ -48,13 +42,11 @@ export class Dispatcher {
   readonly #confirmed: number[] = [];
   readonly #isStarting = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   readonly #logBacklog = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
-  readonly #draining = new AbortController();
   #thread: Thread | undefined;
-  #isReady = false;
+  #isDraining = false;
+  #isDrained = false;
   #isFlushed = false;
   #crash: Error | undefined;
-  #nextKey = 0;
-  #fullClaims = 0;
   /** When each message was last reported, the oldest first. */
   readonly #recentErrors = new Map<string, number>();
   /** Wakes `run` after a change of state. */
@@ -69,14 +61,13 @@ export class Dispatcher {
     const thread = (this.#thread = this.#startThread());
     let timer: NodeJS.Timeout | undefined;
     try {
-      await this.#until(() => this.#isReady);
-      await this.#claimUntilDrain();
+      await this.#until(() => this.#isDraining);
       this.#post({ type: 'drain' });
       timer = setTimeout(() => {
         this.#attempts.forEach((attempt) => attempt.release());
         timer = setTimeout(() => this.#reportSlowDrain(), this.#settings.hungAfter * 1000);
       }, this.#settings.drainTimeout * 1000);
-      await this.#until(() => this.#attempts.size === 0);
+      await this.#until(() => this.#isDrained);
       this.#post({ type: 'flush' });
       await this.#until(() => this.#isFlushed);
     } finally {
@@ -87,7 +78,7 @@ export class Dispatcher {
   }
 
   drain(): void {
-    this.#draining.abort();
+    this.#isDraining = true;
     this.#wake();
   }
 
@@ -96,7 +87,7 @@ export class Dispatcher {
   }
 
   #startThread(): Thread {
-    const { client, name, queues, weights, lease, hungAfter } = this.#settings;
+    const { client, name, queues, weights, labels, concurrency, lease, hungAfter } = this.#settings;
     const hasTokenFunction = typeof client.token === 'function';
     const settings = hasTokenFunction ? { ...client, token: undefined } : client;
     const workerData: ThreadData = {
@@ -105,6 +96,8 @@ export class Dispatcher {
       worker: name,
       queues,
       weights,
+      labels,
+      concurrency,
       leaseMs: lease * 1000,
       hungAfterMs: hungAfter * 1000,
       isStarting: this.#isStarting,
@@ -126,68 +119,37 @@ export class Dispatcher {
 
   readonly #post = (message: ToThread): void => this.#thread?.postMessage(message);
 
-  async #claimUntilDrain(): Promise<void> {
-    const { name, queues, weights, labels, lease, concurrency } = this.#settings;
-    const sender = new Sender(this.#settings.client);
-    const client = new Operations(sender.forOperations(() => ({ maxBackOffs: DEFAULT_BACK_OFFS })));
-    const nextQueues = rotation(queues, weights);
-    const { signal } = this.#draining;
-    const fixed = { worker: name, queues: nextQueues(), labels, lease: formatSeconds(lease), capacity: concurrency };
-    // The id changes only after a response, so that a repeated claim gets the same runs.
-    let claimId = randomUUID();
-    let wait = SHORT_CLAIM_WAIT;
-    const handlersField = new FieldSupport();
-    for (;;) {
-      await this.#until(() => signal.aborted || this.#attempts.size < concurrency);
-      if (signal.aborted) return;
-      const sentAt = now();
-      const handlers = handlersField.isLikely ? this.#handlers.id : undefined;
-      const request = { ...fixed, max: concurrency - this.#attempts.size, handlers };
-      let claimed: Claimed;
-      try {
-        // If a drain abandons the claim, the cluster takes its runs back because no heartbeat confirms them.
-        claimed = await client.claim({ ...request, claim_id: claimId, wait }, { signal });
-      } catch (error) {
-        if (handlers && handlersField.isRejectedBy((error as CampanileError).code)) continue;
-        if (!signal.aborted) this.#report(error as Error);
-        await pause(RETRY_DELAY_MS, signal);
-        continue;
-      }
-      claimId = randomUUID();
-      fixed.queues = nextQueues();
-      wait = claimed.refused?.length ? SHORT_CLAIM_WAIT : CLAIM_WAIT;
-      this.#onClaimed(request, claimed);
-      if (claimed.runs.length === 0) await pause(sentAt + RETRY_DELAY_MS - now(), signal);
-    }
+  #permit(): void {
+    if (!this.#isDraining) this.#post({ type: 'permit', handlers: this.#handlers.id });
   }
 
-  #onClaimed(request: ClaimRequest, { runs, beat_within, cancelled = [], refused = [], order }: Claimed): void {
-    this.#fullClaims = runs.length === request.max ? this.#fullClaims + 1 : 0;
-    if (runs.length > 0) {
-      const stopAt = new BigInt64Array(new SharedArrayBuffer(runs.length * BigInt64Array.BYTES_PER_ELEMENT));
-      const held = runs.map((claimed, index) => {
-        const key = this.#nextKey++;
-        this.#attempts.set(
-          key,
-          new Attempt(key, claimed, () => Atomics.load(stopAt, index), this.#post, this.#logBacklog, this.#report),
-        );
-        return { key, run: claimed.run, token: claimed.token, result: this.#refusal(claimed, request.handlers) };
-      });
-      // A handler may have been added since the claim.
-      const isCurrent = !request.handlers || request.handlers === this.#handlers.id;
-      const refill = this.#fullClaims >= BACKLOG_CLAIMS && isCurrent ? request : undefined;
-      this.#post({ type: 'hold', runs: held, stopAt, beatWithinMs: parseDuration(beat_within), refill });
+  #accept({ runs, cells, handlers, freed }: Offer): void {
+    freed.forEach((key) => this.#free(key));
+    // A handler may have been added since the last permit.
+    if (handlers && handlers !== this.#handlers.id) this.#permit();
+    const unconfirmed: number[] = [];
+    for (const [index, { key, claimed, mayStart }] of runs.entries()) {
+      if (!take(cells, index)) continue;
+      const attempt = new Attempt(
+        key,
+        claimed,
+        () => Atomics.load(cells, index),
+        this.#post,
+        this.#logBacklog,
+        this.#report,
+      );
+      this.#attempts.set(key, attempt);
+      const refusal = this.#refusal(claimed, handlers);
+      if (refusal) attempt.finish(refusal);
+      else if (mayStart) this.#start(key);
+      else unconfirmed.push(key);
     }
-    // The heartbeat's response says whether the cancelled runs have a grace period.
-    if (cancelled.length > 0) this.#post({ type: 'beat' });
-    if (refused.length > 0) {
-      this.#report(new Error(refused.map(({ queue, detail }) => `cannot claim from "${queue}": ${detail}`).join('; ')));
-    }
-    if (order === 'drain') this.drain();
+    if (unconfirmed.length > 0) this.#post({ type: 'confirm', keys: unconfirmed });
   }
 
   /** Returns the result for a run that must not start here. `handlersId` is the one that its claim had. */
-  #refusal(claimed: ClaimedRun, handlersId: ClaimRequest['handlers']): Result | undefined {
+  #refusal(claimed: ClaimedRun, handlersId: string | undefined): Result | undefined {
+    if (this.#isDraining) return { result: 'decline' };
     const earlier = this.#executing.get(claimed.run);
     if (earlier) {
       this.#report(
@@ -206,20 +168,22 @@ export class Dispatcher {
 
   #onMessage(message: FromThread): void {
     switch (message.type) {
-      case 'ready':
-        this.#isReady = true;
+      case 'offer':
+        return this.#accept(message);
+      case 'needPermit':
+        return this.#permit();
+      case 'drain':
+        return this.drain();
+      case 'drained':
+        this.#isDrained = true;
         return this.#wake();
       case 'flushed':
         this.#isFlushed = true;
         return this.#wake();
       case 'start':
-        if (this.#confirmed.push(...message.keys) === message.keys.length) void this.#startHandlers();
-        return;
+        return message.keys.forEach((key) => this.#start(key));
       case 'free':
         return message.keys.forEach((key) => this.#free(key));
-      case 'refilled':
-        message.keys.forEach((key) => this.#free(key));
-        return this.#onClaimed(message.request, message.claimed);
       case 'abandon':
         return this.#abandon(message.key);
       case 'stop':
@@ -228,6 +192,8 @@ export class Dispatcher {
         return this.#attempts.get(message.key)?.settleCheckpoints(message.number, message.error);
       case 'needToken':
         return void this.#supplyToken();
+      case 'claimFailed':
+        return this.#report(new CampanileError(message.code, message.detail, message));
       case 'error':
         return this.#report(new Error(message.message));
     }
@@ -236,7 +202,6 @@ export class Dispatcher {
   #free(key: number): void {
     this.#attempts.get(key)?.settleCheckpoints(Infinity, 'the attempt has ended');
     this.#attempts.delete(key);
-    this.#wake();
   }
 
   #abandon(key: number): void {
@@ -256,16 +221,21 @@ export class Dispatcher {
     }
   }
 
+  #start(key: number): void {
+    if (this.#confirmed.push(key) === 1) void this.#startHandlers();
+  }
+
   /** Starts one handler in each turn of the event loop, so that results and signals pass between blocking handlers. */
   async #startHandlers(): Promise<void> {
-    Atomics.store(this.#isStarting, 0, 1);
     while (this.#confirmed.length > 0) {
       await setImmediate();
       const key = this.#confirmed.shift() as number;
+      if (this.#confirmed.length > 0) Atomics.store(this.#isStarting, 0, 1);
       // An attempt can be abandoned before its start, if the event loop was blocked.
       const attempt = this.#attempts.get(key);
       if (attempt) void this.#runHandler(attempt).then((result) => attempt.finish(result));
     }
+    if (Atomics.load(this.#isStarting, 0) === 0) return;
     // The last handler's result comes first, if it is ready at once.
     await setImmediate();
     if (this.#confirmed.length > 0) return;
@@ -274,7 +244,7 @@ export class Dispatcher {
   }
 
   async #runHandler(attempt: Attempt): Promise<Result> {
-    if (this.#draining.signal.aborted || attempt.cancelled) return { result: 'decline' };
+    if (this.#isDraining || attempt.cancelled) return { result: 'decline' };
     const { claimed } = attempt;
     this.#executing.set(claimed.run, attempt);
     try {

@@ -1,33 +1,26 @@
-// The lease thread's work: it confirms claimed runs, renews their leases and reports their results, in batches.
-// While runs are waiting, the call that reports results also claims runs for their slots.
+// The lease thread's work: it claims runs, confirms them, renews their leases and reports their results, in batches.
+// Where it can, the call that reports results also claims the next runs.
 //
 // A heartbeat must never wait for a completion. Heartbeats continue until a run's result is reported or the cluster
 // says that the lease is lost, even for a handler that was told to stop. A handler is abandoned only after its lease.
-import { randomUUID } from 'node:crypto';
-
 import { describe, type CampanileError } from '../errors.js';
-import type { ClaimRequest } from '../generated/inputs.js';
 import type { Operations } from '../generated/operations.js';
 import type { BeatenRun, BeatRun, CompletedRun, CompleteRun } from '../generated/types.js';
 import { parseDuration, pause } from '../time.js';
-import { Lease } from './lease.js';
+import { Claimer, type Answer, type Clients } from './claimer.js';
+import { Lease, type Stage } from './lease.js';
 import type { LogSender } from './log-sender.js';
-import {
-  now,
-  RELEASE_UNHANDLED,
-  type FromThread,
-  type Hold,
-  type Refilled,
-  type Result,
-  type ThreadData,
-  type ToThread,
-} from './messages.js';
-import { rotation } from './rotation.js';
+import { now, RELEASE_UNHANDLED, type FromThread, type Result, type ThreadData, type ToThread } from './messages.js';
 import { FieldSupport, INVALID, isRejectedBody } from './support.js';
 import { Watchdog } from './watchdog.js';
 
 const RETRY_DELAY_MS = 250;
-const MIN_BEAT_TIMEOUT_MS = 500;
+/** How long the main thread has to accept the runs of a claim with `confirm`. After that it counts as blocked. */
+const ACCEPT_MS = 100;
+/** How long free slots wait for the results of an idle worker's new runs, so that one claim serves both. */
+const LINGER_MS = 5;
+/** Each has heartbeats of its own, because a claim's short lease must not wait for a call with a long timeout. */
+const BEATING_STAGES = ['confirmed', 'renewed'] as const;
 /** How long a result waits for those of the handlers that are about to start. */
 const GATHER_MS = 5;
 const MAX_COMPLETIONS = 1000;
@@ -36,50 +29,54 @@ const MAX_ATTACHED_BYTES = 512 << 10;
 /** How long after its lease a result is still resent, except in a drain. A new leader renews expired leases. */
 const LATE_RESULT_MS = 60_000;
 
+const OK = 200;
 /** A result with this status is sent again: a permission may take effect in a moment. */
 const FORBIDDEN = 403;
 
 export class LeaseKeeper {
   readonly #client: Operations;
+  readonly #claimer: Claimer;
   readonly #logs: LogSender;
   readonly #worker: string;
+  readonly #concurrency: number;
   readonly #leaseMs: number;
   readonly #hungAfterMs: number;
   readonly #isStarting: Int32Array;
   readonly #post: (message: FromThread) => void;
   readonly #watchdog: Watchdog;
   readonly #newFields = new FieldSupport();
-  readonly #completionsField = new FieldSupport();
   readonly #unreadableField = new FieldSupport();
-  readonly #nextQueues: () => string[];
-  #refill: ClaimRequest | undefined;
-  /** The attempts that are confirmed or being returned, by key. */
+  /** The attempts that occupy a slot, by key. */
   readonly #leases = new Map<number, Lease>();
-  #isDraining = false;
-  #isBeating = false;
+  /** The stages that have a heartbeat in flight. */
+  readonly #beating = new Set<Stage>();
+  #nextKey = 0;
+  #permit: 'none' | 'requested' | 'given' = 'none';
   #isCompleting = false;
-  #isBeatRequested = false;
   #beatNotBefore = 0;
   #completionBatch = MAX_COMPLETIONS;
   #timer: NodeJS.Timeout | undefined;
   #isScheduled = false;
 
-  constructor(
-    client: Operations,
-    logs: LogSender,
-    { worker, queues, weights, leaseMs, hungAfterMs, isStarting }: ThreadData,
-    post: (message: FromThread) => void,
-  ) {
-    this.#client = client;
+  constructor(clients: Clients, logs: LogSender, data: ThreadData, post: (message: FromThread) => void) {
+    const { worker, concurrency, leaseMs, hungAfterMs, isStarting } = data;
+    this.#client = clients.retrying;
+    this.#claimer = new Claimer(clients, data, post, (answer) => {
+      if (answer) this.#offer(answer, []);
+      this.#schedule();
+    });
     this.#logs = logs;
     logs.onRelease = () => this.#schedule();
     this.#worker = worker;
-    this.#nextQueues = rotation(queues, weights);
+    this.#concurrency = concurrency;
     this.#leaseMs = leaseMs;
     this.#hungAfterMs = hungAfterMs;
     this.#isStarting = isStarting;
     this.#post = post;
-    this.#watchdog = new Watchdog(hungAfterMs, () => this.#leases.size > 0);
+    this.#watchdog = new Watchdog(hungAfterMs, () =>
+      [...this.#leases.values()].some(({ stage, result }) => stage !== 'claimed' || result),
+    );
+    this.#schedule();
   }
 
   receive(message: Exclude<ToThread, { type: 'token' }>): void {
@@ -89,10 +86,10 @@ export class LeaseKeeper {
     // The results of short handlers then share one call, and do not wake this thread one by one.
     if (message.type === 'finish' && !this.#isScheduled) Atomics.wait(this.#isStarting, 0, 1, GATHER_MS);
     const lease = 'key' in message ? this.#leases.get(message.key) : undefined;
-    if (message.type === 'hold') this.#hold(message);
+    if (message.type === 'confirm') void this.#confirm(message.keys.map((key) => this.#leases.get(key) as Lease));
     else if (message.type === 'abandoned') this.#watchdog.stop();
-    else if (message.type === 'beat') this.#isBeatRequested = true;
-    else if (message.type === 'drain') this.#isDraining = true;
+    else if (message.type === 'permit') this.#onPermit(message.handlers);
+    else if (message.type === 'drain') this.#claimer.drain();
     else if (message.type === 'progress' && lease) lease.progress = message.progress;
     else if (message.type === 'checkpoint' && lease) lease.checkpoint = message;
     else if (message.type === 'finish' && lease) lease.result = message.result;
@@ -113,10 +110,13 @@ export class LeaseKeeper {
   #advance(): void {
     const time = now();
     const ended: Lease[] = [];
-    let beatAt = Infinity;
+    const beatAt = { confirmed: Infinity, renewed: Infinity };
     let wakeAt = Infinity;
     for (const lease of this.#leases.values()) {
-      if (lease.isReturned) continue;
+      // The next claim goes without `confirm`, so that an event loop that is always slow still gets runs.
+      if (time >= lease.takeBackAt && lease.takeBack()) this.#claimer.isHealthy = false;
+      wakeAt = Math.min(wakeAt, lease.takeBackAt);
+      if (lease.stage === 'claimed') continue;
       const abandonAt = this.#abandonAt(lease);
       if (time >= abandonAt) {
         this.#abandon(lease);
@@ -131,20 +131,50 @@ export class LeaseKeeper {
       }
       if (time < lease.expiresAt) wakeAt = Math.min(wakeAt, lease.expiresAt);
       else if (!lease.result) this.#stop(lease, 'the lease has expired: no node has acknowledged a heartbeat');
-      beatAt = Math.min(beatAt, lease.checkpoint || this.#isBeatRequested ? time : lease.beatAt);
+      beatAt[lease.stage] = Math.min(beatAt[lease.stage], lease.beatAt);
     }
     this.#free(ended);
-    beatAt = Math.max(beatAt, this.#beatNotBefore);
-    if (!this.#isBeating && beatAt <= time) void this.#beat();
-    if (!this.#isBeating) wakeAt = Math.min(wakeAt, beatAt);
+    for (const stage of BEATING_STAGES) {
+      if (this.#beating.has(stage)) continue;
+      const dueAt = Math.max(beatAt[stage], this.#beatNotBefore);
+      if (dueAt <= time) void this.#beat(stage);
+      else wakeAt = Math.min(wakeAt, dueAt);
+    }
     if (!this.#isCompleting) void this.#complete();
+    wakeAt = Math.min(wakeAt, this.#pollIfDue(time));
+    if (this.#claimer.isDraining && this.#freeSlots === this.#concurrency) this.#post({ type: 'drained' });
     clearTimeout(this.#timer);
     if (wakeAt < Infinity) this.#timer = setTimeout(() => this.#schedule(), wakeAt - time);
   }
 
+  get #freeSlots(): number {
+    return this.#concurrency - this.#leases.size - this.#claimer.reserved;
+  }
+
+  #onPermit(handlers: string | undefined): void {
+    this.#permit = 'given';
+    this.#claimer.handlers = handlers;
+  }
+
+  /** Returns when to try again. A permit is not kept for later, when the main thread may be blocked. */
+  #pollIfDue(time: number): number {
+    const isPermitted = this.#permit === 'given';
+    if (isPermitted) this.#permit = 'none';
+    const { reserved, isDraining, pollNotBefore } = this.#claimer;
+    if (reserved > 0 || isDraining || this.#freeSlots <= 0 || this.#permit === 'requested') return Infinity;
+    if (time < pollNotBefore) return pollNotBefore;
+    if (isPermitted) {
+      void this.#claimer.poll(this.#freeSlots);
+    } else {
+      this.#permit = 'requested';
+      this.#post({ type: 'needPermit' });
+    }
+    return Infinity;
+  }
+
   /** A lease that has only expired on this side may still be renewed, but a drain does not wait for that. */
   #abandonAt({ result, lostAt, expiresAt }: Lease): number {
-    return result ? Infinity : (lostAt ?? (this.#isDraining ? expiresAt : Infinity)) + this.#hungAfterMs;
+    return result ? Infinity : (lostAt ?? (this.#claimer.isDraining ? expiresAt : Infinity)) + this.#hungAfterMs;
   }
 
   #abandon({ key, held }: Lease): void {
@@ -170,26 +200,39 @@ export class LeaseKeeper {
   }
 
   #report(message: string): void {
+    this.#claimer.isHealthy = false;
     this.#post({ type: 'error', message });
   }
 
-  #hold(hold: Hold): void {
-    this.#refill = hold.refill;
-    const leases = hold.runs.map((_, index) => new Lease(hold, index));
-    for (const lease of leases.filter(({ isReturned }) => isReturned)) {
-      lease.renew(now(), hold.beatWithinMs);
+  /** Hands a claim's runs to the main thread. They take the place of the attempts that have `ended`. */
+  #offer({ request, sentAt, claimed: response }: Answer, ended: Lease[]): void {
+    if (response.order === 'drain') this.#post({ type: 'drain' });
+    // The heartbeat's response says whether the cancelled runs have a grace period.
+    if (response.cancelled?.length) this.#leases.forEach((lease) => (lease.isBeatRequested = true));
+    if (response.runs.length === 0) return this.#free(ended);
+    const freed = this.#forget(ended);
+    const wasIdle = [...this.#leases.values()].every(({ result }) => result);
+    const time = now();
+    const beatWithinMs = parseDuration(response.beat_within);
+    const cells = new BigInt64Array(new SharedArrayBuffer(2 * response.runs.length * BigInt64Array.BYTES_PER_ELEMENT));
+    const runs = response.runs.map((claimed, index) => {
+      const lease = new Lease(this.#nextKey++, claimed, cells, index, time, beatWithinMs);
+      if (request.confirm) lease.takeBackAt = time + ACCEPT_MS;
+      if (claimed.confirmed_for) lease.confirmUntil(sentAt + parseDuration(claimed.confirmed_for));
       this.#leases.set(lease.key, lease);
-    }
-    const starting = leases.filter(({ isReturned }) => !isReturned);
-    if (starting.length > 0) void this.#confirm(starting, hold.beatWithinMs);
+      return { key: lease.key, claimed, mayStart: lease.stage === 'confirmed' };
+    });
+    this.#post({ type: 'offer', runs, cells, handlers: request.handlers ?? undefined, freed });
+    this.#claimer.pollNotBefore = wasIdle && runs.every(({ mayStart }) => mayStart) ? time + LINGER_MS : 0;
+    this.#schedule();
   }
 
   /** Sends the first heartbeat of claimed runs. Only the runs that it confirms may start. */
-  async #confirm(leases: Lease[], beatWithinMs: number): Promise<void> {
+  async #confirm(leases: Lease[]): Promise<void> {
+    const { beatWithinMs, beatTimeoutMs } = leases[0] as Lease;
     const request = { worker: this.#worker, runs: leases.map(({ held }) => held) };
     const giveUpAt = now() + Math.max(this.#leaseMs, beatWithinMs);
-    // Leaves time for three unresponsive nodes before the cluster takes the runs back.
-    const timeout = Math.max(beatWithinMs / 3, MIN_BEAT_TIMEOUT_MS) / 1000;
+    const timeout = beatTimeoutMs / 1000;
     let items: BeatenRun[] | undefined;
     let sentAt = now();
     for (; sentAt < giveUpAt; sentAt = now()) {
@@ -202,25 +245,21 @@ export class LeaseKeeper {
         await pause(RETRY_DELAY_MS);
       }
     }
-    const keys = { start: [] as number[], free: [] as number[] };
     for (const [index, lease] of leases.entries()) {
       const item = items?.[index];
-      const duration = item?.state === 'ok' && item.expires_in;
-      keys[duration ? 'start' : 'free'].push(lease.key);
-      if (!duration) continue;
-      lease.renew(sentAt, parseDuration(duration));
-      this.#leases.set(lease.key, lease);
+      if (item?.state === 'ok' && item.expires_in) lease.renew(sentAt, parseDuration(item.expires_in));
     }
-    if (keys.start.length > 0) this.#post({ type: 'start', keys: keys.start });
-    if (keys.free.length > 0) this.#post({ type: 'free', keys: keys.free });
+    const keys = leases.filter(({ stage }) => stage === 'renewed').map(({ key }) => key);
+    if (keys.length > 0) this.#post({ type: 'start', keys });
+    this.#free(leases.filter(({ stage }) => stage === 'claimed'));
     this.#schedule();
   }
 
-  /** Renews all leases in one call, which also carries progress and checkpoints. */
-  async #beat(): Promise<void> {
-    this.#isBeating = true;
-    this.#isBeatRequested = false;
-    const leases = [...this.#leases.values()].filter(({ isLost, isReturned }) => !isLost && !isReturned);
+  /** Renews all leases of a stage in one call, which also carries progress and checkpoints. */
+  async #beat(stage: Stage): Promise<void> {
+    this.#beating.add(stage);
+    const leases = [...this.#leases.values()].filter((lease) => lease.stage === stage && !lease.isLost);
+    for (const lease of leases) lease.isBeatRequested = false;
     let budget = MAX_ATTACHED_BYTES;
     const checkpoints = leases.map(({ checkpoint }) =>
       checkpoint && (budget -= Buffer.byteLength(checkpoint.json)) >= 0 ? checkpoint : undefined,
@@ -229,8 +268,7 @@ export class LeaseKeeper {
       const json = checkpoints[index]?.json;
       return { ...held, progress, checkpoint: json && JSON.parse(json) };
     });
-    // Leaves time for three unresponsive nodes in the remaining two thirds of the shortest lease.
-    const timeoutMs = Math.max(Math.min(...leases.map(({ durationMs }) => durationMs)) / 6, MIN_BEAT_TIMEOUT_MS);
+    const timeoutMs = Math.min(...leases.map(({ beatTimeoutMs }) => beatTimeoutMs));
     const sentAt = now();
     try {
       const response = await this.#client.beat({ worker: this.#worker, runs }, { timeout: timeoutMs / 1000 });
@@ -244,7 +282,7 @@ export class LeaseKeeper {
         else if (this.#isOverdue(lease)) this.#settleCheckpoint(lease, lease.checkpoint, 'the lease has expired');
       }
     }
-    this.#isBeating = false;
+    this.#beating.delete(stage);
     this.#schedule();
   }
 
@@ -275,7 +313,7 @@ export class LeaseKeeper {
 
   /** Returns whether to stop resending the checkpoint or the result of this attempt. */
   #isOverdue({ expiresAt, result }: Lease): boolean {
-    return now() >= expiresAt + (result && !this.#isDraining ? LATE_RESULT_MS : 0);
+    return now() >= expiresAt + (result && !this.#claimer.isDraining ? LATE_RESULT_MS : 0);
   }
 
   /** Reports the results that are ready, in one call. */
@@ -312,13 +350,12 @@ export class LeaseKeeper {
   async #sendCompletions(leases: Lease[], runs: CompleteRun[]): Promise<Lease[]> {
     const timeout = Math.max(this.#leaseMs / 3000, 5);
     try {
-      const refilled = await this.#completeAndClaim(leases, runs, timeout);
+      const answer = await this.#completeAndClaim(leases, runs, timeout);
       const items =
-        refilled?.claimed.completions ??
-        (await this.#client.complete({ worker: this.#worker, runs }, { timeout })).runs;
+        answer?.claimed.completions ?? (await this.#client.complete({ worker: this.#worker, runs }, { timeout })).runs;
       this.#completionBatch = MAX_COMPLETIONS;
       const ended = leases.filter((lease, index) => this.#onCompleted(lease, items[index]));
-      if (refilled) this.#post({ type: 'refilled', keys: this.#forget(ended), ...refilled });
+      if (answer) this.#offer(answer, ended);
       else this.#free(ended);
       return leases.filter((_, index) => items[index]?.status === FORBIDDEN);
     } catch (error) {
@@ -330,22 +367,14 @@ export class LeaseKeeper {
     }
   }
 
-  /** Returns nothing if the results must go in a call of their own. A claim's error must not hold them back. */
-  async #completeAndClaim(leases: Lease[], completions: CompleteRun[], timeout: number): Promise<Refilled | undefined> {
-    if (!this.#refill || this.#isDraining || !this.#completionsField.isLikely) return undefined;
-    if (leases.some(({ isRefilled }) => isRefilled)) return undefined;
-    for (const lease of leases) lease.isRefilled = true;
-    const request = { ...this.#refill, queues: this.#nextQueues(), max: leases.length };
-    try {
-      const claimed = await this.#client.claim({ ...request, claim_id: randomUUID(), completions }, { timeout });
-      if (claimed.runs.length === 0) this.#refill = undefined;
-      return { request, claimed };
-    } catch (error) {
-      // The cluster takes back any runs of this claim, because no heartbeat confirms them.
-      this.#refill = undefined;
-      if (!leases.some(isUnreadable)) this.#completionsField.isRejectedBy((error as CampanileError).code);
+  /** Returns nothing if the results must go in a call of their own. */
+  #completeAndClaim(leases: Lease[], runs: CompleteRun[], timeout: number): Promise<Answer | undefined> | undefined {
+    const max = leases.length + this.#freeSlots;
+    const areLast = leases.length === this.#leases.size;
+    if (max <= 0 || !this.#claimer.shouldCarry(areLast) || !leases.every(({ mayRefill }) => mayRefill))
       return undefined;
-    }
+    for (const lease of leases) lease.mayRefill = false;
+    return this.#claimer.carry(runs, max, areLast, timeout);
   }
 
   /** Takes the error code of these results. Returns whether to send them again without their newest field. */
@@ -360,6 +389,7 @@ export class LeaseKeeper {
     if (code && this.#dropsField([lease], code)) return false;
     // A rejected release is no error: the worker no longer holds the run either way.
     const isRelease = ['release', 'decline'].includes(lease.result?.result ?? '');
+    if (status === OK && !isRelease) this.#claimer.isHealthy = true;
     if (detail && !isRelease) this.#report(`the result of run ${lease.held.run} was rejected: ${detail}`);
     return status !== FORBIDDEN && !(INVALID.includes(status) && replaceRejected(lease, detail ?? `status ${status}`));
   }

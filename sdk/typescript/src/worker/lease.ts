@@ -2,7 +2,8 @@
 //
 // The cluster counts a lease from the arrival of a heartbeat, the worker from its sending. The lease therefore expires
 // on the worker first, however long the request or the response was delayed.
-import type { Hold, Result } from './messages.js';
+import type { ClaimedRun } from '../generated/types.js';
+import { take, type Offer, type Result } from './messages.js';
 
 /** Near an attempt's timeout each renewal grants a shorter lease, which must not speed up heartbeats without limit. */
 const MIN_BEAT_INTERVAL_MS = 250;
@@ -10,19 +11,33 @@ const MIN_BEAT_INTERVAL_MS = 250;
 const MIN_LEASE_MS = 1000;
 /** A longer lease expires here more than a second before its end, so the cause is that heartbeats have failed. */
 const MAX_LAST_LEASE_MS = 10_000;
+/** When a run that its claim has confirmed gets its first heartbeat: if it is still running, and if it has a result. */
+const FIRST_BEAT_MS = 100;
+const FIRST_BEAT_WITH_RESULT_MS = 500;
+/** A call with heartbeats gets at least this time. */
+const MIN_BEAT_TIMEOUT_MS = 500;
+
+/**
+ * `claimed`: the run may not start, and its lease is not renewed. `confirmed`: it may start, on the short lease of its
+ * claim. `renewed`: a heartbeat has granted the lease.
+ */
+export type Stage = 'claimed' | 'confirmed' | 'renewed';
 
 export class Lease {
   readonly key: number;
   readonly held: { run: string; token: number };
-  readonly #stopAt: BigInt64Array;
+  readonly beatWithinMs: number;
+  readonly #cells: Offer['cells'];
   readonly #index: number;
-  renewedAt = 0;
-  durationMs = 0;
+  stage: Stage = 'claimed';
+  renewedAt: number;
+  durationMs: number;
+  /** When to decline the run, unless the main thread has accepted it. */
+  takeBackAt = Infinity;
+  isBeatRequested = false;
   #longestMs = MIN_LEASE_MS;
   /** Whether the handler has been told to stop. */
   isStopped = false;
-  /** Whether the run is returned without having started. It gets no heartbeats. */
-  readonly isReturned: boolean;
   /** When the cluster reported that the worker no longer holds the run. */
   lostAt: number | undefined;
   progress: number | undefined;
@@ -30,26 +45,39 @@ export class Lease {
   checkpoint: { number: number; json: string } | undefined;
   /** Set once the handler has ended. */
   result: Result | undefined;
-  /** Whether a claim has asked for a run in its place. A result that is sent again frees no second slot. */
-  isRefilled = false;
+  /** Whether a claim may carry its result. A result that is sent again frees no second slot. */
+  mayRefill = true;
 
-  constructor(hold: Hold, index: number) {
-    const { key, run, token, result } = hold.runs[index] as Hold['runs'][number];
+  constructor(
+    key: number,
+    { run, token }: ClaimedRun,
+    cells: Offer['cells'],
+    index: number,
+    time: number,
+    beatWithinMs: number,
+  ) {
     this.key = key;
     this.held = { run, token };
-    this.result = result;
-    this.isReturned = result !== undefined;
-    this.#stopAt = hold.stopAt;
+    this.#cells = cells;
     this.#index = index;
+    this.renewedAt = time;
+    this.durationMs = this.beatWithinMs = beatWithinMs;
   }
 
   get isLost(): boolean {
     return this.lostAt !== undefined;
   }
 
-  /** A third of the lease, so that two heartbeats may fail before it expires. */
+  /** Usually after a third of the lease, so that two heartbeats may fail before it expires. */
   get beatAt(): number {
+    if (this.checkpoint || this.isBeatRequested) return 0;
+    if (this.stage === 'confirmed') return this.renewedAt + (this.result ? FIRST_BEAT_WITH_RESULT_MS : FIRST_BEAT_MS);
     return this.renewedAt + Math.max(this.durationMs / 3, MIN_BEAT_INTERVAL_MS);
+  }
+
+  /** Leaves time for three unresponsive nodes in what remains of the lease when a heartbeat is due. */
+  get beatTimeoutMs(): number {
+    return Math.max(this.stage === 'renewed' ? this.durationMs / 6 : this.beatWithinMs / 3, MIN_BEAT_TIMEOUT_MS);
   }
 
   /** A little before the lease ends, because timers fire late and stopping takes time. */
@@ -62,16 +90,34 @@ export class Lease {
     return this.durationMs < Math.min(this.#longestMs * 0.9, MAX_LAST_LEASE_MS);
   }
 
+  /** Takes the lease that the claim has granted, unless too little of it is left. */
+  confirmUntil(end: number): void {
+    if (end - this.renewedAt < MIN_LEASE_MS) return;
+    this.stage = 'confirmed';
+    this.durationMs = end - this.renewedAt;
+    Atomics.store(this.#cells, this.#index, BigInt(this.expiresAt));
+  }
+
+  /** Declines the run. Returns false if the main thread has accepted it. */
+  takeBack(): boolean {
+    this.takeBackAt = Infinity;
+    if (!take(this.#cells, this.#index)) return false;
+    this.result = { result: 'decline' };
+    this.mayRefill = false;
+    return true;
+  }
+
   renew(sentAt: number, durationMs: number): void {
+    this.stage = 'renewed';
     this.renewedAt = sentAt;
     this.durationMs = durationMs;
     this.#longestMs = Math.max(this.#longestMs, durationMs);
     if (this.isStopped) return;
-    Atomics.store(this.#stopAt, this.#index, BigInt(this.#endsAtTimeout ? -this.expiresAt : this.expiresAt));
+    Atomics.store(this.#cells, this.#index, BigInt(this.#endsAtTimeout ? -this.expiresAt : this.expiresAt));
   }
 
   stop(time: number): void {
     this.isStopped = true;
-    if (time < this.expiresAt) Atomics.store(this.#stopAt, this.#index, 0n);
+    if (time < this.expiresAt) Atomics.store(this.#cells, this.#index, 0n);
   }
 }

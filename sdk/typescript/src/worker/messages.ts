@@ -1,6 +1,6 @@
 // What the worker's main thread and its lease thread share. An attempt is identified by its key.
-import type { ClaimRequest } from '../generated/inputs.js';
-import type { Claimed, LogLine } from '../generated/types.js';
+import type { CampanileError } from '../errors.js';
+import type { ClaimedRun, LogLine } from '../generated/types.js';
 import type { Settings } from '../http/settings.js';
 import type { Weights } from './rotation.js';
 
@@ -11,6 +11,8 @@ export interface ThreadData {
   worker: string;
   queues: readonly string[];
   weights: Weights | undefined;
+  labels: Record<string, string>;
+  concurrency: number;
   leaseMs: number;
   hungAfterMs: number;
   /** Its one cell is 1 while the main thread has more handlers to start. */
@@ -29,24 +31,25 @@ export type Result =
 /** Returns a run without a handler to a cluster that does not know `unhandled`. */
 export const RELEASE_UNHANDLED: Result = { result: 'release', delay: '5s' };
 
-/**
- * Takes over claimed runs. The lease thread writes each one's `stopAt`: when its work must stop, on `now`'s clock. The
- * time is negated if the cause is the attempt's timeout.
- */
-export interface Hold {
-  type: 'hold';
-  /** A run that has a `result` already is returned without a heartbeat, so that it does not count as started. */
-  runs: { key: number; run: string; token: number; result?: Result }[];
-  stopAt: BigInt64Array;
-  beatWithinMs: number;
-  /** Set while the queues seem to have more runs. Results then go with this claim, which fills their slots again. */
-  refill: ClaimRequest | undefined;
+/** Hands claimed runs to the main thread. */
+export interface Offer {
+  type: 'offer';
+  /** Unless a run `mayStart`, the main thread asks for its first heartbeat with `confirm`. */
+  runs: { key: number; claimed: ClaimedRun; mayStart: boolean }[];
+  /**
+   * Two cells for each run. In the first half, the lease thread writes when the run's work must stop, on `now`'s clock.
+   * The time is negated if the cause is the attempt's timeout. The second half is for `take`.
+   */
+  cells: BigInt64Array;
+  /** The id of the handlers that the claim had. */
+  handlers: string | undefined;
+  /** As in `free`: the attempts whose results the claim carried. */
+  freed: number[];
 }
 
-/** A claim that went with results, and its response. */
-export interface Refilled {
-  request: ClaimRequest;
-  claimed: Claimed;
+/** Returns true to only one thread: the main one, which accepts an offered run, or the other, which takes it back. */
+export function take(cells: Offer['cells'], index: number): boolean {
+  return Atomics.exchange(cells, cells.length / 2 + index, 1n) === 0n;
 }
 
 /** The next lines of an attempt's log. */
@@ -60,28 +63,31 @@ export interface Lines {
 }
 
 export type ToThread =
-  | Hold
   | Lines
+  /** Allows a poll, because the main thread is not blocked, and has the current id of its handlers. */
+  | { type: 'permit'; handlers: string | undefined }
+  | { type: 'confirm'; keys: number[] }
   /** The worker is about to stop. The answer is `flushed`. */
   | { type: 'flush' }
   | { type: 'finish'; key: number; result: Result }
   | { type: 'progress'; key: number; progress: number }
   | { type: 'checkpoint'; key: number; number: number; json: string }
   /** `abandoned` answers `abandon`, and shows that the main thread is not blocked. */
-  | { type: 'beat' | 'drain' | 'abandoned' }
+  | { type: 'drain' | 'abandoned' }
   | { type: 'token'; token?: string; error?: string };
 
 export type FromThread =
-  | { type: 'ready' | 'needToken' | 'flushed' }
+  | Offer
+  /** `drain` is an operator's order. After `drained`, the worker holds no run and has no claim in flight. */
+  | { type: 'needPermit' | 'needToken' | 'drain' | 'drained' | 'flushed' }
   /** `start`: the first heartbeat has confirmed the runs. `free`: the worker no longer holds them. */
   | { type: 'start' | 'free'; keys: number[] }
-  /** Like `free`, with the claim that took over the slots. */
-  | ({ type: 'refilled'; keys: number[] } & Refilled)
   | { type: 'stop'; key: number; reason: string }
   /** The worker no longer holds the run, and its handler has had its time to stop. */
   | { type: 'abandon'; key: number }
   /** Settles the checkpoints up to `number`. */
   | { type: 'saved'; key: number; number: number; error?: string }
+  | ({ type: 'claimFailed' } & Pick<CampanileError, 'code' | 'detail' | 'status' | 'problem' | 'retryAfter'>)
   | { type: 'error'; message: string };
 
 /** Returns whole milliseconds on a monotonic clock that is the same in all threads. */

@@ -7,9 +7,10 @@ import { parentPort, workerData, type MessagePort } from 'node:worker_threads';
 
 import { Operations } from '../generated/operations.js';
 import { DEFAULT_BACK_OFFS } from '../http/call.js';
-import { configureConnections, defaultNodeTransport } from '../http/node-transport.js';
+import { configureConnections } from '../http/node-transport.js';
 import { Sender } from '../http/sender.js';
 import { lookup, refresh } from './addresses.js';
+import type { Clients } from './claimer.js';
 import { LeaseKeeper } from './keeper.js';
 import { LogSender } from './log-sender.js';
 import type { FromThread, ThreadData, ToThread } from './messages.js';
@@ -32,19 +33,16 @@ function askForToken(): Promise<string> {
   });
 }
 
-function createClient(): Operations {
+function createClients(): Clients {
   const { tokenFile } = settings;
   let token = hasTokenFunction ? askForToken : settings.token;
   // An asynchronous read would wait for the handlers' calls in libuv's threads.
   if (tokenFile !== undefined) token = () => readFileSync(tokenFile, 'utf8');
   const sender = new Sender({ ...settings, token, tokenFile: undefined });
-  // Results must not wait for the retries of a log request, or of the claim that carries them.
-  return new Operations(
-    sender.forOperations(({ id }) => ({
-      mayRetry: id !== 'claim' && id !== 'append_logs',
-      maxBackOffs: DEFAULT_BACK_OFFS,
-    })),
-  );
+  return {
+    retrying: new Operations(sender.forOperations(() => ({ maxBackOffs: DEFAULT_BACK_OFFS }))),
+    once: new Operations(sender.forOperations(() => ({ mayRetry: false }))),
+  };
 }
 
 // Before Node.js 20.16, requests would go through `fetch`, which takes none of these options.
@@ -53,12 +51,10 @@ configureConnections({ timeout: IDLE_MS, lookup });
 // A failover needs the addresses of the other nodes too.
 for (const endpoint of settings.endpoints) void refresh(new URL(endpoint).hostname.replace(/^\[|]$/g, ''));
 
-// Logs have a client of their own, so that their failures do not turn heartbeats away from a node.
-const keeper = new LeaseKeeper(createClient(), new LogSender(createClient(), data, post), data, post);
+// Logs have a client of their own, so that their failures do not turn heartbeats away from a node. Results must
+// not wait for their retries.
+const keeper = new LeaseKeeper(createClients(), new LogSender(createClients().once, data, post), data, post);
 port.on('message', (message: ToThread) => {
   if (message.type === 'token') onToken.splice(0).forEach((settle) => settle(message));
   else keeper.receive(message);
 });
-// Node loads its HTTP client on first use, which must not delay the first heartbeat.
-if (!defaultNodeTransport(settings.endpoints[0] as string)) new Headers();
-post({ type: 'ready' });

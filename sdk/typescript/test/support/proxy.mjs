@@ -49,7 +49,10 @@ export function startOlderNode(upstream) {
   return startProxy(upstream, ({ url, body }, forward) =>
     forward({
       url: url.replace('?wait=', '?new_wait=').replace(/\/logs$/, '/new_logs'),
-      body: body.replace(/"(handlers|unhandled|stack|output_tail|completions|unreadable|content_key)":/g, '"new_$1":'),
+      body: body.replace(
+        /"(handlers|unhandled|stack|output_tail|completions|confirm|unreadable|content_key)":/g,
+        '"new_$1":',
+      ),
     }),
   );
 }

@@ -1,0 +1,151 @@
+// Claims that confirm their runs, so that a short job needs no heartbeat.
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { after, test } from 'node:test';
+
+import { createQueue, gate } from './support/jobs.mjs';
+import { startNode, waitFor } from './support/node.mjs';
+import { startProxy } from './support/proxy.mjs';
+
+const node = await startNode();
+after(node.stop);
+
+const isHeartbeat = ({ url }) => url.endsWith('beats');
+const confirms = ({ body }) => body.includes('"confirm":true');
+const carries = ({ body }) => body.includes('"completions":');
+const isConfirmed = (response) => response.body.includes('"confirmed_for"');
+const passOn = (_, forward) => forward();
+
+/** Starts a worker behind a proxy, and gives it jobs until it waits in a poll with `confirm`. */
+async function startHealthy(t, decide, handler = () => undefined) {
+  const queue = await createQueue(t, node.endpoint);
+  const proxy = await startProxy(node.endpoint, decide);
+  const started = [];
+  const running = queue.work((job) => job.payload !== 'first' && (started.push(job.runId), handler(job)), {
+    endpoints: proxy.endpoint,
+  });
+  await queue.reach(await queue.trigger('first'), 'succeeded');
+  await waitFor('a poll that confirms', () => proxy.requests.some(confirms));
+  return { queue, proxy, started, ...running };
+}
+
+for (const concurrency of [1, 4]) {
+  test(`with ${concurrency} slots, waiting jobs need only the claims that carry results`, async (t) => {
+    const queue = await createQueue(t, node.endpoint);
+    const proxy = await startProxy(node.endpoint, passOn);
+    const ids = await Promise.all(Array.from({ length: 40 }, () => queue.trigger()));
+    queue.work((job) => job.attempt, { endpoints: proxy.endpoint, concurrency });
+    for (const id of ids) assert.equal((await queue.reach(id, 'succeeded')).output, 1);
+    // The first jobs need more, and so does any that a busy machine delays.
+    const others = proxy.requests.filter((request) => !carries(request));
+    assert.ok(ids.some((id) => !others.some(({ body }) => body.includes(id))));
+    assert.deepEqual([confirms(proxy.requests[0]), queue.errors], [false, []]);
+  });
+}
+
+test("an idle worker's result goes with a claim that waits for all its slots", async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const proxy = await startProxy(node.endpoint, passOn);
+  queue.work(() => undefined, { endpoints: proxy.endpoint, concurrency: 200 });
+  const { body } = await waitFor('a claim with a result', async () => {
+    await queue.reach(await queue.trigger(), 'succeeded');
+    return proxy.requests.find(carries);
+  });
+  const { confirm, wait, max } = JSON.parse(body);
+  assert.deepEqual([confirm, wait, max], [true, '50ms', 200]);
+});
+
+test('a confirmed run gets a heartbeat if its handler goes on', async (t) => {
+  const finish = gate();
+  const { queue, proxy } = await startHealthy(t, passOn, () => finish);
+  const id = await queue.trigger();
+  await waitFor('a heartbeat', () =>
+    proxy.requests.some((request) => isHeartbeat(request) && request.body.includes(id)),
+  );
+  finish.open();
+  assert.equal((await queue.reach(id, 'succeeded')).attempt, 1);
+});
+
+test('a run with less than a second left waits for a heartbeat', async (t) => {
+  const beats = [];
+  const shorten = async (request, forward) => {
+    const response = await forward();
+    if (isHeartbeat(request)) beats.push(request.body);
+    return { ...response, body: response.body.replace(/"confirmed_for":"\w+"/, '"confirmed_for":"900ms"') };
+  };
+  const { queue } = await startHealthy(t, shorten, ({ runId }) => beats.some((body) => body.includes(runId)));
+  assert.equal((await queue.reach(await queue.trigger(), 'succeeded')).output, true);
+});
+
+for (const [kind, hasResults] of [
+  ['poll', false],
+  ['claim with results', true],
+]) {
+  test(`a ${kind} that loses its response is repeated, and costs no attempt`, async (t) => {
+    let lost;
+    const { queue, proxy, started } = await startHealthy(t, async (request, forward) => {
+      const response = await forward();
+      if (lost || !isConfirmed(response) || carries(request) !== hasResults) return response;
+      lost = JSON.parse(request.body).claim_id;
+    });
+    const ids = [];
+    while (!lost) {
+      ids.push(...(await Promise.all([1, 2, 3].map(() => queue.trigger()))));
+      for (const id of ids) assert.equal((await queue.reach(id, 'succeeded')).attempt, 1);
+      assert.ok(ids.length < 100);
+    }
+    assert.deepEqual(started.sort(), ids.sort());
+    assert.deepEqual(proxy.requests.filter(({ body }) => body.includes(lost)).map(confirms), [true, false]);
+  });
+}
+
+test('a drain declines the run of a poll that it aborts', async (t) => {
+  const taken = gate();
+  const { queue, started, worker, stopped } = await startHealthy(t, async (_, forward) => {
+    const response = await forward();
+    return isConfirmed(response) ? (taken.open(), gate()) : response;
+  });
+  const id = await queue.trigger();
+  await taken;
+  worker.drain();
+  await stopped;
+  const { state, attempts } = await queue.client.getRun(id);
+  assert.deepEqual([state, attempts, started], ['pending', [], []]);
+});
+
+test('a blocked event loop keeps its own run, and leaves another to other workers with all its attempts', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  // The blocked worker's poll gets the new run. This program then claims it, which works only once it has come back.
+  const program = `const post = (path, body) =>
+      fetch('${node.endpoint}/v1/namespaces/default/' + path, {
+        method: 'POST', headers: { 'content-type': 'application/json' }, body: JSON.stringify(body),
+      }).then((response) => response.json());
+    await post('tasks/${queue.name}/trigger?wait=300ms', {});
+    const { runs } = await post('claims', { worker: 'other', queues: ['${queue.name}'], wait: '30s' });
+    console.log(runs[0].attempt);`;
+  const handler = async (job) => {
+    if (job.payload !== 'block') return;
+    // Meanwhile the worker starts to poll for its other slot.
+    for (let step = 0; step < 20; step++) await job.saveCheckpoint(step);
+    return Number(execFileSync(process.execPath, ['--input-type=module', '-e', program]));
+  };
+  queue.work(handler, { concurrency: 2 });
+  for (let jobs = 0; jobs < 2; jobs++) await queue.reach(await queue.trigger(), 'succeeded');
+  const { attempt, output } = await queue.reach(await queue.trigger('block'), 'succeeded');
+  assert.deepEqual([attempt, output], [1, 1]);
+});
+
+test('a node that does not know the field is asked once', async (t) => {
+  const older = ({ body }, forward) => forward({ body: body.replace('"confirm":', '"new_confirm":') });
+  const { queue, proxy } = await startHealthy(t, older);
+  for (let jobs = 0; jobs < 3; jobs++) await queue.reach(await queue.trigger(), 'succeeded');
+  assert.deepEqual([proxy.requests.filter(confirms).length, queue.errors], [1, []]);
+});
+
+test("a claim's error reaches onError with its code", async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const reported = gate();
+  queue.work(() => undefined, { queues: ['missing'], onError: reported.open });
+  const { name, code, status } = await reported;
+  assert.deepEqual([name, code, status], ['CampanileError', 'queue_not_found', 404]);
+});
