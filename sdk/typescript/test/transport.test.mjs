@@ -1,11 +1,14 @@
-// The choice between `node:http` and `fetch`, and what a broken connection says about a write.
+// The choice between the SDK's connections, `node:http` and `fetch`, and what a broken connection says about a write.
 import assert from 'node:assert/strict';
+import { subscribe, unsubscribe } from 'node:diagnostics_channel';
 import { once } from 'node:events';
+import http from 'node:http';
 import { createServer } from 'node:net';
 import { after, test } from 'node:test';
 
 import { Client } from 'campanile';
 
+import { ResponseParser } from '../dist/http/response-parser.js';
 import { startNode } from './support/node.mjs';
 import { startProxy } from './support/proxy.mjs';
 
@@ -41,4 +44,89 @@ test('a write is unsent while its handshake lasts, and of unknown outcome if its
     new Client(`${scheme}://127.0.0.1:${server.address().port}`).triggerTask('a', {}, { timeout });
   await assert.rejects(send('https', 0.2), { code: 'unreachable' });
   await assert.rejects(send('http', 30), { code: 'outcome_unknown', detail: /aborted/ });
+});
+
+test('a call uses node:http only if the program has replaced or observes it, or for unusual headers', async (t) => {
+  const proxy = await startProxy(node.endpoint, (_, forward) => forward());
+  const client = new Client(proxy.endpoint);
+  const usesModule = (headers) => client.whoami({ headers }).then(() => 'connection' in proxy.requests.at(-1).headers);
+  assert.equal(await usesModule({ 'x-plain': 'yes' }), false);
+  for (const headers of [{ 'User-Agent': 'mine' }, { 'x-name': 'Zoë' }]) assert.equal(await usesModule(headers), true);
+
+  const replaced = t.mock.method(http, 'request');
+  assert.equal(await usesModule(), true);
+  replaced.mock.restore();
+
+  const observer = t.mock.fn();
+  subscribe('http.client.request.start', observer);
+  await client.whoami();
+  unsubscribe('http.client.request.start', observer);
+  assert.deepEqual([observer.mock.callCount(), await usesModule()], [1, false]);
+});
+
+const OK = 'HTTP/1.1 200 OK\r\n';
+const CHUNKED = `${OK}Transfer-Encoding: chunked\r\n\r\n`;
+
+/** Returns the body of a response that arrives in pieces of this size, and is followed by the connection's end. */
+function parse(text, size) {
+  const parser = new ResponseParser();
+  const bytes = Buffer.from(text);
+  let response;
+  for (let at = 0; at < bytes.length && !response; at += size) response = parser.push(bytes.subarray(at, at + size));
+  response ??= parser.end();
+  return response && Buffer.from(response.body).toString();
+}
+
+test('a response is read however it is split, and never in part', () => {
+  for (const [text, body] of [
+    [`${OK}Content-Length: 4\r\n\r\nZoë`, 'Zoë'],
+    [`${OK}content-length:0\r\n\r\n`, ''],
+    [`HTTP/1.1 103 Early Hints\r\nlink: x\r\n\r\n${OK}content-length: 1\r\n\r\na`, 'a'],
+    ['HTTP/1.1 204\r\n\r\n', ''],
+    [`${CHUNKED}A;x=y\r\n0123\r\n6789\r\n1\r\nz\r\n0\r\nx-sum: 1\r\n\r\n`, '0123\r\n6789z'],
+  ]) {
+    for (let size = 1; size <= text.length + 1; size++) assert.equal(parse(text, size), body);
+    for (let end = 0; end < text.length; end++) assert.equal(parse(text.slice(0, end), 7), undefined);
+  }
+  assert.equal(parse('HTTP/1.0 200 OK\r\n\r\nto the end', 3), 'to the end');
+});
+
+test('a malformed or ambiguous response is refused', () => {
+  for (const text of [
+    'SSH-2.0\r\n',
+    `${OK}content-length: 1\r\ncontent-length: 2\r\n\r\nab`,
+    `${OK}content-length: -1\r\n\r\n`,
+    `${OK}content-length : 1\r\n\r\na`,
+    `${OK}x: y\ncontent-length: 1\r\n\r\na`,
+    `${OK}content-length: 1\r\ntransfer-encoding: chunked\r\n\r\n`,
+    `${OK}x: ${'y'.repeat(17_000)}`,
+    `${CHUNKED}1x\r\n`,
+    `${CHUNKED}1\r\nab\r\n`,
+  ]) {
+    assert.throws(() => parse(text, 100), /not valid HTTP/, text);
+  }
+});
+
+test('a connection is used again, unless the server will close it, sends too much, or its call is abandoned', async (t) => {
+  const body = JSON.stringify(await new Client(node.endpoint).whoami());
+  const response = (headers = '') => `${OK}${headers}content-length: ${Buffer.byteLength(body)}\r\n\r\n${body}`;
+  const sockets = [];
+  let respond;
+  const server = createServer((socket) => {
+    sockets.push(socket);
+    socket.on('error', () => undefined).on('data', () => socket.write(respond()));
+  });
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  t.after(() => (server.close(), sockets.forEach((socket) => socket.destroy())));
+  const client = new Client(`127.0.0.1:${server.address().port}`);
+  const call = (text) => ((respond = () => text), client.whoami());
+  await call(response());
+  for (const text of [response('connection: close\r\n'), response('keep-alive: timeout=1\r\n'), `${response()}more`]) {
+    await call(text);
+  }
+  const controller = new AbortController();
+  respond = () => (controller.abort(), response());
+  await assert.rejects(client.whoami({ signal: controller.signal }), { name: 'AbortError' });
+  await call(response());
+  assert.equal(sockets.length, 5);
 });

@@ -1,14 +1,20 @@
-// Sends requests with `node:http`, at a third of the processor time of `fetch`. Loading it must load no Node.js module.
+// Chooses the cheapest way to send a request that the program's mocks, proxies and tracing still see: a connection of
+// our own, `node:http` or `fetch`. Loading it must load no Node.js module.
 import type * as Http from 'node:http';
 
+import { awaitConnection, Connections, hostOf, USER_AGENT, type Connect } from './connections.js';
 import { BodyBuffer, NotSentError, type Transport } from './transport.js';
 
 type Module = Pick<typeof Http, 'Agent' | 'request'>;
 
 /** Idle connections close before most servers would close them. They do not keep the process alive. */
-const agentOptions: Http.AgentOptions = { keepAlive: true, timeout: 4000 };
-const CONNECT_TIMEOUT_MS = 10_000;
-const IP_ADDRESS = /^[\d.]+$|:/;
+const agentOptions = { keepAlive: true, timeout: 4000 };
+/** Tracing that does not replace `request` subscribes to one of these. */
+const CHANNELS = ['request.created', 'request.start', 'request.error', 'response.finish'].map(
+  (name) => `http.client.${name}`,
+);
+const OWN_REQUEST =
+  /^function request\(.*return (new ClientRequest\(url, options, cb\)|ReflectConstruct\(ClientRequest, args\));\n}$/s;
 const DISPATCHERS = [1, 2].map((version) => Symbol.for(`undici.globalDispatcher.${version}`));
 
 /** By scheme. All clients share these, as they would share the connections of `fetch`. */
@@ -32,7 +38,7 @@ export function defaultNodeTransport(endpoint: string): Transport | undefined {
   const scheme = endpoint.startsWith('https:') ? 'https' : 'http';
   if (!transports.has(scheme)) {
     const module = process.getBuiltinModule(scheme) as Module;
-    transports.set(scheme, nodeTransport(module, new module.Agent(agentOptions)));
+    transports.set(scheme, nodeTransport(module, agentOptions));
   }
   return transports.get(scheme);
 }
@@ -42,7 +48,7 @@ export async function privateCaTransport(caFile: string): Promise<Transport> {
   const [https, { readFileSync }] = await Promise.all([import('node:https'), import('node:fs')]);
   const ca = readFileSync(caFile, 'utf8');
   if (!ca.includes('-----BEGIN CERTIFICATE-----')) throw new TypeError(`${caFile} has no PEM certificate`);
-  return nodeTransport(https, new https.Agent({ ...agentOptions, ca }));
+  return nodeTransport(https.default, { ...agentOptions, ca });
 }
 
 /** Returns a test that looks at each object only once. */
@@ -72,43 +78,45 @@ const isPlainDispatcher = remembered((dispatcher) => {
   );
 });
 
-function nodeTransport(module: Module, agent: Http.Agent): Transport {
+const isPlainRequest = remembered((request) => OWN_REQUEST.test(Function.prototype.toString.call(request)));
+
+function nodeTransport(module: Module, options: typeof agentOptions & { ca?: string }): Transport {
+  const agent = new module.Agent(options) as Http.Agent & { createConnection: Connect };
+  const throughModule = moduleTransport(module, agent);
+  if (!process.getBuiltinModule || !isPlainFetch(globalThis.fetch)) return throughModule;
+  const channels = CHANNELS.map((name) => process.getBuiltinModule('diagnostics_channel').channel(name));
+  const { timeout: idleMs, ...socketOptions } = options;
+  const connect: Connect = (address) => (agent.createConnection as Connect)({ ...socketOptions, ...address });
+  const byEndpoint = new Map<string, Connections>();
+  return (request, cancellation) => {
+    const isObserved = !isPlainRequest(module.request) || channels.some((channel) => channel.hasSubscribers);
+    if (isObserved) return throughModule(request, cancellation);
+    const { endpoint } = request;
+    if (!byEndpoint.has(endpoint)) byEndpoint.set(endpoint, new Connections(endpoint, connect, idleMs));
+    return byEndpoint.get(endpoint)?.send(request, cancellation) ?? throughModule(request, cancellation);
+  };
+}
+
+function moduleTransport(module: Module, agent: Http.Agent): Transport {
   return ({ endpoint, target, method, headers: given, body }, cancellation) =>
     new Promise((resolve, reject) => {
-      const { protocol, hostname, port, pathname } = new URL(endpoint);
+      const url = new URL(endpoint);
       // With a string as the body, Node would encode the headers' bytes as UTF-8 again.
       const content = body === undefined ? undefined : Buffer.from(body);
-      // Some firewalls refuse a request without a user agent. This one is that of `fetch`.
-      const headers: Http.OutgoingHttpHeaders = { 'user-agent': 'node', ...given };
+      const headers: Http.OutgoingHttpHeaders = { 'user-agent': USER_AGENT, ...given };
       if (content) headers['content-length'] = content.length;
-      const host = hostname.startsWith('[') ? hostname.slice(1, -1) : hostname;
-      const path = pathname === '/' ? target : pathname + target;
-      const request = module.request({ host, port, path, method, headers, agent });
+      const path = url.pathname === '/' ? target : url.pathname + target;
+      const request = module.request({ host: hostOf(url), port: url.port, path, method, headers, agent });
       let isConnecting = false;
-      let connectTimer: NodeJS.Timeout | undefined;
       const fail = (cause: unknown): void => {
-        clearTimeout(connectTimer);
         reject(isConnecting ? new NotSentError('cannot connect', { cause }) : cause);
         request.destroy();
       };
       cancellation.onCancel = fail;
       request.on('error', fail);
       request.on('socket', (socket) => {
-        if (!socket.connecting) return;
         isConnecting = true;
-        const startTimer = (): void => {
-          if (request.destroyed) return;
-          connectTimer = setTimeout(
-            () => fail(new Error(`no connection in ${CONNECT_TIMEOUT_MS} ms`)),
-            CONNECT_TIMEOUT_MS,
-          );
-        };
-        if (IP_ADDRESS.test(host)) startTimer();
-        else socket.once('lookup', startTimer);
-        socket.once(protocol === 'https:' ? 'secureConnect' : 'connect', () => {
-          clearTimeout(connectTimer);
-          isConnecting = false;
-        });
+        awaitConnection(socket, url, () => (isConnecting = false));
       });
       request.on('response', (response) => {
         const received = new BodyBuffer();

@@ -43,7 +43,8 @@ function readSuccess({ status, contentType, body }: HttpResponse, call: Call): {
   const { returns = JSON_TYPE, statuses = [200], fields = [] } = call.operation;
   if (!statuses.includes(status)) return undefined;
   if (status === 204) return { value: undefined };
-  if (!returns.endsWith('json')) return contentType?.startsWith(returns) === false ? undefined : { value: body };
+  if (!returns.endsWith('json'))
+    return contentType?.startsWith(returns) === false ? undefined : { value: new Uint8Array(body) };
   const isValid = (value: unknown): boolean => {
     if (typeof value !== 'object' || value === null) return false;
     const found = fields.filter((field) => field in value).length;

@@ -71,7 +71,10 @@ export class Sender {
   async #sendUntil(deadline: number, call: Call, timeoutMs: number): Promise<unknown> {
     const { endpoints } = this.#settings;
     const attemptMs = Math.max(timeoutMs / 3, MIN_ATTEMPT_MS) + call.extraMs;
-    let [index, failures, backOffs, retryAfterMs] = [this.#preferred, 0, 0, 0];
+    let index = this.#preferred;
+    let failures = 0;
+    let backOffs = 0;
+    let retryAfterMs = 0;
     let maybeApplied = false;
     let lastError: CampanileError | undefined;
     for (;;) {
@@ -132,7 +135,7 @@ export class Sender {
     };
     try {
       const cached = this.#tokens.get();
-      const token = await this.#awaitToken(cached, cancellation);
+      const token = this.#tokens.known ?? (await this.#awaitToken(cached, cancellation));
       const outcome = await sendWith(token);
       if (outcome.kind === 'success' || outcome.error.status !== 401) return outcome;
       this.#tokens.forget(cached);

@@ -5,6 +5,8 @@ import type { Settings, TokenFunction } from './settings.js';
 export class TokenCache {
   readonly #source: TokenFunction;
   #current: Promise<string> | undefined;
+  /** The value of `get`'s promise, once it has one. */
+  known: string | undefined;
 
   constructor({ token = '', tokenFile }: Settings) {
     if (tokenFile !== undefined) {
@@ -16,12 +18,17 @@ export class TokenCache {
 
   /** Returns the token, which is empty if there is none. Concurrent calls share one read of the source. */
   get(): Promise<string> {
-    return (this.#current ??= this.#read());
+    if (this.#current) return this.#current;
+    const current: Promise<string> = this.#read().then((token) => {
+      if (this.#current === current) this.known = token;
+      return token;
+    });
+    return (this.#current = current);
   }
 
   /** Forgets a result of `get`, unless another call has already replaced it. */
   forget(token: Promise<string>): void {
-    if (this.#current === token) this.#current = undefined;
+    if (this.#current === token) this.#current = this.known = undefined;
   }
 
   async #read(): Promise<string> {

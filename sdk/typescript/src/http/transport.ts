@@ -69,7 +69,9 @@ export class BodyBuffer {
     this.#chunks.push(chunk);
   }
 
+  /** The result may be part of a larger buffer. */
   bytes(): Uint8Array {
+    if (this.#chunks.length === 1) return this.#chunks[0] as Uint8Array;
     const bytes = new Uint8Array(this.#length);
     let offset = 0;
     for (const chunk of this.#chunks) {

@@ -9,7 +9,7 @@ export class Turns {
   }
 
   /** Waits for a turn, which the caller must `release`. Returns false if `signal` aborts or `limitMs` passes first. */
-  async take(signal: AbortSignal | undefined, limitMs: number | undefined): Promise<boolean> {
+  take(signal: AbortSignal | undefined, limitMs: number | undefined): boolean | Promise<boolean> {
     if (signal?.aborted) return false;
     if (this.#free > 0) {
       this.#free--;
@@ -30,7 +30,7 @@ export class Turns {
   }
 
   release(): void {
-    const [grant] = this.#waiting;
+    const grant = this.#waiting.values().next().value;
     if (grant) grant();
     else this.#free++;
   }
