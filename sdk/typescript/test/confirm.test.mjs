@@ -13,16 +13,17 @@ after(node.stop);
 const isHeartbeat = ({ url }) => url.endsWith('beats');
 const confirms = ({ body }) => body.includes('"confirm":true');
 const carries = ({ body }) => body.includes('"completions":');
-const isConfirmed = (response) => response.body.includes('"confirmed_for"');
+const isConfirmed = (response) => response.body.includes('"confirmed":true');
 const passOn = (_, forward) => forward();
 
 /** Starts a worker behind a proxy, and gives it jobs until it waits in a poll with `confirm`. */
-async function startHealthy(t, decide, handler = () => undefined) {
+async function startHealthy(t, decide, handler = () => undefined, options = {}) {
   const queue = await createQueue(t, node.endpoint);
   const proxy = await startProxy(node.endpoint, decide);
   const started = [];
   const running = queue.work((job) => job.payload !== 'first' && (started.push(job.runId), handler(job)), {
     endpoints: proxy.endpoint,
+    ...options,
   });
   await queue.reach(await queue.trigger('first'), 'succeeded');
   await waitFor('a poll that confirms', () => proxy.requests.some(confirms));
@@ -57,7 +58,7 @@ test("an idle worker's result goes with a claim that waits for all its slots", a
 
 test('a confirmed run gets a heartbeat if its handler goes on', async (t) => {
   const finish = gate();
-  const { queue, proxy } = await startHealthy(t, passOn, () => finish);
+  const { queue, proxy } = await startHealthy(t, passOn, () => finish, { lease: 6 });
   const id = await queue.trigger();
   await waitFor('a heartbeat', () =>
     proxy.requests.some((request) => isHeartbeat(request) && request.body.includes(id)),
@@ -66,12 +67,12 @@ test('a confirmed run gets a heartbeat if its handler goes on', async (t) => {
   assert.equal((await queue.reach(id, 'succeeded')).attempt, 1);
 });
 
-test('a run with less than a second left waits for a heartbeat', async (t) => {
+test('a run with less than half its lease left waits for a heartbeat', async (t) => {
   const beats = [];
   const shorten = async (request, forward) => {
     const response = await forward();
     if (isHeartbeat(request)) beats.push(request.body);
-    return { ...response, body: response.body.replace(/"confirmed_for":"\w+"/, '"confirmed_for":"900ms"') };
+    return { ...response, body: response.body.replace(/"expires_in":"\w+"/, '"expires_in":"14s"') };
   };
   const { queue } = await startHealthy(t, shorten, ({ runId }) => beats.some((body) => body.includes(runId)));
   assert.equal((await queue.reach(await queue.trigger(), 'succeeded')).output, true);

@@ -215,7 +215,9 @@ test('a claim with results may be refused, or lose its response', async (t) => {
   const older = await startOlderNode(node.endpoint);
   for (const proxy of [lossy, refusing, older]) await workBacklog(t, proxy);
   assert.ok(hasLost && refusing.requests.some(isRefill));
-  assert.equal(older.requests.filter((request) => isRefill(request) && !request.body.includes('"confirm"')).length, 1);
+  // Each field is tried once. A node that rejects a claim with both may still know `completions`.
+  const fields = older.requests.flatMap(({ body }) => /"confirm"/.exec(body) ?? /"completions"/.exec(body) ?? []);
+  assert.deepEqual(fields.sort(), ['"completions"', '"confirm"']);
 });
 
 test('a claim with results is tried once, and then they go in a call of their own', async (t) => {

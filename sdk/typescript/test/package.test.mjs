@@ -129,7 +129,7 @@ test("the guide's Express example accepts a node's webhook, and rejects stale an
 });
 
 test('the benchmark finishes its jobs and prints a row for each cluster', async () => {
-  const flags = ['--without-peer', '--jobs=200', '--rounds=1'];
+  const flags = ['--without-peer', '--loads=busy', '--jobs=200', '--rounds=1'];
   const options = { env: { ...env, CAMPANILE_BINARY: BINARY } };
   const { stdout } = await promisify(execFile)(process.execPath, [join(SDK, 'bench.mjs'), ...flags], options);
   assert.match(stdout, /^Campanile, one node +\d+ .*\nCampanile, three nodes +\d+ /m);

@@ -8,7 +8,7 @@ import type { Operations } from '../generated/operations.js';
 import type { BeatenRun, BeatRun, CompletedRun, CompleteRun } from '../generated/types.js';
 import { parseDuration, pause } from '../time.js';
 import { Claimer, type Answer, type Clients } from './claimer.js';
-import { Lease, type Stage } from './lease.js';
+import { Lease } from './lease.js';
 import type { LogSender } from './log-sender.js';
 import { now, RELEASE_UNHANDLED, type FromThread, type Result, type ThreadData, type ToThread } from './messages.js';
 import { FieldSupport, INVALID, isRejectedBody } from './support.js';
@@ -19,8 +19,6 @@ const RETRY_DELAY_MS = 250;
 const ACCEPT_MS = 100;
 /** How long free slots wait for the results of an idle worker's new runs, so that one claim serves both. */
 const LINGER_MS = 5;
-/** Each has heartbeats of its own, because a claim's short lease must not wait for a call with a long timeout. */
-const BEATING_STAGES = ['confirmed', 'renewed'] as const;
 /** How long a result waits for those of the handlers that are about to start. */
 const GATHER_MS = 5;
 const MAX_COMPLETIONS = 1000;
@@ -48,10 +46,9 @@ export class LeaseKeeper {
   readonly #unreadableField = new FieldSupport();
   /** The attempts that occupy a slot, by key. */
   readonly #leases = new Map<number, Lease>();
-  /** The stages that have a heartbeat in flight. */
-  readonly #beating = new Set<Stage>();
   #nextKey = 0;
   #permit: 'none' | 'requested' | 'given' = 'none';
+  #isBeating = false;
   #isCompleting = false;
   #beatNotBefore = 0;
   #completionBatch = MAX_COMPLETIONS;
@@ -74,7 +71,7 @@ export class LeaseKeeper {
     this.#isStarting = isStarting;
     this.#post = post;
     this.#watchdog = new Watchdog(hungAfterMs, () =>
-      [...this.#leases.values()].some(({ stage, result }) => stage !== 'claimed' || result),
+      [...this.#leases.values()].some(({ isConfirmed, result }) => isConfirmed || result),
     );
     this.#schedule();
   }
@@ -110,13 +107,13 @@ export class LeaseKeeper {
   #advance(): void {
     const time = now();
     const ended: Lease[] = [];
-    const beatAt = { confirmed: Infinity, renewed: Infinity };
+    let beatAt = Infinity;
     let wakeAt = Infinity;
     for (const lease of this.#leases.values()) {
       // The next claim goes without `confirm`, so that an event loop that is always slow still gets runs.
       if (time >= lease.takeBackAt && lease.takeBack()) this.#claimer.isHealthy = false;
       wakeAt = Math.min(wakeAt, lease.takeBackAt);
-      if (lease.stage === 'claimed') continue;
+      if (!lease.isConfirmed) continue;
       const abandonAt = this.#abandonAt(lease);
       if (time >= abandonAt) {
         this.#abandon(lease);
@@ -131,13 +128,12 @@ export class LeaseKeeper {
       }
       if (time < lease.expiresAt) wakeAt = Math.min(wakeAt, lease.expiresAt);
       else if (!lease.result) this.#stop(lease, 'the lease has expired: no node has acknowledged a heartbeat');
-      beatAt[lease.stage] = Math.min(beatAt[lease.stage], lease.beatAt);
+      beatAt = Math.min(beatAt, lease.beatAt);
     }
     this.#free(ended);
-    for (const stage of BEATING_STAGES) {
-      if (this.#beating.has(stage)) continue;
-      const dueAt = Math.max(beatAt[stage], this.#beatNotBefore);
-      if (dueAt <= time) void this.#beat(stage);
+    if (!this.#isBeating) {
+      const dueAt = Math.max(beatAt, this.#beatNotBefore);
+      if (dueAt <= time) void this.#beat();
       else wakeAt = Math.min(wakeAt, dueAt);
     }
     if (!this.#isCompleting) void this.#complete();
@@ -218,9 +214,13 @@ export class LeaseKeeper {
     const runs = response.runs.map((claimed, index) => {
       const lease = new Lease(this.#nextKey++, claimed, cells, index, time, beatWithinMs);
       if (request.confirm) lease.takeBackAt = time + ACCEPT_MS;
-      if (claimed.confirmed_for) lease.confirmUntil(sentAt + parseDuration(claimed.confirmed_for));
+      if ((claimed as { confirmed?: boolean }).confirmed) {
+        // The lease may have begun at any time in a long poll. If little is safely left, a heartbeat comes first.
+        const durationMs = parseDuration(claimed.expires_in);
+        if (sentAt + durationMs - time >= this.#leaseMs / 2) lease.renew(sentAt, durationMs);
+      }
       this.#leases.set(lease.key, lease);
-      return { key: lease.key, claimed, mayStart: lease.stage === 'confirmed' };
+      return { key: lease.key, claimed, mayStart: lease.isConfirmed };
     });
     this.#post({ type: 'offer', runs, cells, handlers: request.handlers ?? undefined, freed });
     this.#claimer.pollNotBefore = wasIdle && runs.every(({ mayStart }) => mayStart) ? time + LINGER_MS : 0;
@@ -229,9 +229,9 @@ export class LeaseKeeper {
 
   /** Sends the first heartbeat of claimed runs. Only the runs that it confirms may start. */
   async #confirm(leases: Lease[]): Promise<void> {
-    const { beatWithinMs, beatTimeoutMs } = leases[0] as Lease;
+    const { durationMs, beatTimeoutMs } = leases[0] as Lease;
     const request = { worker: this.#worker, runs: leases.map(({ held }) => held) };
-    const giveUpAt = now() + Math.max(this.#leaseMs, beatWithinMs);
+    const giveUpAt = now() + Math.max(this.#leaseMs, durationMs);
     const timeout = beatTimeoutMs / 1000;
     let items: BeatenRun[] | undefined;
     let sentAt = now();
@@ -249,16 +249,16 @@ export class LeaseKeeper {
       const item = items?.[index];
       if (item?.state === 'ok' && item.expires_in) lease.renew(sentAt, parseDuration(item.expires_in));
     }
-    const keys = leases.filter(({ stage }) => stage === 'renewed').map(({ key }) => key);
+    const keys = leases.filter(({ isConfirmed }) => isConfirmed).map(({ key }) => key);
     if (keys.length > 0) this.#post({ type: 'start', keys });
-    this.#free(leases.filter(({ stage }) => stage === 'claimed'));
+    this.#free(leases.filter(({ isConfirmed }) => !isConfirmed));
     this.#schedule();
   }
 
-  /** Renews all leases of a stage in one call, which also carries progress and checkpoints. */
-  async #beat(stage: Stage): Promise<void> {
-    this.#beating.add(stage);
-    const leases = [...this.#leases.values()].filter((lease) => lease.stage === stage && !lease.isLost);
+  /** Renews all leases in one call, which also carries progress and checkpoints. */
+  async #beat(): Promise<void> {
+    this.#isBeating = true;
+    const leases = [...this.#leases.values()].filter((lease) => lease.isConfirmed && !lease.isLost);
     for (const lease of leases) lease.isBeatRequested = false;
     let budget = MAX_ATTACHED_BYTES;
     const checkpoints = leases.map(({ checkpoint }) =>
@@ -282,7 +282,7 @@ export class LeaseKeeper {
         else if (this.#isOverdue(lease)) this.#settleCheckpoint(lease, lease.checkpoint, 'the lease has expired');
       }
     }
-    this.#beating.delete(stage);
+    this.#isBeating = false;
     this.#schedule();
   }
 

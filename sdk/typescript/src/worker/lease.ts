@@ -11,25 +11,16 @@ const MIN_BEAT_INTERVAL_MS = 250;
 const MIN_LEASE_MS = 1000;
 /** A longer lease expires here more than a second before its end, so the cause is that heartbeats have failed. */
 const MAX_LAST_LEASE_MS = 10_000;
-/** When a run that its claim has confirmed gets its first heartbeat: if it is still running, and if it has a result. */
-const FIRST_BEAT_MS = 100;
-const FIRST_BEAT_WITH_RESULT_MS = 500;
 /** A call with heartbeats gets at least this time. */
 const MIN_BEAT_TIMEOUT_MS = 500;
-
-/**
- * `claimed`: the run may not start, and its lease is not renewed. `confirmed`: it may start, on the short lease of its
- * claim. `renewed`: a heartbeat has granted the lease.
- */
-export type Stage = 'claimed' | 'confirmed' | 'renewed';
 
 export class Lease {
   readonly key: number;
   readonly held: { run: string; token: number };
-  readonly beatWithinMs: number;
   readonly #cells: Offer['cells'];
   readonly #index: number;
-  stage: Stage = 'claimed';
+  /** Until its claim or a heartbeat confirms the run, it may not start, and its lease is not renewed. */
+  isConfirmed = false;
   renewedAt: number;
   durationMs: number;
   /** When to decline the run, unless the main thread has accepted it. */
@@ -61,7 +52,7 @@ export class Lease {
     this.#cells = cells;
     this.#index = index;
     this.renewedAt = time;
-    this.durationMs = this.beatWithinMs = beatWithinMs;
+    this.durationMs = beatWithinMs;
   }
 
   get isLost(): boolean {
@@ -71,13 +62,12 @@ export class Lease {
   /** Usually after a third of the lease, so that two heartbeats may fail before it expires. */
   get beatAt(): number {
     if (this.checkpoint || this.isBeatRequested) return 0;
-    if (this.stage === 'confirmed') return this.renewedAt + (this.result ? FIRST_BEAT_WITH_RESULT_MS : FIRST_BEAT_MS);
     return this.renewedAt + Math.max(this.durationMs / 3, MIN_BEAT_INTERVAL_MS);
   }
 
   /** Leaves time for three unresponsive nodes in what remains of the lease when a heartbeat is due. */
   get beatTimeoutMs(): number {
-    return Math.max(this.stage === 'renewed' ? this.durationMs / 6 : this.beatWithinMs / 3, MIN_BEAT_TIMEOUT_MS);
+    return Math.max(this.durationMs / (this.isConfirmed ? 6 : 3), MIN_BEAT_TIMEOUT_MS);
   }
 
   /** A little before the lease ends, because timers fire late and stopping takes time. */
@@ -90,14 +80,6 @@ export class Lease {
     return this.durationMs < Math.min(this.#longestMs * 0.9, MAX_LAST_LEASE_MS);
   }
 
-  /** Takes the lease that the claim has granted, unless too little of it is left. */
-  confirmUntil(end: number): void {
-    if (end - this.renewedAt < MIN_LEASE_MS) return;
-    this.stage = 'confirmed';
-    this.durationMs = end - this.renewedAt;
-    Atomics.store(this.#cells, this.#index, BigInt(this.expiresAt));
-  }
-
   /** Declines the run. Returns false if the main thread has accepted it. */
   takeBack(): boolean {
     this.takeBackAt = Infinity;
@@ -108,7 +90,7 @@ export class Lease {
   }
 
   renew(sentAt: number, durationMs: number): void {
-    this.stage = 'renewed';
+    this.isConfirmed = true;
     this.renewedAt = sentAt;
     this.durationMs = durationMs;
     this.#longestMs = Math.max(this.#longestMs, durationMs);
