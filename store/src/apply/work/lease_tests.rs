@@ -453,7 +453,10 @@ fn a_claim_confirms_only_a_first_attempt_that_is_not_the_last() {
     let mut once = queue_task();
     once.retry.max_attempts = 1;
     let at_most_once = TaskSpec { delivery: Delivery::AtMostOnce, ..queue_task() };
-    for (spec, is_confirmed) in [(queue_task(), true), (once, false), (at_most_once, false)] {
+    let expiring = TaskSpec { start_by: Some(Millis::from_secs(10)), ..queue_task() };
+    let urgent = TaskSpec { deadline: Some(Millis::from_secs(10)), ..queue_task() };
+    let cases = [(queue_task(), true), (once, false), (at_most_once, false), (expiring, false), (urgent, false)];
+    for (spec, is_confirmed) in cases {
         let mut m = Machine::new();
         m.create("a", spec, None);
         let run = m.trigger("a");

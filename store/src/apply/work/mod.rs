@@ -93,7 +93,8 @@ impl Apply<'_> {
     /// Whether the run's next attempt is its first and not its last, so that a lost response can cost it only that one.
     /// `retried` caches which definitions have a second attempt.
     fn can_spare_attempt(&self, run: &Run, retried: &mut BTreeMap<DefinitionKey, bool>) -> StoreResult<bool> {
-        if run.attempt > 0 {
+        // A lost attempt would also use up the run's deadline, and let it start after its `start_by`.
+        if run.attempt > 0 || run.expires_at().is_some() {
             return Ok(false);
         }
         let key = run.definition_key();
