@@ -401,7 +401,10 @@ impl Service {
                     continue;
                 }
                 if bytes >= knob!(PageBytes, limits::PAGE_BYTES) {
-                    let result = if request.confirm { Completion::Declined } else { Completion::Released };
+                    // A repeated claim may have a run that the worker has started, which must not be declined.
+                    let granted_at = run.details.starts.last().map(|start| start.at);
+                    let is_new = run.lease().is_some_and(|lease| Some(lease.renewed_at) == granted_at);
+                    let result = if request.confirm && is_new { Completion::Declined } else { Completion::Released };
                     surplus.push(CompleteItem::new(run.id, run.token, result));
                     continue;
                 }
@@ -423,7 +426,7 @@ impl Service {
         }
         if !surplus.is_empty() {
             let release = Complete { worker: worker.clone(), lines: surplus };
-            // If this fails, the runs return to their queue when no heartbeat arrives.
+            // If this fails, the runs return to their queue when their leases end.
             if let Err(ServiceError(rejection)) = self.report(by, Command::Complete(Box::new(release))).await {
                 tracing::debug!(%rejection, "cannot release the runs that did not fit in a claim response");
             }
