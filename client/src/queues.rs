@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use campanile_model::api::{
-    AppendLogsRequest, BeatRequest, Beaten, ClaimRequest, ClaimResponse, Claimed, CompleteRequest, Completed,
-    DeadAnswer, DeadRequest, LogsAppended, MachineReport, MachineStatus, Page, QueueView, RetryRequest, RunReport,
-    RunView, Triggered, WhyView, WorkerView,
+    AppendLogsRequest, BeatRequest, Beaten, ClaimRequest, ClaimResponse, Claimed, ClaimedAttempt, CompleteRequest,
+    Completed, DeadAnswer, DeadRequest, LogsAppended, MachineReport, MachineStatus, Page, QueueView, RetryRequest,
+    RunReport, RunView, Triggered, WhyView, WorkerView,
 };
 use campanile_model::{QueueSettings, RunId, WorkerOrder};
 use http::Method;
@@ -32,6 +32,11 @@ impl Client {
     /// Like [`claim`](Self::claim), with the results of the request's `completions` and `heartbeats`, and the runs'
     /// timeouts.
     pub async fn claim_and_report(&self, request: &ClaimRequest) -> Result<ClaimResponse> {
+        self.claim_within(request, Duration::MAX).await?.json()
+    }
+
+    /// Like [`claim_and_report`](Self::claim_and_report), with all fields of each run, such as `confirmed`.
+    pub async fn claim_attempts(&self, request: &ClaimRequest) -> Result<ClaimResponse<ClaimedAttempt>> {
         self.claim_within(request, Duration::MAX).await?.json()
     }
 

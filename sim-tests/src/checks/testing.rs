@@ -665,6 +665,7 @@ impl Script {
             queue: "mail".into(),
             sent_at: asked_ms * 1000,
             lasts_ms: 1000,
+            confirmed: false,
             part_of: None,
             checkpoint: None,
         }))

@@ -1,6 +1,7 @@
 //! Checks how workers' attempts are numbered and how repeated claims behave, using the responses that workers recorded.
 //!
 //! - Attempt numbers have no gaps, and an attempt that no worker started does not count.
+//! - A claim confirms only the first attempt of a run that may be retried. It counts even if the response is lost.
 //! - An at-most-once run is not handed out again after a worker has started it.
 //! - A repeated claim returns the same runs, for a limited time.
 //! - The lease of a cancelled run is never extended beyond the grace period.
@@ -27,6 +28,15 @@ pub fn check(facts: &Facts) -> Finding {
         let mut before: Option<At<&Claimed>> = None;
         for lease in by_token.values() {
             let At { t, value: claim } = lease.first();
+            let may_confirm = claim.task != SINGLE_TASK;
+            let is_confirmed = lease.claims.iter().any(|claim| claim.value.confirmed);
+            report.check(!is_confirmed || (may_confirm && claim.attempt == 1), t, || {
+                format!("a claim confirmed attempt {} of run {run} of task {}", claim.attempt, claim.task)
+            });
+            let since = before.map(|before| before.value.token).unwrap_or_default();
+            let mut confirmed = worker_runs.confirmed_by_claim.range((*run, since)..(*run, claim.token));
+            let is_lost = confirmed.any(|(_, token)| !by_token.get(token).is_some_and(WorkerLease::is_confirmed));
+            most = u32::max(most, u32::from(may_confirm && is_lost));
             report.check((least + 1..=most + 1).contains(&claim.attempt), t, || {
                 format!(
                     "run {run} was claimed as attempt {}, but {least} to {most} earlier attempts count",
@@ -60,7 +70,7 @@ pub fn check(facts: &Facts) -> Finding {
 
 /// Returns whether an attempt that was followed by another certainly counts, and whether it may count.
 fn attempt_counts(lease: &WorkerLease) -> (bool, bool) {
-    let is_started = lease.heartbeats.iter().any(|response| matches!(response, HeartbeatOutcome::Renewed { .. }));
+    let is_started = lease.is_confirmed();
     let may_have_started = is_started || lease.heartbeats.contains(&HeartbeatOutcome::Unknown);
     let releases = lease.completions.iter().filter(|completion| completion.is_release());
     if releases.clone().any(|completion| completion.is_accepted()) {
@@ -84,7 +94,10 @@ fn check_repeated_claims(facts: &Facts, worker_runs: &WorkerRuns, report: &mut R
     let repeat_window_ms =
         ClaimRow::REPEAT_WINDOW_FACTOR * facts.history.header.time(Bound::ConfirmWithin, limits::CONFIRM_WITHIN).0;
     for (run, token, lease) in worker_runs.all() {
-        // The workload's workers never repeat a claim after starting its runs.
+        // The workload's workers never repeat a claim after a heartbeat, so only the claim can have started a run.
+        if worker_runs.confirmed_by_claim.contains(&(run, token)) {
+            continue;
+        }
         let (Some(since), Some(last)) = (facts.entry_time(token.index()), lease.claims.last()) else { continue };
         let until = facts.since_start(since) + repeat_window_ms * 1000 + 2 * facts.clock_error();
         report.check(last.value.sent_at <= until, last.t, || {
@@ -127,6 +140,7 @@ fn check_repeated_claims(facts: &Facts, worker_runs: &WorkerRuns, report: &mut R
 
 #[cfg(test)]
 mod tests {
+    use campanile_model::Token;
     use campanile_model::api::WorkResult::{Decline, Fail, Release};
     use campanile_seam::sim::Bound;
 
@@ -154,6 +168,29 @@ mod tests {
         accepts(NAME, next(begun().completed(9, 20, 1000, Release, CompletionOutcome::Unknown), 2));
         accepts(NAME, next(first().completed(9, 20, 1000, Fail, CompletionOutcome::Accepted), 2));
         refuses(NAME, next(first().completed(9, 20, 1000, Fail, CompletionOutcome::Accepted), 1));
+    }
+
+    #[test]
+    fn a_claim_confirms_only_a_first_attempt_which_then_counts() {
+        let confirmed = |script: Script| {
+            script.edit_last(|work| {
+                if let WorkEvent::Claimed(claimed) = work {
+                    claimed.confirmed = true;
+                }
+            })
+        };
+        let first = |task| confirmed(Script::new().at(1000).claimed_of(task, "x", 9, 20, 1, 1000));
+        let next = |script: Script, attempt| script.at(9000).claimed("y", 9, 21, attempt, 9000);
+        accepts(NAME, next(first("a"), 2));
+        refuses(NAME, next(first("a"), 1));
+        accepts(NAME, next(first("a").completed(9, 20, 1000, Decline, CompletionOutcome::Accepted), 1));
+        refuses(NAME, confirmed(next(first("a"), 2)));
+        refuses(NAME, first("few"));
+        let token = Token(log_position(20));
+        let lost = |fire| Script::new().work(WorkEvent::ConfirmedByClaim { run: run(fire), token });
+        accepts(NAME, next(lost(9), 2));
+        refuses(NAME, next(lost(9), 3));
+        refuses(NAME, next(lost(8), 2));
     }
 
     #[test]

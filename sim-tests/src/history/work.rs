@@ -99,6 +99,8 @@ pub enum WorkEvent {
     Refused { worker: String, code: String },
     /// A claim returned a run.
     Claimed(Claimed),
+    /// The log shows that a claim with `confirm` has confirmed this lease. Its response may get lost.
+    ConfirmedByClaim { run: RunId, token: Token },
     /// A worker claimed a successor run, whose payload names the parent run and its final state.
     #[serde(rename = "reported")]
     SuccessorClaimed { run: RunId, outcome: Option<(RunId, RunState)> },
@@ -281,6 +283,9 @@ pub struct Claimed {
     pub sent_at: u64,
     /// How long the worker may rely on the lease before its first heartbeat.
     pub lasts_ms: u64,
+    /// Whether the run may start without a heartbeat.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confirmed: bool,
     /// The parent run, if this is a child run of a fan-out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part_of: Option<RunId>,

@@ -136,7 +136,7 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
         let rng = |stream: u64| SmallRng::seed_from_u64(job.seed ^ SEED_SALT ^ stream);
         let nodes: Vec<String> = apis.values().cloned().collect();
         let pool = worker_pool::run(nodes.clone(), sandbox.worker_log_dir(), window.clone(), rng(3), recorder.clone());
-        let workload = workers::run(nodes, Some(sandbox.lock_dir()), window.clone(), rng(2), recorder.clone());
+        let workload = workers::run(nodes, Some(sandbox.lock_dir()), false, window.clone(), rng(2), recorder.clone());
         (tokio::spawn(workload), tokio::spawn(pool))
     });
     nemesis.run(scenario.span.to_std(), progress).await?;

@@ -160,6 +160,9 @@ fn check_workload(scenario: &Scenario) -> Result {
     require(workload.random_workflows <= 100, &path("random_workflows"), || {
         "`random_workflows` is a percentage of the seeds; use 0 to 100".into()
     })?;
+    require(workload.random_confirms <= 100, &path("random_confirms"), || {
+        "`random_confirms` is a percentage of the seeds; use 0 to 100".into()
+    })?;
     for (what, percentage) in shares {
         let field = format!("random_{what}");
         require(percentage <= 100, &["workload", &field], || {

@@ -124,6 +124,8 @@ pub struct Workload {
     pub random_recovery: u32,
     /// The percentage of seeds that also run the machine workload. See [`crate::workload::machines`].
     pub random_machines: u32,
+    /// The percentage of seeds in which the workers of the worker and job workloads claim with `confirm`.
+    pub random_confirms: u32,
     /// The percentage of seeds that also run the restore workload. See [`crate::workload::restore`].
     pub random_restores: u32,
     /// The percentage of seeds whose `definitions` are generated.

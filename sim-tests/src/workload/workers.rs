@@ -119,10 +119,11 @@ impl ActiveWindow {
 /// every run and deletes the namespace.
 ///
 /// With real processes, commands lock their runs in the directory `locks`, and the caller must supply workers for
-/// [`PROCESS_QUEUE`].
+/// [`PROCESS_QUEUE`]. Claims may have `confirm` only in a simulation, because the checkers then need the log.
 pub async fn run(
     nodes: Vec<String>,
     locks: Option<PathBuf>,
+    confirm: bool,
     window: Arc<ActiveWindow>,
     mut rng: SmallRng,
     recorder: Recorder,
@@ -140,7 +141,7 @@ pub async fn run(
     }
     set_up(&mut nodes, locks.as_deref(), &recorder).await;
     wait_for_level(&mut nodes, &window).await;
-    let workers = worker::create_workers(&nodes, &window, &mut rng, &recorder);
+    let workers = worker::create_workers(&nodes, confirm, &window, &mut rng, &recorder);
     let names: Vec<String> = workers.iter().map(Worker::name).collect();
     let workers: Vec<_> = workers.into_iter().map(|worker| tokio::spawn(worker.run())).collect();
     let subscriber = tokio::spawn(event_subscriber::run(nodes.clone(), window.clone(), recorder.clone()));

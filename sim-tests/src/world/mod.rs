@@ -223,7 +223,8 @@ impl Simulation {
         let founders: Vec<NodeId> = (1..=u64::from(scenario.nodes)).map(NodeId).collect();
         let churn = (namespace != DEFAULT_NAMESPACE).then(|| ChurnMachine::start(scenario.nodes, &recorder));
         let workers_rng = generate::worker_workload_rng(&scenario, namespace, seed);
-        let workers = workers_rng.map(|rng| WorkerMachine::start(scenario.nodes, rng, &recorder));
+        let confirm = generate::workers_confirm(&scenario, seed);
+        let workers = workers_rng.map(|rng| WorkerMachine::start(scenario.nodes, confirm, rng, &recorder));
         let auth = auth_rng.map(|rng| AuthMachine::start(scenario.nodes, rng, &nemesis.cluster.keyring, &recorder));
         let workflows = WorkflowMachine::start(&scenario, seed, &recorder);
         let calendars = WorkloadMachine::calendars(&scenario, seed, &recorder);
@@ -473,14 +474,15 @@ struct WorkerMachine {
 
 impl WorkerMachine {
     /// Starts the workload against the initial nodes and their possible replacements.
-    fn start(founders: u32, rng: SmallRng, recorder: &Recorder) -> Self {
+    fn start(founders: u32, confirm: bool, rng: SmallRng, recorder: &Recorder) -> Self {
         let machine = Handle::current()
             .create_node()
             .name("workshop")
             .ip("10.0.8.3".parse().expect("a valid IP address"))
             .build();
         let window = Arc::<ActiveWindow>::default();
-        let workload = workers::run(api_addresses(founders).collect(), None, window.clone(), rng, recorder.clone());
+        let nodes = api_addresses(founders).collect();
+        let workload = workers::run(nodes, None, confirm, window.clone(), rng, recorder.clone());
         Self { task: machine.spawn(workload), window }
     }
 }

@@ -1,9 +1,9 @@
 //! Tracks the worker workload's queues that have wait queues or rate limits. Records when their runs change stage, and
-//! when the concurrency limits of their tasks change.
+//! when the concurrency limits of their tasks change. Also records the leases that its claims confirm, in any queue.
 
 use std::collections::BTreeMap;
 
-use campanile_model::{BlockedOn, QueueBinding, QueueStage, Run, RunId, TaskId, TaskState, Timestamp};
+use campanile_model::{BlockedOn, Command, QueueBinding, QueueStage, Run, RunId, TaskId, TaskState, Timestamp};
 use campanile_seam::sim::{Applied, Row};
 
 use crate::history::{Event, RunStage, StageChange, WorkEvent};
@@ -23,6 +23,11 @@ impl StageTracker {
     /// Records the changes that a log entry made.
     pub fn record_changes(&mut self, recorder: &Recorder, applied: &Applied<'_>) {
         for row in &applied.rows {
+            if let Row::Run(run) = row
+                && is_confirmed_by_claim(run, applied)
+            {
+                recorder.record(Event::Work(WorkEvent::ConfirmedByClaim { run: run.id, token: run.token }));
+            }
             let changed = match row {
                 Row::Run(run) => self.stage_change(run, applied.entry.time),
                 Row::Task(task) => self.limit_change(task),
@@ -56,6 +61,15 @@ impl StageTracker {
         self.limits.insert(task.id, limit);
         (before != Some(limit)).then(|| WorkEvent::TaskLimit { task: task.id, queue: route.queue.clone(), limit })
     }
+}
+
+/// Returns whether this entry has granted the run's lease to a claim with `confirm`, and confirmed it.
+fn is_confirmed_by_claim(run: &Run, applied: &Applied<'_>) -> bool {
+    let Some(lease) = run.lease().filter(|it| it.confirmed && run.token.index() == applied.index) else { return false };
+    applied.entry.commands.iter().any(|command| {
+        let Command::Claim(claim) = command.inner() else { return false };
+        claim.confirm && claim.worker.namespace == NAMESPACE && claim.worker.name == lease.worker
+    })
 }
 
 fn is_tracked(route: &QueueBinding) -> bool {

@@ -40,8 +40,9 @@ impl WorkloadMachine {
     /// Starts the job workload, if the seed has it.
     pub fn jobs(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
         let (rng, nodes) = (generate::job_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
+        let confirm = generate::workers_confirm(scenario, seed);
         Some(Self::start("job", "10.0.8.7", |stop| {
-            jobs::run(nodes, rng, scenario.world.payload_bytes, recorder.clone(), stop)
+            jobs::run(nodes, rng, scenario.world.payload_bytes, confirm, recorder.clone(), stop)
         }))
     }
 

@@ -63,14 +63,19 @@ impl<'h> WorkerLease<'h> {
         self.claims[0]
     }
 
-    /// Returns whether the worker certainly started the run: a heartbeat was accepted, and the worker did not decline
-    /// the run.
+    /// Returns whether the worker was told that it may start the run, by its claim or by a heartbeat.
+    pub fn is_confirmed(&self) -> bool {
+        self.claims.iter().any(|claim| claim.value.confirmed)
+            || self.heartbeats.iter().any(|response| matches!(response, HeartbeatOutcome::Renewed { .. }))
+    }
+
+    /// Returns whether the worker certainly started the run: it was confirmed, and the worker did not decline it.
     pub fn is_started(&self) -> bool {
         let has_declined = self
             .completions
             .iter()
             .any(|completion| completion.result == WorkResult::Decline && completion.may_have_applied());
-        self.heartbeats.iter().any(|response| matches!(response, HeartbeatOutcome::Renewed { .. })) && !has_declined
+        self.is_confirmed() && !has_declined
     }
 
     /// Extends the lease to `until`, for a response that arrived at `t`.
@@ -111,6 +116,8 @@ pub struct KeyedTrigger {
 pub struct WorkerRuns<'h> {
     /// Each run's leases by token, which is log order.
     pub runs: BTreeMap<RunId, BTreeMap<Token, WorkerLease<'h>>>,
+    /// The leases that claims have confirmed, whether or not a worker learned of them.
+    pub confirmed_by_claim: BTreeSet<(RunId, Token)>,
     /// When each run's trigger was acknowledged.
     pub triggered: BTreeMap<RunId, u64>,
     /// When a client was about to cancel each run.
@@ -203,6 +210,7 @@ impl<'h> WorkerRuns<'h> {
             WorkEvent::CancelRequested { run } => drop(self.cancel_requested.insert(*run, t)),
             WorkEvent::Replaced { run, to } => drop(self.replaced_by.insert(*run, *to)),
             WorkEvent::Prioritized { run } => drop(self.prioritized.insert(*run)),
+            WorkEvent::ConfirmedByClaim { run, token } => drop(self.confirmed_by_claim.insert((*run, *token))),
             WorkEvent::Claimed(claimed) => {
                 let lease =
                     self.runs.entry(claimed.run).or_default().entry(claimed.token).or_insert_with(|| WorkerLease {

@@ -137,6 +137,12 @@ pub fn worker_workload_rng(scenario: &Scenario, namespace: &str, seed: u64) -> O
     (scenario.workload.workers || is_selected).then_some(rng)
 }
 
+/// Returns whether workers claim with `confirm`, for the share of the seeds that the scenario asks for.
+pub fn workers_confirm(scenario: &Scenario, seed: u64) -> bool {
+    // This factor spreads the seeds evenly, and leaves out those of the corpus.
+    world_seed(seed) * 43 % 100 < u64::from(scenario.workload.random_confirms)
+}
+
 /// Returns the random stream of generated workflows, for the share of the seeds that the scenario asks for.
 pub fn workflow_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     // This stream leaves out the seeds of the corpus, whose rare marks depend on their timing.

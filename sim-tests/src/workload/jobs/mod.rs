@@ -37,12 +37,20 @@ const FAR: Millis = Millis::from_days(300);
 const NUMBER_LABEL: &str = "job";
 
 /// Runs until `stop` is set and all jobs have ended.
-pub async fn run(nodes: Vec<String>, rng: SmallRng, payload_bytes: usize, recorder: Recorder, stop: Arc<AtomicBool>) {
+pub async fn run(
+    nodes: Vec<String>,
+    rng: SmallRng,
+    payload_bytes: usize,
+    confirm: bool,
+    recorder: Recorder,
+    stop: Arc<AtomicBool>,
+) {
     let nodes = Nodes::new(nodes, NAMESPACE);
     let driver = Driver {
         nodes,
         rng,
         payload_bytes,
+        confirm,
         recorder: recorder.clone(),
         submitted: 0,
         far: Vec::new(),
@@ -73,6 +81,8 @@ struct Driver {
     rng: SmallRng,
     recorder: Recorder,
     payload_bytes: usize,
+    /// Whether the workers claim with `confirm`.
+    confirm: bool,
     submitted: u64,
     /// The jobs that are still delayed by [`FAR`].
     far: Vec<(u64, RunId)>,
@@ -137,7 +147,8 @@ impl Driver {
         self.nodes.call_with_retry(|client| async move { client.put_queue(QUEUE, settings).await }).await?;
         for (name, unknown_task, unreadable) in [("old", Some("ordered"), 3), ("new", None, 15)] {
             let (rng, recorder) = (SmallRng::from_rng(&mut self.rng), self.recorder.clone());
-            campanile_seam::spawn(Worker { name, unknown_task, unreadable, rng, recorder }.run(self.nodes.clone()));
+            let worker = Worker { name, unknown_task, unreadable, confirm: self.confirm, rng, recorder };
+            campanile_seam::spawn(worker.run(self.nodes.clone()));
         }
         Ok(())
     }

@@ -22,6 +22,7 @@ pub struct Worker {
     pub unknown_task: Option<&'static str>,
     /// The worker cannot read the payloads of jobs whose number is a multiple of this.
     pub unreadable: u64,
+    pub confirm: bool,
     pub rng: SmallRng,
     pub recorder: Recorder,
 }
@@ -31,7 +32,7 @@ impl Worker {
         let name = self.name;
         let (wait, lease, handlers) = (Millis::from_secs(2), Millis::from_secs(3), Some(name.to_owned()));
         let (grace, plain) = (self.unknown_task.map(|_| lease), ClaimRequest::new(name, vec![QUEUE.to_owned()]));
-        let claim = &ClaimRequest { max: 8, wait, lease, handlers, grace, ..plain };
+        let claim = &ClaimRequest { max: 8, wait, lease, handlers, grace, confirm: self.confirm, ..plain };
         let mut runs = Vec::new();
         loop {
             if runs.is_empty() {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use campanile_client::{Error, ErrorKind};
 use campanile_model::api::{
-    BeatRequest, BeatRun, ClaimRequest, CompleteRequest, CompleteRun, EndedRun, Held, Holding, RetryAsked, WorkResult,
+    BeatRequest, BeatRun, ClaimRequest, ClaimedAttempt, CompleteRequest, CompleteRun, EndedRun, Held, Holding,
+    RetryAsked, WorkResult,
 };
 use campanile_model::{Json, LEASE_CLOCK_MARGIN, Level, Millis, Ratio, RunId, limits};
 use rand::rngs::SmallRng;
@@ -60,6 +61,10 @@ pub(super) struct Worker {
     name: String,
     behavior: Behavior,
     has_required_label: bool,
+    /// Whether its claims have `confirm`.
+    confirm: bool,
+    /// Whether the last claim confirmed all its runs, so that they start without a heartbeat.
+    is_confirmed: bool,
     lease: Millis,
     nodes: Nodes,
     window: Arc<ActiveWindow>,
@@ -74,6 +79,7 @@ pub(super) struct Worker {
 /// Creates one correct worker and two or three faulty ones. Each starts at the next node.
 pub(super) fn create_workers(
     nodes: &Nodes,
+    confirm: bool,
     window: &Arc<ActiveWindow>,
     rng: &mut SmallRng,
     recorder: &Recorder,
@@ -95,6 +101,8 @@ pub(super) fn create_workers(
             name,
             behavior,
             has_required_label,
+            confirm,
+            is_confirmed: false,
             lease: Millis(rng.random_range(limits::LEASE_MIN.0..=4000)),
             nodes: nodes.clone(),
             window: window.clone(),
@@ -137,7 +145,8 @@ impl Worker {
                     // The heartbeat's response says how much of the grace period is left.
                     runs = self.heartbeat(runs, false).await;
                 }
-                let mut repeats = if cancelled.is_none() && self.rng.random_bool(0.1) { CLAIM_REPEATS } else { 0 };
+                let keeps_repeating = cancelled.is_none() && self.rng.random_bool(0.1) && !self.confirm;
+                let mut repeats = if keeps_repeating { CLAIM_REPEATS } else { 0 };
                 while repeats > 0 && !runs.is_empty() && self.window.is_producing() {
                     repeats -= 1;
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -156,7 +165,7 @@ impl Worker {
 
     async fn perform(&mut self, behavior: Behavior, mut runs: Vec<Held>) {
         let begins = behavior == Behavior::Diligent || self.rng.random_bool(0.5);
-        if begins && behavior != Behavior::Silent {
+        if begins && behavior != Behavior::Silent && !self.is_confirmed {
             runs = self.heartbeat(runs, true).await;
         }
         // The current time gives each attempt a different output.
@@ -229,14 +238,19 @@ impl Worker {
             max: self.rng.random_range(1..=3),
             wait: Millis(self.rng.random_range(0..2000)),
             lease: self.lease,
+            confirm: self.confirm,
             labels: worker_labels(self.has_required_label),
             ..ClaimRequest::new(&self.name, queues)
         };
         let sent_at = self.recorder.now();
-        let response = self.nodes.call_once(|client| async move { client.claim(&request).await }).await;
+        let response = self.nodes.call_once(|client| async move { client.claim_attempts(&request).await }).await;
         let response = response.inspect_err(|error| self.record_rejection(error)).ok()?;
+        self.is_confirmed = response.runs.iter().all(|run| run.confirmed);
+        let lasts = |run: &ClaimedAttempt| {
+            if run.confirmed { run.expires_in } else { run.expires_in.min(response.beat_within) }
+        };
         let cancellable = response.runs.iter().find(|run| [BULK_TASK, SINGLE_TASK].contains(&run.task.as_str()));
-        self.cancellable = cancellable.map(|run| (run.run, lease_expiry(run.expires_in.min(response.beat_within))));
+        self.cancellable = cancellable.map(|run| (run.run, lease_expiry(lasts(run))));
         for run in &response.runs {
             self.record(WorkEvent::Claimed(Claimed {
                 worker: self.name.clone(),
@@ -247,7 +261,8 @@ impl Worker {
                 task: run.task.clone(),
                 queue: run.queue.clone(),
                 sent_at,
-                lasts_ms: run.expires_in.min(response.beat_within).0,
+                lasts_ms: lasts(run).0,
+                confirmed: run.confirmed,
                 part_of: run.part.map(|part| part.of),
                 checkpoint: run.checkpoint.as_ref().map(parse_number),
             }));
