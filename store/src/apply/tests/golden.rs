@@ -313,7 +313,26 @@ fn record_transcript() -> Transcript {
     let ended = t.m.effects.iter().any(|effect| matches!(effect, Effect::RunEnded { .. }));
     assert!(!ended, "no run was live any more");
     t.dump_rows("The final state");
+    script_confirming_claim(&mut t);
     t
+}
+
+/// Scripts a claim with `confirm`. Only the lease of the run that may be retried lasts its whole period at once.
+fn script_confirming_claim(t: &mut Transcript) {
+    let lift = Command::SetQuota { namespace: "default".into(), quota: Quota::default() };
+    t.step("The quota is lifted", 90_001, vec![lift]);
+    let retried = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("short")));
+    let single = TaskSpec { delivery: Delivery::AtMostOnce, ..retried.clone() };
+    t.put("A task with retries is created", 90_001, "retried", retried, None);
+    t.put("An at-most-once task is created", 90_001, "single", single, None);
+    let trigger = |name: &str| Command::TriggerTask(TriggerTask { task: named(name), idempotency: None });
+    t.step("A run of each is queued", 90_001, vec![trigger("retried"), trigger("single")]);
+    let claim = Claim { confirm: true, queues: vec!["short".into()], ..claim_of("w3", Some("1"), 2) };
+    let claim = Command::Claim(Box::new(claim));
+    let replies = t.step("A claim confirms only the first, and is repeated", 90_002, vec![claim.clone(), claim]);
+    let Reply::Claimed(ClaimReply { runs, .. }) = &replies[1] else { panic!("{replies:?}") };
+    let confirmed: Vec<bool> = runs.iter().map(|it| t.m.get_run(it.run).lease().unwrap().confirmed).collect();
+    assert_eq!(confirmed, [true, false]);
 }
 
 /// Scripts the worker protocol: claims, heartbeats, completions and retries.
