@@ -1,0 +1,65 @@
+"""Claims with `confirm`, whose runs may start without a heartbeat."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+from harness import BINARY, DEFAULT, wait_for
+from job_support import SUCCEED, JobCase
+
+
+def attempts(runs):
+    return [(run["run"], run["attempt"], run.get("confirmed")) for run in runs]
+
+
+class ConfirmedClaims(JobCase):
+    def confirmed(self, **fields):
+        """Returns `confirmed` for the first attempt of a task with these fields."""
+        self.put("mail", **fields)
+        self.submit()
+        runs = self.take(confirm=True)
+        self.finish(runs, SUCCEED)
+        return runs[0].get("confirmed")
+
+    def test_a_last_attempt_is_not_confirmed(self):
+        self.assertTrue(self.confirmed(retry={"max_attempts": 2}))
+        self.assertIsNone(self.confirmed(retry={"max_attempts": 1}))
+        self.assertIsNone(self.confirmed(delivery="at_most_once"))
+
+    def test_a_run_with_a_deadline_is_not_confirmed(self):
+        self.assertIsNone(self.confirmed(deadline="1h"))
+        self.assertIsNone(self.confirmed(start_by="1h"))
+
+    def test_a_lost_response_costs_only_the_first_attempt(self):
+        run = self.submit()["run"]
+        self.claim(confirm=True, lease="1s")
+        self.assertEqual(attempts(self.take(confirm=True)), [(run, 2, None)])
+
+    def test_a_repeat_gets_the_same_run_and_declining_it_costs_nothing(self):
+        run, _ = self.submit_all([{}] * 2)
+        first, again = (self.claim(confirm=True, claim_id="same") for _ in range(2))
+        self.assertEqual(attempts(first + again), [(run, 1, True)] * 2)
+        self.assertEqual(again[0]["token"], first[0]["token"])
+        self.assertEqual(attempts(self.claim(claim_id="same")), [(run, 1, None)])
+        self.finish(first, {"result": "decline"})
+        self.assertEqual(attempts(self.claim()), [(run, 1, None)])
+
+    def test_completions_take_effect_while_the_claim_waits(self):
+        done = self.submit()["run"]
+        completions = [{"run": done, "token": self.take(confirm=True)[0]["token"], **SUCCEED}]
+        request = {"worker": "w", "queues": ["q"], "wait": "30s", "confirm": True, "completions": completions}
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(self.node.call, "POST", f"{DEFAULT}/claims", request)
+            self.node.wait_for_run(DEFAULT, done, "succeeded")
+            run = self.submit()["run"]
+            answer = waiting.result()
+        self.assertEqual(attempts(answer["runs"]), [(run, 1, True)])
+        self.assertEqual([(item["run"], item["status"]) for item in answer["completions"]], [(done, 200)])
+
+    def test_level_17_confirms_nothing(self):
+        node = self.node
+        node.kill()
+        node.arguments[node.arguments.index("--data") + 1] = "old"
+        node.arguments += ["--max-level", "17"]
+        node.start(BINARY)
+        node.wait_until_ready()
+        wait_for("level 17", lambda: node.get("/v1/cluster")["level"] == 17)
+        self.assertIsNone(self.confirmed())
