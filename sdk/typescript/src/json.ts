@@ -19,10 +19,40 @@ function opaqueClass(item: object): string | undefined {
 }
 
 /**
+ * Returns a copy of plain data as it would come back from JSON, at a fraction of the cost: it shares the strings. Returns
+ * nothing for a value that needs a closer look.
+ */
+export function copyPlain(value: unknown, depth = 0): unknown {
+  if (typeof value === 'string') return value.isWellFormed() ? value : undefined;
+  // Adding 0 turns -0 into 0.
+  if (typeof value === 'number') return Number.isFinite(value) ? value + 0 : undefined;
+  if (typeof value === 'boolean' || value === null) return value;
+  if (typeof value !== 'object' || depth > MAX_DEPTH || (value as { toJSON?: unknown }).toJSON) return undefined;
+  if (Array.isArray(value)) {
+    const items: unknown[] = [];
+    for (let index = 0; index < value.length; index++) {
+      if ((items[index] = copyPlain(value[index], depth + 1)) === undefined) return undefined;
+    }
+    return items;
+  }
+  if (Object.getPrototypeOf(value) !== Object.prototype) return undefined;
+  const fields: Record<string, unknown> = {};
+  for (const key of Object.keys(value)) {
+    // An inherited name, such as `__proto__`, cannot simply be assigned.
+    if (key in Object.prototype || !key.isWellFormed()) return undefined;
+    const item = (value as Record<string, unknown>)[key];
+    if (item !== undefined && (fields[key] = copyPlain(item, depth + 1)) === undefined) return undefined;
+  }
+  return fields;
+}
+
+/**
  * Throws for a value that is not JSON. `onOpaque` gets a message for each object that would lose its contents, such as
  * an `Error`, a `RegExp` or an invalid `Date`. By default, those throw too.
  */
 export function toJson(value: unknown, onOpaque: (problem: string) => void = refuse): string {
+  const plain = copyPlain(value);
+  if (plain !== undefined) return JSON.stringify(plain);
   const json = JSON.stringify(value, function (this: Record<string, unknown>, key, item: unknown) {
     const problem = (what: string): string => `${what} is not JSON${key && ` (at "${key}")`}`;
     if (typeof item === 'number' && !Number.isFinite(item)) refuse(problem(String(item)));
@@ -43,6 +73,8 @@ export function toJson(value: unknown, onOpaque: (problem: string) => void = ref
 /** Like `toJson`, for an output or a checkpoint. It also throws for one that the cluster would reject. */
 export function toStoredJson(value: unknown, onOpaque?: (problem: string) => void): string {
   const json = toJson(value, onOpaque);
+  // Each level takes two characters, so this is within both limits.
+  if (json.length <= 2 * MAX_DEPTH) return json;
   const bytes = byteLength(json);
   if (bytes > MAX_STORED_BYTES) {
     throw new RangeError(`too large: ${bytes} bytes as JSON, the limit is ${MAX_STORED_BYTES}`);
@@ -58,5 +90,5 @@ function checkDepth(item: unknown, depth: number): void {
 }
 
 export function byteLength(text: string): number {
-  return new TextEncoder().encode(text).length;
+  return globalThis.Buffer?.byteLength(text) ?? new TextEncoder().encode(text).length;
 }

@@ -16,6 +16,7 @@ const PART_MS = {
   seconds: 1000,
   milliseconds: 1,
 };
+const DURATION_PART = /([\d.]+)(ms|[smhdw])/g;
 /** The first two groups are the time to the millisecond and the finer digits. */
 const FINE_INSTANT = /^(\d{4}-\d\d-\d\d[Tt ][\d:]{8}\.\d{3})(\d+)([Zz]|[+-]\d\d:\d\d)$/;
 
@@ -70,8 +71,8 @@ function sumParts(parts: Record<string, unknown>): number {
 /** Converts a duration such as `1m30s` to milliseconds. */
 export function parseDuration(text: string): number {
   let total = 0;
-  for (const [, count, unit = ''] of text.matchAll(/([\d.]+)(ms|[smhdw])/g)) {
-    total += Number(count) * (UNIT_MS[unit] ?? 0);
+  for (let part = DURATION_PART.exec(text); part; part = DURATION_PART.exec(text)) {
+    total += Number(part[1]) * (UNIT_MS[part[2] as string] ?? 0);
   }
   return total;
 }

@@ -1,5 +1,5 @@
 // The types of payloads and results, and their validation with any library that implements Standard Schema.
-import { toJson } from '../json.js';
+import { copyPlain, toJson } from '../json.js';
 
 interface Issue {
   readonly message: string;
@@ -43,7 +43,7 @@ export type Output<Returned> = unknown extends Returned
 
 /** Returns a payload as its handler will get it, and throws if it is not JSON. */
 export function throughJson(payload: unknown): unknown {
-  return JSON.parse(toJson(payload ?? null));
+  return copyPlain(payload) ?? JSON.parse(toJson(payload ?? null));
 }
 
 /** Returns what the schema makes of a JSON value. If that is invalid, throws the error that `refuse` makes. */

@@ -16,6 +16,7 @@ export type Selector =
 
 function keyOf(selector: Selector): string {
   if (selector === 'default') return 'all other runs';
+  if ('task' in selector) return `task "${selector.task}"`;
   const parts = Object.entries(selector).filter(([, name]) => name !== undefined);
   return parts.map(([kind, name]) => `${kind === 'undo' ? 'the undo of step' : kind} "${name}"`).join(' of ');
 }
