@@ -53,15 +53,42 @@ test('a call uses node:http only if the program has replaced or observes it, or 
   assert.equal(await usesModule({ 'x-plain': 'yes' }), false);
   for (const headers of [{ 'User-Agent': 'mine' }, { 'x-name': 'Zoë' }]) assert.equal(await usesModule(headers), true);
 
-  const replaced = t.mock.method(http, 'request');
-  assert.equal(await usesModule(), true);
-  replaced.mock.restore();
+  for (const [object, name] of [
+    [http, 'request'],
+    [http.Agent.prototype, 'addRequest'],
+    [http.ClientRequest.prototype, 'onSocket'],
+  ]) {
+    const replaced = t.mock.method(object, name);
+    assert.equal(await usesModule(), true);
+    replaced.mock.restore();
+  }
 
   const observer = t.mock.fn();
   subscribe('http.client.request.start', observer);
   await client.whoami();
   unsubscribe('http.client.request.start', observer);
   assert.deepEqual([observer.mock.callCount(), await usesModule()], [1, false]);
+});
+
+test('a line break in a header, a token or a name adds nothing to a request', async () => {
+  const proxy = await startProxy(node.endpoint, (_, forward) => forward());
+  const client = new Client(proxy.endpoint);
+  const text = 'a\r\nx-added: 1';
+  for (const headers of [{ a: text }, { [text]: 'a' }]) await assert.rejects(client.whoami({ headers }), TypeError);
+  await assert.rejects(new Client(proxy.endpoint, { token: text }).whoami(), { code: 'token_unavailable' });
+  await assert.rejects(client.getTask(text));
+  assert.deepEqual(
+    proxy.requests.map(({ url }) => url),
+    [`/v1/namespaces/default/tasks/${encodeURIComponent(text)}`],
+  );
+});
+
+test('a write is not sent again if its kept connection closes', async () => {
+  const proxy = await startProxy(node.endpoint, ({ method }, forward) => (method === 'GET' ? forward() : undefined));
+  const client = new Client(proxy.endpoint);
+  await client.whoami();
+  await assert.rejects(client.triggerTask('a', {}), { code: 'outcome_unknown' });
+  assert.equal(proxy.requests.length, 2);
 });
 
 const OK = 'HTTP/1.1 200 OK\r\n';
@@ -91,9 +118,15 @@ test('a response is read however it is split, and never in part', () => {
   assert.equal(parse('HTTP/1.0 200 OK\r\n\r\nto the end', 3), 'to the end');
 });
 
+test('the first Retry-After counts', () => {
+  const text = `${OK}retry-after: 3\r\nretry-after: 4\r\ncontent-length: 0\r\n\r\n`;
+  assert.equal(new ResponseParser().push(Buffer.from(text)).retryAfter, '3');
+});
+
 test('a malformed or ambiguous response is refused', () => {
   for (const text of [
     'SSH-2.0\r\n',
+    'HTTP/1.1 101 Switching Protocols\r\n\r\n',
     `${OK}content-length: 1\r\ncontent-length: 2\r\n\r\nab`,
     `${OK}content-length: -1\r\n\r\n`,
     `${OK}content-length : 1\r\n\r\na`,

@@ -44,8 +44,7 @@ export function awaitConnection(socket: Socket, url: URL, onConnected: () => voi
 interface Connection {
   socket: Socket;
   isConnected: boolean;
-  idleTimer: NodeJS.Timeout;
-  /** The server may close it before `idleTimer` fires, which is also late after a blocked event loop. */
+  /** The server may close it before the socket's timeout, which is also late after a blocked event loop. */
   usableUntil: number;
   exchange: { parser: ResponseParser; resolve(response: HttpResponse): void; reject(error: unknown): void } | undefined;
 }
@@ -79,7 +78,8 @@ export class Connections {
       if (SPECIAL_HEADER.test(name) || NOT_PRINTABLE.test(value)) return undefined;
       head += `${name}: ${value}\r\n`;
     }
-    if (body || method !== 'GET') head += `content-length: ${Buffer.byteLength(body)}\r\n`;
+    const length = Buffer.byteLength(body);
+    if (body || method !== 'GET') head += `content-length: ${length}\r\n`;
     return new Promise((resolve, reject) => {
       const connection = this.#takeIdle() ?? this.#open();
       const exchange = { parser: new ResponseParser(), resolve, reject };
@@ -87,7 +87,8 @@ export class Connections {
       cancellation.onCancel = (reason) => {
         if (connection.exchange === exchange) this.#close(connection, reason);
       };
-      connection.socket.ref().write(`${head}\r\n${body}`);
+      // ASCII is the same in both encodings, and Latin-1 is only copied.
+      connection.socket.ref().write(`${head}\r\n${body}`, length === body.length ? 'latin1' : 'utf8');
     });
   }
 
@@ -103,12 +104,12 @@ export class Connections {
     const host = hostOf(this.#url);
     const port = Number(this.#url.port) || (this.#url.protocol === 'https:' ? 443 : 80);
     const socket = this.#connect({ host, port, servername: IP_ADDRESS.test(host) ? '' : host });
-    const idleTimer = setTimeout(() => connection.exchange ?? this.#close(connection), this.#idleMs).unref();
-    const connection: Connection = { socket, isConnected: false, idleTimer, usableUntil: 0, exchange: undefined };
+    const connection: Connection = { socket, isConnected: false, usableUntil: 0, exchange: undefined };
     awaitConnection(socket, this.#url, () => {
       connection.isConnected = true;
       socket.setNoDelay().setKeepAlive(true, TCP_KEEP_ALIVE_MS);
     });
+    socket.setTimeout(this.#idleMs).on('timeout', () => connection.exchange ?? this.#close(connection));
     socket.on('data', (bytes: Buffer) => this.#onData(connection, bytes));
     socket.on('error', (error) => this.#close(connection, error));
     socket.on('close', () => this.#close(connection));
@@ -135,16 +136,14 @@ export class Connections {
     // A server may answer before it has read the whole request.
     if (idleMs <= 0 || socket.writableLength > 0 || this.#idle.length === MAX_IDLE) return this.#close(connection);
     connection.usableUntil = performance.now() + idleMs;
-    connection.idleTimer.refresh();
     socket.unref();
     this.#idle.push(connection);
   }
 
   #close(connection: Connection, cause?: unknown): void {
-    const { socket, exchange, isConnected, idleTimer } = connection;
+    const { socket, exchange, isConnected } = connection;
     connection.exchange = undefined;
     this.#idle = this.#idle.filter((other) => other !== connection);
-    clearTimeout(idleTimer);
     socket.destroy();
     if (!exchange) return;
     // These are the errors of `node:http`.

@@ -3,6 +3,8 @@
 import type * as Http from 'node:http';
 
 import { awaitConnection, Connections, hostOf, USER_AGENT, type Connect } from './connections.js';
+import { MAX_HEAD_BYTES } from './response-parser.js';
+import { hasActiveSpan } from './trace.js';
 import { BodyBuffer, NotSentError, type Transport } from './transport.js';
 
 type Module = Pick<typeof Http, 'Agent' | 'request'>;
@@ -35,12 +37,25 @@ export function defaultNodeTransport(endpoint: string): Transport | undefined {
     const dispatcher = Reflect.get(globalThis, key) as object | undefined;
     if (dispatcher && !isPlainDispatcher(dispatcher)) return undefined;
   }
-  const scheme = endpoint.startsWith('https:') ? 'https' : 'http';
+  const scheme = schemeOf(endpoint);
   if (!transports.has(scheme)) {
     const module = process.getBuiltinModule(scheme) as Module;
     transports.set(scheme, nodeTransport(module, agentOptions));
   }
   return transports.get(scheme);
+}
+
+/** Returns whether the program may mock, redirect or trace this thread's requests to an endpoint. */
+export function isIntercepted(endpoint: string): boolean {
+  return (
+    hasActiveSpan() ||
+    !defaultNodeTransport(endpoint) ||
+    needsModule(process.getBuiltinModule(schemeOf(endpoint)) as Module)
+  );
+}
+
+function schemeOf(endpoint: string): string {
+  return endpoint.startsWith('https:') ? 'https' : 'http';
 }
 
 /** Returns a transport that trusts only the CAs in a file. Node's `fetch` has no option for that. */
@@ -57,8 +72,12 @@ function remembered(test: (value: object) => boolean): (value: object) => boolea
   return (value) => results.get(value) ?? (results.set(value, test(value)).get(value) as boolean);
 }
 
-const isNodesOwn = remembered((fetch) => /internal\/deps\/undici/.test(Function.prototype.toString.call(fetch)));
-const isPlainFetch = (fetch: unknown): boolean => typeof fetch === 'function' && isNodesOwn(fetch);
+function hasSource(pattern: RegExp): (value: unknown) => boolean {
+  const matches = remembered((value) => pattern.test(Function.prototype.toString.call(value)));
+  return (value) => typeof value === 'function' && matches(value);
+}
+
+const isPlainFetch = hasSource(/internal\/deps\/undici/);
 
 /** Node.js installs an `Agent` without options when something first uses `fetch`. Anything else is the program's. */
 const isPlainDispatcher = remembered((dispatcher) => {
@@ -78,19 +97,38 @@ const isPlainDispatcher = remembered((dispatcher) => {
   );
 });
 
-const isPlainRequest = remembered((request) => OWN_REQUEST.test(Function.prototype.toString.call(request)));
+const isPlainRequest = hasSource(OWN_REQUEST);
+const isPlainAddRequest = hasSource(/this\.freeSockets/);
+const isPlainOnSocket = hasSource(/onSocketNT/);
+let http: typeof Http | undefined;
+let channels: { hasSubscribers: boolean }[] | undefined;
+
+/** Returns whether the program has changed `node:http` or `node:https`, or observes it. */
+function needsModule({ request, Agent }: Module): boolean {
+  http ??= process.getBuiltinModule('http');
+  channels ??= CHANNELS.map((name) => process.getBuiltinModule('diagnostics_channel').channel(name));
+  return (
+    !isPlainRequest(request) ||
+    !isPlainAddRequest(Reflect.get(Agent.prototype, 'addRequest')) ||
+    !isPlainOnSocket(Reflect.get(http.ClientRequest.prototype, 'onSocket')) ||
+    channels.some((channel) => channel.hasSubscribers)
+  );
+}
 
 function nodeTransport(module: Module, options: typeof agentOptions & { ca?: string }): Transport {
   const agent = new module.Agent(options) as Http.Agent & { createConnection: Connect };
   const throughModule = moduleTransport(module, agent);
   if (!process.getBuiltinModule || !isPlainFetch(globalThis.fetch)) return throughModule;
-  const channels = CHANNELS.map((name) => process.getBuiltinModule('diagnostics_channel').channel(name));
+  if (process.getBuiltinModule('http').maxHeaderSize !== MAX_HEAD_BYTES) return throughModule;
   const { timeout: idleMs, ...socketOptions } = options;
-  const connect: Connect = (address) => (agent.createConnection as Connect)({ ...socketOptions, ...address });
+  const connect: Connect = (address) => {
+    // The agent resumes the TLS session that it keeps under this key.
+    const all = { ...socketOptions, ...address, _agentKey: `${address.host}:${address.port}` };
+    return (agent.createConnection as Connect)(all);
+  };
   const byEndpoint = new Map<string, Connections>();
   return (request, cancellation) => {
-    const isObserved = !isPlainRequest(module.request) || channels.some((channel) => channel.hasSubscribers);
-    if (isObserved) return throughModule(request, cancellation);
+    if (needsModule(module)) return throughModule(request, cancellation);
     const { endpoint } = request;
     if (!byEndpoint.has(endpoint)) byEndpoint.set(endpoint, new Connections(endpoint, connect, idleMs));
     return byEndpoint.get(endpoint)?.send(request, cancellation) ?? throughModule(request, cancellation);

@@ -2,8 +2,8 @@
 // rest would pass for the answer to the next request. This module does no I/O.
 import { BodyBuffer, type HttpResponse } from './transport.js';
 
-/** The limit of `node:http`. It applies to a response's head, and to each line between chunks. */
-const MAX_HEAD_BYTES = 16 << 10;
+/** The default limit of `node:http`. It applies to a response's head, and to each line between chunks. */
+export const MAX_HEAD_BYTES = 16 << 10;
 /** A status line, and fields that are not folded. */
 const HEAD = /^HTTP\/1\.([01]) ([1-9]\d\d)(?: .*)?(?:\r\n[\w!#$%&'*+.^`|~-]+:.*)*$/;
 const FIELD = /\n(content-length|content-type|transfer-encoding|connection|keep-alive|retry-after):(.*)/gi;
@@ -78,13 +78,16 @@ export class ResponseParser {
   #readHead(head: string): void {
     const start = HEAD.exec(head) ?? refuse('its status line or a header is malformed');
     this.#status = Number(start[2]);
+    if (this.#status === 101) refuse('it switches to another protocol');
     // The final response follows an informational one.
     if (this.#status < 200) return;
     const fields = this.#fields;
     for (let match = FIELD.exec(head); match; match = FIELD.exec(head)) {
       const name = (match[1] as string).toLowerCase();
       const value = (match[2] as string).trim();
-      fields[name] = fields[name] === undefined ? value : `${fields[name]}, ${value}`;
+      if (fields[name] === undefined) fields[name] = value;
+      // As in `node:http`, only the first of these two counts.
+      else if (name !== 'content-type' && name !== 'retry-after') fields[name] += `, ${value}`;
     }
     const { 'content-length': length, 'transfer-encoding': encoding, 'keep-alive': keepAlive, connection } = fields;
     if (this.#status === 204 || this.#status === 304) {
