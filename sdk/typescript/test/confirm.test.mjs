@@ -1,8 +1,10 @@
 // Claims that confirm their runs, so that a short job needs no heartbeat.
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
+import http from 'node:http';
 import { after, test } from 'node:test';
 
+import { Lease } from '../dist/worker/lease.js';
 import { createQueue, gate } from './support/jobs.mjs';
 import { startNode, waitFor } from './support/node.mjs';
 import { startProxy } from './support/proxy.mjs';
@@ -66,6 +68,32 @@ test('a confirmed run gets a heartbeat if its handler goes on', async (t) => {
   finish.open();
   assert.equal((await queue.reach(id, 'succeeded')).attempt, 1);
 });
+
+test("the wait of a long poll does not shorten its run's lease", () => {
+  const lease = new Lease(0, {}, new BigInt64Array(2), 0, 19_000, 5000);
+  lease.confirmUntil(22_000, 3000);
+  assert.deepEqual([lease.isConfirmed, lease.beatAt, lease.expiresAt], [true, 20_000, 21_700]);
+});
+
+for (const [object, name] of [
+  [globalThis, 'fetch'],
+  [http, 'request'],
+]) {
+  test(`a program that has replaced ${name} sees all claims that wait`, async (t) => {
+    const original = object[name];
+    t.mock.method(object, name, (...values) => {
+      values.at(-1).headers['x-seen'] = 'yes';
+      return original(...values);
+    });
+    const queue = await createQueue(t, node.endpoint);
+    const proxy = await startProxy(node.endpoint, passOn);
+    queue.work(() => undefined, { endpoints: proxy.endpoint, concurrency: 4 });
+    for (let jobs = 0; jobs < 4; jobs++) await queue.reach(await queue.trigger(), 'succeeded');
+    const polls = proxy.requests.filter(({ body }) => body.includes('"wait":'));
+    assert.deepEqual(new Set(polls.map(({ headers }) => headers['x-seen'])), new Set(['yes']));
+    assert.ok(!polls.some(confirms));
+  });
+}
 
 test('a run with less than half its lease left waits for a heartbeat', async (t) => {
   const beats = [];

@@ -1,15 +1,16 @@
-// The lease thread's claims: long polls for free slots, and short claims that carry results.
+// The worker's claims: long polls for free slots, and short claims that carry results. The main thread sends the polls
+// without `confirm`.
 //
 // A claim with `confirm` must never be abandoned, because its runs would lose an attempt. If it fails, or a drain
 // aborts it, it is repeated with the same id.
 import { randomUUID } from 'node:crypto';
 
-import { CampanileError, describe } from '../errors.js';
+import { describe, type CampanileError } from '../errors.js';
 import type { ClaimRequest } from '../generated/inputs.js';
 import type { Operations } from '../generated/operations.js';
 import type { Claimed, CompleteRun } from '../generated/types.js';
-import { formatSeconds, pause } from '../time.js';
-import { now, type FromThread, type ThreadData } from './messages.js';
+import { formatSeconds } from '../time.js';
+import { now, type FromThread, type Polled, type ThreadData } from './messages.js';
 import { rotation } from './rotation.js';
 import { FieldSupport } from './support.js';
 
@@ -20,8 +21,8 @@ const SHORT_POLL_WAIT = '1s';
 const RESULTS_WAIT = '50ms';
 /** Seconds for a short claim with `confirm`. It leaves time to repeat the claim before its runs lose their leases. */
 const CONFIRM_TIMEOUT = 2.5;
-/** The delay after a failed claim, and the minimum interval between empty polls. */
-const RETRY_DELAY_MS = 1000;
+/** The minimum interval between empty polls. */
+const POLL_INTERVAL_MS = 1000;
 /** So many claims in a row that get all they ask for suggest that more runs are waiting. */
 const BACKLOG_CLAIMS = 2;
 
@@ -41,6 +42,8 @@ export interface Answer {
 export class Claimer {
   /** The id of the main thread's handlers. */
   handlers: string | undefined;
+  /** Whether the main thread must send all polls. */
+  isIntercepted = false;
   /** Whether a result has been accepted, and nothing has failed since. */
   isHealthy = false;
   /** The slots that the claims in flight may fill. */
@@ -52,7 +55,8 @@ export class Claimer {
   readonly #fixed: Omit<ClaimRequest, 'queues'>;
   readonly #nextQueues: () => string[];
   readonly #draining = new AbortController();
-  readonly #handlersField = new FieldSupport();
+  /** The claims that the main thread is sending, by id. */
+  readonly #delegated = new Map<string, (polled: Polled) => void>();
   readonly #completionsField = new FieldSupport();
   readonly #confirmField = new FieldSupport();
   #pollWait = SHORT_POLL_WAIT;
@@ -84,9 +88,15 @@ export class Claimer {
     this.#draining.abort();
   }
 
+  receive(id: string, polled: Polled): void {
+    this.#delegated.get(id)?.(polled);
+    this.#delegated.delete(id);
+  }
+
   /** Waits for up to `max` runs. */
   async poll(max: number): Promise<void> {
     const request = this.#reserve(max, this.#pollWait);
+    if (this.isIntercepted) request.confirm = undefined;
     const sentAt = now();
     let claimed: Claimed | undefined;
     try {
@@ -96,7 +106,7 @@ export class Claimer {
     } catch (error) {
       return this.#recover(request, error);
     }
-    if (claimed?.runs.length === 0) this.pollNotBefore = sentAt + RETRY_DELAY_MS;
+    if (claimed?.runs.length === 0) this.pollNotBefore = sentAt + POLL_INTERVAL_MS;
     this.#onPolled(this.#settle(request, sentAt, claimed));
   }
 
@@ -108,7 +118,7 @@ export class Claimer {
 
   /** Later results would have to wait for the claim, so it waits only if there can be none. */
   #mayWait(areLast: boolean): boolean {
-    return areLast && this.reserved === 0 && this.#mayConfirm;
+    return areLast && this.reserved === 0 && this.#mayConfirm && !this.isIntercepted;
   }
 
   /** Returns nothing if the results must go in a call of their own. A claim's error must not hold them back. */
@@ -134,7 +144,7 @@ export class Claimer {
     return {
       ...this.#fixed,
       queues: this.#nextQueues(),
-      handlers: this.#handlersField.isLikely ? this.handlers : undefined,
+      handlers: this.handlers,
       claim_id: randomUUID(),
       confirm: this.#mayConfirm || undefined,
       max,
@@ -159,36 +169,22 @@ export class Claimer {
     this.#confirmField.isRejectedBy((error as CampanileError).code);
     const repeat = { ...request, confirm: undefined, wait: undefined };
     const sentAt = now();
-    const claimed =
-      (await this.#sendUntilDrain(repeat)) ??
-      (await this.#clients.retrying
-        .claim(repeat, { timeout: CONFIRM_TIMEOUT })
-        .catch((error: unknown) => void this.#report(error)));
+    const send = (): Promise<Claimed> => this.#clients.retrying.claim(repeat, { timeout: CONFIRM_TIMEOUT });
+    let claimed: Claimed | undefined;
+    // The first repeat must not wait for a blocked main thread.
+    if (!this.isDraining) claimed = await send().catch(() => this.#sendUntilDrain(repeat));
+    claimed ??= await send().catch((error: unknown) => void this.#post({ type: 'error', message: describe(error) }));
     this.#onPolled(this.#settle({ ...request, handlers: repeat.handlers }, sentAt, claimed));
   }
 
-  /** Repeats a claim until it is answered. It removes `handlers` from `request` if the cluster does not know that. */
+  /** Lets the main thread repeat a claim until it is answered. `request` gets the `handlers` that were sent. */
   async #sendUntilDrain(request: ClaimRequest): Promise<Claimed | undefined> {
-    const { signal } = this.#draining;
-    while (!signal.aborted) {
-      try {
-        return await this.#clients.retrying.claim(request, { signal });
-      } catch (error) {
-        this.isHealthy = false;
-        if (request.handlers && this.#handlersField.isRejectedBy((error as CampanileError).code)) {
-          request.handlers = undefined;
-        } else if (!signal.aborted) {
-          this.#report(error);
-          await pause(RETRY_DELAY_MS, signal);
-        }
-      }
-    }
-    return undefined;
-  }
-
-  #report(error: unknown): void {
-    if (!(error instanceof CampanileError)) return this.#post({ type: 'error', message: describe(error) });
-    const { code, detail, status, problem, retryAfter } = error;
-    this.#post({ type: 'claimFailed', code, detail, status, problem, retryAfter });
+    const { claimed, handlers, hasFailed } = await new Promise<Polled>((resolve) => {
+      this.#delegated.set(request.claim_id as string, resolve);
+      this.#post({ type: 'poll', request });
+    });
+    if (hasFailed) this.isHealthy = false;
+    this.handlers = request.handlers = handlers;
+    return claimed;
   }
 }

@@ -6,8 +6,10 @@
 import { setImmediate } from 'node:timers/promises';
 import { Worker as Thread } from 'node:worker_threads';
 
-import { CampanileError, describe } from '../errors.js';
+import { describe } from '../errors.js';
+import type { ClaimRequest } from '../generated/inputs.js';
 import type { ClaimedRun } from '../generated/types.js';
+import { isIntercepted } from '../http/node-transport.js';
 import { Attempt } from './attempt.js';
 import { subjectOf, type Handlers } from './handlers.js';
 import type { JobHandler } from './job.js';
@@ -22,6 +24,7 @@ import {
   type ToThread,
 } from './messages.js';
 import type { WorkerSettings } from './options.js';
+import { Poller } from './poller.js';
 import { THREAD_SOURCE } from './thread-source.js';
 
 /** The same error is reported again only after this time. */
@@ -34,6 +37,7 @@ const ABANDONED_DELAY = '5s';
 export class Dispatcher {
   readonly #settings: WorkerSettings;
   readonly #handlers: Handlers;
+  readonly #poller: Poller;
   /** The attempts that occupy a slot, from the claim until the lease thread frees them. */
   readonly #attempts = new Map<number, Attempt>();
   /** The attempts whose handlers have started and not ended, by run. Abandoned ones occupy no slot. */
@@ -55,6 +59,7 @@ export class Dispatcher {
   constructor(settings: WorkerSettings, handlers: Handlers) {
     this.#settings = settings;
     this.#handlers = handlers;
+    this.#poller = new Poller(settings.client, handlers, this.#report);
   }
 
   async run(): Promise<void> {
@@ -63,6 +68,7 @@ export class Dispatcher {
     try {
       await this.#until(() => this.#isDraining);
       this.#post({ type: 'drain' });
+      this.#poller.drain();
       timer = setTimeout(() => {
         this.#attempts.forEach((attempt) => attempt.release());
         timer = setTimeout(() => this.#reportSlowDrain(), this.#settings.hungAfter * 1000);
@@ -120,7 +126,13 @@ export class Dispatcher {
   readonly #post = (message: ToThread): void => this.#thread?.postMessage(message);
 
   #permit(): void {
-    if (!this.#isDraining) this.#post({ type: 'permit', handlers: this.#handlers.id });
+    if (this.#isDraining) return;
+    const { endpoints } = this.#settings.client;
+    this.#post({ type: 'permit', handlers: this.#poller.handlersId, isIntercepted: endpoints.some(isIntercepted) });
+  }
+
+  async #poll(request: ClaimRequest): Promise<void> {
+    this.#post({ type: 'polled', id: request.claim_id as string, ...(await this.#poller.poll(request)) });
   }
 
   #accept({ runs, cells, handlers, freed }: Offer): void {
@@ -192,8 +204,8 @@ export class Dispatcher {
         return this.#attempts.get(message.key)?.settleCheckpoints(message.number, message.error);
       case 'needToken':
         return void this.#supplyToken();
-      case 'claimFailed':
-        return this.#report(new CampanileError(message.code, message.detail, message));
+      case 'poll':
+        return void this.#poll(message.request);
       case 'error':
         return this.#report(new Error(message.message));
     }

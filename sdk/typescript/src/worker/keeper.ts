@@ -10,13 +10,23 @@ import { parseDuration, pause } from '../time.js';
 import { Claimer, type Answer, type Clients } from './claimer.js';
 import { Lease } from './lease.js';
 import type { LogSender } from './log-sender.js';
-import { now, RELEASE_UNHANDLED, type FromThread, type Result, type ThreadData, type ToThread } from './messages.js';
+import {
+  now,
+  RELEASE_UNHANDLED,
+  type FromThread,
+  type Permit,
+  type Result,
+  type ThreadData,
+  type ToThread,
+} from './messages.js';
 import { FieldSupport, INVALID, isRejectedBody } from './support.js';
 import { Watchdog } from './watchdog.js';
 
 const RETRY_DELAY_MS = 250;
 /** How long the main thread has to accept the runs of a claim with `confirm`. After that it counts as blocked. */
 const ACCEPT_MS = 100;
+/** How long a permit lasts. A busy worker then needs no messages for most of its polls. */
+const PERMIT_MS = 50;
 /** How long free slots wait for the results of an idle worker's new runs, so that one claim serves both. */
 const LINGER_MS = 5;
 /** How long a result waits for those of the handlers that are about to start. */
@@ -47,12 +57,14 @@ export class LeaseKeeper {
   /** The attempts that occupy a slot, by key. */
   readonly #leases = new Map<number, Lease>();
   #nextKey = 0;
-  #permit: 'none' | 'requested' | 'given' = 'none';
+  #isPermitRequested = false;
+  #permittedUntil = 0;
   #isBeating = false;
   #isCompleting = false;
   #beatNotBefore = 0;
   #completionBatch = MAX_COMPLETIONS;
   #timer: NodeJS.Timeout | undefined;
+  #timerAt = Infinity;
   #isScheduled = false;
 
   constructor(clients: Clients, logs: LogSender, data: ThreadData, post: (message: FromThread) => void) {
@@ -78,6 +90,7 @@ export class LeaseKeeper {
 
   receive(message: Exclude<ToThread, { type: 'token' }>): void {
     if (message.type === 'lines') return this.#logs.add(message);
+    if (message.type === 'polled') return this.#claimer.receive(message.id, message);
     if (message.type === 'flush') return this.#logs.flush();
     if (message.type === 'finish') this.#logs.end(message.key);
     // The results of short handlers then share one call, and do not wake this thread one by one.
@@ -85,7 +98,7 @@ export class LeaseKeeper {
     const lease = 'key' in message ? this.#leases.get(message.key) : undefined;
     if (message.type === 'confirm') void this.#confirm(message.keys.map((key) => this.#leases.get(key) as Lease));
     else if (message.type === 'abandoned') this.#watchdog.stop();
-    else if (message.type === 'permit') this.#onPermit(message.handlers);
+    else if (message.type === 'permit') this.#onPermit(message);
     else if (message.type === 'drain') this.#claimer.drain();
     else if (message.type === 'progress' && lease) lease.progress = message.progress;
     else if (message.type === 'checkpoint' && lease) lease.checkpoint = message;
@@ -139,30 +152,36 @@ export class LeaseKeeper {
     if (!this.#isCompleting) void this.#complete();
     wakeAt = Math.min(wakeAt, this.#pollIfDue(time));
     if (this.#claimer.isDraining && this.#freeSlots === this.#concurrency) this.#post({ type: 'drained' });
+    // Waking too early costs less than a new timer for each job.
+    if (wakeAt >= this.#timerAt) return;
     clearTimeout(this.#timer);
-    if (wakeAt < Infinity) this.#timer = setTimeout(() => this.#schedule(), wakeAt - time);
+    this.#timerAt = wakeAt;
+    this.#timer = setTimeout(() => {
+      this.#timerAt = Infinity;
+      this.#schedule();
+    }, wakeAt - time);
   }
 
   get #freeSlots(): number {
     return this.#concurrency - this.#leases.size - this.#claimer.reserved;
   }
 
-  #onPermit(handlers: string | undefined): void {
-    this.#permit = 'given';
+  #onPermit({ handlers, isIntercepted }: Permit): void {
+    this.#isPermitRequested = false;
+    this.#permittedUntil = now() + PERMIT_MS;
     this.#claimer.handlers = handlers;
+    this.#claimer.isIntercepted = isIntercepted;
   }
 
-  /** Returns when to try again. A permit is not kept for later, when the main thread may be blocked. */
+  /** Returns when to try again. */
   #pollIfDue(time: number): number {
-    const isPermitted = this.#permit === 'given';
-    if (isPermitted) this.#permit = 'none';
     const { reserved, isDraining, pollNotBefore } = this.#claimer;
-    if (reserved > 0 || isDraining || this.#freeSlots <= 0 || this.#permit === 'requested') return Infinity;
+    if (reserved > 0 || isDraining || this.#freeSlots <= 0 || this.#isPermitRequested) return Infinity;
     if (time < pollNotBefore) return pollNotBefore;
-    if (isPermitted) {
+    if (time < this.#permittedUntil) {
       void this.#claimer.poll(this.#freeSlots);
     } else {
-      this.#permit = 'requested';
+      this.#isPermitRequested = true;
       this.#post({ type: 'needPermit' });
     }
     return Infinity;
@@ -214,11 +233,8 @@ export class LeaseKeeper {
     const runs = response.runs.map((claimed, index) => {
       const lease = new Lease(this.#nextKey++, claimed, cells, index, time, beatWithinMs);
       if (request.confirm) lease.takeBackAt = time + ACCEPT_MS;
-      if ((claimed as { confirmed?: boolean }).confirmed) {
-        // The lease may have begun at any time in a long poll. If little is safely left, a heartbeat comes first.
-        const durationMs = parseDuration(claimed.expires_in);
-        if (sentAt + durationMs - time >= this.#leaseMs / 2) lease.renew(sentAt, durationMs);
-      }
+      if ((claimed as { confirmed?: boolean }).confirmed)
+        lease.confirmUntil(sentAt + parseDuration(claimed.expires_in), this.#leaseMs);
       this.#leases.set(lease.key, lease);
       return { key: lease.key, claimed, mayStart: lease.isConfirmed };
     });

@@ -80,6 +80,12 @@ export class Lease {
     return this.durationMs < Math.min(this.#longestMs * 0.9, MAX_LAST_LEASE_MS);
   }
 
+  /** Takes the lease that the claim has granted, unless less than half of the worker's `leaseMs` is left of it. */
+  confirmUntil(end: number, leaseMs: number): void {
+    const leftMs = end - this.renewedAt;
+    if (leftMs >= Math.max(leaseMs / 2, MIN_LEASE_MS)) this.renew(this.renewedAt, leftMs);
+  }
+
   /** Declines the run. Returns false if the main thread has accepted it. */
   takeBack(): boolean {
     this.takeBackAt = Infinity;

@@ -1,6 +1,6 @@
 // What the worker's main thread and its lease thread share. An attempt is identified by its key.
-import type { CampanileError } from '../errors.js';
-import type { ClaimedRun, LogLine } from '../generated/types.js';
+import type { ClaimRequest } from '../generated/inputs.js';
+import type { Claimed, ClaimedRun, LogLine } from '../generated/types.js';
 import type { Settings } from '../http/settings.js';
 import type { Weights } from './rotation.js';
 
@@ -62,10 +62,26 @@ export interface Lines {
   size: number;
 }
 
+/** The end of a claim that the main thread has sent with these `handlers`. Only a drain leaves it unanswered. */
+export interface Polled {
+  claimed: Claimed | undefined;
+  handlers: string | undefined;
+  hasFailed: boolean;
+}
+
+/** Allows polls for a moment, because the main thread is not blocked. */
+export interface Permit {
+  type: 'permit';
+  /** The current id of the handlers. */
+  handlers: string | undefined;
+  /** Whether the program mocks, redirects or traces its requests, which it cannot do in the lease thread. */
+  isIntercepted: boolean;
+}
+
 export type ToThread =
   | Lines
-  /** Allows a poll, because the main thread is not blocked, and has the current id of its handlers. */
-  | { type: 'permit'; handlers: string | undefined }
+  | Permit
+  | ({ type: 'polled'; id: string } & Polled)
   | { type: 'confirm'; keys: number[] }
   /** The worker is about to stop. The answer is `flushed`. */
   | { type: 'flush' }
@@ -87,7 +103,8 @@ export type FromThread =
   | { type: 'abandon'; key: number }
   /** Settles the checkpoints up to `number`. */
   | { type: 'saved'; key: number; number: number; error?: string }
-  | ({ type: 'claimFailed' } & Pick<CampanileError, 'code' | 'detail' | 'status' | 'problem' | 'retryAfter'>)
+  /** The answer is `polled`, with the claim's id. */
+  | { type: 'poll'; request: ClaimRequest }
   | { type: 'error'; message: string };
 
 /** Returns whole milliseconds on a monotonic clock that is the same in all threads. */
