@@ -244,6 +244,15 @@ class ClaimingAhead(CommandCase):
         self.assertIn(runs[3:7], beats)
         self.assertEqual({run for beat in beats for run in beat}, set(runs[:13]))
 
+    def test_only_a_claim_for_idle_processes_confirms_its_runs(self):
+        url, requests = self.proxy()
+        self.work_ahead(2, url)
+        for run in [self.enqueue("wait", False) for _ in range(3)]:
+            self.ended(run)
+        wait_for("a claim with confirm", lambda: any(body and "confirm" in body for _, body in requests))
+        self.assertEqual(self.result("wait", False), 1)
+        self.assertEqual({body["max"] for _, body in requests if body and "confirm" in body}, {1})
+
     def test_an_outage_after_a_claim_repeats_no_job(self):
         self.check_outage_after("/claims", done=7)
 

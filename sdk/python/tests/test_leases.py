@@ -237,7 +237,7 @@ class Leases(Case):
 
     def test_claims_carry_the_completions_of_a_backlog(self):
         requests = self.work_off_a_backlog(lambda forward: forward())
-        self.assertEqual((count(requests, "completions"), count(requests, "heartbeats")), (1, 6))
+        self.assertEqual((count(requests, "completions"), count(requests, "heartbeats")), (1, 1))
         self.assertEqual([body["max"] for _, body in requests if "completions" in body], [1] * 5)
         self.ended(self.client.trigger("job")["run"])
 
@@ -262,14 +262,21 @@ class Leases(Case):
     def test_a_claim_with_completions_is_tried_once(self):
         requests = self.work_off_a_backlog(lambda forward: problem(429, "rate_limited"))
         runs = [body["completions"][0]["run"] for _, body in requests if "completions" in body]
-        self.assertEqual((len(runs), len(set(runs)), count(requests, "completions")), (3, 3, 6))
+        self.assertEqual((len(runs), len(set(runs)), count(requests, "completions")), (5, 5, 6))
 
     def test_a_claim_with_completions_may_lose_its_response(self):
         self.work_off_a_backlog(lambda forward: (502, forward(), {"retry-after": "3600"}))
 
-    def test_an_older_node_gets_completions_in_a_claim_only_once(self):
+    def test_an_older_node_gets_completions_in_a_claim_once_with_confirm_and_once_without(self):
         requests = self.work_off_a_backlog(lambda forward: problem(400, "unknown_field", retryable=False))
-        self.assertEqual(carried(requests), [1])
+        self.assertEqual(["confirm" in body for _, body in requests if "completions" in body], [True, False])
+
+    def test_a_confirmed_run_with_little_of_its_lease_left_waits_for_a_heartbeat(self):
+        def shorten(forward):
+            status, claimed = forward()
+            return status, {**claimed, "runs": [{**run, "expires_in": "29s"} for run in claimed["runs"]]}
+
+        self.assertEqual(count(self.work_off_a_backlog(shorten), "heartbeats"), 5)
 
     def test_heartbeats_use_the_only_route_that_an_older_node_has(self):
         url, requests = self.proxy(

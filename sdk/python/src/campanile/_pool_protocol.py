@@ -1,7 +1,8 @@
 """The worker protocol for a pool of processes, which can stop a handler and must not idle during each commit.
 
 While jobs are short, a claim takes more runs than there are idle processes, and one heartbeat confirms them. A run that
-the worker's death would then fail must not be confirmed before a process is free for it.
+the worker's death would then fail must not be confirmed before a process is free for it, so such a claim has no
+`confirm`.
 """
 
 import asyncio
@@ -83,6 +84,9 @@ class PoolProtocol(Protocol):
     def _newer_fields(self) -> dict[str, object]:
         return {**super()._newer_fields(), "grace": GRACE}
 
+    def _can_start(self, runs: int) -> bool:
+        return runs <= len(self._pool.idle)
+
     def _free_slots(self, carried: int) -> int:
         unreported = len(self._attempts) - len(self._pool.busy) - carried
         if (free := len(self._pool.idle) - max(unreported, 0)) <= 0:
@@ -98,7 +102,6 @@ class PoolProtocol(Protocol):
         return carried
 
     async def _claim_alone(self, request: dict[str, object], wait: float) -> Claimed | None:
-        self._completion_ready.set()
         self._has_open_claim = True
         try:
             return await super()._claim_alone(request, wait)

@@ -1,7 +1,8 @@
 """The worker protocol: claims, heartbeats and completions, with at most one call of each kind in flight.
 
-It runs on the heartbeat thread's own event loop. It must never start a run before its first heartbeat has succeeded,
+It runs on the heartbeat thread's own event loop. It must never start a run that no claim or heartbeat has confirmed,
 report a run whose handler still runs, run two attempts of one run at once, or stop because the cluster is unreachable.
+Nor may it abandon a claim with `confirm`, whose runs would lose an attempt.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ._attempt import Attempt, Completion, run_item
+from ._attempt import SHORTEST_LEASE, Attempt, Completion, run_item
 from ._call import Call, build_call, random_key
 from ._completion import DECLINE, RELEASE, UNHANDLED, failure_completion, release
 from ._encode import encode_json
@@ -46,6 +47,8 @@ BACKLOG_CLAIMS = 2
 """After this many claims in a row that filled every slot, the next claim carries the completions that free slots."""
 GATHER_DELAY = 0.002
 """How long that claim waits for the handlers that still run."""
+CARRY_WAIT = 0.05
+"""How long it waits for runs, if it has `confirm`. The answers to its completions wait too."""
 CARRY_TIMEOUT = 2.0
 """How long a claim without a response may hold back the completions that it carries."""
 CONTACT_SECONDS = 45.0
@@ -110,6 +113,11 @@ class Protocol:
         self._claim_id = random_key()
         self._claimed_at = -math.inf
         """When the last claim was sent."""
+        self._unanswered: dict[str, object] = {}
+        """The first claim with the current id, once it is sent."""
+        self._is_healthy = False
+        """A completion was accepted, and no call has failed since."""
+        self._confirms_from = -math.inf
         self._is_confirming = False
         self._full_claims = 0
         self._will_carry = False
@@ -136,17 +144,17 @@ class Protocol:
             while not self._control.is_aborted and self._handler_loop.is_running():
                 self._control.ticked_at = time.monotonic()
                 if self._control.drain_until is not None and not self._is_confirming:
-                    # If the abandoned claim gets runs, the cluster takes them back without counting an attempt.
                     claims.cancel()
                     if self._draining_since == math.inf:
                         self._draining_since = time.monotonic()
                         log.info("the worker drains; running jobs: %d", self._control.running_at_drain)
-                    if not self._attempts:
+                        tasks.append(asyncio.create_task(self._decline_unanswered()))
+                    if not self._attempts and "confirm" not in self._unanswered:
                         await self._logs.flush()
                         break
                 self._check_deadlines()
                 self._check_hung_handlers()
-                await asyncio.sleep(BUSY_TICK if self._attempts else IDLE_TICK)
+                await asyncio.sleep(BUSY_TICK if self._attempts or self._draining_since < math.inf else IDLE_TICK)
         finally:
             for attempt in self._attempts.values():
                 attempt.lose("the worker has stopped")
@@ -168,6 +176,7 @@ class Protocol:
 
     def _warn(self, kind: str, error: Exception) -> None:
         """Logs a failure, unless it repeats the previous one."""
+        self._is_healthy = False
         is_expected = isinstance(error, CampanileError)
         cause = getattr(error, "code", None) or type(error).__name__
         if kind in ("claim", "heartbeat"):
@@ -238,18 +247,25 @@ class Protocol:
     async def _wait_for_slots(self) -> list[Attempt]:
         """Returns when the worker may claim, with the attempts whose completions the claim is to carry."""
         has_backlog = self._full_claims >= BACKLOG_CLAIMS and time.monotonic() >= self._carries_from
-        if has_backlog and self._executing:
+        if (has_backlog or self._may_confirm()) and self._executing:
             # Otherwise the slots split into groups that take turns, each with requests of its own.
             timer = self._loop.call_later(GATHER_DELAY, self._gathered.set)
             await self._wait(self._gathered, will_carry=True)
             timer.cancel()
         while True:
             may_claim = not self._hung.stall and self._control.drain_until is None
-            carries = may_claim and has_backlog
+            carries = may_claim and (has_backlog or self._may_confirm())
             carried = self._next_completions() if carries else []
             if may_claim and self._free_slots(len(carried)) > 0:
                 return carried
             await self._wait(self._slot_freed, will_carry=carries and not carried)
+
+    def _may_confirm(self) -> bool:
+        return self._is_healthy and not self._unanswered and time.monotonic() >= self._confirms_from
+
+    def _can_start(self, runs: int) -> bool:
+        """Whether a claim for this many runs would start them all at once."""
+        return True
 
     def _free_slots(self, carried: int) -> int:
         return self._concurrency - len(self._attempts) + carried
@@ -275,17 +291,27 @@ class Protocol:
     async def _claim_runs(self) -> None:
         carried = await self._wait_for_slots()
         started_at = self._claimed_at = time.monotonic()
-        wait = 0 if carried else CLAIM_WAIT if self._refused == set() else SHORT_CLAIM_WAIT
         free = self._free_slots(len(carried))
+        confirms = self._may_confirm() and self._can_start(free)
+        if carried:
+            wait = CARRY_WAIT if confirms else 0
+        else:
+            wait = CLAIM_WAIT if self._refused == set() else SHORT_CLAIM_WAIT
         request = {**self._claim, "claim_id": self._claim_id, "max": free, "wait": duration(wait)}
         if started_at >= self._is_old_until:
             request.update(self._newer_fields())
+        if confirms:
+            request["confirm"] = True
+        self._unanswered = self._unanswered or request
+        # Completions that the claim does not carry need not wait.
+        self._completion_ready.set()
         full_claims, self._full_claims = self._full_claims, 0
         # A drain does not abandon a claim that carries completions.
         self._is_confirming = bool(carried)
         try:
             claimed = await (self._claim_with(carried, request) if carried else self._claim_alone(request, wait))
             if not claimed:
+                self._is_healthy = False
                 return
             self._control.connected_until = time.monotonic() + CONTACT_SECONDS
             self._is_confirming = True
@@ -297,6 +323,7 @@ class Protocol:
             self._full_claims = full_claims + 1
         # After an error the id stays, so that the repeated claim gets the same runs.
         self._claim_id, self._claim["queues"] = random_key(), next(self._turns)
+        self._unanswered = {}
 
         for refused in claimed.get("refused", ()):
             if refused["queue"] not in (self._refused or ()):
@@ -310,6 +337,18 @@ class Protocol:
         elif not claimed["runs"] and not carried:
             await asyncio.sleep(started_at + RETRY_DELAY - time.monotonic())
 
+    async def _decline_unanswered(self) -> None:
+        """Repeats the claim that a drain has ended. Without `confirm`, the cluster takes its runs back by itself."""
+        request = {**self._unanswered, "max": 1, "wait": duration(0)}
+        try:
+            if request.pop("confirm", False):
+                call = self._call("claim", "claims", encode_json(request), timeout=CARRY_TIMEOUT)
+                await self._accept(await self._sender.send(call))
+        except CampanileError as error:
+            log.warning("if the last claim got runs, they lose an attempt: %s", error)
+        finally:
+            self._unanswered = {}
+
     def _obey_drain(self) -> None:
         if self._control.drain_until is None:
             self._control.drain(math.inf)
@@ -319,6 +358,9 @@ class Protocol:
             claimed: Claimed = await self._sender.send(self._call("claim", "claims", encode_json(request), wait))
             return claimed
         except CampanileError as error:
+            if error.code in OLD_CLUSTER and "confirm" in request:
+                self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
+                return None
             if error.code in OLD_CLUSTER and ("handlers" in request or "grace" in request):
                 self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
                 return None
@@ -326,21 +368,21 @@ class Protocol:
             raise
 
     async def _claim_with(self, carried: list[Attempt], request: dict[str, object]) -> Claimed | None:
-        """Claims without waiting, and reports completions. After a failure, separate calls repeat both parts."""
+        """Claims, and reports completions. After a failure, separate calls repeat both parts."""
         timeout = min(self._sender.settings.timeout, CARRY_TIMEOUT)
         body = b'%b,"completions":[%b]}' % (encode_json(request)[:-1], b",".join(_completion_items(carried)))
         try:
             with _reporting(carried):
-                # Completions that did not fit need not wait.
-                self._completion_ready.set()
                 claimed: Claimed = await self._sender.send_once(self._call("claim", "claims", body, timeout=timeout))
             for attempt, result in zip(carried, claimed.get("completions", ()), strict=False):
                 if result["status"] != 403:
                     self._on_completion(attempt, result["status"], result.get("code"), result.get("detail"))
             return claimed
         except CampanileError as error:
-            if error.code in OLD_CLUSTER and not _drop_unreadable(carried):
-                self._carries_from = time.monotonic() + OLD_CLUSTER_SECONDS
+            if error.code in OLD_CLUSTER and "confirm" in request:
+                self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
+            elif error.code in OLD_CLUSTER and not _drop_unreadable(carried):
+                self._carries_from = self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
             return None
         finally:
             self._completion_ready.set()
@@ -351,7 +393,9 @@ class Protocol:
         for run in claimed["runs"]:
             if (run["run"], run["token"]) in self._attempts:
                 continue
-            if earlier := self._executing.get(run["run"]):
+            if self._control.drain_until is not None:
+                self._give_back(run, claimed, DECLINE)
+            elif earlier := self._executing.get(run["run"]):
                 earlier.lose("the run has a later attempt")
                 self._give_back(run, claimed, release(5 if earlier in self._hung.attempts else 1))
             elif handler := self._handlers.find(run):
@@ -379,7 +423,15 @@ class Protocol:
     async def _confirm(
         self, work: list[tuple[ClaimedRun, Handler]], beat_within: float, running: Sequence[Attempt] = ()
     ) -> list[tuple[Attempt, Handler]]:
-        """Sends the first heartbeat, which also covers `running`, and returns the runs that it confirms."""
+        """Returns the runs that may start. Sends a heartbeat if the claim does not suffice, or to check `running`."""
+        if not running and all(run.get("confirmed") for run, _ in work):
+            now = time.monotonic()
+            left = self._claimed_at + min(seconds(run["expires_in"]) for run, _ in work) - now
+            if left >= max(seconds(self._claim["lease"]) / 2, SHORTEST_LEASE):
+                return [
+                    (Attempt(run, now, left, self._request_heartbeat, self._logs.post), handler)
+                    for run, handler in work
+                ]
         items = [run_item(run) for run, _ in work] + [run_item(attempt.run) for attempt in running]
         give_up_at = time.monotonic() + seconds(self._claim["lease"])
         while True:
@@ -575,6 +627,7 @@ class Protocol:
     def _on_completion(self, attempt: Attempt, status: int, code: str | None, detail: str | None) -> None:
         completion = attempt.completion
         assert completion is not None
+        self._is_healthy = status == 200
         if code in OLD_CLUSTER:
             if _drop_unreadable([attempt]):
                 return
