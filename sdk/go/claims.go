@@ -1,7 +1,7 @@
 package campanile
 
-// A handler must never start before the first heartbeat has confirmed its run, or while an earlier attempt of that run
-// still executes here.
+// A handler must never start before a claim or a heartbeat has confirmed its run, or while an earlier attempt of that
+// run still executes here. A claim with Confirm must not be abandoned: its runs would lose an attempt.
 
 import (
 	"context"
@@ -18,6 +18,8 @@ const (
 	// claimInterval separates empty or failed claims. It is also the wait while a queue is missing, because only a new
 	// claim notices that it exists.
 	claimInterval = time.Second
+	// shortClaimTimeout leaves time to repeat a claim on another node before the runs that it has confirmed are lost.
+	shortClaimTimeout = 2500 * time.Millisecond
 )
 
 type claimRequest struct {
@@ -30,12 +32,15 @@ type claimRequest struct {
 	Wait        duration          `json:"wait,omitzero"`
 	Labels      map[string]string `json:"labels,omitempty"`
 	Handlers    string            `json:"handlers,omitempty"`
+	Confirm     bool              `json:"confirm,omitempty"`
 	Completions []completion      `json:"completions,omitempty"`
 }
 
 type claimedRun struct {
 	Job
 	TimesOutIn duration `json:"times_out_in"`
+	ExpiresIn  duration `json:"expires_in"`
+	Confirmed  bool     `json:"confirmed"`
 }
 
 type claimResponse struct {
@@ -63,11 +68,18 @@ func (s *session) newClaim(slots int) claimRequest {
 	return request
 }
 
+func (s *session) mayConfirm() bool { return s.isHealthy.Load() && s.confirmField.isLikely() }
+
 func (s *session) claimUntilDrain() {
 	wait := claimInterval
 	for s.draining.Err() == nil {
 		s.mu.Lock()
 		slots := s.freeSlots
+		if pause := time.Until(s.gatherUntil); slots > 0 && pause > 0 {
+			s.mu.Unlock()
+			time.Sleep(pause)
+			continue
+		}
 		s.freeSlots = 0
 		s.mu.Unlock()
 		if slots == 0 {
@@ -76,6 +88,7 @@ func (s *session) claimUntilDrain() {
 		}
 		sentAt, request := time.Now(), s.newClaim(slots)
 		request.Wait = duration(wait)
+		request.Confirm = s.mayConfirm()
 		claimed := s.claim(&request)
 		if claimed == nil {
 			return
@@ -91,13 +104,15 @@ func (s *session) claimUntilDrain() {
 	}
 }
 
-// claim repeats a claim under one id, which gets the same runs, until it has a response. At a drain it returns nil: the
-// cluster takes back any runs, because no heartbeat confirms them.
+// claim repeats a claim under one id, which gets the same runs, until it has a response. At a drain it may return nil:
+// the cluster takes back the runs that nothing has confirmed.
 func (s *session) claim(request *claimRequest) *claimResponse {
 	for {
 		wait := time.Duration(request.Wait)
-		claimed, err := s.postClaim(s.draining, Request{Body: request, Idempotent: true, Wait: wait})
+		claimed, err := s.postClaim(s.draining, request, Request{Idempotent: true, Wait: wait})
 		switch {
+		case err != nil && request.Confirm:
+			return s.recoverClaim(request)
 		case err == nil || s.draining.Err() != nil:
 			return claimed
 		case request.Handlers != "" && asError(err).isUnsupported():
@@ -110,12 +125,34 @@ func (s *session) claim(request *claimRequest) *claimResponse {
 	}
 }
 
-func (s *session) postClaim(ctx context.Context, post Request) (*claimResponse, error) {
+// recoverClaim gets the runs that a failed or aborted claim may have confirmed. Only in a drain can it return nil.
+func (s *session) recoverClaim(request *claimRequest) *claimResponse {
+	request.Confirm = false
+	request.Completions = nil
+	if claimed := s.claim(request); claimed != nil {
+		return claimed
+	}
+	request.Wait = 0
+	ctx, cancel := context.WithTimeout(s.base, shortClaimTimeout)
+	defer cancel()
+	claimed, err := s.postClaim(ctx, request, Request{Idempotent: true})
+	if err != nil {
+		s.report("if the last claim got runs, they lose an attempt: %w", err)
+	}
+	return claimed
+}
+
+func (s *session) postClaim(ctx context.Context, request *claimRequest, post Request) (*claimResponse, error) {
+	post.Body = request
 	post.Method = http.MethodPost
 	post.Path = "claims"
 	post.isClaim = true
 	claimed := &claimResponse{}
 	if err := s.Client.do(ctx, &post, claimed); err != nil {
+		s.isHealthy.Store(false)
+		if request.Confirm && asError(err).isUnsupported() {
+			s.confirmField.setMissing()
+		}
 		return nil, err
 	}
 	claimed.sentAt = post.sentAt
@@ -146,13 +183,19 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 	s.held.Add(len(claimed.Runs))
 	var starting []*lease
 	beatWithin := time.Duration(claimed.BeatWithin)
+	now := time.Now()
+	elapsed := now.Sub(claimed.sentAt)
 	for _, run := range claimed.Runs {
 		job := &run.Job
-		l := newLease(s, job, time.Now().Add(beatWithin))
+		l := newLease(s, job, now.Add(beatWithin))
 		if run.TimesOutIn > 0 {
 			l.deadline = claimed.sentAt.Add(time.Duration(run.TimesOutIn))
 		}
 		handler, runs := s.find(job)
+		l.handler = handler
+		left := time.Duration(run.ExpiresIn) - elapsed
+		// After a wait, only a heartbeat tells exactly when a short timeout ends.
+		knowsDeadline := run.TimesOutIn > run.ExpiresIn || elapsed <= deadlineMargin
 		switch {
 		case s.draining.Err() != nil:
 			s.addResult(l, completion{Result: "decline"})
@@ -166,8 +209,10 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 				result = releaseBriefly
 			}
 			s.addResult(l, result)
+		case run.Confirmed && left >= s.Lease/2 && knowsDeadline:
+			s.gatherUntil = now.Add(gatherTime)
+			s.begin(l, now, duration(left))
 		default:
-			l.handler = handler
 			starting = append(starting, l)
 		}
 	}
@@ -196,18 +241,23 @@ func (s *session) confirm(leases []*lease, beatWithin time.Duration) {
 	for index, l := range leases {
 		if beats == nil || beats[index].State != "ok" {
 			s.forget(l)
-			continue
+		} else {
+			s.begin(l, sentAt, beats[index].ExpiresIn)
 		}
-		l.settleDeadline(sentAt, time.Duration(beats[index].ExpiresIn))
-		l.renew(sentAt, beats[index].ExpiresIn)
-		if s.draining.Err() != nil || s.executing[l.Run] != nil || l.hasExpired() {
-			s.addResult(l, completion{Result: "decline"})
-			continue
-		}
-		ctx := l.start()
-		s.renewing[l], s.executing[l.Run] = struct{}{}, l
-		go s.execute(ctx, l)
 	}
+}
+
+// begin starts the handler of a confirmed run, or declines the run. The caller holds the lock.
+func (s *session) begin(l *lease, from time.Time, length duration) {
+	l.settleDeadline(from, time.Duration(length))
+	l.renew(from, length)
+	if s.draining.Err() != nil || s.executing[l.Run] != nil || l.hasExpired() {
+		s.addResult(l, completion{Result: "decline"})
+		return
+	}
+	ctx := l.start()
+	s.renewing[l], s.executing[l.Run] = struct{}{}, l
+	go s.execute(ctx, l)
 	s.leasesChanged.notify()
 }
 

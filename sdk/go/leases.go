@@ -277,7 +277,11 @@ func (s *session) beat(
 	for index, l := range leases {
 		items[index] = beatItem{l.attemptID, l.progress.Load(), checkpoint}
 	}
-	return postRuns[beatResult](ctx, s.Client, beatsPath, s.Name, items, max(limit, minBeatTimeout))
+	beats, err := postRuns[beatResult](ctx, s.Client, beatsPath, s.Name, items, max(limit, minBeatTimeout))
+	if err != nil {
+		s.isHealthy.Store(false)
+	}
+	return beats, err
 }
 
 // postRuns makes one of the worker's calls that have a result for each item. It tries one node.

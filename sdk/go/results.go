@@ -1,7 +1,7 @@
 package campanile
 
-// Results are reported in batches, one call at a time. While runs are waiting, that call also claims runs for the slots
-// that it frees.
+// Results are reported in batches, one call at a time. While runs are waiting, or if a healthy worker holds no others,
+// that call also claims the next runs.
 
 import (
 	"context"
@@ -12,9 +12,10 @@ import (
 )
 
 const (
-	gatherTime      = time.Millisecond // How long a result waits for those of other handlers, while runs are waiting.
-	backlogClaims   = 2                // So many full claims in a row suggest that more runs are waiting.
-	lateResultTime  = time.Minute      // How long after its lease a result is resent: a new leader renews leases.
+	gatherTime      = time.Millisecond      // How long a result waits for those of other handlers.
+	resultsWait     = 50 * time.Millisecond // How long a claim with results may wait for runs.
+	backlogClaims   = 2                     // So many full claims in a row suggest that more runs are waiting.
+	lateResultTime  = time.Minute           // How long after its lease a result is resent: a new leader renews leases.
 	maxResults      = 1000
 	maxResultsBytes = 512 << 10 // The rest of the body limit is for the fields of a fixed size.
 	maxErrorBytes   = 4 << 10
@@ -82,7 +83,8 @@ func (s *session) addResult(l *lease, result completion) {
 func (s *session) reportResults(ctx context.Context) {
 	for ctx.Err() == nil {
 		s.mu.Lock()
-		isEmpty, expectsMore := len(s.results) == 0, len(s.executing) > 0 && s.fullClaims >= backlogClaims
+		isEmpty := len(s.results) == 0
+		expectsMore := len(s.executing) > 0 && (s.fullClaims >= backlogClaims || time.Now().Before(s.gatherUntil))
 		if !isEmpty {
 			select {
 			case <-s.resultAdded: // The next notification then means that the last handler has ended.
@@ -133,6 +135,7 @@ func (s *session) complete(ctx context.Context, batch []*lease) (mustPause bool)
 	if answers == nil {
 		answers, err = postRuns[Error](ctx, s.Client, "completions", s.Name, items, limit)
 	}
+	s.isHealthy.Store(err == nil && !slices.ContainsFunc(answers, func(answer Error) bool { return answer.Code != "" }))
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -194,31 +197,55 @@ func (c *completion) replaceRejected(reason string) bool {
 // completeAndClaim returns nil if the results must go in a call of their own. A claim's error must not hold them back.
 func (s *session) completeAndClaim(ctx context.Context, batch []*lease, items []completion, limit time.Duration) []Error {
 	s.mu.Lock()
-	isWorthIt := s.fullClaims >= backlogClaims && s.draining.Err() == nil && s.completionsField.isLikely()
+	confirms := s.mayConfirm()
+	// Later results would have to wait for the claim, so it waits only if there can be none.
+	mayWait := confirms && len(batch)+s.freeSlots == s.Concurrency
+	isWorthIt := (mayWait || s.fullClaims >= backlogClaims) && s.draining.Err() == nil && s.completionsField.isLikely()
 	for _, l := range batch {
 		isWorthIt = isWorthIt && l.hasSlot && !l.goesAlone
 	}
-	s.mu.Unlock()
 	if !isWorthIt {
+		s.mu.Unlock()
 		return nil
 	}
 	request := s.newClaim(len(batch))
 	request.Completions = items
-	claimed, err := s.postClaim(ctx, Request{Body: request, once: limit})
-	s.mu.Lock()
-	if err != nil || len(claimed.Completions) != len(items) {
-		// The cluster takes back any runs of this claim, because no heartbeat confirms them.
-		s.fullClaims = 0
-		s.mu.Unlock()
-		if asError(err).isUnsupported() && !hasUnreadable(items) {
-			s.completionsField.setMissing()
-		}
-		return nil
+	if confirms {
+		request.Confirm = true
+		request.Max += s.freeSlots
+		s.freeSlots = 0
+		limit = shortClaimTimeout
 	}
-	for _, l := range batch {
-		l.hasSlot = false // The claim has taken it.
+	if mayWait {
+		request.Wait = duration(resultsWait)
 	}
 	s.mu.Unlock()
-	s.accept(request, claimed)
-	return claimed.Completions
+
+	claimed, err := s.postClaim(ctx, &request, Request{once: limit})
+	hasFailed := err != nil || len(claimed.Completions) != len(items)
+	s.mu.Lock()
+	if hasFailed {
+		s.fullClaims = 0
+	}
+	for _, l := range batch {
+		// The claim or its repeat takes the slot. The cluster takes back the runs of a failed claim without Confirm.
+		l.hasSlot = hasFailed && !confirms
+	}
+	s.mu.Unlock()
+	switch {
+	case !hasFailed:
+		s.accept(request, claimed)
+		return claimed.Completions
+	case confirms:
+		s.held.Add(1)
+		go func() {
+			defer s.held.Done()
+			if claimed := s.recoverClaim(&request); claimed != nil {
+				s.accept(request, claimed)
+			}
+		}()
+	case asError(err).isUnsupported() && !hasUnreadable(items):
+		s.completionsField.setMissing()
+	}
+	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -140,17 +141,19 @@ type session struct {
 	turns      *turns
 	logs       *logShipper
 	errors     chan error
+	isHealthy  atomic.Bool // A result was accepted, and no call has failed since.
 
-	handlersField, completionsField, resultFields feature
-	slotFreed, leasesChanged, resultAdded         signal
+	handlersField, completionsField, confirmField, resultFields feature
+	slotFreed, leasesChanged, resultAdded                       signal
 
-	mu         sync.Mutex
-	freeSlots  int
-	fullClaims int                 // How many claims in a row have got all that they asked for.
-	renewing   map[*lease]struct{} // The leases that get heartbeats.
-	beatNow    bool
-	executing  map[string]*lease // The handlers that have not returned, by run.
-	results    []*lease          // They wait for their completion.
+	mu          sync.Mutex
+	freeSlots   int
+	gatherUntil time.Time           // Free slots wait for the results of new runs, so that one claim serves both.
+	fullClaims  int                 // How many claims in a row have got all that they asked for.
+	renewing    map[*lease]struct{} // The leases that get heartbeats.
+	beatNow     bool
+	executing   map[string]*lease // The handlers that have not returned, by run.
+	results     []*lease          // They wait for their completion.
 }
 
 func newSession(w Worker) (*session, error) {

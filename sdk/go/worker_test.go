@@ -277,7 +277,8 @@ func TestResultsGoWithClaimsWhileRunsWait(t *testing.T) {
 				return running.Add(1) <= concurrency, nil
 			}})
 			for _, job := range jobs {
-				f.equal(string(f.ended(job.RunID, "succeeded").Output), "true")
+				run := f.ended(job.RunID, "succeeded")
+				f.equal([]any{string(run.Output), len(run.Attempts)}, []any{"true", 1})
 			}
 			f.equal([]any{started.Load(), combined.Load() > 1}, []any{int32(count), true})
 		})
