@@ -36,6 +36,8 @@ class Proxy(ThreadingHTTPServer):
         """Calls of these kinds do not reach the node."""
         self.drop_response = None
         """The next successful response to a call of this kind is dropped, if it lists a run."""
+        self.drops_silently = False
+        """Its connection then stays open until the worker closes it."""
         self.dropped = None
         """The call whose response was dropped."""
         self.failures = []
@@ -49,6 +51,9 @@ class Proxy(ThreadingHTTPServer):
 
     def calls(self, kind):
         return [call for call in self.recorded if call.kind == kind]
+
+    def items(self, kind, field="runs"):
+        return [item for call in self.calls(kind) for item in call.request.get(field, ())]
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -99,6 +104,8 @@ class Handler(BaseHTTPRequestHandler):
         call.status = response.status
         if call.kind == proxy.drop_response and response.status == 200 and json.loads(content)["runs"]:
             proxy.drop_response, proxy.dropped = None, call
+            if proxy.drops_silently:
+                select.select([self.connection], [], [], DEADLINE_SECONDS)
             return False
         self.respond(response.status, response.getheaders(), content)
         return True

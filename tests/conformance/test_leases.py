@@ -17,9 +17,8 @@ LONGER_THAN_A_LEASE = 1.25
 
 
 def reported_results(proxy, run):
-    return {
-        item["result"] for call in proxy.calls("completions") for item in call.request["runs"] if item["run"] == run
-    }
+    items = proxy.items("completions") + proxy.items("claims", "completions")
+    return {item["result"] for item in items if item["run"] == run}
 
 
 class Leases(ClusterCase):
@@ -115,7 +114,7 @@ class Leases(ClusterCase):
         self.assert_finishes_its_first_attempt(scenario, run, worker, proxy)
 
     @over_the_network
-    def test_no_handler_starts_before_the_first_heartbeat_has_succeeded(self, scenario):
+    def test_a_new_worker_starts_no_handler_before_the_first_heartbeat_has_succeeded(self, scenario):
         run, proxy = scenario.trigger("echo"), scenario.start_proxy()
         proxy.drop_requests = {"heartbeats"}
         worker = scenario.start_worker(proxy.endpoint)
