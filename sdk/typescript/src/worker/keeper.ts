@@ -233,8 +233,7 @@ export class LeaseKeeper {
     const runs = response.runs.map((claimed, index) => {
       const lease = new Lease(this.#nextKey++, claimed, cells, index, time, beatWithinMs);
       if (request.confirm) lease.takeBackAt = time + ACCEPT_MS;
-      if ((claimed as { confirmed?: boolean }).confirmed)
-        lease.confirmUntil(sentAt + parseDuration(claimed.expires_in), this.#leaseMs);
+      if (claimed.confirmed) lease.confirmUntil(sentAt + parseDuration(claimed.expires_in), this.#leaseMs);
       this.#leases.set(lease.key, lease);
       return { key: lease.key, claimed, mayStart: lease.isConfirmed };
     });
