@@ -703,7 +703,11 @@ class ClaimRequest(TypedDict):
     claim_id: NotRequired[str | None]
     """Makes the claim idempotent: repeating it returns the same runs. Use a new id for each claim."""
     completions: NotRequired[list[CompleteRun]]
-    """Results to report, as in `POST …/completions`. A claim that has completions or heartbeats never waits."""
+    """Results to report, as in `POST …/completions`. A claim that has completions or heartbeats waits only with
+    `confirm`."""
+    confirm: NotRequired[bool]
+    """Asks to start runs without a first heartbeat: see their `confirmed`. If the worker never gets the response,
+    they wait for their leases to end, and lose an attempt."""
     grace: NotRequired[Millis | float | timedelta | None]
     handlers: NotRequired[str | None]
     """Identifies the worker's set of handlers, in at most 16 letters and digits. A run that it declines as
@@ -757,6 +761,8 @@ class ClaimedRun(TypedDict):
     """The name of the app that has the task now. The worker of another app declines the run as `unhandled`."""
     attempt: int
     checkpoint: NotRequired[Json | None]
+    confirmed: NotRequired[bool]
+    """The claim has confirmed the run, so it may start without a heartbeat, and `expires_in` applies at once."""
     event: NotRequired[CloudEvent | None]
     expires_in: Millis
     """The time left on the lease, counted from when the request was sent."""
@@ -3402,6 +3408,8 @@ class TriggerRequest(TypedDict):
     payload: NotRequired[Json | None]
     priority: NotRequired[int | None]
     """Overrides the task's priority: -100 to 100."""
+    task: NotRequired[str | None]
+    """The name or id of the job's task. Only for the lines of a batch whose path has `-` in place of a task."""
 
 
 class Triggered(TypedDict):

@@ -327,6 +327,7 @@ export type TriggerRequest = {
   labels?: T.BTreeMap;
   payload?: null | T.Json;
   priority?: number | null;
+  task?: string | null;
 };
 export type Undo = {
   per_item?: boolean;

@@ -247,7 +247,7 @@ export type ClaimedRun = {
   app?: string | null;
   attempt: number;
   checkpoint?: null | Json;
-  confirmed_for?: null | Millis;
+  confirmed?: boolean;
   event?: null | CloudEvent;
   expires_in: Millis;
   labels?: BTreeMap;
@@ -1240,6 +1240,7 @@ export type TriggerRequest = {
   labels?: BTreeMap;
   payload?: null | Json;
   priority?: number | null;
+  task?: string | null;
 };
 export type Triggered = {
   deduplicated?: boolean;

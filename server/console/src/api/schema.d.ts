@@ -2191,6 +2191,7 @@ busy?: string | null;
 capacity?: number | null;
 claim_id?: string | null;
 completions?: components["schemas"]["CompleteRun"][];
+confirm?: boolean;
 grace?: null | components["schemas"]["Millis"];
 handlers?: string | null;
 heartbeats?: components["schemas"]["BeatRun"][];
@@ -2220,6 +2221,7 @@ app?: string | null;
 /** Format: int64 */
 attempt: number;
 checkpoint?: null | components["schemas"]["Json"];
+confirmed?: boolean;
 event?: null | components["schemas"]["CloudEvent"];
 expires_in: components["schemas"]["Millis"];
 labels?: components["schemas"]["BTreeMap"];
@@ -4044,6 +4046,8 @@ payload?: null | components["schemas"]["Json"];
 * @default null
 */
 priority?: number | null;
+/** @default null */
+task?: string | null;
 };
 Triggered: {
 deduplicated?: boolean;
