@@ -43,6 +43,9 @@ const MAX_LINGER: Duration = Duration::from_millis(4);
 /// as the nodes get busier, a light load is not delayed, and a slow network still has several entries in flight.
 const MAX_HOLD: Duration = Duration::from_millis(10);
 const CROWDED_JOBS: usize = 12;
+/// After an entry with fewer proposals, the queue lingers only while entries are in flight. One job makes up to three:
+/// its trigger, its claim and the completion of the job before it.
+const BUSY_JOBS: usize = 4;
 /// After this many retries, a proposal's conflict is returned to the caller.
 const MAX_CONFLICTS: u32 = 5;
 /// Once in this many entries, the lanes are served from the lowest priority up, so that none starves.
@@ -182,7 +185,7 @@ impl Batcher {
     /// Returns how much longer a queue of `waiting` bytes lingers for more proposals. A single sequential caller never
     /// lingers.
     fn linger_time(&self, waiting: usize) -> Option<Duration> {
-        let is_busy = self.last_jobs > 1 || !self.in_flight.is_empty();
+        let is_busy = self.last_jobs >= BUSY_JOBS || !self.in_flight.is_empty();
         let is_crowded = self.last_jobs >= CROWDED_JOBS && !self.in_flight.is_empty();
         let until = self.began + if is_crowded { MAX_HOLD } else { MAX_LINGER.min(self.last_latency * 2) };
         let pause = until.saturating_duration_since(self.deps.clock.instant());
