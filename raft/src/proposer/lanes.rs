@@ -311,6 +311,15 @@ impl LaneState {
     }
 }
 
+/// Wakes the task that takes jobs when it is dropped, so also if the job's proposer is cancelled.
+pub struct Arrival<'a>(&'a Lanes);
+
+impl Drop for Arrival<'_> {
+    fn drop(&mut self) {
+        self.0.wake();
+    }
+}
+
 /// All lanes.
 pub struct Lanes {
     states: [LaneState; 4],
@@ -364,9 +373,10 @@ impl Lanes {
         fits.then(|| Reservation { usage: state.usage.clone(), namespace, bytes })
     }
 
-    pub fn push(&self, job: Job) {
+    /// Queues a job. Its arrival is announced when the result is dropped.
+    pub fn push(&self, job: Job) -> Arrival<'_> {
         self.state(job.lane).queue().jobs_of(&job.reservation.namespace).push_back(job);
-        self.arrived.notify_one();
+        Arrival(self)
     }
 
     /// Puts jobs back in front, in their order.

@@ -305,7 +305,10 @@ async fn enqueue_and_wait(
 ) -> Option<ProposeResponse> {
     let Some(reservation) = lanes.reserve(lane, &commands, bytes) else { return Some(overloaded(lanes, lane)) };
     let (job, mut handle) = Job::new(lane, commands, bytes, reservation);
-    lanes.push(job);
+    let arrival = lanes.push(job);
+    // Other work that is ready on this thread may propose too, and then shares the entry.
+    tokio::task::yield_now().await;
+    drop(arrival);
     let response = match seam::timeout(lane.queue_timeout(), &mut handle.response).await {
         // A withdrawn proposal is never appended.
         None if handle.withdraw() => return None,
