@@ -185,14 +185,18 @@ async fn trim_ledger(context: &Context, task: TaskId, cursors: &mut Cursors) -> 
             break (is_done, old_at, result_expires_at);
         }
     };
+    let view = context.replica.store().view();
     // A running backfill adds entries behind the cursor.
-    let is_backfilled = context.replica.store().view().backfill_timers()?.iter().any(|timer| timer.task == task);
-    if cursor.passed() >= knob!(TrimEvery, MIN_PASSED).into() && !is_backfilled && cursors.len() < TRIM_QUEUE {
+    let is_backfilled = view.backfill_timers()?.iter().any(|timer| timer.task == task);
+    let state = view.task(task)?;
+    // A full ledger is trimmed all the time, and a scan from its start has to skip what the last trims removed.
+    let is_full = state.as_ref().is_some_and(|state| state.lines >= limits::LEDGER_LINES);
+    let has_passed_many = cursor.passed() >= knob!(TrimEvery, MIN_PASSED).into();
+    if (is_full || has_passed_many) && !is_backfilled && cursors.len() < TRIM_QUEUE {
         cursors.insert(task, (cursor, since));
     }
-    let view = context.replica.store().view();
     // The next entry beyond the retention reports a task that has none now.
-    let Some(task) = view.task(task)?.filter(|task| task.lines > task.retention.runs) else { return Ok(None) };
+    let Some(task) = state.filter(|task| task.lines > task.retention.runs) else { return Ok(None) };
     let now = context.replica.retention_time();
     let is_busy = !is_done || view.task_counts(&task)?.live > 0 || cursor.passed() == 0;
     let recheck = now.saturating_add(if is_busy { task.retention.age.min(RECHECK_INTERVAL) } else { RECHECK_INTERVAL });
