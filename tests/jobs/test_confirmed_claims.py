@@ -54,6 +54,19 @@ class ConfirmedClaims(JobCase):
         self.assertEqual(attempts(answer["runs"]), [(run, 1, True)])
         self.assertEqual([(item["run"], item["status"]) for item in answer["completions"]], [(done, 200)])
 
+    def test_a_waiting_claim_survives_jobs_that_start_no_run(self):
+        """It follows each of them into the log, and must come back to wait."""
+        self.submit(key="same")
+        (first,) = self.take(confirm=True)
+        completions = [{"run": first["run"], "token": first["token"], **SUCCEED}]
+        request = {"worker": "w", "queues": ["q"], "wait": "30s", "confirm": True, "completions": completions}
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(self.node.call, "POST", f"{DEFAULT}/claims", request)
+            self.node.wait_for_run(DEFAULT, first["run"], "succeeded")
+            self.assertEqual([self.submit(key="same")["run"] for _ in range(3)], [first["run"]] * 3)
+            run = self.submit()["run"]
+            self.assertEqual(attempts(waiting.result()["runs"]), [(run, 1, True)])
+
     def test_level_17_confirms_nothing(self):
         node = self.node
         node.kill()

@@ -5,6 +5,7 @@
 //! decided by the old definition in the same entry, ahead of the change. So none is lost, and none fires under the old
 //! definition after the change is acknowledged (P7).
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use campanile_model::api::RetryAsked;
@@ -33,11 +34,13 @@ pub struct Preparer {
     access: Auth,
     vault: Vault,
     rng: Mutex<SmallRng>,
+    /// The index of the view with which the last job was prepared. That view does not show the job.
+    job_prepared_at: AtomicU64,
 }
 
 impl Preparer {
     pub fn new(plans: Arc<PlanCache>, access: Auth, vault: Vault, rng: SmallRng) -> Self {
-        Self { plans, access, vault, rng: Mutex::new(rng) }
+        Self { plans, access, vault, rng: Mutex::new(rng), job_prepared_at: AtomicU64::new(u64::MAX) }
     }
 
     /// Returns whether two definitions are equal, whichever keys sealed their secrets. It normalizes the stored one
@@ -158,6 +161,10 @@ impl Preparer {
     }
 
     fn prepare_command(&self, proposal: &mut Preparation<'_>, command: &mut Command) -> Result<(), Rejection> {
+        let index = proposal.view.index();
+        if matches!(command, Command::StartRun(_) | Command::TriggerTask(_)) {
+            self.job_prepared_at.store(index, Ordering::Relaxed);
+        }
         match command {
             Command::PutTask(put) => self.prepare_put(proposal, put),
             Command::PauseTask(pause) => self.settle_named(proposal, &pause.task, false),
@@ -171,8 +178,11 @@ impl Preparer {
                 self.settle_named(proposal, &delete.task, true)
             }
             Command::Complete(complete) => self.prepare_complete(proposal, complete),
+            Command::Claim(claim) if claim.confirm && self.job_prepared_at.load(Ordering::Relaxed) == index => Ok(()),
             Command::Claim(claim) => reject_empty_claim(proposal.view, proposal.time, claim),
-            Command::StartRun(start) => self.prepare_start(proposal, start),
+            Command::StartRun(start) => self
+                .prepare_start(proposal, start)
+                .or_else(|rejection| unless_replay(rejection, proposal, &start.namespace, start.idempotency.as_ref())),
             Command::TriggerTask(trigger) => self.check_keys(proposal, &trigger.task, trigger.idempotency.as_ref()),
             Command::RetryRun(retry) => self.check_retry(proposal, retry),
             Command::PutSecret { secret, .. } => {
@@ -219,9 +229,6 @@ impl Preparer {
 
     /// Resolves the keys of a manual run, from its own payload or from its task's.
     fn prepare_start(&self, proposal: &Preparation<'_>, start: &mut StartRun) -> Result<(), Rejection> {
-        if is_replay(proposal, &start.namespace, start.idempotency.as_ref())? {
-            return Ok(());
-        }
         let name = match &start.what {
             RunSource::Task(name) => name.clone(),
             RunSource::Again(run) | RunSource::Letter(run) | RunSource::Forced(run) => {
@@ -248,10 +255,9 @@ impl Preparer {
         task: &TaskName,
         idempotency: Option<&Idempotency>,
     ) -> Result<(), Rejection> {
-        if is_replay(proposal, &task.namespace, idempotency)? {
-            return Ok(());
-        }
-        self.resolve_keys(proposal, task, None).map(drop)
+        self.resolve_keys(proposal, task, None)
+            .map(drop)
+            .or_else(|rejection| unless_replay(rejection, proposal, &task.namespace, idempotency))
     }
 
     /// Checks the keys of a retry that uses its task's payload, which may have changed since. If the run had its own
@@ -358,6 +364,16 @@ fn is_replay(
     let Some(Idempotency { key, .. }) = idempotency else { return Ok(false) };
     let row = proposal.view.idempotency(namespace, key).map_err(storage_error)?;
     Ok(row.is_some_and(|row| row.expires_at > proposal.time) && !planted!(IdempotencyForgotten))
+}
+
+/// Rejects a request unless it is a replay. Valid requests skip this lookup, whose cost grows with the stored keys.
+fn unless_replay(
+    rejection: Rejection,
+    proposal: &Preparation<'_>,
+    namespace: &str,
+    idempotency: Option<&Idempotency>,
+) -> Result<(), Rejection> {
+    if is_replay(proposal, namespace, idempotency)? { Ok(()) } else { Err(rejection) }
 }
 
 fn set_trace(spec: &mut TaskSpec, trace: Option<String>) {

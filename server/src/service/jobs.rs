@@ -6,9 +6,10 @@ use std::time::Duration;
 use campanile_model::api::{EndedRun, JobRequest, RescheduleRequest, RunView, Triggered};
 use campanile_model::{
     APP_NAME_LABEL, Code, Command, ContentKey, Idempotency, JobOptions, Level, Millis, Rejection, Right, Rule,
-    RunContext, RunId, RunSource, RunState, StartRun, TaskName, Timestamp, TriggerTask, limits,
+    RunContext, RunId, RunSource, RunState, StartRun, TaskName, TaskState, Timestamp, TriggerTask, limits,
 };
 use campanile_seam as seam;
+use futures::future::join;
 
 use super::definitions::{CHUNK_BYTES, CHUNK_ITEMS, batch_too_long};
 use super::runs::{check_priority, find_run, output_of, run_view};
@@ -152,7 +153,9 @@ impl Service {
         if !level.has(Rule::Jobs) {
             fingerprints.reverse();
         }
-        let reply = match submit(fingerprints[0]).await {
+        // In this order, so that the job is queued for the log before a claim is.
+        let (reply, ()) = join(submit(fingerprints[0]), async { self.announce(&context.task, &job.request) }).await;
+        let reply = match reply {
             Err(error) if error.0.code == Code::IdempotencyMismatch => submit(fingerprints[1]).await?,
             reply => reply?,
         };
@@ -164,6 +167,17 @@ impl Service {
             }
         }
         Ok(started)
+    }
+
+    /// Tells a waiting worker of a job that is being proposed, so that its claim can share the job's log entry.
+    fn announce(&self, task: &TaskName, job: &JobRequest) {
+        if job.delay.is_none()
+            && job.at.is_none()
+            && self.waiters.has_any(&task.namespace)
+            && let Ok(Some(TaskState { route: Some(route), .. })) = self.view().find_task(task)
+        {
+            self.waiters.announce(&(route.namespace, route.queue), &route.labels);
+        }
     }
 
     /// Refuses the jobs of an app if another app has a task of that name, because its function would do them.

@@ -38,6 +38,10 @@ const MIN_ROUNDED_WAIT: Millis = Millis::from_secs(10);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay for a worker on probation, so that other waiters get runs first.
 const PROBATION_DELAY: Duration = Duration::from_millis(200);
+/// A busy worker that finds only a few new runs waits this long for more. Under a steady stream of jobs, it would
+/// otherwise make a request and a log entry for each. A job that finds the worker waiting is not delayed.
+const GATHER_DELAY: Duration = Duration::from_millis(3);
+const GATHER_RUNS: u32 = 8;
 /// Claimed runs read at a time: few enough for their payloads to fit in memory beside the response.
 const READ_BATCH: usize = 32;
 
@@ -62,6 +66,10 @@ enum Effort {
     Quick,
 }
 
+fn may_work(mode: WorkerOrder, request: &ClaimRequest) -> bool {
+    mode == WorkerOrder::Work && request.busy.is_none()
+}
+
 impl Service {
     /// Claims runs for a worker, waiting up to `request.wait` for some to become available.
     ///
@@ -81,7 +89,12 @@ impl Service {
             .then(|| self.heartbeat(by, namespace.clone(), BeatRequest { worker, runs: heartbeats }));
         let (wait, effort) =
             if request.confirm { (request.wait, Effort::Thorough) } else { (Millis(0), Effort::Quick) };
-        let claiming = self.claim_runs(by, namespace, ClaimRequest { wait, ..request }, effort);
+        let claiming = async {
+            if wait.to_std() > GATHER_DELAY && self.has_few_runs(&namespace, &request)? {
+                self.clock.sleep(GATHER_DELAY).await;
+            }
+            self.claim_runs(by, namespace, ClaimRequest { wait, ..request }, effort).await
+        };
         // Boxed, so that the many claims that only wait stay small.
         let (renewed, completed, claimed) =
             Box::pin(join3(OptionFuture::from(renewing), OptionFuture::from(completing), claiming)).await;
@@ -89,6 +102,15 @@ impl Service {
         response.completions = completed.transpose()?.map_or_else(Vec::new, |completed| completed.runs);
         response.heartbeats = renewed.transpose()?.map_or_else(Vec::new, |renewed| renewed.runs);
         Ok(response)
+    }
+
+    /// Returns whether runs wait for a claim, but far fewer than it has room for.
+    fn has_few_runs(&self, namespace: &str, request: &ClaimRequest) -> ServiceResult<bool> {
+        if request.max < GATHER_RUNS {
+            return Ok(false);
+        }
+        let counts = request.queues.iter().map(|queue| self.claimable(namespace, queue, Some(&request.labels)));
+        Ok((1..GATHER_RUNS.into()).contains(&counts.sum::<ServiceResult<u64>>()?))
     }
 
     async fn claim_runs(
@@ -153,6 +175,7 @@ impl Service {
             let is_woken = handle.begin_check() || (is_thorough && request.wait == Millis(0));
             let (mut mode, mut queues, mut has_claimable) =
                 self.check_queues(&worker, &request, initial_mode.take(), is_woken)?;
+            has_claimable |= handle.expects_run() && request.confirm && may_work(mode, &request);
             if !has_claimable && let Some(at) = barrier_at {
                 let pause = at.saturating_duration_since(self.clock.instant());
                 if !pause.is_zero() && seam::timeout(pause, handle.woken()).await.is_some() {
@@ -220,9 +243,9 @@ impl Service {
             Some(mode) => mode,
             None => self.view().worker(worker)?.map(|stored| stored.order).unwrap_or_default(),
         };
-        let may_work = mode == WorkerOrder::Work && request.busy.is_none();
         let queues = with_private_queues(&self.view(), worker, &request.queues)?;
-        let has_claimable = may_work && self.has_claimable(&worker.namespace, &queues, &request.labels, is_woken)?;
+        let has_claimable =
+            may_work(mode, request) && self.has_claimable(&worker.namespace, &queues, &request.labels, is_woken)?;
         Ok((mode, queues, has_claimable))
     }
 

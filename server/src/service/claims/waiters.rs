@@ -98,6 +98,8 @@ struct WakeState {
     woken: bool,
     /// Another run arrived while the waiter was checking.
     woken_again: bool,
+    /// A job for it has been proposed, and its claim may follow that job into the log.
+    expects_run: bool,
     /// How many runs the waiter's claim in flight asks for.
     in_flight: u64,
     /// The worker's runs that were cancelled during the wait.
@@ -298,6 +300,31 @@ impl Waiters {
         self.lock().wake(&(namespace.to_owned(), queue.to_owned()), &[], 0);
     }
 
+    /// Returns whether a claim waits in this namespace.
+    pub fn has_any(&self, namespace: &str) -> bool {
+        self.lock().per_namespace.contains_key(namespace)
+    }
+
+    /// Lets the longest-waiting claim follow a job that matches it into the log, without waiting for its commit. Does
+    /// nothing while the queue has a claim in flight, or if its last claim came back empty.
+    pub fn announce(&self, queue: &QueueName, selector: &Labels) {
+        let registry = self.lock();
+        let Some(entry) = registry.queues.get(queue) else { return };
+        if entry.in_flight > 0 || entry.lost_race {
+            return;
+        }
+        if let Some(waiter) = entry
+            .idle
+            .values()
+            .chain(entry.checking.values())
+            .next()
+            .filter(|it| labels_match(selector, &it.info.labels))
+        {
+            waiter.state().expects_run = true;
+            waiter.notify.notify_one();
+        }
+    }
+
     /// Wakes one waiter of a queue at the given instant.
     pub fn wake_at(&self, namespace: &str, queue: &str, at: Instant) {
         let is_earlier = self.lock().wake_at((namespace.to_owned(), queue.to_owned()), at);
@@ -375,6 +402,11 @@ impl WaitHandle {
         let mut state = self.waiter.state();
         state.woken |= std::mem::take(&mut state.woken_again);
         state.woken
+    }
+
+    /// Returns whether a job was announced to the waiter since the last call.
+    pub fn expects_run(&self) -> bool {
+        std::mem::take(&mut self.waiter.state().expects_run)
     }
 
     /// Records that the waiter is proposing a claim for up to `max` runs.
@@ -502,6 +534,23 @@ mod tests {
         assert_eq!(handles.each_ref().map(is_woken), [true, false, false], "the first arrived before the third");
         waiters.lock().on_effect(&ready("mail"), None);
         assert_eq!(handles.each_ref().map(is_woken), [false, false, true], "the second has not checked yet");
+    }
+
+    #[test]
+    fn a_job_is_announced_to_one_waiter_until_its_claim_comes_back_empty() {
+        let waiters = Waiters::default();
+        let handles = ["a", "b"].map(|name| add_waiter(&waiters, name));
+        let announce = |labels: &Labels| {
+            waiters.announce(&("default".into(), "mail".into()), labels);
+            handles.each_ref().map(WaitHandle::expects_run)
+        };
+        assert_eq!(announce(&Labels::from([("gpu".to_owned(), "new".to_owned())])), [false, false]);
+        assert_eq!(announce(&Labels::new()), [true, false]);
+        handles[0].begin_check();
+        handles[0].begin_claim(1);
+        assert_eq!(announce(&Labels::new()), [false, false]);
+        handles[0].end_check();
+        assert_eq!(announce(&Labels::new()), [false, false]);
     }
 
     #[test]
