@@ -327,7 +327,9 @@ impl Dispatcher {
             }
         };
         // Collected first, so that their definitions are read in one batch.
-        let (mut ready, mut names) = (Vec::new(), TaskNames::new());
+        let count = effects.list.iter().filter(|effect| matches!(effect, Effect::AttemptReady { .. })).count();
+        let mut ready = Vec::with_capacity(count);
+        let mut names = TaskNames::new();
         for effect in &effects.list {
             match effect {
                 Effect::AttemptReady { run, task }

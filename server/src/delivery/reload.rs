@@ -97,13 +97,13 @@ impl Dispatcher {
     /// Like [`Self::queue`], but only for the destination `only`, if one is given.
     pub(super) fn push(
         &mut self,
-        mut runs: Vec<Run>,
+        runs: Vec<Run>,
         names: &TaskNames,
         only: Option<&Destination>,
     ) -> Result<(), StoreError> {
-        while !runs.is_empty() {
-            let later = runs.split_off(runs.len().min(SPEC_BATCH));
-            for (destination, attempt) in self.attempts(std::mem::replace(&mut runs, later), names)? {
+        let mut runs = runs.into_iter();
+        while runs.len() > 0 {
+            for (destination, attempt) in self.attempts(runs.by_ref().take(SPEC_BATCH).collect(), names)? {
                 if only.is_none_or(|only| destination == *only) {
                     self.queues.push(destination, attempt);
                 }

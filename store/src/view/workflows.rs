@@ -44,7 +44,11 @@ impl View {
     /// Like [`Self::run_spec`] for several runs, in the order of `keys`.
     pub fn run_specs(&self, keys: &[DefinitionKey]) -> StoreResult<Vec<Option<TaskSpec>>> {
         let versions = keys.iter().filter(|key| key.step.is_none()).map(|key| (key.task, key.version));
-        let mut specs = self.specs(&versions.collect::<Vec<_>>())?.into_iter();
+        let specs = self.specs(&versions.collect::<Vec<_>>())?;
+        if specs.len() == keys.len() {
+            return Ok(specs);
+        }
+        let mut specs = specs.into_iter();
         let read = |key: &DefinitionKey| match key.step {
             Some(_) => lookups::run_spec(self.read(), *key),
             None => Ok(specs.next().flatten()),
