@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use rocksdb::checkpoint::Checkpoint;
+use rocksdb::perf::{PerfStatsLevel, set_perf_stats};
 use rocksdb::properties::{self, PropName};
 use rocksdb::{
     BoundColumnFamily, ColumnFamilyDescriptor, DB, DBRawIterator, ErrorKind, FlushOptions, Options, ReadOptions,
@@ -312,6 +313,8 @@ impl RocksEngine {
     }
 
     fn write_with(&self, batch: Batch, options: &WriteOptions) -> io::Result<()> {
+        // RocksDB counts every comparison of keys unless each thread turns that off.
+        set_perf_stats(PerfStatsLevel::Disable);
         let mut rows = WriteBatch::with_capacity_bytes(batch.ops.iter().map(|op| op.bytes() + OP_OVERHEAD).sum());
         for ops in batch.ops.chunk_by(|op, next| op.family() == next.family()) {
             let family = self.writable(ops[0].family())?;
