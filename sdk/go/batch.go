@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -69,7 +68,7 @@ func (t Task[P, R]) EnqueueMany(ctx context.Context, c *Client, payloads []P, op
 			job.content = hashContent(encoded.body)
 		}
 	}
-	b := batchCall{client: c, key: cmp.Or(common.key, rand.Text())}
+	b := batchCall{client: c, key: cmp.Or(common.key, randomKey())}
 	if c.enqueuer == nil {
 		return b.send(ctx, t.Name, jobs)
 	}

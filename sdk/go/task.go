@@ -34,7 +34,7 @@ func (t *Triggered) isComplete() bool { return t.RunID != "" }
 func (t Task[P, R]) Enqueue(ctx context.Context, c *Client, payload P, options ...Option) (*Triggered, error) {
 	settings := jobSettings{value: payload}
 	settings.apply(options)
-	settings.key = cmp.Or(settings.key, rand.Text())
+	settings.key = cmp.Or(settings.key, randomKey())
 	if c.enqueuer == nil {
 		return c.enqueue(ctx, t.Name, &settings)
 	}
@@ -192,4 +192,9 @@ func (c *Client) trigger(ctx context.Context, to destination, job *submission) (
 	request := to.request("/trigger", http.Header{keyHeader: {job.key}}, job.body)
 	request.maybeApplied = job.maybeApplied
 	return call[Triggered](ctx, c, request)
+}
+
+// randomKey begins with the time, so that a node need not look for it among older keys.
+func randomKey() string {
+	return fmt.Sprintf("%012x%.14s", time.Now().UnixMilli(), rand.Text())
 }

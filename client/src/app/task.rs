@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use campanile_model::api::{JobLine, JobRequest, RunView, Triggered};
 use campanile_model::{ContentKeys, Json, Millis, RunId, RunState, Timestamp, limits};
+use campanile_seam::Clock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
@@ -43,6 +44,11 @@ pub(super) struct Producer {
 
 pub(super) fn random_id() -> u64 {
     RandomState::new().hash_one(())
+}
+
+/// Begins with the time, so that a node need not look for it among older keys.
+fn random_key() -> String {
+    format!("{:016x}{:016x}", Clock::system().now_us(), random_id())
 }
 
 /// A task whose payload is a `P`, and whose result is an `R`. It is cheap to clone.
@@ -170,7 +176,7 @@ impl<T> Enqueue<T> {
 
     async fn store(self) -> Result<T> {
         let Self { producer, task, payloads, is_list, options, key_ttl, finish } = self;
-        let key = options.key.clone().unwrap_or_else(|| format!("{:016x}{:016x}", random_id(), random_id()));
+        let key = options.key.clone().unwrap_or_else(random_key);
         let mut contents = ContentKeys::default();
         let job = |(index, payload)| {
             // The options are those of the whole call, so only the payloads tell its jobs apart.

@@ -11,6 +11,7 @@ import { resolveSettings, type ClientOptions, type Endpoints } from './http/sett
 import { Batch } from './jobs/batch.js';
 import { changeMatching, type RunFilter } from './jobs/matching.js';
 import { RunWaiter, type WaitOptions } from './jobs/wait.js';
+import { randomKey } from './keys.js';
 import type { Duration } from './time.js';
 
 /** When a job is due, and what it carries beside its payload. */
@@ -74,7 +75,7 @@ export class Client extends Operations {
     tasks: readonly I.TaskSpecSentBack[],
     options?: Parameters<Operations['createBatch']>[1],
   ): Promise<BatchLine[]> {
-    const idempotencyKey = keyOf(options ?? {}) ?? crypto.randomUUID();
+    const idempotencyKey = keyOf(options ?? {}) ?? randomKey();
     const lines = await super.createBatch(tasks, { ...options, idempotencyKey });
     if (options?.mode === 'dry_run') return lines;
     const lost = lines.find(
@@ -102,7 +103,7 @@ export class Client extends Operations {
     const { delay, at, priority, labels, ...call } = options ?? {};
     // An older node would ignore the key's life and forget the key early. It does refuse `wait`.
     if (call.idempotencyTtl !== undefined) call.wait ??= 0;
-    call.idempotencyKey = keyOf(call) ?? crypto.randomUUID();
+    call.idempotencyKey = keyOf(call) ?? randomKey();
     return this.triggerTask(name, { payload, delay, at, priority, labels }, call);
   }
 

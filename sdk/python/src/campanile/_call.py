@@ -2,6 +2,7 @@
 
 import functools
 import os
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -150,7 +151,8 @@ def _trigger_target(namespace: str, name: str) -> str:
 
 
 def random_key() -> str:
-    return os.urandom(16).hex()
+    """It begins with the time, so that a node need not look for it among older keys."""
+    return f"{time.time_ns() // 1_000_000:012x}{os.urandom(10).hex()}"
 
 
 def key_text(key: object) -> str:

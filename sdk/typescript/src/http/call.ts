@@ -1,6 +1,7 @@
 // Builds the request of an operation, and decides whether it may be sent twice. This module does no I/O.
 import { checkRange } from '../checks.js';
 import { toJson } from '../json.js';
+import { randomKey } from '../keys.js';
 import { parseDuration } from '../time.js';
 import { MAX_TIMEOUT, type Settings } from './settings.js';
 import { formatTimes, type TimeShape } from './times.js';
@@ -121,7 +122,7 @@ export function buildCall(
   }
   const takesKey = operation.headers?.idempotencyKey !== undefined;
   if (takesKey && !('idempotency-key' in headers) && !NO_DEFAULT_KEY.has(operation.id)) {
-    headers['idempotency-key'] = crypto.randomUUID();
+    headers['idempotency-key'] = randomKey();
   }
   const sends = operation.sends ?? JSON_TYPE;
   if (body !== undefined) headers['content-type'] = sends;

@@ -8,6 +8,7 @@ import { failureKind } from '../http/response.js';
 import { backOffMs } from '../http/sender.js';
 import { formatTimes } from '../http/times.js';
 import { byteLength, toJson } from '../json.js';
+import { randomKey } from '../keys.js';
 import { pause } from '../time.js';
 
 /** Well below the API's limits, so that a chunk fits in the time that one node gets. */
@@ -44,7 +45,7 @@ export class Batch {
     signal: AbortSignal | undefined,
     timeout: number | undefined,
   ) {
-    this.#key = key ?? crypto.randomUUID();
+    this.#key = key ?? randomKey();
     this.#usesContentKeys = key !== undefined;
     this.#timeout = timeout;
     this.#send = send;
