@@ -95,3 +95,27 @@ func TestASlowLookupStillChangesTheAddress(t *testing.T) {
 	close(answered)
 	f.waitFor("the new address", func() bool { return must(d.resolve(f.ctx, "node"))[0] == "new" })
 }
+
+func TestAnAbandonedCallDiscardsIdleConnections(t *testing.T) {
+	f := setUp(t)
+	ctx, cancel := context.WithCancel(f.ctx)
+	defer cancel()
+	var peers list[string]
+	held, abandoned := make(chan struct{}), make(chan error)
+	proxy := f.proxy(func(e *exchange) {
+		if peers.add(e.request.RemoteAddr); len(peers.all()) > 1 {
+			e.forward()
+			return
+		}
+		close(held)
+		<-e.request.Context().Done()
+	})
+	client := must(NewClient(Config{Endpoints: []string{proxy}, Namespace: f.namespace}))
+	go func() { abandoned <- client.Do(ctx, Request{Path: "tasks"}, nil) }()
+	<-held
+	f.ok(client.Do(f.ctx, Request{Path: "tasks"}, nil))
+	cancel()
+	f.contains(<-abandoned, "canceled")
+	f.ok(client.Do(f.ctx, Request{Path: "tasks"}, nil))
+	f.equal(peers.all()[1] == peers.all()[2], false)
+}

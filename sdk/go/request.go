@@ -171,6 +171,10 @@ func (c *Client) try(ctx context.Context, endpoint string, req *Request, body []
 		response.Body.Close()
 	}
 	if err != nil {
+		if ctx.Err() != nil && connected.Load() && !c.customTransport {
+			// What silenced this connection, such as a NAT that was reset, may have silenced the others.
+			(&http.Client{Transport: transport}).CloseIdleConnections()
+		}
 		// Another transport may send a request without reporting its connection.
 		mayHaveArrived := connected.Load() || c.customTransport && !dialled.Load()
 		detail := endpoint + ": " + err.Error()

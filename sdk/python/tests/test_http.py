@@ -7,8 +7,10 @@ import socketserver
 import threading
 import unittest
 from contextlib import suppress
+from unittest.mock import Mock
 
 from campanile import ApiError, AsyncClient, Client, OutcomeUnknownError
+from campanile._connections import IdleConnections
 from campanile._http import ResponseReader
 from harness import HOST
 from sdk_support import wait
@@ -52,6 +54,16 @@ class Reader(unittest.TestCase):
 
     def test_a_head_without_an_end_is_refused(self):
         self.assertRaisesRegex(ValueError, "too long", ResponseReader().feed, OK + b"a: b\r\n" * 20_000)
+
+
+class Idle(unittest.TestCase):
+    def test_a_request_without_a_response_discards_the_idle_connections_of_its_endpoint(self):
+        idle, connections = IdleConnections(), [Mock(), Mock(), Mock()]
+        for endpoint, connection in zip("aab", connections, strict=True):
+            idle.give_back(endpoint, connection, ResponseReader().feed(PLAIN))
+        idle.give_back("a", Mock(), None)
+        self.assertEqual([connection.close.called for connection in connections], [True, True, False])
+        self.assertEqual([idle.take(endpoint, True) for endpoint in "ab"], [None, connections[2]])
 
 
 class Blocking(unittest.TestCase):

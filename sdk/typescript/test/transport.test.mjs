@@ -163,3 +163,21 @@ test('a connection is used again, unless the server will close it, sends too muc
   await call(response());
   assert.equal(sockets.length, 5);
 });
+
+test("an abandoned call discards its endpoint's idle connections", async (t) => {
+  const body = JSON.stringify(await new Client(node.endpoint).whoami());
+  for (const headers of [{}, { 'user-agent': 'through node:http' }]) {
+    const controller = new AbortController();
+    const sockets = [];
+    const server = http.createServer(({ socket }, response) =>
+      sockets.push(socket) === 4 ? controller.abort() : response.end(body),
+    );
+    await once(server.listen(0, '127.0.0.1'), 'listening');
+    t.after(() => server.close());
+    const client = new Client(`127.0.0.1:${server.address().port}`);
+    await Promise.all([1, 2, 3].map(() => client.whoami({ headers })));
+    await assert.rejects(client.whoami({ headers, signal: controller.signal }));
+    await client.whoami({ headers });
+    assert.equal(sockets.indexOf(sockets[4]), 4);
+  }
+});

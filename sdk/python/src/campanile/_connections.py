@@ -218,16 +218,22 @@ class IdleConnections(Generic[C]):
             self._idle[endpoint].append((connection, time.monotonic()))
         else:
             connection.close()
+        if not response:
+            # What silenced this connection, such as a NAT that was reset, may have silenced the others.
+            self._discard(endpoint)
         if self._is_closed:
             self.close()
 
     def close(self) -> None:
         """A connection that is in use closes when its request ends."""
         self._is_closed = True
-        for idle in list(self._idle.values()):
-            with suppress(IndexError):
-                while True:
-                    idle.pop()[0].close()
+        for endpoint in list(self._idle):
+            self._discard(endpoint)
+
+    def _discard(self, endpoint: Endpoint) -> None:
+        with suppress(IndexError):
+            while True:
+                self._idle[endpoint].pop()[0].close()
 
 
 def _first_hop(request: Request, settings: Settings) -> Request:

@@ -85,7 +85,10 @@ export class Connections {
       const exchange = { parser: new ResponseParser(), resolve, reject };
       connection.exchange = exchange;
       cancellation.onCancel = (reason) => {
-        if (connection.exchange === exchange) this.#close(connection, reason);
+        if (connection.exchange !== exchange) return;
+        this.#close(connection, reason);
+        // What silenced this connection, such as a NAT that was reset, may have silenced the others.
+        for (const idle of this.#idle.splice(0)) this.#close(idle);
       };
       // ASCII is the same in both encodings, and Latin-1 is only copied.
       connection.socket.ref().write(`${head}\r\n${body}`, length === body.length ? 'latin1' : 'utf8');

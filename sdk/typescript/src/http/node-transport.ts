@@ -150,7 +150,15 @@ function moduleTransport(module: Module, agent: Http.Agent): Transport {
         reject(isConnecting ? new NotSentError('cannot connect', { cause }) : cause);
         request.destroy();
       };
-      cancellation.onCancel = fail;
+      cancellation.onCancel = (reason) => {
+        // As in `Connections`, the endpoint's idle connections may be silent too.
+        for (const [name, sockets] of Object.entries(agent.sockets)) {
+          if (sockets?.some((socket) => socket === request.socket)) {
+            for (const idle of agent.freeSockets[name] ?? []) idle.destroy();
+          }
+        }
+        fail(reason);
+      };
       request.on('error', fail);
       request.on('socket', (socket) => {
         isConnecting = true;
