@@ -278,6 +278,25 @@ class Leases(Case):
 
         self.assertEqual(count(self.work_off_a_backlog(shorten), "heartbeats"), 5)
 
+    def test_the_decline_of_a_confirmed_run_is_repeated_for_as_long_as_its_lease(self):
+        refusals = []
+
+        def intercept(path, body, forward):
+            if refusals and path.endswith("completions"):
+                return refusals.pop()
+            status, answer = forward()
+            if "confirm" in body and answer["runs"]:
+                worker.drain()
+                refusals.append(problem(403, "forbidden", retryable=False))
+                answer["beat_within"] = "0ms"
+            return status, answer
+
+        worker, thread = self.serve(lambda job: None, self.proxy(intercept)[0], concurrency=1, lease=60)
+        self.client.put_task("job", queue="q")
+        _, second = self.client.trigger_many("job", [{}, {}])
+        thread.join(DEADLINE_SECONDS)
+        self.assertEqual((thread.is_alive(), self.client.get_run(second["run"])["state"]), (False, "pending"))
+
     def test_heartbeats_use_the_only_route_that_an_older_node_has(self):
         url, requests = self.proxy(
             lambda path, body, forward: problem(404, "not_found", False) if path.endswith("heartbeats") else forward()

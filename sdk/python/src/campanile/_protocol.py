@@ -415,7 +415,9 @@ class Protocol:
         self._start(await self._confirm(work, seconds(claimed["beat_within"])))
 
     def _give_back(self, run: ClaimedRun, claimed: Claimed, completion: Completion) -> None:
-        attempt = Attempt(run, time.monotonic(), seconds(claimed["beat_within"]), self._request_heartbeat)
+        # The cluster does not take back a confirmed run, and a repeated claim does not say which those are.
+        held_for = run["expires_in"] if "confirm" in self._unanswered else claimed["beat_within"]
+        attempt = Attempt(run, time.monotonic(), seconds(held_for), self._request_heartbeat)
         attempt.is_confirmed, attempt.completion = False, completion
         self._attempts[run["run"], run["token"]] = attempt
         self._announce_completions()
