@@ -32,19 +32,21 @@ async function startHealthy(t, decide, handler = () => undefined, options = {}) 
   return { queue, proxy, started, ...running };
 }
 
-for (const concurrency of [1, 4]) {
-  test(`with ${concurrency} slots, waiting jobs need only the claims that carry results`, async (t) => {
-    const queue = await createQueue(t, node.endpoint);
-    const proxy = await startProxy(node.endpoint, passOn);
-    const ids = await Promise.all(Array.from({ length: 40 }, () => queue.trigger()));
-    queue.work((job) => job.attempt, { endpoints: proxy.endpoint, concurrency });
-    for (const id of ids) assert.equal((await queue.reach(id, 'succeeded')).output, 1);
-    // The first jobs need more, and so does any that a busy machine delays.
-    const others = proxy.requests.filter((request) => !carries(request));
-    assert.ok(ids.some((id) => !others.some(({ body }) => body.includes(id))));
-    assert.deepEqual([confirms(proxy.requests[0]), queue.errors], [false, []]);
-  });
+async function workBacklog(t, concurrency) {
+  const queue = await createQueue(t, node.endpoint);
+  const proxy = await startProxy(node.endpoint, passOn);
+  const ids = await Promise.all(Array.from({ length: 40 }, () => queue.trigger()));
+  queue.work((job) => job.attempt, { endpoints: proxy.endpoint, concurrency });
+  for (const id of ids) assert.equal((await queue.reach(id, 'succeeded')).output, 1);
+  // The first jobs need more, and so does any that a busy machine delays.
+  const others = proxy.requests.filter((request) => !carries(request));
+  assert.ok(ids.some((id) => !others.some(({ body }) => body.includes(id))));
+  assert.deepEqual([confirms(proxy.requests[0]), queue.errors], [false, []]);
 }
+
+test('with one slot, waiting jobs need only the claims that carry results', (t) => workBacklog(t, 1));
+
+test('with four slots, waiting jobs need only the claims that carry results', (t) => workBacklog(t, 4));
 
 test("an idle worker's result goes with a claim that waits for all its slots", async (t) => {
   const queue = await createQueue(t, node.endpoint);
@@ -75,25 +77,24 @@ test("the wait of a long poll does not shorten its run's lease", () => {
   assert.deepEqual([lease.isConfirmed, lease.beatAt, lease.expiresAt], [true, 20_000, 21_700]);
 });
 
-for (const [object, name] of [
-  [globalThis, 'fetch'],
-  [http, 'request'],
-]) {
-  test(`a program that has replaced ${name} sees all claims that wait`, async (t) => {
-    const original = object[name];
-    t.mock.method(object, name, (...values) => {
-      values.at(-1).headers['x-seen'] = 'yes';
-      return original(...values);
-    });
-    const queue = await createQueue(t, node.endpoint);
-    const proxy = await startProxy(node.endpoint, passOn);
-    queue.work(() => undefined, { endpoints: proxy.endpoint, concurrency: 4 });
-    for (let jobs = 0; jobs < 4; jobs++) await queue.reach(await queue.trigger(), 'succeeded');
-    const polls = proxy.requests.filter(({ body }) => body.includes('"wait":'));
-    assert.deepEqual(new Set(polls.map(({ headers }) => headers['x-seen'])), new Set(['yes']));
-    assert.ok(!polls.some(confirms));
+async function interceptPolls(t, object, name) {
+  const original = object[name];
+  t.mock.method(object, name, (...values) => {
+    values.at(-1).headers['x-seen'] = 'yes';
+    return original(...values);
   });
+  const queue = await createQueue(t, node.endpoint);
+  const proxy = await startProxy(node.endpoint, passOn);
+  queue.work(() => undefined, { endpoints: proxy.endpoint, concurrency: 4 });
+  for (let jobs = 0; jobs < 4; jobs++) await queue.reach(await queue.trigger(), 'succeeded');
+  const polls = proxy.requests.filter(({ body }) => body.includes('"wait":'));
+  assert.deepEqual(new Set(polls.map(({ headers }) => headers['x-seen'])), new Set(['yes']));
+  assert.ok(!polls.some(confirms));
 }
+
+test('a program that has replaced fetch sees all claims that wait', (t) => interceptPolls(t, globalThis, 'fetch'));
+
+test('a program that has replaced http.request sees all claims that wait', (t) => interceptPolls(t, http, 'request'));
 
 test('a run with less than half its lease left waits for a heartbeat', async (t) => {
   const beats = [];
@@ -106,27 +107,27 @@ test('a run with less than half its lease left waits for a heartbeat', async (t)
   assert.equal((await queue.reach(await queue.trigger(), 'succeeded')).output, true);
 });
 
-for (const [kind, hasResults] of [
-  ['poll', false],
-  ['claim with results', true],
-]) {
-  test(`a ${kind} that loses its response is repeated, and costs no attempt`, async (t) => {
-    let lost;
-    const { queue, proxy, started } = await startHealthy(t, async (request, forward) => {
-      const response = await forward();
-      if (lost || !isConfirmed(response) || carries(request) !== hasResults) return response;
-      lost = JSON.parse(request.body).claim_id;
-    });
-    const ids = [];
-    while (!lost) {
-      ids.push(...(await Promise.all([1, 2, 3].map(() => queue.trigger()))));
-      for (const id of ids) assert.equal((await queue.reach(id, 'succeeded')).attempt, 1);
-      assert.ok(ids.length < 100);
-    }
-    assert.deepEqual(started.sort(), ids.sort());
-    assert.deepEqual(proxy.requests.filter(({ body }) => body.includes(lost)).map(confirms), [true, false]);
+async function loseResponse(t, { hasResults }) {
+  let lost;
+  const { queue, proxy, started } = await startHealthy(t, async (request, forward) => {
+    const response = await forward();
+    if (lost || !isConfirmed(response) || carries(request) !== hasResults) return response;
+    lost = JSON.parse(request.body).claim_id;
   });
+  const ids = [];
+  while (!lost) {
+    ids.push(...(await Promise.all([1, 2, 3].map(() => queue.trigger()))));
+    for (const id of ids) assert.equal((await queue.reach(id, 'succeeded')).attempt, 1);
+    assert.ok(ids.length < 100);
+  }
+  assert.deepEqual(started.sort(), ids.sort());
+  assert.deepEqual(proxy.requests.filter(({ body }) => body.includes(lost)).map(confirms), [true, false]);
 }
+
+test('a poll that loses its response is repeated, and costs no attempt', (t) => loseResponse(t, { hasResults: false }));
+
+test('a claim with results that loses its response is repeated, and costs no attempt', (t) =>
+  loseResponse(t, { hasResults: true }));
 
 test('a drain declines the run of a poll that it aborts', async (t) => {
   const taken = gate();
