@@ -66,6 +66,11 @@ enum Effort {
     Quick,
 }
 
+fn node_is_behind() -> ServiceError {
+    let message = "this node is behind; repeat the claim with the same claim_id, or the runs return to their queue";
+    ServiceError::new(Code::OutcomeUnknown, message)
+}
+
 fn may_work(mode: WorkerOrder, request: &ClaimRequest) -> bool {
     mode == WorkerOrder::Work && request.busy.is_none()
 }
@@ -372,8 +377,16 @@ impl Service {
             about: request.worker_info(),
             confirm: request.confirm,
         };
+        let applied = self.view().index();
         match self.write(by, Command::Claim(Box::new(claim))).await {
-            Ok(Reply::Claimed(reply)) => Ok(reply),
+            Ok(Reply::Claimed(reply)) => {
+                // The tokens of a repeated claim do not say which entry has renewed its leases. Without that entry, the
+                // response would promise time that has passed.
+                if reply.runs.iter().any(|run| run.token.index() <= applied) {
+                    self.barrier(Consistency::Linearizable).await.map_err(|_| node_is_behind())?;
+                }
+                Ok(reply)
+            }
             Ok(other) => Err(unexpected_reply(&other, "a claim")),
             // The leader found nothing to claim, and appended nothing.
             Err(ServiceError(rejection)) if rejection.code == Code::Conflict => Ok(ClaimReply::default()),
@@ -394,9 +407,7 @@ impl Service {
     ) -> ServiceResult<(Vec<ClaimedAttempt>, Millis)> {
         let last = reply.runs.iter().map(|claimed| claimed.token.index()).max().unwrap_or_default();
         if !self.replica.wait_applied(last, APPLY_TIMEOUT).await {
-            let message =
-                "this node is behind; repeat the claim with the same claim_id, or the runs return to their queue";
-            return Err(ServiceError::new(Code::OutcomeUnknown, message));
+            return Err(node_is_behind());
         }
         handle.claim_succeeded();
         for queue in &request.queues {
