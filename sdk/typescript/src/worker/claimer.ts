@@ -23,7 +23,7 @@ const RESULTS_WAIT = '50ms';
 const CONFIRM_TIMEOUT = 2.5;
 /** The minimum interval between empty polls. */
 const POLL_INTERVAL_MS = 1000;
-/** So many claims in a row that get all they ask for suggest that more runs are waiting. */
+/** After this many full claims in a row, the worker assumes a backlog. */
 const BACKLOG_CLAIMS = 2;
 
 /** Two clients that prefer the same node. `once` does not repeat a failed call. */
