@@ -19,19 +19,23 @@
 //! # }
 //! ```
 //!
-//! To test a handler without a cluster, see [`attempt`].
+//! [`Cluster::lose_next_result`], [`Cluster::kill`] and [`Cluster::restart`] make faults. To test a handler without a
+//! cluster, see [`attempt`].
 //!
 //! The functions in this module panic on errors.
 
-use std::collections::BTreeSet;
+mod faults;
+mod gateway;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use campanile_client::Client;
 use campanile_model::api::{RunView, StepContext};
 use campanile_model::{
-    HANDLER_QUEUE, Millis, Partition, QueueStage, Run, RunId, RunState, TaskId, Timer, Timestamp, WorkerName,
-    node_worker,
+    HANDLER_QUEUE, Millis, Partition, QueueStage, Run, RunId, RunState, TaskId, Timer, Timestamp, Token, WorkerName,
+    node_worker, unanswered,
 };
 use campanile_raft::StartError as ReplicaError;
 use campanile_seam::{self as seam, Clock};
@@ -44,6 +48,7 @@ use tokio::sync::watch;
 
 use crate::builder::StartError;
 use crate::node::Node;
+use gateway::Gateway;
 
 /// The time at which a test cluster's clock starts: 2026-01-01T00:00:00Z, a Thursday.
 pub const BEGINNING: Timestamp = Timestamp::from_millis(1_767_225_600_000);
@@ -58,7 +63,12 @@ const ANY_SKEW: Duration = Duration::from_secs(1 << 40);
 
 /// A cluster whose clock moves only through [`Cluster::advance`] and [`Cluster::set`].
 pub struct Cluster {
+    /// The nodes that are running.
     nodes: Vec<Node>,
+    machines: BTreeMap<u64, Machine>,
+    gateway: Gateway,
+    /// The attempts that died with their nodes. The clock does not wait for them.
+    abandoned: BTreeSet<(RunId, Token)>,
     clock: Clock,
     now: Timestamp,
     /// The last run that has been returned to the test.
@@ -67,6 +77,13 @@ pub struct Cluster {
     delayed: BTreeSet<RunId>,
     /// The namespaces and names of the queues that no worker has claimed from. The clock does not wait for them again.
     unserved: BTreeSet<(String, String)>,
+}
+
+/// What outlives a node.
+struct Machine {
+    address: String,
+    disk: MemDisk,
+    handlers: Handlers,
 }
 
 /// The context and cancellation signal for a handler that a test calls directly.
@@ -120,42 +137,50 @@ pub async fn cluster(nodes: usize) -> Cluster {
         "a test cluster cannot run while tokio's time is paused: remove `start_paused`, and use `Cluster::advance`"
     );
     let clock = Clock::fixed(BEGINNING);
-    let nodes = loop {
-        match start(nodes, &clock).await {
-            Ok(nodes) => break nodes,
+    let (nodes, machines) = loop {
+        let machine = |(id, address)| (id, Machine { address, disk: MemDisk::new(), handlers: Handlers::default() });
+        let machines = free_addresses(nodes).into_iter().map(machine).collect();
+        match start(&machines, &clock).await {
+            Ok(nodes) => break (nodes, machines),
             // Another process took a port after it was found free: try again.
             Err(StartError::Node(NodeError::Start(ReplicaError::Listen { .. }))) => {}
             Err(error) => panic!("cannot start a node: {error}"),
         }
     };
-    for node in &nodes {
-        node.ready().await.expect("the node is ready");
-    }
-    Cluster {
+    let cluster = Cluster {
         nodes,
+        machines,
+        gateway: Gateway::default(),
+        abandoned: BTreeSet::new(),
         clock,
         now: BEGINNING,
         last_reported: RunId(0),
         delayed: BTreeSet::new(),
         unserved: BTreeSet::new(),
-    }
+    };
+    cluster.recover().await;
+    cluster
 }
 
-async fn start(nodes: usize, clock: &Clock) -> Result<Vec<Node>, StartError> {
-    let peers = free_addresses(nodes);
+async fn start(machines: &BTreeMap<u64, Machine>, clock: &Clock) -> Result<Vec<Node>, StartError> {
     let mut started = Vec::new();
-    for id in 1..=nodes as u64 {
-        let node = Node::builder()
-            .id(id)
-            .peers(peers.iter().cloned())
-            .for_test(MemDisk::new().attach(), clock.clone(), Handlers::default())
-            .configure(|config| {
-                config.replica.max_clock_skew = ANY_SKEW;
-                config.replica.timing.tick = Duration::from_millis(2);
-            });
-        started.push(node.start().await?);
+    for id in machines.keys() {
+        started.push(start_node(*id, machines, clock).await?);
     }
     Ok(started)
+}
+
+async fn start_node(id: u64, machines: &BTreeMap<u64, Machine>, clock: &Clock) -> Result<Node, StartError> {
+    let Machine { disk, handlers, .. } = &machines[&id];
+    let node = Node::builder()
+        .id(id)
+        .peers(machines.iter().map(|(id, machine)| (*id, machine.address.clone())))
+        .for_test(disk.attach(), clock.clone(), handlers.clone())
+        .configure(|config| {
+            config.replica.max_clock_skew = ANY_SKEW;
+            config.replica.timing.tick = Duration::from_millis(2);
+        });
+    node.start().await
 }
 
 fn free_addresses(nodes: usize) -> Vec<(u64, String)> {
@@ -167,12 +192,12 @@ fn free_addresses(nodes: usize) -> Vec<(u64, String)> {
 }
 
 impl Cluster {
-    /// Returns a client of the first node.
+    /// Returns a client of the first node that is running. It keeps working when that node is killed.
     pub fn client(&self) -> Client {
-        self.nodes[0].client()
+        Client::in_process(self.gateway.router())
     }
 
-    /// Returns the nodes in id order, starting with id 1.
+    /// Returns the nodes that are running, in id order. Ids start with 1.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes
     }
@@ -191,9 +216,17 @@ impl Cluster {
         Fut: Future<Output = Result<T, HandlerError>> + Send + 'static,
     {
         let function = Arc::new(function);
-        for node in &self.nodes {
-            let function = function.clone();
-            node.handler(name, move |context, payload| function(context, payload));
+        for machine in self.machines.values() {
+            let (function, gateway) = (function.clone(), self.gateway.clone());
+            machine.handlers.register(name, move |context: HandlerContext, payload| {
+                let attempt = format!("{} {}", context.run, context.token);
+                let (work, gateway) = (function(context, payload), gateway.clone());
+                async move {
+                    let output = work.await?;
+                    // This error leaves the work in doubt.
+                    if gateway.loses(attempt) { Err(unanswered::SHUT_DOWN.into()) } else { Ok(output) }
+                }
+            });
         }
     }
 
@@ -228,11 +261,15 @@ impl Cluster {
 
     /// Returns the leader's view of the state, or `None` while there is no leader.
     fn view(&self) -> Option<View> {
+        Some(self.leading_node()?.node.replica().store().view())
+    }
+
+    fn leading_node(&self) -> Option<&Node> {
         let is_leader = |node: &&Node| {
             let leadership = *node.node.replica().leadership().borrow();
             leadership.is_leader && leadership.ready
         };
-        Some(self.nodes.iter().find(is_leader)?.node.replica().store().view())
+        self.nodes.iter().find(is_leader).filter(|_| self.has_majority())
     }
 
     /// Returns the next due time after now, up to and including `to`.
@@ -248,7 +285,7 @@ impl Cluster {
     async fn settle(&mut self) -> Vec<RunView> {
         let started = seam::clock::instant();
         let mut active_at = started;
-        loop {
+        while self.has_majority() {
             let now = seam::clock::instant();
             if now >= started + SETTLE_TIMEOUT {
                 self.warn_of_running();
@@ -330,7 +367,8 @@ impl Cluster {
         let handler = queue.and_then(|work| work.route.queue.strip_prefix(HANDLER_QUEUE));
         let has_handler = |name| self.nodes.iter().any(|node| node.handlers.contains(name));
         // A fan-out parent or a workflow run only waits for other runs.
-        let is_executing = run.state == RunState::Running && !run.is_parent();
+        let is_executing =
+            run.state == RunState::Running && !run.is_parent() && !self.abandoned.contains(&(run.id, run.token));
         is_executing || handler.is_some_and(has_handler)
     }
 

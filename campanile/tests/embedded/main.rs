@@ -1,6 +1,7 @@
 //! Nodes embedded in a service.
 
 mod app;
+mod faults;
 mod handlers;
 mod node;
 mod router;
