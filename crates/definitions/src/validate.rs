@@ -45,6 +45,20 @@ impl Definitions {
         warnings
     }
 
+    /// Returns the warnings about tasks that are valid, but may not do what their author intended.
+    pub fn task_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for Defined { value, document } in self.tasks.values() {
+            let mut own = campanile_server::definition_warnings(&value.spec);
+            let references = value.spec.references();
+            own.extend(
+                references.iter().filter_map(|it| it.unusable_successor(&self.tasks.get(it.task()?)?.value.spec)),
+            );
+            warnings.extend(own.iter().map(|warning| document.describe(warning)));
+        }
+        warnings
+    }
+
     /// Returns the warnings about calendars whose days run out.
     pub fn calendar_warnings(&self, now: Timestamp) -> Vec<String> {
         let of_calendar = |Defined { value, document }: &Defined<_>| -> Vec<String> {

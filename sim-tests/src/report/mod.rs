@@ -1,13 +1,12 @@
 //! Reports on a checked history: a summary as data, rendered as text, HTML or JUnit XML.
 
 mod html;
-mod junit;
 mod summary;
 pub mod tasks;
 mod text;
 mod timeline;
 
+pub use campanile_definitions::junit::{Case, junit};
 pub use html::html;
-pub use junit::{Case, junit};
 pub use summary::{FindingLine, Judgement, Outcomes, RunDetails, Summary};
 pub use text::text;

@@ -50,6 +50,7 @@ impl Validate {
         let mut definitions = if has_only_programs { Definitions::default() } else { Definitions::parse(&files) };
         let mut warnings = definitions.check(now());
         warnings.extend(definitions.calendar_warnings(now()));
+        warnings.extend(definitions.task_warnings());
         let Definitions { tasks, queues, calendars, resources, mut faults, mut notes, .. } = definitions;
         let mut programs: Option<usize> = None;
         for file in &program_files {
@@ -59,16 +60,7 @@ impl Validate {
             }
         }
         let mut needs = BTreeSet::new();
-        for Defined { value, document } in tasks.values() {
-            let mut own = campanile_server::definition_warnings(&value.spec);
-            own.extend(
-                value
-                    .spec
-                    .references()
-                    .iter()
-                    .filter_map(|it| it.unusable_successor(&tasks.get(it.task()?)?.value.spec)),
-            );
-            warnings.extend(own.iter().map(|warning| document.describe(warning)));
+        for Defined { value, .. } in tasks.values() {
             needs.extend(value.spec.references().iter().filter_map(|reference| match reference.need {
                 Need::Secret(name) => Some(format!("secret {name:?}")),
                 Need::Plugin(plugin) => Some(format!("plug-in {:?}", plugin.name)),
