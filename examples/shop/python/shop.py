@@ -1,4 +1,4 @@
-"""A shop's background jobs. Orders and sent mail are in the SQLite file `shop.db`."""
+"""A shop's background jobs. Orders, payments and sent mail are in the SQLite file `shop.db`."""
 
 import sqlite3
 from contextlib import closing
@@ -25,6 +25,13 @@ class Mail:
     subject: str
 
 
+@dataclass
+class Sale:
+    order: int
+    email: str
+    cents: int
+
+
 def sql(statement: str, *values: object) -> list[Any]:
     with closing(sqlite3.connect("shop.db", timeout=30)) as database, database:
         return database.execute(statement, values).fetchall()
@@ -33,6 +40,8 @@ def sql(statement: str, *values: object) -> list[Any]:
 def deploy() -> None:
     sql("CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY, state TEXT)")
     sql("CREATE TABLE IF NOT EXISTS outbox (key TEXT PRIMARY KEY, recipient TEXT, subject TEXT)")
+    sql("CREATE TABLE IF NOT EXISTS payments (key TEXT PRIMARY KEY, order_id INTEGER, cents INTEGER)")
+    sql("CREATE TABLE IF NOT EXISTS parcels (order_id INTEGER PRIMARY KEY)")
     app.sync()
 
 
@@ -50,6 +59,23 @@ def expire_order(order: Order) -> None:
     # A payment can race with this job, so the database decides.
     if sql("UPDATE orders SET state = 'expired' WHERE id = ? AND state != 'paid' RETURNING id", order.id):
         send_mail.enqueue(Mail(order.email, f"Order {order.id} has expired"), idempotency_key=f"expired-{order.id}")
+
+
+@app.task()
+def charge(sale: Sale, job: Job) -> None:
+    # One statement checks and writes, because two attempts can run at the same time.
+    sql("INSERT OR IGNORE INTO payments VALUES (?, ?, ?)", job.occurrence, sale.order, sale.cents)
+
+
+@app.task()
+def refund(sale: Sale, job: Job) -> None:
+    sql("INSERT OR IGNORE INTO payments VALUES (?, ?, ?)", job.occurrence, sale.order, -sale.cents)
+
+
+@app.task()
+def ship(sale: Sale) -> None:
+    sql("INSERT OR IGNORE INTO parcels VALUES (?)", sale.order)
+    send_mail.enqueue(Mail(sale.email, f"Order {sale.order} is on its way"), idempotency_key=f"shipped-{sale.order}")
 
 
 @app.task(cron="0 6 * * *", time_zone="Europe/Berlin")

@@ -8,6 +8,7 @@ export const app = new App(undefined, { name: 'shop', queue: 'shop' });
 
 const Order = z.object({ id: z.number(), email: z.string(), cents: z.number().int() });
 const Mail = z.object({ to: z.string(), subject: z.string() });
+const Sale = z.object({ order: z.number(), email: z.string(), cents: z.number().int() });
 
 export const sendMail = app.task('send-mail', { schema: Mail, retry: { max_attempts: 10 } }, ({ to, subject }, job) => {
   if (!to.includes('@')) throw new PermanentError(`"${to}" is not an address`);
@@ -20,6 +21,21 @@ const expireOrder = app.task('expire-order', { schema: Order }, async ({ id, ema
   // A payment can race with this job, so the database decides.
   if (insertOnce('orders', id, 'expired') !== 'expired') return;
   await sendMail.enqueue({ to: email, subject: `Order ${id} has expired` }, { idempotencyKey: `expired-${id}` });
+});
+
+app.task('charge', { schema: Sale }, ({ order, cents }, job) => {
+  // One call checks and writes, because two attempts can run at the same time.
+  insertOnce('payments', job.occurrence, JSON.stringify({ order, cents }));
+});
+
+app.task('refund', { schema: Sale }, ({ order, cents }, job) => {
+  insertOnce('payments', job.occurrence, JSON.stringify({ order, cents: -cents }));
+});
+
+app.task('ship', { schema: Sale }, async ({ order, email }) => {
+  insertOnce('parcels', order, String(order));
+  const mail = { to: email, subject: `Order ${order} is on its way` };
+  await sendMail.enqueue(mail, { idempotencyKey: `shipped-${order}` });
 });
 
 export const countOrders = app.task('count-orders', { cron: '0 6 * * *', timeZone: 'Europe/Berlin' }, () => {
