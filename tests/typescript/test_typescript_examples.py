@@ -9,6 +9,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from chaos_support import chaos, shop_arguments
 from harness import DEADLINE_SECONDS, DEFAULT, HOST, ROOT, environment, wait_for
 from javascript import typescript_sdk
 from nodes import running_node
@@ -56,6 +57,11 @@ def test_the_shop(tmp_path: Path) -> None:
         expiries = node.items(f"{DEFAULT}/tasks/expire-order/runs")
         assert {run["labels"]["order"]: run["state"] for run in expiries} == {"1": "cancelled", "2": "succeeded"}
         assert [run["task"] for run in node.items(f"{DEFAULT}/queues/shop/dead")] == ["send-mail"]
+
+
+def test_the_shop_under_faults(tmp_path: Path) -> None:
+    shop = compiled(SHOP, tmp_path)
+    assert chaos(shop, *shop_arguments(shop)).count("passed:") >= 19
 
 
 @pytest.mark.requires("postgres")

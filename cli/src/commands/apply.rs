@@ -48,8 +48,13 @@ pub struct Apply {
 /// Applies the definitions in `text`, as if a file with this name had them. Prints nothing.
 pub async fn apply_text(client: &Client, name: &str, text: &str) -> Result<(), Failure> {
     let file = campanile_definitions::files::File { path: name.into(), content: Ok(text.into()) };
+    apply_definitions(client, Definitions::parse(&[file])).await
+}
+
+/// Applies definitions, and prints nothing.
+pub async fn apply_definitions(client: &Client, definitions: Definitions) -> Result<(), Failure> {
     let options = SetOptions::default();
-    let plan = Plan::make(client, Definitions::parse(&[file]), &options, Purpose::Apply).await?;
+    let plan = Plan::make(client, definitions, &options, Purpose::Apply).await?;
     execute::execute(client, &plan, &options, &mut execute::Report::default()).await
 }
 

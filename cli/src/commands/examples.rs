@@ -11,6 +11,10 @@ pub const DEV: &str = "Examples:
   campanile dev
   campanile dev --nodes 1 --data ./data -- --exec-allow '/bin/*'";
 
+pub const CHAOS: &str = "Examples:
+  campanile chaos --apply tasks/ --jobs orders.ndjson --reset ./empty-db.sh --check ./books.sh -- python worker.py
+  campanile chaos --jobs orders.ndjson --check ./books.sh --trial stale:order/charge -- python worker.py";
+
 pub const QUEUE: &str = "Examples:
   campanile queue set reports --concurrency 10 --rate 100/s
   campanile queue dead reports

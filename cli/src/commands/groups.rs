@@ -3,7 +3,7 @@
 use clap::Command;
 
 pub const GROUPS: [(&str, &[&str]); 8] = [
-    ("Try it", &["demo", "dev", "next"]),
+    ("Try it", &["demo", "dev", "chaos", "next"]),
     ("Schedule and run work", &["task", "run", "workflow", "queue", "worker", "calendar", "forecast"]),
     ("Keep definitions in files", &["apply", "diff", "validate", "export", "import", "schema"]),
     ("React to events", &["event", "hook", "broker", "source", "plugin"]),

@@ -240,7 +240,7 @@ pub fn store_admin_token(directory: &Path, secret: &str) -> Result<(), Failure> 
 
 /// Returns the content of `secrets.toml`, the key with which all nodes encrypt secrets. Creates the file if it is
 /// missing.
-fn load_or_create_secret_keys(directory: &Path) -> Result<String, Failure> {
+pub fn load_or_create_secret_keys(directory: &Path) -> Result<String, Failure> {
     let path = directory.join("secrets.toml");
     if let Ok(existing) = read_text(&path) {
         return Ok(existing);

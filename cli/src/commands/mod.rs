@@ -11,6 +11,7 @@ mod backup;
 mod bench;
 mod broker;
 mod calendar;
+mod chaos;
 mod cluster;
 mod connection;
 mod data;
@@ -90,6 +91,9 @@ enum Command {
     Dev(dev::Dev),
     /// Run a local cluster under load, kill its leader, and check that every occurrence fired once
     Demo(demo::Demo),
+    /// Test your worker or webhook service under faults, on a scratch cluster
+    #[command(after_help = examples::CHAOS)]
+    Chaos(Box<chaos::Chaos>),
     /// Benchmark a cluster on this machine, or with --ramp your own
     Bench(bench::Bench),
     /// Create, show, update and trigger tasks
@@ -234,6 +238,7 @@ impl Command {
             Self::Init(init) => init.run(output),
             Self::Dev(dev) => dev.run(output),
             Self::Demo(demo) => demo.run(),
+            Self::Chaos(chaos) => chaos.run(output),
             Self::Bench(bench) => bench.run(connection, output),
             Self::Next(next) => next.run(output),
             Self::Runner => runner(),

@@ -162,7 +162,7 @@ const RESOURCES: [(&str, &str); 4] = [
 ];
 
 /// The commands that call no cluster.
-const OFFLINE: [&str; 18] = [
+const OFFLINE: [&str; 19] = [
     "manual",
     "backup list",
     "backup verify",
@@ -175,6 +175,7 @@ const OFFLINE: [&str; 18] = [
     "serve",
     "init",
     "dev",
+    "chaos",
     "demo",
     "bench",
     "next",

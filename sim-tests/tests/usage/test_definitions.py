@@ -243,7 +243,7 @@ def test_a_run_that_starts_too_late_is_missed():
 
 
 GUIDE = (ROOT / "docs/guide/chaos.md").read_text()
-SECTIONS = [text for text in GUIDE.split("\n## ") if re.match("Test your|Write a|Run a random", text)]
+SECTIONS = [text for text in GUIDE.split("\n## ") if re.match("Test your def|Write a|Run a random", text)]
 
 
 @pytest.mark.parametrize("section", SECTIONS, ids=lambda section: section.splitlines()[0])

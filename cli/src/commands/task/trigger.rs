@@ -143,7 +143,7 @@ async fn submit_file(
 }
 
 /// Parses the lines that are not blank, and returns their numbers too. A job without a key gets one from `key`.
-fn read_jobs(file: &str, text: &str, key: &str) -> Result<(Vec<usize>, Vec<JobRequest>), Failure> {
+pub fn read_jobs(file: &str, text: &str, key: &str) -> Result<(Vec<usize>, Vec<JobRequest>), Failure> {
     let mut contents = ContentKeys::default();
     let read = |(line, number): (&str, usize)| {
         let job = check(line.as_bytes(), MAX_DEPTH).map_err(|error| error.to_string());

@@ -1,4 +1,4 @@
-//! Starts child processes that cannot outlive this process, on systems without a parent-death signal.
+//! Starts child processes that cannot outlive this process, nor can their own children. It needs no parent-death signal.
 //!
 //! The children join the process group of a shell, which kills the group when its standard input closes.
 
@@ -14,8 +14,8 @@ pub struct Launcher {
 impl Launcher {
     pub fn start() -> io::Result<Self> {
         let mut shell = Command::new("/bin/sh");
-        // A group with a stopped member gets SIGHUP when this process dies.
-        shell.args(["-c", "trap '' HUP; read -r line; kill -s KILL 0"]).process_group(0).stdin(Stdio::piped());
+        // A group with a stopped member gets SIGHUP when this process dies, and a script may signal its group.
+        shell.args(["-c", "trap '' HUP INT TERM; read -r line; kill -s KILL 0"]).process_group(0).stdin(Stdio::piped());
         Ok(Self { shell: shell.spawn()? })
     }
 

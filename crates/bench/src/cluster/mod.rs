@@ -4,8 +4,7 @@
 //! Every child is killed when its owner is dropped, or when this process ends for any reason. Nodes are observed only
 //! from outside: through the HTTP API, signals, `/proc` and file sizes.
 
-#[cfg(any(test, not(target_os = "linux")))]
-mod group_launcher;
+pub mod group_launcher;
 #[cfg(target_os = "linux")]
 mod launcher;
 mod ports;
@@ -68,6 +67,8 @@ pub struct ClusterOptions {
     pub serve_args: Vec<String>,
     /// Extra environment variables for every node.
     pub environment: Vec<(&'static str, String)>,
+    /// Whether the nodes also get the variables of this process.
+    pub inherits_environment: bool,
     /// Whether to enable authentication and TLS, with keys from `campanile init`.
     pub secure: bool,
 }
@@ -85,6 +86,7 @@ impl ClusterOptions {
             networks: Vec::new(),
             serve_args: Vec::new(),
             environment: Vec::new(),
+            inherits_environment: true,
             secure: false,
         }
     }

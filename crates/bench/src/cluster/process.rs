@@ -63,6 +63,9 @@ impl NodeProcess {
             None => Command::new(binary),
         };
         remove_inherited_settings(&mut command);
+        if !options.inherits_environment {
+            command.env_clear();
+        }
         command.arg("serve").args(["--node", &self.id.to_string()]).arg("--data").arg(&self.data);
         command.args(["--listen", &self.api, "--peer", &self.peer, "--cluster", cluster]);
         if self.joins {

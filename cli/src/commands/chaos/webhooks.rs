@@ -1,0 +1,124 @@
+//! The faults of webhooks. Each receiver has a port of the proxy in front of it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::body::Bytes;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use campanile_model::RunId;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use super::POLL_INTERVAL;
+use super::faults::{Kind, step_place};
+use super::proxy::{Chosen, Error, Proxy, Victim};
+
+/// How long a stale request waits for its successor. It then goes on alone.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub struct State {
+    /// The address of each receiver, by that of its port.
+    pub receivers: BTreeMap<String, String>,
+    /// The stale requests that wait for their successors.
+    stale: BTreeMap<RunId, oneshot::Sender<()>>,
+    /// Has a clone for each request that a receiver has yet to answer.
+    in_flight: Arc<()>,
+}
+
+impl State {
+    pub fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.in_flight) == 1
+    }
+}
+
+/// Returns the address of the port in front of a receiver.
+pub fn route(proxy: &Arc<Proxy>, receiver: &str) -> Result<String, String> {
+    let receivers = &mut proxy.state().webhooks.receivers;
+    if let Some((port, _)) = receivers.iter().find(|(port, other)| *port == receiver || *other == receiver) {
+        return Ok(port.clone());
+    }
+    let port = proxy.listen(handle).map_err(|error| error.to_string())?;
+    receivers.insert(port.clone(), receiver.to_owned());
+    Ok(port)
+}
+
+struct Webhook {
+    proxy: Arc<Proxy>,
+    receiver: String,
+    head: Parts,
+    body: Bytes,
+    run: RunId,
+    _in_flight: Arc<()>,
+}
+
+async fn handle(proxy: Arc<Proxy>, port: String, head: Parts, body: Bytes) -> Result<Response, Error> {
+    let text = |name: &str| head.headers.get(format!("campanile-{name}")).and_then(|value| value.to_str().ok());
+    let run: RunId = text("run-id").and_then(|run| run.parse().ok()).ok_or("the webhook names no run")?;
+    let step = text("workflow").zip(text("step")).map(|(task, step)| step_place(task, step, text("undo").is_some()));
+    let task = text("task").unwrap_or_default();
+    let place = proxy.state().place_of(task, step);
+    let chosen = proxy.state().begin(run, task, &place, |_| true);
+    let receiver = proxy.state().webhooks.receivers[&port].clone();
+    let _in_flight = proxy.state().webhooks.in_flight.clone();
+    let webhook = Webhook { proxy: proxy.clone(), receiver, head, body, run, _in_flight };
+    proxy.spawn(webhook.deliver(place, chosen)).await?
+}
+
+impl Webhook {
+    async fn send(&self) -> Result<Response, Error> {
+        Ok(self.proxy.send(&self.receiver, &self.head, self.body.clone()).await?.ok_or("the receiver is down")?)
+    }
+
+    async fn deliver(self, place: String, chosen: Option<Chosen>) -> Result<Response, Error> {
+        let (proxy, run) = (self.proxy.clone(), self.run);
+        // The service may be starting again after a kill.
+        while tokio::net::TcpStream::connect(&self.receiver).await.is_err() {
+            sleep(POLL_INTERVAL).await;
+        }
+        proxy.state().webhooks.stale.remove(&run).into_iter().for_each(|stale| _ = stale.send(()));
+        let start = Instant::now();
+        let response = match chosen {
+            Some(chosen @ Chosen { kind: Kind::Fail, .. }) => {
+                proxy.state().hit(chosen.index, run);
+                return Ok((StatusCode::BAD_REQUEST, "chaos: failed on purpose").into_response());
+            }
+            Some(chosen @ Chosen { kind: Kind::Stale, .. }) => {
+                let (sender, successor) = oneshot::channel();
+                proxy.state().webhooks.stale.insert(run, sender);
+                proxy.state().to_hurry.insert(run);
+                proxy.spawn(self.send_stale(chosen, successor));
+                return Ok((StatusCode::GATEWAY_TIMEOUT, "chaos: the attempt is stale, and goes on").into_response());
+            }
+            Some(chosen @ Chosen { kind: Kind::Kill, .. }) => {
+                let kill = async {
+                    sleep(chosen.delay).await;
+                    proxy.kill(Victim::Command, chosen, run).await
+                };
+                let (sent, killed) = tokio::join!(self.send(), kill);
+                killed?;
+                sent.iter().for_each(|_| proxy.state().miss(&place));
+                return Err("chaos: the process was killed".into());
+            }
+            Some(chosen) => tokio::join!(self.send(), proxy.kill(Victim::Leader, chosen, run)).0,
+            None => self.send().await,
+        };
+        let response = response.inspect_err(|_| _ = proxy.state().to_hurry.insert(run))?;
+        if response.status().is_success() && proxy.state().succeed(run, &place, start.elapsed()) {
+            return Err("chaos: the result was lost".into());
+        }
+        Ok(response)
+    }
+
+    async fn send_stale(self, chosen: Chosen, successor: oneshot::Receiver<()>) -> Result<(), Error> {
+        let has_met = tokio::time::timeout(SUCCESSOR_TIMEOUT, successor).await.is_ok();
+        // After a run's last attempt there is no successor.
+        if has_met || self.proxy.client.get_run(self.run).await?.state.is_finished() {
+            self.proxy.state().hit(chosen.index, self.run);
+        }
+        self.send().await.map(drop)
+    }
+}
