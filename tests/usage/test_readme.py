@@ -15,7 +15,8 @@ README = (ROOT / "README.md").read_text()
 class Readme(PageCase):
     def test_the_commands_succeed_and_the_job_has_the_result_shown(self):
         scripts = [re.sub(r"^make .*\n", "", block, flags=re.MULTILINE) for block in blocks(README)]
-        start, job, schedules = filter(None, scripts)
+        # The last block names files of the reader's. `tests/chaos` runs its command on the shop.
+        start, job, schedules, _ = filter(None, scripts)
         self.start_dev(start)
 
         answer = json.loads(self.shell(job).splitlines()[-1])
