@@ -229,7 +229,8 @@ sweep: sim-build
 	"$(SIMULATOR)" sweep --seeds $(SEEDS) --corpus sim-tests/corpus.toml --keep target/sim/failures \
 		$(if $(shell [ "$(SEEDS)" -ge 2000 ] 2>/dev/null && echo long),--require-marks --resume target/sim/sweep-$(SEEDS).json)
 
-sim-usage: sim-build
+# One test compares the simulator with a real node.
+sim-usage: sim-build test-build
 	SIMULATOR="$(SIMULATOR)" $(VENV)/pytest --dist=load sim-tests/tests/usage
 
 cost: sim-build

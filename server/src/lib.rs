@@ -43,6 +43,8 @@ pub use executor::backups::BackupWriter;
 #[doc(hidden)]
 pub use executor::output::{Redactor, capture::Captured};
 pub use executor::{CommandsConfig, HandlerContext, HandlerError, Handlers};
+#[doc(hidden)]
+pub use expression::{Engine, Scope, Template, Variable};
 pub use node::bind_check::{Exposed, Port, Ports};
 pub use node::{Node, NodeConfig, NodeError};
 use secrets::redact;

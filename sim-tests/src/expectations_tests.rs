@@ -30,6 +30,7 @@ fn history(events: Vec<(u64, Event)>) -> History {
             webhook_secret: None,
             namespace: campanile_model::DEFAULT_NAMESPACE.to_owned(),
             left_out: Vec::new(),
+            clock_steps: Vec::new(),
             asked: None,
         },
         events: events.into_iter().map(|(ms, event)| Timed { t: ms * 1000, event }).collect(),

@@ -35,7 +35,7 @@ pub use process::serve;
 pub use program::{ATTEMPT_VAR, End, Isolation, Program, Rules, Stream};
 pub use run::{input, variables};
 #[cfg(madsim)]
-pub use simulated::{Commands, Running};
+pub use simulated::{Commands, Running, Script, StandIn, set_stand_in};
 #[cfg(not(madsim))]
 pub use users::find_user;
 

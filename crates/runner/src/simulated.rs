@@ -2,8 +2,9 @@
 //! argument says, and exits with its second argument as the code.
 //!
 //! End times are computed, so deadlines hold even while the node is paused, as with a real runner. The programs listed
-//! in [`Rules`] are the ones that exist on the simulated machine.
+//! in [`Rules`] are the ones that exist on the simulated machine. A [`StandIn`] can take over other programs.
 
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -18,6 +19,34 @@ use crate::{IsolationCallback, OutputCallback};
 /// How long a program takes to exit after it is asked to stop.
 const STOP_DELAY: Duration = Duration::from_secs(1);
 
+/// Plays programs on every simulated machine.
+pub trait StandIn {
+    fn plays(&self, exec: &ExecTarget) -> bool;
+    fn start(&self, program: &Program) -> Script;
+}
+
+/// What a program does, unless it is stopped first.
+pub struct Script {
+    pub takes: Duration,
+    pub output: Vec<u8>,
+    pub end: End,
+    /// Called if the program reaches that end.
+    pub on_end: Box<dyn Fn() + Send + Sync>,
+}
+
+thread_local! {
+    static STAND_IN: RefCell<Option<Box<dyn StandIn>>> = const { RefCell::new(None) };
+}
+
+/// Sets the stand-in of this thread's simulation.
+pub fn set_stand_in(stand_in: impl StandIn + 'static) {
+    STAND_IN.set(Some(Box::new(stand_in)));
+}
+
+fn with_stand_in<T>(exec: &ExecTarget, call: impl FnOnce(&dyn StandIn) -> T) -> Option<T> {
+    STAND_IN.with_borrow(|stand_in| Some(call(stand_in.as_deref().filter(|stand_in| stand_in.plays(exec))?)))
+}
+
 #[derive(Clone)]
 pub struct Commands {
     clock: Clock,
@@ -28,6 +57,7 @@ pub struct Commands {
 pub struct Running {
     clock: Clock,
     program: Program,
+    script: Option<Script>,
     started_at: Instant,
     times: Mutex<Times>,
     changed: Notify,
@@ -45,15 +75,18 @@ impl Commands {
     }
 
     pub async fn unrunnable_reason(&self, exec: &ExecTarget) -> Option<String> {
-        let exists = exec.argv.first().is_some_and(|program| self.rules.programs.contains(program));
+        let exists = exec.argv.first().is_some_and(|program| self.rules.programs.contains(program))
+            || with_stand_in(exec, |_| ()).is_some();
         (!exists).then(|| "there is no such program on this node".to_owned())
     }
 
     pub fn start(&self, program: Program, until: Instant, on_output: OutputCallback) -> Running {
-        on_output(Stream::Output, program.exec.argv.join(" ").as_bytes());
         let times = Mutex::new(Times { until, stopped: None });
         let started_at = self.clock.instant();
-        let running = Running { started_at, clock: self.clock.clone(), program, times, changed: Notify::new() };
+        let script = (started_at < until).then(|| with_stand_in(&program.exec, |it| it.start(&program))).flatten();
+        let arguments = program.exec.argv.join(" ");
+        on_output(Stream::Output, script.as_ref().map_or(arguments.as_bytes(), |script| &script.output));
+        let running = Running { started_at, clock: self.clock.clone(), program, script, times, changed: Notify::new() };
         // A program whose lease has already expired never starts.
         if started_at < until {
             running.report(None);
@@ -65,6 +98,9 @@ impl Commands {
 impl Running {
     /// Reports to the simulator that the program has started (`None`), or how long ago it ended.
     fn report(&self, ended: Option<Duration>) {
+        if with_stand_in(&self.program.exec, |_| ()).is_some() {
+            return;
+        }
         let run_env = &self.program.run_env;
         let run = run_env.get("CAMPANILE_RUN_ID").and_then(|run| run.parse().ok()).unwrap_or_default();
         let token = run_env.get(ATTEMPT_VAR).and_then(|token| token.parse().ok()).map(Token).unwrap_or_default();
@@ -96,8 +132,10 @@ impl Running {
         let seconds = self.program.exec.argv.get(1).and_then(|text| text.parse().ok()).unwrap_or_default();
         let code = self.program.exec.argv.get(2).and_then(|text| text.parse().ok()).unwrap_or_default();
         let Times { until, stopped } = *self.times();
+        let scripted = self.script.as_ref().map(|script| (script.takes, script.end.clone()));
+        let (takes, end) = scripted.unwrap_or((Duration::from_secs(seconds), End::Exited(code)));
         let ends = [
-            (self.started_at + Duration::from_secs(seconds), End::Exited(code)),
+            (self.started_at + takes, end),
             (self.started_at + self.program.timeout.to_std(), End::TimedOut),
             (until, End::Abandoned),
         ];
@@ -110,6 +148,7 @@ impl Running {
             let (at, end) = self.end();
             let remaining = at.saturating_duration_since(self.clock.instant());
             if remaining.is_zero() {
+                self.script.iter().filter(|script| script.end == end).for_each(|script| (script.on_end)());
                 return end;
             }
             tokio::select! {

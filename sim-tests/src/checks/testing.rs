@@ -241,6 +241,7 @@ impl Script {
             webhook_secret: None,
             namespace: campanile_model::DEFAULT_NAMESPACE.to_owned(),
             left_out: Vec::new(),
+            clock_steps: Vec::new(),
             asked: None,
         };
         Self { t: 0, history: History { header, events: Vec::new() } }

@@ -1,7 +1,9 @@
 //! Events about a scenario's own tasks. Those that come from the log are in log order.
 
-use campanile_model::api::StepContext;
-use campanile_model::{CalendarSpec, OccurrenceId, Reason, RunId, RunState, TaskId, TaskSpec, TaskStatus, Timestamp};
+use campanile_model::api::{StepContext, StepView};
+use campanile_model::{
+    CalendarSpec, Json, Millis, OccurrenceId, Reason, RunId, RunState, TaskId, TaskSpec, TaskStatus, Timestamp,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::scenario::jobs::Job;
@@ -78,6 +80,14 @@ pub enum DefinitionEvent {
         errors: Vec<String>,
         has_failed_finally: bool,
     },
+    /// The client read one of a task's first runs after its end.
+    Inspected(Box<EndedRun>),
+    /// The bounds on skipping ended `fast_forward` this much early.
+    CutShort {
+        by: Millis,
+    },
+    /// At the end, runs wait for a timer that is beyond the bounds on skipping.
+    NotSkipped,
     /// The client is about to pause the tasks, so that their runs can end.
     Draining,
     /// A run has not ended when the observation ends. `may_wait` says whether its definitions have a wait or a limit.
@@ -88,6 +98,18 @@ pub enum DefinitionEvent {
     },
     /// The observation of the definitions ends. Their namespace is then deleted.
     Finished,
+}
+
+/// A run of a task, with the way that it took through its steps.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EndedRun {
+    pub run: RunId,
+    pub task: String,
+    pub state: RunState,
+    /// The step that started it.
+    pub parent: Option<StepContext>,
+    pub payload: Option<Json>,
+    pub steps: Vec<StepView>,
 }
 
 /// The workload that a task belongs to.
@@ -151,5 +173,11 @@ impl RunCause {
     /// Returns the run whose work this run does.
     pub fn parent(&self) -> Option<RunId> {
         if let Self::PartOf(run) = self { Some(*run) } else { self.step().map(|step| step.run) }
+    }
+}
+
+impl EndedRun {
+    pub fn step(&self, name: &str) -> Option<&StepView> {
+        self.steps.iter().find(|view| view.step == name)
     }
 }

@@ -47,6 +47,9 @@ pub struct Header {
     pub planted: Option<String>,
     /// True wall clock at `t = 0`, in milliseconds since 1970.
     pub epoch_ms: i64,
+    /// The steps by which the true wall clock skipped waits, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clock_steps: Vec<ClockStep>,
     /// Nodes at the start.
     pub nodes: Vec<NodeId>,
     /// How far a leader's clock may be off in this history; 0 without clock faults.
@@ -72,6 +75,12 @@ pub struct Header {
     pub asked: Option<Asked>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockStep {
+    pub t: u64,
+    pub by_ms: i64,
+}
+
 /// What the scenario asked for, so that its history can be judged without it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Asked {
@@ -82,13 +91,25 @@ pub struct Asked {
     pub faults: Vec<PlannedFault>,
     /// The names of the scenario's own tasks and workflows.
     pub tasks: Vec<String>,
+    /// The labels that tasks require of a node, and that no simulated node has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored_labels: Vec<String>,
 }
 
 impl Asked {
     pub fn of(scenario: &Scenario) -> Self {
+        let ignored_labels =
+            crate::workload::definitions::ignored_labels(&scenario.workload.definitions, scenario.nodes);
         let Scenario { expect, final_phase, time_scale, faults, workload, .. } = scenario.clone();
         let tasks = workload.tasks.into_keys().chain(workload.definitions.tasks.into_keys());
-        Self { expect, final_phase, time_scale, faults, tasks: tasks.chain(workload.workflows.into_keys()).collect() }
+        Self {
+            expect,
+            final_phase,
+            time_scale,
+            faults,
+            ignored_labels,
+            tasks: tasks.chain(workload.workflows.into_keys()).collect(),
+        }
     }
 }
 

@@ -29,7 +29,7 @@ pub use crate::plan::action::*;
 pub use crate::plan::paging::{LedgerFilter, Paging, TaskFilter};
 pub use access::{AuthEvent, AuthOutcome};
 pub use calendar::{CalendarEvent, StartedBackfill};
-pub use definition::{CreatedTask, DefinitionEvent, Owner, RunCause, StartedRun};
+pub use definition::{CreatedTask, DefinitionEvent, EndedRun, Owner, RunCause, StartedRun};
 pub use event::*;
 pub use file::{FileError, read, write};
 pub use inbox::{InboxEvent, Sample, SourceTiming};
@@ -74,6 +74,17 @@ impl History {
 
     /// The true wall clock at an event, in milliseconds since 1970.
     pub fn wall_ms(&self, t: u64) -> i64 {
-        self.header.epoch_ms + (t / 1000) as i64
+        let steps = self.header.clock_steps.iter().take_while(|step| step.t <= t);
+        self.header.epoch_ms + (t / 1000) as i64 + steps.map(|step| step.by_ms).sum::<i64>()
+    }
+
+    /// Returns when the true wall clock reached a time, in microseconds since the start. Earlier times give 0.
+    pub fn time_of(&self, wall_ms: i64) -> u64 {
+        let micros = |ms: i64| u64::try_from(ms).unwrap_or(0).saturating_mul(1000);
+        let mut t = micros(wall_ms.saturating_sub(self.header.epoch_ms));
+        for step in &self.header.clock_steps {
+            t = t.saturating_sub(micros(step.by_ms)).max(step.t.min(t));
+        }
+        t
     }
 }

@@ -191,6 +191,7 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
         webhook_secret: None,
         namespace: DEFAULT_NAMESPACE.to_owned(),
         left_out: capabilities.into_omitted(),
+        clock_steps: Vec::new(),
         // Without a log, the tasks cannot be counted one by one.
         asked: Some(crate::history::Asked { tasks: Vec::new(), ..crate::history::Asked::of(&scenario) }),
     };

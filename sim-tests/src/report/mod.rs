@@ -5,6 +5,7 @@ mod summary;
 pub mod tasks;
 mod text;
 mod timeline;
+mod work_lanes;
 
 pub use campanile_definitions::junit::{Case, junit};
 pub use html::html;

@@ -9,7 +9,8 @@ const WORST = { bad: 4, unknown: 3, late: 2, quiet: 1, good: 0 };
 let view = { from: 0, to: data.end };
 
 const seconds = t => (t / 1e6).toFixed(3) + ' s';
-const clock = t => new Date(data.epoch_ms + t / 1000).toISOString().replace('T', ' ').replace('Z', ' UTC');
+const skipped = t => data.clock_steps.reduce((sum, step) => step.t <= t ? sum + step.by_ms : sum, 0);
+const clock = t => new Date(data.epoch_ms + t / 1000 + skipped(t)).toISOString().replace('T', ' ').replace('Z', ' UTC');
 
 function make(name, attributes, parent, text) {
   const node = document.createElementNS(SVG, name);
@@ -61,7 +62,8 @@ const layout = { faults: TOP, nodes: TOP + rows.length * FAULT + 8 };
 layout.operations = layout.nodes + data.nodes.length * NODE + 10;
 layout.deliveries = layout.operations + TASK;
 layout.tasks = layout.deliveries + TASK + 8;
-layout.bottom = layout.tasks + shown * TASK + 8;
+layout.work = layout.tasks + shown * TASK;
+layout.bottom = layout.work + data.work.length * TASK + 8;
 const nodeY = id => layout.nodes + data.nodes.findIndex(lane => lane.node === id) * NODE;
 const laneName = lane =>
   lane === TASK_LANES - 1 && data.tasks.length > TASK_LANES ? `${data.tasks.length - TASK_LANES + 1} more` : data.tasks[lane];
@@ -155,6 +157,17 @@ function draw() {
     make('line', { x1: LEFT, x2: width, y1: y, y2: y, class: 'rule' }, group);
   }
   ticks(group, marks, mark => layout.tasks + mark.lane * TASK, TASK, mark => mark.lane);
+  data.work.forEach((lane, index) => {
+    const y = layout.work + index * TASK, drawn = new Set();
+    label(y + 15, lane.name);
+    make('line', { x1: LEFT, x2: width, y1: y, y2: y, class: 'rule' }, group);
+    for (const { from, to, kind, what } of [...lane.bars].sort((a, b) => WORST[a.kind] - WORST[b.kind])) {
+      const place = `${Math.round(x(from))} ${Math.round(x(to))} ${kind}`;
+      if (drawn.has(place)) continue;
+      drawn.add(place);
+      bar(group, from, to, y + 5, TASK - 10, `work-${kind}`, `${lane.name}\n${clock(from)} to ${clock(to)}\n${what}`);
+    }
+  });
 
   for (const m of data.messages) {
     // Message arrows are readable only when zoomed in.
@@ -186,6 +199,7 @@ function draw() {
     if (!seen.has(px)) upright(v.t, 'violation', v.invariant, 27);
     seen.add(px);
   }
+  for (const { t } of data.clock_steps) upright(t, 'phase', 'wait skipped', 27);
   for (const t of data.healed) upright(t, 'phase', 'healed', 27);
   for (const t of data.converged) upright(t, 'phase', 'converged', layout.faults + 10);
   const cursor = make('line', { y1: 20, y2: layout.bottom, x1: -9, x2: -9, class: 'cursor' }, chart);
@@ -269,7 +283,7 @@ if (data.violations.length > 200) el('violations').append(`and ${data.violations
 
 const legend = [
   ['line', 'good', 'fired, delivered or done'], ['line', 'late', 'fired later than 1.5 s, or refused by the receiver'],
-  ['line', 'bad', 'missed, early, or later than the bound'], ['line', 'quiet', 'skipped, paused or refused'],
+  ['line', 'bad', 'failed, missed, early, or later than the bound'], ['line', 'quiet', 'skipped, paused or refused'],
   ['line', 'unknown', 'outcome unknown'], ['rect', 'up', 'up'], ['rect', 'leads', 'acts as leader'],
   ['rect', 'paused', 'paused'], ['rect', 'down', 'down'], ['rect', 'band', 'fault'],
 ];

@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::tasks::{self, JobOutcome, TaskLine};
 use crate::checks::Account;
 use crate::expectations;
-use crate::history::{ChangeOutcome, Event, History, NodeEvent, OmittedFault, Outcome, Owner, Source};
+use crate::history::{
+    ChangeOutcome, DefinitionEvent, EndedRun, Event, History, NodeEvent, OmittedFault, Outcome, Owner, Source,
+};
 use crate::job::WorkCounts;
 use crate::plan::Bounds;
 use crate::scenario::TimeScale;
@@ -61,6 +63,12 @@ pub struct Summary {
     pub tasks: Vec<TaskLine>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<JobOutcome>,
+    /// The first runs of each task of the definitions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub runs: Vec<EndedRun>,
+    /// Where the simulation departed from the definitions or the scenario.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub departures: Vec<String>,
     /// The history does not say what its scenario expected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_expectations: bool,
@@ -162,6 +170,8 @@ impl Summary {
             absent_faults: absent_faults(history, &account),
             tasks: TaskLine::all(&account),
             jobs: JobOutcome::all(&account),
+            runs: account.inspected().cloned().collect(),
+            departures: header.asked.iter().flat_map(|asked| asked.ignored_labels.clone()).collect(),
             lacks_expectations: header.asked.is_none(),
             marks: BTreeMap::new(),
             commands: BTreeMap::new(),
@@ -195,6 +205,10 @@ impl Summary {
                 Event::ChangeReturned { outcome: ChangeOutcome::Done, .. } => self.changes.done += 1,
                 Event::ChangeReturned { outcome: ChangeOutcome::Refused { .. }, .. } => self.changes.refused += 1,
                 Event::Skipped { count, reason, .. } => *self.lapsed.entry(json_name(reason)).or_default() += count,
+                Event::Definition(DefinitionEvent::CutShort { by }) => {
+                    self.departures
+                        .push(format!("the schedules were stopped {by} early, at the bound on skipped waits"));
+                }
                 Event::Deliver(_) => self.deliveries += 1,
                 Event::FaultBegins { planned, .. } => {
                     *self.faults.entry(planned.fault.name().into()).or_default() += 1;
@@ -237,7 +251,7 @@ impl Summary {
         let faults = self.absent_faults.iter().map(|fault| format!("the fault {fault} never took place"));
         let jobs = self.jobs.iter().filter(|job| !job.is_reached);
         let jobs: BTreeSet<String> = jobs.map(|job| format!("a job never reached {}", job.stops_at)).collect();
-        tasks::never_ran(&self.tasks).chain(faults).chain(jobs).collect()
+        tasks::never_ran(&self.tasks).chain(faults).chain(jobs).chain(self.departures.clone()).collect()
     }
 
     /// Simulated seconds per real second.

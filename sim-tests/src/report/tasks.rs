@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use campanile_definitions::sanitize;
-use campanile_model::{Kind, Reason, RunState};
+use campanile_model::{Kind, Overlap, Reason, RunState};
 use serde::{Deserialize, Serialize};
 
 use crate::checks::{Account, OwnRun, OwnTask};
@@ -30,6 +30,9 @@ pub struct TaskLine {
     pub cancelled: u64,
     pub worst_lateness_ms: Option<i64>,
     pub worst_arrival_lateness_ms: Option<i64>,
+    /// Each scheduled run ended longer after its due time than the one before it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub falls_behind: bool,
     /// The checkers that judged it.
     pub judged_by: BTreeSet<Judges>,
     /// Why runs were still waiting at the end.
@@ -86,6 +89,18 @@ impl TaskLine {
         // A step's run is also cancelled when another step wins or fails.
         let is_own_end =
             |run: &OwnRun| run.started.cause.parent().is_none() && !account.is_stopped_on_purpose(run.started.run);
+        // The final pause cancels the occurrences that `overlap` has buffered.
+        let paused_at = task.changed_at.filter(|_| task.created.owner == Owner::Definitions).unwrap_or(u64::MAX);
+        let is_dropped = |run: &OwnRun| {
+            run.started.cause == RunCause::Schedule
+                && matches!(task.created.spec.overlap, Overlap::BufferOne | Overlap::BufferAll)
+                && run.end.is_some_and(|(t, state, _)| state == RunState::Cancelled && t >= paused_at)
+        };
+        let scheduled = runs().filter(|run| run.started.cause == RunCause::Schedule && !is_dropped(run));
+        let took: Vec<i64> = scheduled
+            .filter_map(|run| Some(account.history.wall_ms(run.end?.0) - run.started.due_at.as_millis()))
+            .collect();
+        let is_slowing = took.windows(2).all(|pair| pair[1] > pair[0] + 500);
         let others = match task.created.owner {
             Owner::Clients => Some(Judges::Webhooks),
             Owner::Workflows => Some(Judges::Workflows),
@@ -100,10 +115,11 @@ impl TaskLine {
             repeated: runs().map(|run| account.repeats_of(run.started.run).count() as u64).sum(),
             skipped: skipped(false),
             missed: count(&|run| run.is_listed() && run.state() == Some(RunState::Missed)) + skipped(true),
-            cancelled: count(&|run| is_own_end(run) && run.state() == Some(RunState::Cancelled)),
+            cancelled: count(&|run| is_own_end(run) && !is_dropped(run) && run.state() == Some(RunState::Cancelled)),
             failed: count(&|run| run.is_listed() && has_failed(run) && !account.is_stopped_on_purpose(run.started.run)),
             worst_lateness_ms: runs().filter_map(|run| account.fire_lateness(run)).max(),
             worst_arrival_lateness_ms: runs().filter_map(|run| Some(account.arrival_lateness(run)?.1)).max(),
+            falls_behind: is_slowing && took.len() as u64 + count(&is_dropped) > 3,
             judged_by: others.into_iter().chain([Judges::Outside]).collect(),
             waiting: account.waiting().filter(|(run, _)| task.runs.contains(run)).map(|(_, why)| why.into()).collect(),
         }
@@ -132,6 +148,7 @@ pub fn merge(lines: &mut Vec<TaskLine>, others: impl IntoIterator<Item = TaskLin
         line.cancelled += other.cancelled;
         line.worst_lateness_ms = line.worst_lateness_ms.max(other.worst_lateness_ms);
         line.worst_arrival_lateness_ms = line.worst_arrival_lateness_ms.max(other.worst_arrival_lateness_ms);
+        line.falls_behind |= other.falls_behind;
         line.judged_by.extend(other.judged_by);
         line.waiting.extend(other.waiting);
     }

@@ -7,8 +7,10 @@ use campanile_model::{Kind, NodeId, RunId, RunState, TaskId};
 use serde::Serialize;
 
 use super::Summary;
+use super::work_lanes::{WorkLane, work_lanes};
+use crate::checks::Account;
 use crate::expectations::{fires, lateness_ms};
-use crate::history::{Action, ChangeOutcome, Event, History, NodeEvent, Outcome};
+use crate::history::{Action, ChangeOutcome, ClockStep, Event, History, NodeEvent, Outcome};
 use crate::verdict::Violation;
 
 /// Messages are drawn for this many microseconds before and after the first violation.
@@ -25,6 +27,7 @@ pub struct Timeline<'h> {
     replay: Option<&'h str>,
     end: u64,
     epoch_ms: i64,
+    clock_steps: &'h [ClockStep],
     bound_ms: i64,
     violations: Vec<&'h Violation>,
     nodes: Vec<Lane>,
@@ -33,6 +36,7 @@ pub struct Timeline<'h> {
     tasks: Vec<String>,
     fires: Vec<Fire>,
     lapses: Vec<Lapse>,
+    work: Vec<WorkLane>,
     deliveries: Vec<DeliveryTick>,
     operations: Vec<Operation>,
     messages: Vec<Message<'h>>,
@@ -140,6 +144,8 @@ impl<'h> Timeline<'h> {
             tasks: names.into_values().collect(),
             fires: fire_ticks(history, &task_index),
             lapses: Vec::new(),
+            work: work_lanes(&Account::new(history)),
+            clock_steps: &history.header.clock_steps,
             deliveries: Vec::new(),
             operations: operations(history, end),
             messages: messages(history, violations.first().map(|first| first.t)),

@@ -242,12 +242,29 @@ fn check_definitions(scenario: &Scenario) -> Result {
     require(*random_definitions == 0 || definitions.is_empty(), &["workload", "random_definitions"], || {
         "cannot be combined with definitions of your own".into()
     })?;
+    check_fast_forward(scenario)?;
     samples.check(definitions).map_err(|message| ValidationError::new(["workload", "samples"], message))?;
     for (i, job) in jobs.iter().enumerate() {
         let invalid = |(field, message)| ValidationError::new(["workload", "jobs", &i.to_string(), field], message);
         job.check(definitions, scenario.span).map_err(invalid)?;
     }
     Ok(())
+}
+
+/// Other workloads and clock faults are judged by clocks that do not skip.
+fn check_fast_forward(scenario: &Scenario) -> Result {
+    let Workload { definitions, jobs, samples, random_definitions, fast_forward, .. } = scenario.workload.clone();
+    let alone = Workload { definitions, jobs, samples, random_definitions, fast_forward, ..Workload::default() };
+    let is_alone = alone == scenario.workload
+        && scenario.swarm.is_none()
+        && !scenario.final_phase
+        && scenario.time_scale == TimeScale::Normal
+        && !scenario.faults.iter().any(|planned| planned.fault.name().starts_with("clock"));
+    require(fast_forward.is_none() || is_alone, &["workload", "fast_forward"], || {
+        "`fast_forward` is for definitions alone, without other workloads, `swarm`, `final_phase`, `time_scale` or \
+         clock faults"
+            .into()
+    })
 }
 
 type FieldResult = std::result::Result<(), (&'static str, String)>;

@@ -9,8 +9,8 @@ use campanile_definitions::files::File;
 use campanile_definitions::{self as reader, Kind, Resource, Resources};
 use campanile_model::secrets::has_only_references;
 use campanile_model::{
-    CalendarSpec, HttpTarget, Json, Level, Millis, QueueSettings, Rejection, Target, TaskName, TaskSpec, TaskStatus,
-    Timestamp, Trigger,
+    CalendarSpec, HttpTarget, Json, Level, Millis, QueueSettings, Rejection, Step, Target, TaskName, TaskSpec,
+    TaskStatus, Timestamp, Trigger,
 };
 use campanile_server::check_definition;
 use campanile_timer::{Anchors, crontab};
@@ -69,10 +69,11 @@ impl Definitions {
     }
 
     /// Reads a crontab into the tasks that `campanile import crontab --exec` would create. A system crontab has a
-    /// column of users.
-    pub fn of_crontab(file: &File, time_zone: &str, is_system: bool) -> Result<Self, Vec<String>> {
+    /// column of users. Also returns the warnings about its lines.
+    pub fn of_crontab(file: &File, time_zone: &str, is_system: bool) -> Result<(Self, Vec<String>), Vec<String>> {
         let (text, name) = (file.text().map_err(|fault| vec![fault])?, file.path.display());
         let (mut all, mut faults) = (Self::default(), Vec::new());
+        let mut warnings = Vec::new();
         let entries = match is_system {
             true => crontab::parse_system(&text, time_zone, Default::default()),
             false => crontab::parse(&text, time_zone, Default::default(), true),
@@ -82,6 +83,9 @@ impl Definitions {
                 Ok(entry) => {
                     let mut spec = reader::crontab::task_of(&entry);
                     replace_secrets(&mut spec, |_| true);
+                    let own = campanile_server::definition_warnings(&spec).into_iter().map(|warning| warning.message);
+                    let own: BTreeSet<String> = own.chain(entry.warnings).collect();
+                    warnings.extend(own.iter().map(|warning| format!("{name}:{}:1: {warning}", entry.line)));
                     all.tasks.insert(entry.name, spec);
                 }
                 Err(error) => faults.push(format!("{name}:{}:1: {}", error.line, error.message)),
@@ -90,7 +94,7 @@ impl Definitions {
         if faults.is_empty() && all.tasks.is_empty() {
             faults.push(format!("{name} defines no task"));
         }
-        if faults.is_empty() { Ok(all) } else { Err(faults) }
+        if faults.is_empty() { Ok((all, warnings)) } else { Err(faults) }
     }
 
     /// Takes tasks that are written in a scenario.
@@ -130,6 +134,11 @@ impl Definitions {
             }
         }
         found
+    }
+
+    /// Returns the child workflow that a step runs, with its name.
+    pub fn child_of(&self, step: &Step) -> Option<(&String, &TaskSpec)> {
+        self.tasks.get_key_value(step.task.as_ref()?).filter(|(_, spec)| spec.target.workflow().is_some())
     }
 
     /// Returns the tasks that every checker can judge: active plain webhooks that no other definition reacts to or

@@ -24,6 +24,12 @@ pub struct Job {
     /// The job's run is cancelled when this task or step has begun.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cancel: Option<String>,
+    /// The task or step whose first attempt does its work and reports no result. With `fail` or `cancel`, its undo's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lose: Option<String>,
+    /// These steps get no signal or event, or else fail. Unlike `fail`, this does not excuse a failure of the run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub withhold: Vec<String>,
     /// Retries the run if it does not succeed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retry: bool,
@@ -45,6 +51,11 @@ impl Job {
         self.fail.as_ref().or(self.cancel.as_ref())
     }
 
+    /// Returns whether the job does more than start a run.
+    pub fn steers_its_run(&self) -> bool {
+        self.stops_at().is_some() || self.lose.is_some() || !self.withhold.is_empty() || self.retry
+    }
+
     /// Checks that the job names what exists. An error has its field.
     pub(super) fn check(&self, definitions: &Definitions, span: Millis) -> Result<(), (&'static str, String)> {
         let Some(spec) = definitions.tasks.get(&self.task) else {
@@ -60,8 +71,11 @@ impl Job {
             if is_for_own_events(&spec.triggers[index]) {
                 return Err(("trigger", "only the cluster can send the events of this trigger".into()));
             }
-            if self.stops_at().is_some() || self.retry {
-                return Err(("trigger", "cannot be combined with `fail`, `cancel` or `retry`".into()));
+            if self.steers_its_run() {
+                return Err((
+                    "trigger",
+                    "cannot be combined with `fail`, `cancel`, `lose`, `withhold` or `retry`".into(),
+                ));
             }
         }
         let mut labels = Vec::new();
@@ -70,8 +84,10 @@ impl Job {
             labels.extend(spec.target.workflow().is_none().then(|| task.to_owned()));
             labels.extend(steps_of(spec).map(|(step, _)| step_label(task, step)));
         }
-        for (field, label) in [("fail", &self.fail), ("cancel", &self.cancel)] {
-            if let Some(label) = label.as_ref().filter(|label| !labels.contains(label)) {
+        let single = [("fail", &self.fail), ("cancel", &self.cancel), ("lose", &self.lose)];
+        let single = single.map(|(field, label)| (field, label.as_slice()));
+        for (field, named) in single.into_iter().chain([("withhold", self.withhold.as_slice())]) {
+            if let Some(label) = named.iter().find(|label| !labels.contains(label)) {
                 return Err((field, unknown_name("task or step", label, labels.iter().map(String::as_str))));
             }
         }
@@ -97,6 +113,8 @@ pub struct Sample {
     pub event: Option<Json>,
     /// The steps that need no undo.
     pub no_undo: Vec<String>,
+    /// The steps whose `if`, list, timeout or race is not to be tried another way.
+    pub one_path: Vec<String>,
 }
 
 impl Samples {
@@ -138,7 +156,12 @@ impl Samples {
             }
             let steps = steps_of(spec);
             let steps: Vec<&str> = steps.map(|(name, _)| name.as_str()).collect();
-            if let Some(step) = sample.steps.keys().chain(&sample.no_undo).find(|step| !steps.contains(&step.as_str()))
+            if let Some(step) = sample
+                .steps
+                .keys()
+                .chain(&sample.no_undo)
+                .chain(&sample.one_path)
+                .find(|step| !steps.contains(&step.as_str()))
             {
                 return Err(format!("task {task:?}: {}", unknown_name("step", step, steps)));
             }

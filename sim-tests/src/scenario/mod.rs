@@ -98,6 +98,9 @@ pub struct Workload {
     pub jobs: Vec<jobs::Job>,
     #[serde(skip_serializing_if = "jobs::Samples::is_empty")]
     pub samples: jobs::Samples,
+    /// After the faults, the clocks skip the waits of the definitions. Their schedules go on for this much longer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fast_forward: Option<Millis>,
     /// The number of clients. Each puts, updates, pauses, resumes, triggers, deletes and reads its own tasks, as
     /// generated from the seed.
     pub clients: u32,

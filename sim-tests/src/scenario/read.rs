@@ -54,6 +54,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         definitions,
         jobs,
         samples,
+        fast_forward,
         crontab,
         tasks_dir,
         clients,
@@ -74,6 +75,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
     } = parsed.workload;
     let folder = file.parent().unwrap_or(Path::new(""));
     let crontab = crontab.map(|path| Definitions::of_crontab(&files::File::read(&folder.join(path)), "UTC", false));
+    let crontab = crontab.map(|read| read.map(|(tasks, _)| tasks));
     let from_dir = tasks_dir.map(|path| read_definitions(&folder.join(path)));
     // Those in `definitions` stay there, so that a scenario which was written out runs the same.
     let stay: Vec<String> = definitions.tasks.keys().cloned().collect();
@@ -85,7 +87,8 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
     }
     let plain = all.plain_tasks();
     let is_for_clients = |name: &String, spec: &mut TaskSpec| {
-        let is_scripted = jobs.iter().any(|job| job.task == *name) || samples.0.contains_key(name);
+        let is_scripted =
+            jobs.iter().any(|job| job.task == *name) || samples.0.contains_key(name) || fast_forward.is_some();
         let is_plain = plain.contains(name) && (inline.contains(name) || fits_a_scenario(spec)) && !is_scripted;
         !stay.contains(name) && (is_plain || operations.iter().any(|planned| planned.action.task_name() == Some(name)))
     };
@@ -110,6 +113,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
             definitions: all,
             jobs,
             samples,
+            fast_forward,
             clients,
             operations_per_second,
             workers,
@@ -176,6 +180,7 @@ struct FileWorkload {
     definitions: Definitions,
     jobs: Vec<Job>,
     samples: Samples,
+    fast_forward: Option<Millis>,
     crontab: Option<PathBuf>,
     tasks_dir: Option<PathBuf>,
     clients: u32,

@@ -28,6 +28,7 @@ use crate::history::{AuthEvent, CATCH_UP_RATE, CONNECTIONS, CONNECTIONS_PER_HOST
 use crate::scenario::TimeScale;
 use crate::scenario::world::World;
 use crate::workload::clients::MASTER_KEY;
+use crate::workload::definitions::FastForward;
 use crate::workload::recorder::Recorder;
 use crate::workload::{auth, generate, workers};
 use crate::world::steady;
@@ -38,6 +39,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Low, so that some commands have to wait.
 const EXEC_CONCURRENCY: usize = 2;
+/// The commands of a user's definitions must not wait for a limit that real nodes do not have.
+const EXEC_CONCURRENCY_OF_DEFINITIONS: usize = 64;
 
 /// Returns the token file that makes the workloads' master token an admin.
 fn master_token_file() -> FileTokens {
@@ -73,8 +76,9 @@ fn programs(id: NodeId) -> Vec<String> {
 }
 
 /// Returns a node's labels.
-fn labels(id: NodeId) -> Labels {
-    [(workers::ZONE_LABEL.to_owned(), workers::zone(id).to_owned())].into()
+fn labels(id: NodeId, has_zones: bool) -> Labels {
+    let keys = [workers::ZONE_LABEL].into_iter().chain(has_zones.then_some(campanile_model::ZONE_LABEL));
+    keys.map(|key| (key.to_owned(), workers::zone(id).to_owned())).collect()
 }
 
 /// Registers a handler that takes two seconds and sometimes panics on the first attempt.
@@ -179,6 +183,8 @@ pub struct Cluster {
     pub auth_enabled: bool,
     /// Whether nodes have keys to encrypt secrets with, even without authentication.
     pub has_secrets: bool,
+    pub has_definitions: bool,
+    pub fast_forward: Option<FastForward>,
     pub keyring: Keyring,
     /// The fake message broker.
     pub connector: Option<Arc<dyn campanile_seam::broker::Connector>>,
@@ -197,6 +203,7 @@ struct Incarnation {
     wrong_peer_port: Arc<AtomicBool>,
     build: Arc<AtomicU16>,
     poll_interval: Duration,
+    fast_forward: Option<FastForward>,
 }
 
 impl Cluster {
@@ -228,6 +235,8 @@ impl Cluster {
                 first_level: newest_level,
                 auth_enabled: false,
                 has_secrets: false,
+                has_definitions: false,
+                fast_forward: None,
                 connector: None,
                 keyring: Keyring::default(),
             },
@@ -241,6 +250,7 @@ impl Cluster {
         steady::set_sync_delay(&disk, self.world.sync);
         let clock = Clock::system();
         clock.shift(self.wall_shift_ms);
+        self.fast_forward.iter().for_each(|time| time.add_clock(&clock));
         let (terminate, terminated) = watch::channel(0);
         let wrong_peer_port = Arc::new(AtomicBool::new(false));
         let build = Arc::new(AtomicU16::new(self.newest_level.0));
@@ -254,6 +264,7 @@ impl Cluster {
             terminate: terminated,
             wrong_peer_port: wrong_peer_port.clone(),
             build: build.clone(),
+            fast_forward: self.fast_forward.clone(),
             poll_interval: if self.time_scale == TimeScale::Coarse { POLL_INTERVAL * 1200 } else { POLL_INTERVAL },
         };
         let handle = Handle::current()
@@ -337,6 +348,9 @@ impl Cluster {
         let api = format!("10.0.0.{id}:7701");
         let mut replica = ReplicaConfig::new(id, peers, format!("10.0.0.{id}:7801"), api.clone());
         replica.join = !founder;
+        if self.fast_forward.is_some() {
+            replica.max_clock_skew = FastForward::CLOCK_SKEW;
+        }
         replica.snapshots = SnapshotPolicy {
             log_bytes: knob!(SnapshotLog, 64 << 10),
             interval: knob!(SnapshotInterval, Duration::from_secs(20)),
@@ -388,11 +402,11 @@ impl Cluster {
             trusted_proxies: Vec::new(),
             host_checks_origin: false,
             requests_per_caller: Some(knob!(RequestsPerCaller, 0)).filter(|allowed| *allowed > 0),
-            labels: labels(id),
+            labels: labels(id, self.preferred_zone.is_some()),
             commands: Some(CommandsConfig {
                 runner: Default::default(),
                 rules: Rules { programs: programs(id), ..Rules::default() },
-                at_once: EXEC_CONCURRENCY,
+                at_once: if self.has_definitions { EXEC_CONCURRENCY_OF_DEFINITIONS } else { EXEC_CONCURRENCY },
                 logs: None,
             }),
             load_check: None,

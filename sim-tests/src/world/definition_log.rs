@@ -22,6 +22,8 @@ pub struct DefinitionLog {
     stand_ins: StandIns,
     /// The version and status of each task that is followed, including the unnamed ones for parts and callbacks.
     tasks: BTreeMap<TaskId, (u32, TaskStatus)>,
+    /// The tasks of the definitions.
+    defined: BTreeSet<TaskId>,
     callbacks: BTreeMap<TaskId, RunId>,
     started: BTreeSet<RunId>,
     ended: BTreeSet<RunId>,
@@ -38,8 +40,8 @@ impl DefinitionLog {
             .chain(workload.definitions.tasks.keys().map(|name| own(definitions::NAMESPACE, name, Owner::Definitions)))
             .chain(workload.workflows.keys().map(|name| own(workflows::NAMESPACE, name, Owner::Workflows)))
             .collect();
-        let (tasks, callbacks, started, ended, step_runs) = Default::default();
-        (!owners.is_empty()).then_some(Self { owners, stand_ins, tasks, callbacks, started, ended, step_runs })
+        let (tasks, defined, callbacks, started, ended, step_runs) = Default::default();
+        (!owners.is_empty()).then_some(Self { owners, stand_ins, tasks, defined, callbacks, started, ended, step_runs })
     }
 
     pub fn record_changes(&mut self, recorder: &Recorder, applied: &Applied<'_>) {
@@ -77,6 +79,7 @@ impl DefinitionLog {
             return None;
         }
         self.tasks.insert(task, state);
+        self.defined.extend((owner == Some(Owner::Definitions)).then_some(task));
         let spec = applied.rows.iter().find_map(|row| match row {
             Row::Detail(Detail::Spec(other, _, spec)) if *other == task => Some(spec),
             _ => None,
@@ -101,6 +104,9 @@ impl DefinitionLog {
         }
         if row.state.is_finished() && self.ended.insert(run) {
             self.step_runs.extend(row.owned_step().map(|_| (run_key(run).to_vec(), run)));
+            if row.owned_step().is_none() && row.part().is_none() && self.defined.contains(&row.task) {
+                self.stand_ins.note_end(row.task, run);
+            }
             let error = row.details.error.as_ref().or(row.attempts.last().map(|last| &last.error));
             events.push(DefinitionEvent::Ended { run, state: row.state, error: error.cloned().unwrap_or_default() });
         } else if row.retry_at.is_some() {

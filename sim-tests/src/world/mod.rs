@@ -38,13 +38,15 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
 
-use crate::history::{Asked, Event, FORMAT, Header, History, Message, NamespaceDeletion, OmittedFault, Source, Timed};
+use crate::history::{
+    Asked, ClockStep, Event, FORMAT, Header, History, Message, NamespaceDeletion, OmittedFault, Source, Timed,
+};
 use crate::job::{SimJob, SimResult, WorkCounts};
 use crate::plan::{Plan, PlannedOperation};
 use crate::scenario::{Scenario, TimeScale};
 use crate::workload::auth;
 use crate::workload::clients::{self, Clients};
-use crate::workload::definitions::{Brokers, Setup, StandIns};
+use crate::workload::definitions::{Brokers, FastForward, Setup, StandIns};
 use crate::workload::events::Broker;
 use crate::workload::final_state;
 use crate::workload::generate;
@@ -99,9 +101,14 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
     let bounds = plan.bounds.clone();
     let clock_error_ms = generate::clock_error_ms(&plan.faults, scenario.nodes);
     let namespace = generate::namespace(&plan, job.seed);
-    let setup = Setup::new(&scenario.workload.definitions, &scenario.workload.samples, receiver::STAND_IN_ADDRESS);
+    let setup = Setup::new(
+        &scenario.workload.definitions,
+        &scenario.workload.samples,
+        scenario.nodes,
+        receiver::STAND_IN_ADDRESS,
+    );
     let allocated = allocator::allocations();
-    let Outcome { events, messages, network_messages, elapsed, disks, omitted } =
+    let Outcome { events, messages, network_messages, elapsed, disks, omitted, clock_steps } =
         runtime.block_on(Simulation::run(scenario.clone(), plan, setup, webhook_secret.clone(), namespace, job.seed));
     let work = WorkCounts {
         entries: events.iter().filter(|timed| matches!(timed.event, Event::Entry { .. })).count() as u64,
@@ -130,6 +137,7 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
         webhook_secret,
         namespace: namespace.to_owned(),
         left_out: omitted,
+        clock_steps,
         asked: Some(Asked::of(&scenario)),
     };
     let trace_hash = trace::trace_hash(&events, network_messages);
@@ -175,6 +183,7 @@ struct Outcome {
     disks: Vec<DiskStats>,
     /// Planned faults that had nothing to affect.
     omitted: Vec<OmittedFault>,
+    clock_steps: Vec<ClockStep>,
 }
 
 impl Simulation {
@@ -191,6 +200,7 @@ impl Simulation {
         let names = NodeIds::default();
         let has_secrets = !setup.secrets.is_empty();
         let stand_ins = StandIns::new(setup, recorder.clone());
+        campanile_runner::set_stand_in(stand_ins.clone());
         let definition_log = DefinitionLog::new(&scenario, namespace, stand_ins.clone());
         let gauges = observe::start(recorder.clone(), names.clone(), definition_log);
         let shift = scenario.start.as_millis() - wall_ms();
@@ -200,6 +210,8 @@ impl Simulation {
         (cluster.webhook_secret, cluster.has_secrets) = (webhook_secret, has_secrets);
         cluster.preferred_zone.clone_from(&scenario.preferred_zone);
         cluster.world.clone_from(&scenario.world);
+        cluster.fast_forward = scenario.workload.fast_forward.map(|span| FastForward::new(span, shift));
+        cluster.has_definitions = !scenario.workload.definitions.is_empty();
         let auth_rng = generate::auth_workload_rng(&scenario, namespace, seed);
         cluster.auth_enabled = auth_rng.is_some();
         let broker = Broker::new(seed, scenario.start, recorder.clone());
@@ -234,7 +246,8 @@ impl Simulation {
         let restore = WorkloadMachine::restore(&scenario, seed, &nemesis.cluster, &recorder);
         let machines = WorkloadMachine::machines(&scenario, seed, &recorder);
         let others: Vec<_> = [calendars, events, jobs, recovery, restore, machines].into_iter().flatten().collect();
-        let definitions = WorkloadMachine::definitions(&scenario, stand_ins, receiver);
+        let definitions =
+            WorkloadMachine::definitions(&scenario, stand_ins, receiver, nemesis.cluster.fast_forward.clone());
         let load = clients.perform(operations, founders);
         nemesis.run(scenario.span.to_std()).await;
 
@@ -319,6 +332,7 @@ impl Simulation {
             elapsed: started.elapsed(),
             disks: nemesis.cluster.hosts.values().map(|host| host.disk.stats()).collect(),
             omitted: nemesis.omitted(),
+            clock_steps: nemesis.cluster.fast_forward.iter().flat_map(FastForward::steps).collect(),
         }
     }
 }
@@ -489,7 +503,8 @@ impl WorkerMachine {
 
 /// Waits until a workload has recorded the final state of its runs and cleaned up.
 async fn finish_workload(name: &str, task: JoinHandle<()>, nemesis: &mut Nemesis, recorder: &Recorder) {
-    for _ in 0..WORKLOAD_POLLS {
+    let skipping = nemesis.cluster.fast_forward.as_ref().map_or(Duration::ZERO, |_| FastForward::LONGEST_RUN);
+    for _ in 0..u64::from(WORKLOAD_POLLS) + skipping.as_secs() / RETRY_DELAY.as_secs() {
         if task.is_finished() {
             return;
         }

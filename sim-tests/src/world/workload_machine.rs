@@ -11,7 +11,7 @@ use super::cluster::Cluster;
 use super::restore_site::RestoreSite;
 use super::{api_addresses, receiver};
 use crate::scenario::Scenario;
-use crate::workload::definitions::{self, StandIns};
+use crate::workload::definitions::{self, FastForward, StandIns};
 use crate::workload::events::Broker;
 use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
@@ -65,7 +65,12 @@ impl WorkloadMachine {
     }
 
     /// Starts the workload of the scenario's definitions, if it has any.
-    pub fn definitions(scenario: &Scenario, stand_ins: StandIns, receiver: Receiver) -> Option<Self> {
+    pub fn definitions(
+        scenario: &Scenario,
+        stand_ins: StandIns,
+        receiver: Receiver,
+        time: Option<FastForward>,
+    ) -> Option<Self> {
         let (nodes, jobs) = (api_addresses(scenario.nodes).collect(), scenario.workload.jobs.clone());
         let for_webhooks = stand_ins.clone();
         let respond = move |receiver, request, _| {
@@ -74,7 +79,7 @@ impl WorkloadMachine {
         };
         let run = |stop| async move {
             campanile_seam::spawn(receiver::serve(receiver::STAND_IN_ADDRESS, receiver, respond));
-            definitions::run(nodes, jobs, stand_ins, stop).await;
+            definitions::run(nodes, jobs, stand_ins, time, stop).await;
         };
         (!scenario.workload.definitions.is_empty()).then(|| Self::start("definitions", "10.0.9.3", run))
     }

@@ -1,4 +1,4 @@
-"""Runs the simulated build on definitions, as a user would. `make sim-usage` names it in `SIMULATOR`."""
+"""Runs the simulated build on definitions, as a user would."""
 
 import json
 import os
@@ -10,51 +10,9 @@ from xml.etree import ElementTree
 
 import pytest
 
+from sim_support import QUEUE, SIMULATOR, TICK, broken, run, scenario, sim, workflow, write
+
 ROOT = Path(__file__).parents[3]
-SIMULATOR = os.environ["SIMULATOR"]
-HOOK = {"http": {"url": "https://example.com/hook"}}
-QUEUE = {"queue": {"name": "q"}}
-TICK = {"name": "tick", "schedules": [{"every": "1s"}], "target": HOOK}
-KILL = '{ at = "10s", for = "5s", fault = "kill", node = "leader" }'
-HEALTHY = 'no_missed = true\nall_succeed = true\nmax_lateness = "5s"'
-
-
-@pytest.fixture(autouse=True)
-def in_empty_directory(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
-def sim(*arguments, status=0):
-    result = subprocess.run([SIMULATOR, *map(str, arguments)], capture_output=True, text=True, check=False)
-    assert result.returncode == status, result.stdout + result.stderr
-    return result.stdout or result.stderr
-
-
-def write(name, content):
-    Path(name).parent.mkdir(parents=True, exist_ok=True)
-    Path(name).write_text(content if isinstance(content, str) else json.dumps(content))
-    return name
-
-
-def scenario(*tasks, faults=KILL, expect=HEALTHY, more="", span="30s"):
-    if tasks:
-        write("tasks/all.json", tasks)
-    text = f'span = "{span}"\nfaults = [{faults}]\nworkload.tasks_dir = "tasks"\n{more}\n[expect]\n{expect}\n'
-    return write("scenario.toml", text)
-
-
-def run(file, status=0):
-    verdict = json.loads(sim("run", file, "--json", status=status))
-    violations = [violation for finding in verdict["findings"] for violation in finding.get("violations", [])]
-    return {line["name"]: line for line in verdict["tasks"]}, violations
-
-
-def broken(file):
-    return {violation["invariant"] for violation in run(file, status=1)[1]}
-
-
-def workflow(name, steps, **fields):
-    return {"name": name, "target": {"workflow": {"steps": steps}}, **fields}
 
 
 def test_a_directory_is_read_as_apply_reads_it():
@@ -178,7 +136,8 @@ def test_a_crontab_with_a_command_is_tested_across_clock_changes():
     result = json.loads(sim("test", "tab", "--tz", "Europe/Berlin", "--from", "2027-01-01T00:00:00Z", "--json"))
     moments = " ".join(trial["about"] for trial in result["trials"])
     assert all(at in moments for at in ("2027-03-28T01:00:00", "2027-10-31T00:30:00", "2027-10-31T01:30:00"))
-    assert result["tasks"][0]["due"] == result["tasks"][0]["fired"] > 0
+    by_hand = sum(len(trial["runs"]) for trial in result["trials"] if trial["jobs"])
+    assert result["tasks"][0]["due"] == result["tasks"][0]["fired"] - by_hand > 0
 
 
 @pytest.mark.parametrize(
@@ -207,11 +166,6 @@ def test_a_finally_step_must_work_after_a_failure():
     task = workflow("w", {"a": {"target": QUEUE}})
     task["target"]["workflow"]["finally"] = {"tell": {"target": QUEUE, "with": "steps.a.output.id"}}
     assert "this failed: step tell" in sim("test", write("w.json", task), status=1)
-
-
-def test_a_sleep_that_was_shortened_still_counts_against_the_deadline():
-    task = workflow("w", {"nap": {"sleep": "14d"}}, deadline="1h")
-    assert "w sleeps for at least 14d, but its `deadline` is 1h" in sim("test", write("w.json", task), status=1)
 
 
 def test_a_deadlock_fails_and_a_slow_rate_does_not():
@@ -262,4 +216,4 @@ def test_the_guide(section):
 def test_the_ci_recipe():
     command = [ROOT / "examples/ci/test-definitions.sh", write("tick.json", TICK)]
     subprocess.run(command, env={**os.environ, "CAMPANILE_SIMULATOR": SIMULATOR}, check=True)
-    assert len(ElementTree.parse("sim-results.xml").findall(".//testcase")) == 4
+    assert len(ElementTree.parse("sim-results.xml").findall(".//testcase")) == 5

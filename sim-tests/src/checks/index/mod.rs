@@ -300,8 +300,7 @@ impl<'h> Facts<'h> {
 
     /// Converts an instant to microseconds since the start of the history. Earlier instants give 0.
     pub fn since_start(&self, instant: Timestamp) -> u64 {
-        let millis = instant.as_millis().saturating_sub(self.history.header.epoch_ms);
-        u64::try_from(millis).unwrap_or(0).saturating_mul(1000)
+        self.history.time_of(instant.as_millis())
     }
 
     /// Returns the latest instant that a node's clock may show at time `t`.

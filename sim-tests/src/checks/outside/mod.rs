@@ -12,7 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::{Reason, RunId, RunState, TaskId, Timestamp};
 
-use crate::history::{CreatedTask, DefinitionEvent, Event, History, Owner, RunCause, StartedRun, WorkflowEvent};
+use crate::history::{
+    CreatedTask, DefinitionEvent, EndedRun, Event, History, Owner, RunCause, StartedRun, WorkflowEvent,
+};
 use crate::oracle::calendars::Calendars;
 use crate::scenario::jobs::{Job, step_label};
 
@@ -36,7 +38,7 @@ pub struct Account<'h> {
 pub struct OwnTask<'h> {
     pub created: &'h CreatedTask,
     /// When the task was first paused, resumed, updated or deleted.
-    changed_at: Option<u64>,
+    pub changed_at: Option<u64>,
     pub skipped: Vec<SkippedRange>,
     /// The runs of the task, of its `target` steps and of their parts.
     pub runs: Vec<RunId>,
@@ -221,10 +223,12 @@ impl<'h> Account<'h> {
     }
 
     /// Returns how long before the end of the observation a run of the definitions last started or ended, in
-    /// microseconds.
+    /// microseconds. Runs are not idle if the simulation gave up on their timer.
     pub fn idle_time(&self) -> u64 {
         let is_own = |run: &RunId| self.task_of(*run).is_none_or(|task| task.created.owner == Owner::Definitions);
         let times = self.runs.iter().filter(|(id, _)| is_own(id)).map(|(_, run)| run.end.map_or(run.t, |(t, ..)| t));
+        let unskipped = self.events.iter().filter(|(_, event)| **event == DefinitionEvent::NotSkipped);
+        let times = times.chain(unskipped.map(|(t, _)| *t));
         let finished = self.events.iter().rfind(|(_, event)| matches!(event, DefinitionEvent::Waiting { .. }));
         finished.map_or(0, |(t, _)| t.saturating_sub(times.max().unwrap_or(0)))
     }
@@ -233,6 +237,13 @@ impl<'h> Account<'h> {
     pub fn waiting(&self) -> impl Iterator<Item = (RunId, &'h str)> {
         self.events.iter().filter_map(|(_, event)| match event {
             DefinitionEvent::Waiting { run, why, .. } => Some((*run, why.as_str())),
+            _ => None,
+        })
+    }
+
+    pub fn inspected(&self) -> impl Iterator<Item = &'h EndedRun> {
+        self.events.iter().filter_map(|(_, event)| match event {
+            DefinitionEvent::Inspected(run) => Some(&**run),
             _ => None,
         })
     }

@@ -41,6 +41,7 @@ pub fn empty() -> History {
         webhook_secret: None,
         namespace: campanile_model::DEFAULT_NAMESPACE.to_owned(),
         left_out: Vec::new(),
+        clock_steps: Vec::new(),
         asked: None,
     };
     History { header, events: Vec::new() }

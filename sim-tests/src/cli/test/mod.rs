@@ -1,6 +1,9 @@
 //! The `test` command, which writes short scenarios for a user's definitions and runs them.
 
+mod data;
+mod events;
 mod findings;
+mod paths;
 mod review;
 mod trials;
 mod windows;
@@ -23,6 +26,7 @@ use crate::report;
 use crate::scenario::definitions::Definitions;
 use crate::scenario::jobs::Samples;
 use findings::{Failure, Findings};
+use paths::Explorer;
 use trials::{Planner, Trial};
 
 #[derive(Args)]
@@ -75,24 +79,28 @@ impl Test {
 
     fn find(&self, simulator: impl FnOnce() -> Result<Simulator>, out: Output) -> Result<Findings> {
         let from = self.from.unwrap_or_else(campanile_definitions::now);
-        let definitions = self.read_definitions(from)?;
+        let (definitions, warnings) = self.read_definitions(from)?;
         let samples = self.read_samples(&definitions)?;
         let planner = Planner::new(&definitions, &samples, from)?;
         let scratch = tempfile::tempdir().context("cannot create a temporary directory")?;
         let mut session = Session { test: self, simulator: simulator()?, scratch, out, findings: Findings::default() };
+        session.findings.warnings = warnings;
+        let mut explorer = Explorer::new(&planner);
 
-        session.run_with_variants(&planner, planner.first_trials())?;
-        // What no schedule and no other task has started is triggered by hand.
+        session.explore(&mut explorer, planner.first_trials())?;
+        // What no schedule, event or other task has started is triggered by hand.
         let has_run = session.findings.tasks.iter().filter(|line| line.fired > 0).map(|line| line.name.clone());
         let has_run: BTreeSet<String> = has_run.collect();
-        session.run_with_variants(&planner, planner.trials_for_rest(&has_run))?;
+        session.explore(&mut explorer, planner.trials_for_rest(&has_run))?;
+        session.run(planner.holders_together().as_slice())?;
 
         let mut findings = session.findings;
-        findings.conclude(&definitions, &samples, planner.notes(), from, self.strict);
+        findings.conclude(&definitions, &samples, &planner.notes, explorer.gaps(), self.strict);
         Ok(findings)
     }
 
-    fn read_definitions(&self, from: Timestamp) -> Result<Definitions> {
+    /// Also returns the warnings of `campanile validate`.
+    fn read_definitions(&self, from: Timestamp) -> Result<(Definitions, Vec<String>)> {
         campanile_timer::zone::find(&self.tz).map_err(|rejection| anyhow!("--tz: {}", rejection.message))?;
         let mut files = files::read_all(&self.paths);
         let samples = self.samples.as_ref().and_then(|file| file.canonicalize().ok());
@@ -101,23 +109,26 @@ impl Test {
         if let Some(path) = self.paths.iter().find(is_empty) {
             bail!("{} has no .yaml, .yml, .json or .toml file; name a crontab by its own path", path.display());
         }
-        let (crontabs, files): (Vec<File>, Vec<File>) = files.into_iter().partition(is_crontab);
+        let (crontabs, files): (Vec<File>, Vec<File>) =
+            files.into_iter().partition(|file| is_crontab(file, self.system));
         let to_error = |faults: Vec<String>| anyhow!("the definitions are invalid\n  {}", faults.join("\n  "));
         let mut all = Definitions::default();
+        let mut warnings = Vec::new();
         if !files.is_empty() {
             let mut read = campanile_definitions::Definitions::parse(&files);
-            read.check(from);
+            warnings = [read.check(from), read.calendar_warnings(from), read.task_warnings()].concat();
             all = Definitions::of(read).map_err(to_error)?;
         }
         for file in &crontabs {
-            let tasks = Definitions::of_crontab(file, &self.tz, self.system).map_err(to_error)?;
+            let (tasks, more) = Definitions::of_crontab(file, &self.tz, self.system).map_err(to_error)?;
+            warnings.extend(more);
             all.merge(tasks).map_err(|message| anyhow!("{}: {message}", file.path.display()))?;
         }
         if all.tasks.is_empty() {
             let paths: Vec<String> = self.paths.iter().map(|path| path.display().to_string()).collect();
             bail!("there is no task to test in {}", paths.join(", "));
         }
-        Ok(all)
+        Ok((all, warnings))
     }
 
     fn read_samples(&self, definitions: &Definitions) -> Result<Samples> {
@@ -130,11 +141,15 @@ impl Test {
     }
 }
 
-/// Returns whether a file that is not named like a definition file is named like a crontab, or has a line of one.
-fn is_crontab(file: &File) -> bool {
+/// Returns whether a file that is not named like a definition file is a crontab: by `--system`, by its name, or
+/// by one of its lines.
+fn is_crontab(file: &File, is_system: bool) -> bool {
     let name = file.path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-    let has_line = |text: String| crontab::parse(&text, "UTC", Default::default(), true).iter().any(Result::is_ok);
-    !files::has_definition_extension(&name) && (name.contains("cron") || file.text().is_ok_and(has_line))
+    let has_line = |text: String| {
+        let lines = crontab::parse(&text, "UTC", Default::default(), true);
+        lines.iter().chain(&crontab::parse_system(&text, "UTC", Default::default())).any(Result::is_ok)
+    };
+    !files::has_definition_extension(&name) && (is_system || name.contains("cron") || file.text().is_ok_and(has_line))
 }
 
 struct Session<'t> {
@@ -146,15 +161,23 @@ struct Session<'t> {
 }
 
 impl Session<'_> {
-    /// Runs trials without faults, and then the variants of those that passed. One mistake is thus reported once.
-    fn run_with_variants(&mut self, planner: &Planner, calm: Vec<Trial>) -> Result<()> {
-        let passed = self.run(&calm)?;
-        let passed = calm.iter().zip(passed).filter(|(_, has_passed)| *has_passed);
-        self.run(&passed.flat_map(|(trial, _)| planner.variants(trial)).collect::<Vec<_>>()).map(drop)
+    /// Runs trials, and then what follows from those that passed. One mistake is thus reported once.
+    fn explore(&mut self, explorer: &mut Explorer, mut trials: Vec<Trial>) -> Result<()> {
+        while !trials.is_empty() {
+            let mut next = Vec::new();
+            for (trial, result) in trials.iter().zip(self.run(&trials)?) {
+                let TrialResult::Completed(summary) = result else { continue };
+                explorer.observe(&summary);
+                if summary.held {
+                    next.extend(explorer.after(trial, &summary));
+                }
+            }
+            trials = next;
+        }
+        Ok(())
     }
 
-    /// Runs trials, and returns whether each passed.
-    fn run(&mut self, trials: &[Trial]) -> Result<Vec<bool>> {
+    fn run(&mut self, trials: &[Trial]) -> Result<Vec<TrialResult>> {
         let done = AtomicUsize::new(0);
         let numbered: Vec<(usize, &Trial)> = (self.findings.trials.len() + 1..).zip(trials).collect();
         let results = in_parallel(&numbered, self.test.jobs, |(number, trial)| {
@@ -165,12 +188,15 @@ impl Session<'_> {
                 self.simulator.run(&child::Trial { scenario: Some(&file), seed: trial.seed(), ..Default::default() });
             let result = result.with_context(|| trial.scenario.about.clone())?;
             self.out.progress(&format!("{} of {} simulations", done.fetch_add(1, Ordering::Relaxed) + 1, trials.len()));
-            let failure = (!result.passed()).then(|| keep(&self.test.keep.join(name), &text, trial, &result));
+            let failure =
+                findings::is_failure(trial, &result).then(|| keep(&self.test.keep.join(name), &text, trial, &result));
             Ok((result, failure.transpose()?))
         })?;
-        let passed = results.iter().map(|(result, _)| result.passed()).collect();
-        trials.iter().zip(results).for_each(|(trial, (result, failure))| self.findings.add(trial, result, failure));
-        Ok(passed)
+        let add = |(trial, (result, failure))| {
+            self.findings.add(trial, &result, failure);
+            result
+        };
+        Ok(trials.iter().zip(results).map(add).collect())
     }
 }
 

@@ -1,41 +1,20 @@
 //! Reads from the definitions what short simulations with stand-ins cannot show.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use campanile_definitions::{Kind, Resource};
-use campanile_model::{Join, Millis, Overlap, Step, Target, TaskSpec, Timestamp};
-use campanile_timer::{Anchors, Plan};
+use campanile_model::{Join, Step, Target, TaskSpec};
 
 use crate::scenario::definitions::Definitions;
 use crate::scenario::definitions::is_for_own_events;
-use crate::scenario::jobs::{step_label, steps_of};
+use crate::scenario::jobs::{Samples, step_label, steps_of};
+use crate::workload::definitions::guess;
 
-/// Returns the limits that a workflow's own sleeps exceed, so that it can never succeed.
-pub fn errors(all: &Definitions) -> Vec<String> {
-    let mut errors = Vec::new();
-    let mut check = |what: &str, least: Millis, field: &str, limit: Option<Millis>| {
-        let limit = limit.filter(|limit| *limit < least);
-        errors.extend(limit.map(|limit| format!("{what} sleeps for at least {least}, but its `{field}` is {limit}")));
-    };
-    for (name, spec) in &all.tasks {
-        check(name, least_time(all, name), "deadline", spec.deadline);
-        for (step_name, step) in steps_of(spec) {
-            let least = step.task.as_ref().map_or(Millis(0), |child| least_time(all, child));
-            check(&step_label(name, step_name), least, "timeout", step.timeout);
-        }
-    }
-    errors
-}
-
-/// Returns what can wait for ever, and the workflows whose next occurrence cancels them.
-pub fn warnings(all: &Definitions, from: Timestamp) -> Vec<String> {
+/// Returns what can wait for ever.
+pub fn warnings(all: &Definitions) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, spec) in &all.tasks {
         warnings.extend(endless_waits(name, spec, spec.deadline.is_some() || parents_have_limits(all, name)));
-        let least = least_time(all, name);
-        if spec.overlap == Overlap::CancelOther && interval(spec, from).is_some_and(|interval| interval < least) {
-            warnings.push(format!("{name} sleeps for at least {least}, so its next occurrence cancels it (`overlap`)"));
-        }
     }
     let paused = all.queues.iter().filter(|(_, queue)| queue.paused).map(|(name, _)| name);
     warnings.extend(paused.map(|name| format!("queue {name} is paused, so its runs can wait for ever")));
@@ -49,14 +28,15 @@ pub fn gaps(all: &Definitions) -> BTreeSet<String> {
     gaps.extend(missing.map(|name| format!("task {name:?} is not in the files; a stand-in took its runs")));
     for (name, spec) in &all.tasks {
         for target in spec.targets() {
-            match target {
-                Target::Publish(publish) => brokers.push(&publish.broker),
-                Target::Exec(exec) if exec.templates => {
-                    _ = gaps.insert(format!("the placeholders in a command of task {name:?}"))
-                }
-                _ => {}
+            let is_replaced = matches!(target, Target::Handler(_) | Target::Plugin(_) | Target::Backup(_));
+            let queue = target.queue().filter(|queue| is_replaced && all.queues.contains_key(queue));
+            gaps.extend(queue.map(|queue| format!("the limits of queue {queue}")));
+            if let Target::Publish(publish) = target {
+                brokers.push(&publish.broker);
             }
         }
+        let withdrawn = spec.triggers.iter().filter_map(|trigger| trigger.unless.as_ref());
+        gaps.extend(withdrawn.map(|unless| format!("the `unless` of task {name:?} for {}", unless.kind)));
         let own = spec.triggers.iter().filter(|trigger| is_for_own_events(trigger));
         gaps.extend(own.map(|trigger| format!("the trigger of task {name:?} for {}", trigger.event.kind)));
     }
@@ -72,50 +52,40 @@ pub fn gaps(all: &Definitions) -> BTreeSet<String> {
     gaps
 }
 
-/// Returns how long a task's run sleeps on a path of steps that it must take.
-fn least_time(all: &Definitions, task: &str) -> Millis {
-    fn until_end_of<'d>(
-        all: &'d Definitions,
-        steps: &BTreeMap<&'d String, &'d Step>,
-        name: &'d String,
-        known: &mut BTreeMap<&'d String, u64>,
-    ) -> u64 {
-        let Some(step) = steps.get(name).filter(|_| !known.contains_key(name)) else {
-            return known.get(name).copied().unwrap_or(0);
-        };
-        let needs: Vec<u64> = step.needs.iter().map(|need| until_end_of(all, steps, need, known)).collect();
-        let waits_for_all = matches!(step.join, Join::All | Join::Strict | Join::Always);
-        let start = if waits_for_all { needs.iter().max() } else { needs.iter().min() };
-        let own = step.sleep.or_else(|| Some(least_time(all, step.task.as_ref()?))).filter(|_| is_certain(steps, step));
-        let end = start.unwrap_or(&0).saturating_add(own.unwrap_or_default().0);
-        known.insert(name, end);
-        end
-    }
-    let Some(workflow) = all.tasks.get(task).and_then(|spec| spec.target.workflow()) else { return Millis(0) };
-    let (steps, mut known): (BTreeMap<_, _>, _) =
-        (workflow.steps.iter().map(|(name, step)| (name, step)).collect(), BTreeMap::new());
-    let needed: BTreeSet<&String> = steps.values().flat_map(|step| &step.needs).collect();
-    let last = steps.keys().filter(|name| !needed.contains(*name));
-    Millis(last.map(|name| until_end_of(all, &steps, name, &mut known)).max().unwrap_or(0))
-}
-
-/// Returns whether no condition or empty list can leave a step out.
-fn is_certain(steps: &BTreeMap<&String, &Step>, step: &Step) -> bool {
-    let (mut pending, mut seen) = (vec![step], BTreeSet::new());
-    while let Some(step) = pending.pop() {
-        if step.condition.is_some() || step.for_each.is_some() {
-            return false;
+/// Returns what the simulations had in place of the real thing.
+pub fn replacements(all: &Definitions, samples: &Samples) -> Vec<String> {
+    let (mut work, mut answered, mut guessed) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for (name, spec) in &all.tasks {
+        work.extend(spec.targets().map(|target| {
+            match target {
+                Target::Http(_) => "webhooks",
+                Target::Queue(_) | Target::Workflow(_) => "workers",
+                Target::Exec(_) => "commands",
+                Target::Handler(_) => "handlers",
+                Target::Plugin(_) => "plug-ins",
+                Target::Backup(_) => "backups",
+                Target::Publish(_) => "brokers",
+            }
+            .to_owned()
+        }));
+        let sample = samples.0.get(name).cloned().unwrap_or_default();
+        let has_payload = sample.payload.is_some() || sample.event.is_some() || spec.payload.is_some();
+        let is_passed = all.triggered().contains(name.as_str());
+        guessed.extend((!has_payload && !is_passed && guess::payload(all, name).is_some()).then(|| name.clone()));
+        for (step_name, step) in steps_of(spec) {
+            let label = step_label(name, step_name);
+            answered.extend((step.signal.is_some() || step.event.is_some()).then(|| label.clone()));
+            let is_read = guess::step_output(all, name, step_name).as_str().starts_with(['{', '[']);
+            guessed.extend((is_read && step.task.is_none() && !sample.steps.contains_key(step_name)).then_some(label));
         }
-        pending.extend(step.needs.iter().filter(|need| seen.insert(*need)).filter_map(|need| steps.get(need)));
     }
-    true
-}
-
-/// Returns the time between a task's next two occurrences.
-fn interval(spec: &TaskSpec, from: Timestamp) -> Option<Millis> {
-    let plan = Plan::compile(spec, Anchors::new(from, 0)).ok()?;
-    let first = plan.next_after(from)?;
-    Some(plan.next_after(first)?.since(first))
+    let lines = [
+        (work, "", ", by stand-ins that take 40 ms; `campanile chaos` tests your code"),
+        (answered, "the signals and events of ", ", which came at once or never"),
+        (guessed, "the data of ", ", by guesses; --samples gives yours"),
+    ];
+    let lines = lines.into_iter().filter(|(names, ..)| !names.is_empty());
+    lines.map(|(names, before, after)| format!("{before}{}{after}", Vec::from_iter(names).join(", "))).collect()
 }
 
 /// Returns whether steps run a task, and each of them has a `timeout`, or a workflow with a `deadline`.

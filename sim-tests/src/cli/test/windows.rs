@@ -1,48 +1,13 @@
-//! Finds the moments at which to test a task, and changes its times so that a short simulation reaches them.
+//! Finds the moments at which to test a task, and sets its schedules so that a short simulation reaches them.
 
-use campanile_model::{Millis, Rate, Retry, Schedule, Target, TaskSpec, Timestamp};
+use campanile_model::{Millis, Schedule, TaskSpec, Timestamp};
 use campanile_timer::{Anchors, Calendars, Plan, zone_of};
 
-/// The longest sleep, jitter and delay of an event in a test. A cancel must still find a sleeping step.
-const LONGEST_WAIT: Millis = Millis::from_secs(2);
-/// The longest pause between attempts or rounds.
-const LONGEST_PAUSE: Millis = Millis::from_secs(1);
 /// How many of a zone's clock changes are tested.
 const CLOCK_CHANGES: usize = 2;
-
-/// Shortens the waits of a task. Timeouts and deadlines stay.
-pub fn shorten_waits(spec: &mut TaskSpec) {
-    let shorten = |wait: &mut Millis| *wait = (*wait).min(LONGEST_WAIT);
-    let shorten_retry = |retry: &mut Retry| {
-        (retry.initial, retry.max) = (retry.initial.min(LONGEST_PAUSE), retry.max.min(LONGEST_WAIT))
-    };
-    shorten(&mut spec.jitter);
-    shorten_retry(&mut spec.retry);
-    spec.rate_limit.iter_mut().for_each(|limit| raise(&mut limit.rate));
-    for trigger in &mut spec.triggers {
-        let debounce = trigger.debounce.iter_mut().flat_map(|it| it.max_wait.iter_mut().chain([&mut it.wait]));
-        trigger.delay.iter_mut().chain(debounce).for_each(shorten);
-    }
-    let Target::Workflow(workflow) = &mut spec.target else { return };
-    workflow.defaults.retry.iter_mut().for_each(shorten_retry);
-    workflow.defaults.rate_limit.iter_mut().for_each(|limit| raise(&mut limit.rate));
-    for (_, step) in workflow.steps.iter_mut().chain(workflow.finally.iter_mut()) {
-        step.rate_limit.iter_mut().for_each(|limit| raise(&mut limit.rate));
-        step.sleep.iter_mut().for_each(|sleep| *sleep = LONGEST_WAIT);
-        step.repeat.iter_mut().for_each(|repeat| repeat.every = repeat.every.min(LONGEST_PAUSE));
-        step.retry.iter_mut().chain(step.undo.as_mut().and_then(|undo| undo.retry.as_mut())).for_each(shorten_retry);
-        // The expression is still evaluated, so that a mistake in it shows.
-        let soon = |time: &String| {
-            format!("[timestamp({time}\n), timestamp(run.scheduled_at) + duration('{LONGEST_WAIT}')][1]")
-        };
-        step.sleep_until = step.sleep_until.as_ref().map(soon);
-    }
-}
-
-/// Makes a rate per minute, hour or day one per second.
-pub fn raise(rate: &mut Rate) {
-    rate.per = rate.per.min(LONGEST_PAUSE);
-}
+/// How many consecutive occurrences are tested, and among how many they are chosen.
+const CONSECUTIVE: usize = 6;
+const SEARCHED: usize = 200;
 
 /// Makes the schedules that count from a task's creation due at `moment`.
 pub fn anchored(spec: &TaskSpec, moment: Timestamp) -> TaskSpec {
@@ -84,6 +49,15 @@ impl<'s> Times<'s> {
     pub fn next(&self) -> Option<Timestamp> {
         let has_passed = |schedule: &Schedule| matches!(schedule, Schedule::At(at) if *at < self.from);
         self.first_from(self.from).or_else(|| self.spec.schedules.iter().any(has_passed).then_some(self.from))
+    }
+
+    /// Returns the first and the last of a few consecutive occurrences, which begin with the two that are closest.
+    pub fn consecutive(&self) -> Option<(Timestamp, Timestamp)> {
+        let all = std::iter::successors(self.next(), |at| self.first_from(at.saturating_add(Millis(1))));
+        let all: Vec<Timestamp> = all.take(SEARCHED).collect();
+        let first = (0..all.len().saturating_sub(CONSECUTIVE)).min_by_key(|at| all[at + 1].since(all[*at]));
+        let first = first.unwrap_or(0);
+        Some((*all.get(first)?, *all[first..].iter().take(CONSECUTIVE).next_back()?))
     }
 
     /// Returns the moments that the next clock changes of its zones make special: each change, the first occurrence

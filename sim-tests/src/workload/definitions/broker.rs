@@ -70,7 +70,7 @@ impl Publisher for Brokers {
                 return Err(FAILURE.to_owned());
             }
             self.state().topics.entry(message.topic.clone()).or_default().push(message);
-            Ok(())
+            if attempt.is_lost { Err("the connection to the broker was lost".to_owned()) } else { Ok(()) }
         })
     }
 

@@ -5,7 +5,9 @@
 //! The history has this namespace's tasks and runs only as [`DefinitionEvent`]s.
 
 mod broker;
-mod guess;
+mod commands;
+mod fast_forward;
+pub mod guess;
 mod setup;
 mod stand_ins;
 
@@ -16,16 +18,18 @@ use std::time::Duration;
 
 use campanile_client::{Client, Error, RunFilter, SubmitOptions};
 use campanile_model::api::{JobRequest, PutSecret, RetryRequest, RunView, StepView};
-use campanile_model::{NodeId, Rule, RunId, RunState, StepState, TaskStatus, limits};
+use campanile_model::{Json, Millis, NodeId, Rule, RunId, RunState, StepState, TaskStatus, Timestamp, limits};
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
+pub use self::commands::ignored_labels;
+pub use self::fast_forward::FastForward;
 use self::setup::Answer;
-pub use self::setup::Setup;
+pub use self::setup::{Setup, event};
 pub use self::stand_ins::StandIns;
 use self::stand_ins::TroubleGuard;
 use super::nodes::{Nodes, unless};
-use crate::history::{DefinitionEvent, Event};
+use crate::history::{DefinitionEvent, EndedRun, Event};
 pub use crate::scenario::definitions::{NAMESPACE, SECRET};
 use crate::scenario::jobs::{Job, step_label};
 pub use broker::Brokers;
@@ -36,11 +40,25 @@ const SETTLE_TIME: Duration = Duration::from_secs(16);
 /// How long their runs then get to end, and how often that is checked.
 const DRAIN_TIME: Duration = Duration::from_secs(120);
 const DRAIN_INTERVAL: Duration = Duration::from_secs(2);
+/// A wait is skipped only if the log has stood still for this long, in which every job has had its turn.
+const QUIET_TIME: Duration = Duration::from_millis(600);
+/// The end of a wait that is not skipped. Nodes look at their clocks within that time, and workers claim again.
+const SKIP_MARGIN: Millis = Millis(2100);
+/// The same before a broadcast, which reaches only the workers that have been heard since the skip.
+const BROADCAST_MARGIN: Millis = Millis::from_secs(35);
+/// Old timers are trimmed only up to the log's time, so a write moves that on while runs only wait.
+const WRITE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until `stop` is set and the runs have ended.
-pub async fn run(nodes: Vec<String>, jobs: Vec<Job>, stand_ins: StandIns, stop: Arc<AtomicBool>) {
+pub async fn run(
+    nodes: Vec<String>,
+    jobs: Vec<Job>,
+    stand_ins: StandIns,
+    time: Option<FastForward>,
+    stop: Arc<AtomicBool>,
+) {
     let recorder = stand_ins.recorder.clone();
-    let driver = Driver { nodes: Nodes::new(nodes, NAMESPACE), stand_ins };
+    let driver = Driver { nodes: Nodes::new(nodes, NAMESPACE), stand_ins, time };
     if let Err(error) = driver.run(&jobs, &stop).await {
         let (what, error) = ("the result of the definitions".to_owned(), error.to_string());
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
@@ -51,6 +69,7 @@ pub async fn run(nodes: Vec<String>, jobs: Vec<Job>, stand_ins: StandIns, stop: 
 struct Driver {
     nodes: Nodes,
     stand_ins: StandIns,
+    time: Option<FastForward>,
 }
 
 impl Driver {
@@ -138,27 +157,30 @@ impl Driver {
         let Some(submitted) = self.ask(|| format!("a job for task {task:?}"), submit).await else { return Ok(()) };
         let run = submitted.run;
         self.stand_ins.record(DefinitionEvent::Accepted { job: job.clone(), run });
-        if job.stops_at().is_none() && !job.retry {
+        if !job.steers_its_run() && self.time.is_none() {
             return Ok(());
         }
-        let state = self.finish(run, Some((job, trouble))).await?;
+        let state = self.finish(run, job, trouble).await?;
         if job.retry && state.is_some_and(|state| state != RunState::Succeeded) {
+            // The retry stays on the job's path. On another, it would stop at work in doubt that it leaves out.
+            let mut again = Job { fail: None, cancel: None, lose: None, ..job.clone() };
+            again.withhold.retain(|label| Some(label) != job.fail.as_ref());
+            let trouble = self.stand_ins.make_trouble(&again);
             let request = &RetryRequest::default();
             // Work in doubt that is `at_most_once` waits for a person.
             let retry = |client: Client| async move {
                 unless("retry_refused", client.retry_run(run, request, Some(key)).await)
             };
             if let Some(retry) = self.ask(|| format!("the retry of run {run}"), retry).await.flatten() {
-                self.finish(retry.run, None).await?;
+                self.finish(retry.run, &again, trouble).await?;
             }
         }
         Ok(())
     }
 
-    /// Waits for the end of a run. The first run of a job has the job's trouble until then, or until it is cancelled.
-    async fn finish(&mut self, run: RunId, first: Option<(&Job, TroubleGuard<'_>)>) -> Result<Option<RunState>, Error> {
-        let (job, mut trouble) = first.unzip();
-        let (cancel_at, fail) = (job.and_then(|job| job.cancel.as_ref()), job.and_then(|job| job.fail.as_ref()));
+    /// Waits for the end of a run. It has the job's trouble until then, or until it is cancelled.
+    async fn finish(&mut self, run: RunId, job: &Job, trouble: TroubleGuard<'_>) -> Result<Option<RunState>, Error> {
+        let (cancel_at, mut trouble) = (job.cancel.as_ref(), Some(trouble));
         loop {
             if let Some(_held) = trouble.take_if(|_| cancel_at.is_some_and(|label| self.stand_ins.has_begun(label))) {
                 let cancel = |client: Client| async move { client.cancel_run(run).await };
@@ -171,7 +193,7 @@ impl Driver {
                 let steps = if view.steps.is_some() { self.steps(run).await? } else { Vec::new() };
                 let is_done = |step: &StepView| matches!(step.state, StepState::Succeeded | StepState::Skipped);
                 let has_failed_finally = steps.iter().any(|step| step.finally && !is_done(step));
-                let errors = self.stand_ins.setup.hidden_errors(view.task.as_deref().unwrap_or_default(), &steps, fail);
+                let errors = self.stand_ins.setup.hidden_errors(view.task.as_deref().unwrap_or_default(), &steps, job);
                 self.stand_ins.record(DefinitionEvent::Read {
                     run,
                     failed_undos: view.failed_undos,
@@ -184,37 +206,63 @@ impl Driver {
         }
     }
 
-    /// Plays the people and systems that steps wait for, forever.
+    /// Plays the people and systems that steps wait for, reads the runs that have ended, and skips waits, forever.
     async fn attend(mut self) -> Result<Infallible, Error> {
-        if self.stand_ins.setup.answers.is_empty() {
-            return std::future::pending().await;
-        }
-        let mut sent = 0;
+        let setup = self.stand_ins.setup.clone();
+        let has_broadcast = setup.definitions.tasks.values().any(|spec| spec.broadcast.is_some());
+        let margin = if has_broadcast { BROADCAST_MARGIN } else { SKIP_MARGIN };
+        let (mut sent, mut written_at) = (0, Instant::now());
         loop {
-            for run in self.live_runs().await?.into_iter().filter(|run| run.steps.is_some()) {
+            if self.time.is_some() && written_at.elapsed() >= WRITE_INTERVAL {
+                self.nodes.call_with_retry(|client| async move { client.create_namespace(NAMESPACE).await }).await?;
+                written_at = Instant::now();
+            }
+            let index = self.time.as_ref().and_then(FastForward::log_index);
+            let live = if setup.answers.is_empty() { Vec::new() } else { self.live_runs().await? };
+            for run in live.into_iter().filter(|run| run.steps.is_some()) {
                 for step in self.steps(run.id).await?.iter().filter(|step| step.state == StepState::Running) {
                     sent += 1;
                     self.answer(&run, step, sent).await?;
                 }
             }
-            sleep(POLL_INTERVAL).await;
+            for run in self.stand_ins.take_uninspected() {
+                self.inspect(run).await?;
+            }
+            sleep(if index.is_some() { QUIET_TIME } else { POLL_INTERVAL }).await;
+            if let Some(time) = &self.time {
+                time.skip(index, margin, &self.stand_ins.recorder).await;
+            }
         }
     }
 
-    /// Sends what a running step waits for, unless a job holds the step in order to cancel it.
+    async fn inspect(&mut self, run: RunId) -> Result<(), Error> {
+        let read = self.nodes.call_with_retry(|client| async move { client.get_run(run).await }).await;
+        let Some(view) = unless("run_not_found", read)? else { return Ok(()) };
+        let steps = if view.steps.is_some() { self.steps(run).await? } else { Vec::new() };
+        let Some(task) = view.task else { return Ok(()) };
+        let payload = view.payload.or_else(|| self.stand_ins.setup.definitions.tasks.get(&task)?.payload.clone());
+        let ended = EndedRun { run, task, state: view.state, parent: view.workflow, payload, steps };
+        self.stand_ins.record(DefinitionEvent::Inspected(Box::new(ended)));
+        Ok(())
+    }
+
+    /// Sends what a running step waits for, unless a job withholds it, or holds the step in order to cancel it.
     async fn answer(&mut self, view: &RunView, step: &StepView, number: u64) -> Result<(), Error> {
         let (setup, run, name) = (self.stand_ins.setup.clone(), view.id, &step.step);
         let label = step_label(view.task.as_deref().unwrap_or_default(), name);
         let Some(answer) = setup.answers.get(&label) else { return Ok(()) };
         let trouble = self.stand_ins.begin(run, &[&label]);
         let (output, fails) = (&setup.outputs.get(&label).cloned(), trouble.fails);
+        let subject = &Json::from_value(&label.as_str().into());
         let send = |client: Client| async move {
             match answer {
-                _ if trouble.is_held => Ok(()),
+                _ if trouble.is_held || trouble.is_withheld => Ok(()),
                 Answer::Signal if fails => client.reject_step(run, name, stand_ins::FAILURE).await.map(drop),
                 Answer::Signal => client.signal_step(run, name, output.clone()).await.map(drop),
                 Answer::Event(kind) => {
-                    client.send_event(&setup::event(kind, format!("wait-{number}"), output.clone())).await.map(drop)
+                    let mut event = event(kind, format!("wait-{number}"), output.clone());
+                    event.attributes.insert("subject".into(), subject.clone());
+                    client.send_event(&event).await.map(drop)
                 }
                 Answer::Time => Ok(()),
             }
@@ -233,6 +281,24 @@ impl Driver {
             sleep(DRAIN_INTERVAL).await;
         }
         sleep(SETTLE_TIME).await;
+        let last_end = Instant::now() + FastForward::LONGEST_RUN;
+        let time = self.time.clone();
+        // Each skip gives the runs more time.
+        let is_over = |since: Instant| {
+            let since = time.as_ref().and_then(FastForward::skipped_at).map_or(since, |at| at.max(since));
+            Instant::now() >= last_end.min(since + DRAIN_TIME)
+        };
+        if let Some(time) = &time {
+            let since = Instant::now();
+            let until = time.now().saturating_add(time.span);
+            time.allow_until(until);
+            while time.now() < until && !is_over(since) {
+                sleep(POLL_INTERVAL).await;
+            }
+            if time.now() < until {
+                self.stand_ins.record(DefinitionEvent::CutShort { by: until.since(time.now()) });
+            }
+        }
         self.stand_ins.record(DefinitionEvent::Draining);
         let setup = self.stand_ins.setup.clone();
         for (name, spec) in &setup.definitions.tasks {
@@ -241,15 +307,20 @@ impl Driver {
                 unless("task_not_found", unless("task_finished", self.nodes.call_with_retry(pause).await))?;
             }
         }
+        time.iter().for_each(|time| time.allow_until(Timestamp::LAST));
         // The end of a run may start another one, so the namespace must be idle twice.
-        let (end, mut was_idle) = (Instant::now() + DRAIN_TIME, false);
+        let (since, mut was_idle) = (Instant::now(), false);
         let live = loop {
             let live = self.live_runs().await?;
-            if std::mem::replace(&mut was_idle, live.is_empty()) && live.is_empty() || Instant::now() >= end {
+            let is_idle = live.is_empty() && !time.as_ref().is_some_and(FastForward::has_delayed_match);
+            if std::mem::replace(&mut was_idle, is_idle) && is_idle || is_over(since) {
                 break live;
             }
             sleep(DRAIN_INTERVAL).await;
         };
+        if !live.is_empty() && time.as_ref().is_some_and(FastForward::waits_for_a_timer) {
+            self.stand_ins.record(DefinitionEvent::NotSkipped);
+        }
         for RunView { id: run, task, .. } in live {
             let why = self.nodes.call_with_retry(|client| async move { client.why(run).await }).await;
             let why = unless("run_not_found", why)?.map(|why| why.detail).unwrap_or_default();

@@ -11,11 +11,11 @@ use campanile_model::{
     StepState, Target, TaskSpec,
 };
 
-use super::{NAMESPACE, guess};
+use super::{NAMESPACE, commands, guess};
 use crate::scenario::definitions::Definitions;
-use crate::scenario::jobs::{Samples, step_label, steps_of};
+use crate::scenario::jobs::{Job, Samples, step_label, steps_of};
 
-/// The host of every broker, the source of events, and the queue of what nodes would execute, such as commands.
+/// The host of every broker, the source of events, and the queue of the tasks that are not defined.
 pub const STAND_IN: &str = "stand-in";
 /// The path at which the stand-in for webhooks issues OAuth2 tokens.
 pub const TOKEN_PATH: &str = "/stand-in/token";
@@ -46,7 +46,7 @@ pub struct Setup {
 
 impl Setup {
     /// Webhooks go to `receiver` (`host:port`).
-    pub fn new(own: &Definitions, samples: &Samples, receiver: &str) -> Self {
+    pub fn new(own: &Definitions, samples: &Samples, nodes: u32, receiver: &str) -> Self {
         let mut setup = Self { definitions: own.clone(), ..Self::default() };
         own.tasks.keys().for_each(|name| setup.add_samples(own, samples, name));
         // A task that is named and not defined is taken to exist in the cluster.
@@ -55,14 +55,15 @@ impl Setup {
         }
         setup.redirect_resources(receiver);
         let mut tasks = std::mem::take(&mut setup.definitions.tasks);
-        tasks.iter_mut().for_each(|(name, spec)| setup.redirect_task(name, spec, receiver));
+        tasks.iter_mut().for_each(|(name, spec)| setup.redirect_task(name, spec, nodes, receiver));
         setup.definitions.tasks = tasks;
         setup
     }
 
     fn add_samples(&mut self, own: &Definitions, samples: &Samples, name: &String) {
         let (spec, sample) = (&own.tasks[name], samples.0.get(name).cloned().unwrap_or_default());
-        let payload = sample.payload.or_else(|| spec.payload.is_none().then(|| guess::payload(own, name))?);
+        let guessed = || sample.event.clone().or_else(|| guess::payload(own, name));
+        let payload = sample.payload.or_else(|| spec.payload.is_none().then(guessed)?);
         self.payloads.extend(payload.map(|payload| (name.clone(), payload)));
         self.event_data.insert(name.clone(), sample.event.unwrap_or_else(|| guess::event_data(own, name)));
         if has_output(&spec.target) {
@@ -102,7 +103,10 @@ impl Setup {
         self.definitions.resources.entry((Kind::Broker, name.to_owned())).or_insert_with(broker);
     }
 
-    fn redirect_task(&mut self, name: &str, spec: &mut TaskSpec, receiver: &str) {
+    fn redirect_task(&mut self, name: &str, spec: &mut TaskSpec, nodes: u32, receiver: &str) {
+        if let Some(broadcast) = spec.broadcast.as_mut().filter(|_| commands::runs_on_a_node(&spec.target)) {
+            broadcast.labels = commands::known_labels(&broadcast.labels, nodes);
+        }
         spec.callback.iter_mut().for_each(|http| redirect_webhook(http, receiver));
         let broadcast_labels = spec.broadcast.as_ref().map(|broadcast| broadcast.labels.clone()).unwrap_or_default();
         for (_, target) in spec.targets_mut() {
@@ -111,7 +115,7 @@ impl Setup {
                 Target::Publish(publish) => self.add_broker(&publish.broker),
                 Target::Queue(_) | Target::Workflow(_) => {}
                 Target::Exec(_) | Target::Handler(_) | Target::Plugin(_) | Target::Backup(_) => {
-                    *target = stand_in_queue();
+                    *target = Target::Exec(commands::command_for(target, nodes));
                 }
             }
             if let Target::Queue(queue) = target {
@@ -123,7 +127,8 @@ impl Setup {
         self.secrets.extend(spec.named_secrets().into_iter().map(str::to_owned));
         let Target::Workflow(workflow) = &mut spec.target else { return };
         for (step_name, step) in workflow.steps.iter_mut().chain(workflow.finally.iter_mut()) {
-            self.answers.extend(take_any_answer(step).map(|answer| (step_label(name, step_name), answer)));
+            let label = step_label(name, step_name);
+            self.answers.extend(take_any_answer(step, &label).map(|answer| (label, answer)));
         }
     }
 
@@ -145,21 +150,20 @@ impl Setup {
         event
     }
 
-    /// Describes the failures among a workflow run's steps that its state hides. `fail` is what a job has made fail.
-    pub fn hidden_errors(&self, task: &str, views: &[StepView], fail: Option<&String>) -> Vec<String> {
+    /// Describes the failures among a workflow run's steps that its state hides. `job` may have made some fail.
+    pub fn hidden_errors(&self, task: &str, views: &[StepView], job: &Job) -> Vec<String> {
         let is_planted = |name: &str, step: &Step| {
             let children = self.definitions.with_triggered(step.task.as_deref());
             let is_in = |label: &String, child: &str| label == child || label.starts_with(&step_label(child, ""));
-            fail.is_some_and(|label| {
-                *label == step_label(task, name) || children.iter().any(|child| is_in(label, child))
-            })
+            let mut labels = job.fail.iter().chain(&job.withhold);
+            labels.any(|label| *label == step_label(task, name) || children.iter().any(|child| is_in(label, child)))
         };
         let mut errors = Vec::new();
         for (name, step) in self.definitions.tasks.get(task).into_iter().flat_map(steps_of) {
             let Some(view) = views.iter().find(|view| view.step == *name) else { continue };
             // Under any other join, a failure may only mean that the steps before it have failed.
-            let has_bad_expression =
-                view.optional && view.run.is_none() && view.items.is_none() && step.join == Join::All;
+            let may_hide = step.join == Join::Always || view.optional && matches!(step.join, Join::All | Join::Strict);
+            let has_bad_expression = may_hide && view.run.is_none() && view.items.is_none();
             let is_hidden = (view.finally || has_bad_expression) && !is_planted(name, step);
             for (what, view) in [("step", Some(view).filter(|_| is_hidden)), ("the undo of", view.undo.as_deref())] {
                 let why = view.filter(|view| view.state == StepState::Failed).and_then(|view| view.why.as_ref());
@@ -169,7 +173,8 @@ impl Setup {
         errors
     }
 
-    /// Returns whether a task, or one that it triggers, has a wait or a limit that can hold a run for long.
+    /// Returns whether a task, or one that it triggers, has a wait, a limit or a choice of nodes that can hold a run
+    /// for long.
     pub fn may_wait(&self, task: &str) -> bool {
         let is_limited = |target: &Target| {
             let queue = target.queue().and_then(|queue| self.definitions.queues.get(&queue));
@@ -187,6 +192,7 @@ impl Setup {
                 || spec.rate_limit.is_some()
                 || spec.overlap == Overlap::BufferAll
                 || spec.targets().any(is_limited)
+                || commands::selectors(spec).any(|labels| !labels.is_empty())
                 || steps_of(spec).any(|(_, step)| holds(step))
                 || defaults.is_some_and(|defaults| defaults.concurrency.is_some() || defaults.rate_limit.is_some())
         })
@@ -200,16 +206,17 @@ pub fn event(kind: &str, id: String, data: Option<Json>) -> CloudEvent {
     event
 }
 
-/// Makes a step accept the stand-in's signal or event, whoever sends it and whatever its key.
-fn take_any_answer(step: &mut Step) -> Option<Answer> {
+/// Makes a step accept the stand-in's signal or event, whoever sends it and whatever its key. That event has
+/// the step's label as its subject.
+fn take_any_answer(step: &mut Step, label: &str) -> Option<Answer> {
     if let Some(signal) = &mut step.signal {
         signal.not_by_starter = false;
         return Some(Answer::Signal);
     }
     if let Some(wait) = &mut step.event {
         // The key is still evaluated, so that a mistake in it shows.
-        wait.key = wait.key.as_ref().map(|key| format!("[{key}\n, 'any'][1]"));
-        wait.matcher = wait.key.as_ref().map(|_| "'any'".to_owned());
+        wait.key = wait.key.as_ref().map(|key| format!("[{key}\n, {label:?}][1]"));
+        wait.matcher = wait.key.as_ref().map(|_| "event.subject".to_owned());
         return Some(Answer::Event(wait.kind.clone()));
     }
     (step.sleep.is_some() || step.sleep_until.is_some()).then_some(Answer::Time)

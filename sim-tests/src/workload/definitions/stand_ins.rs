@@ -1,5 +1,5 @@
 //! The worker and the webhook receiver of a scenario's definitions. They do every run at once and return its sample
-//! output, unless a job makes them fail or hold it.
+//! output, unless a job makes them fail it, hold it or lose its result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use campanile_client::Client;
 use campanile_model::api::{
     BeatRequest, BeatRun, ClaimRequest, ClaimedRun, CompleteRequest, CompleteRun, Holding, RetryAsked, WorkResult,
 };
-use campanile_model::{Json, Labels, Millis, RunId};
+use campanile_model::{Json, Labels, Millis, RunId, TaskId};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -34,6 +34,8 @@ const LEASE: Millis = Millis::from_secs(8);
 const CLAIM_WAIT: Millis = Millis::from_secs(2);
 const RUNS_PER_CLAIM: u32 = 64;
 const QUEUES_PER_CLAIM: usize = 8;
+/// How many runs of each task are read after their end.
+const INSPECTED_RUNS: usize = 20;
 
 /// Clones share their state.
 #[derive(Clone)]
@@ -46,12 +48,17 @@ pub struct StandIns {
 #[derive(Default)]
 struct State {
     arrivals: u64,
-    /// The jobs whose first run has not ended.
+    /// The jobs whose runs have not ended.
     jobs: Vec<Job>,
     /// The tasks and steps that have begun while a job waited for them.
     begun: BTreeSet<String>,
     /// The label of each step's run that goes to a broker, whose messages do not name their step.
     step_runs: BTreeMap<RunId, String>,
+    /// The tasks and steps whose result a job has had lost.
+    lost: BTreeSet<String>,
+    /// How many runs of each task have ended, and the runs that are still to be read.
+    ends: BTreeMap<TaskId, usize>,
+    uninspected: Vec<RunId>,
 }
 
 /// What the jobs want of a task or step.
@@ -59,6 +66,7 @@ struct State {
 pub struct Trouble {
     pub fails: bool,
     pub is_held: bool,
+    pub is_withheld: bool,
 }
 
 /// Ends a job's trouble when it is dropped.
@@ -69,6 +77,7 @@ impl Drop for TroubleGuard<'_> {
         let mut state = self.0.state();
         state.jobs.retain(|job| job != self.1);
         state.begun.retain(|label| Some(label) != self.1.cancel.as_ref());
+        state.lost.retain(|label| Some(label) != self.1.lose.as_ref());
     }
 }
 
@@ -77,7 +86,9 @@ pub(super) struct Attempt {
     arrival: u64,
     pub takes: Duration,
     pub fails: bool,
-    output: Option<Json>,
+    /// The work is done, and the cluster hears nothing of it.
+    pub is_lost: bool,
+    pub output: Option<Json>,
 }
 
 /// The step that a run belongs to, and whether the run is its undo.
@@ -113,6 +124,7 @@ impl StandIns {
                 .for_each(|label| self.record(DefinitionEvent::Stopped { label: label.clone(), run }));
             trouble.fails |= failed.is_some();
             trouble.is_held |= held.is_some();
+            trouble.is_withheld |= job.withhold.iter().any(|label| is_named(&label));
             begun.extend(held.cloned());
         }
         trouble
@@ -120,6 +132,25 @@ impl StandIns {
 
     pub(super) fn has_begun(&self, label: &str) -> bool {
         self.state().begun.contains(label)
+    }
+
+    pub fn note_end(&self, task: TaskId, run: RunId) {
+        let State { ends, uninspected, .. } = &mut *self.state();
+        let count = ends.entry(task).or_default();
+        *count += 1;
+        uninspected.extend((*count <= INSPECTED_RUNS).then_some(run));
+    }
+
+    pub(super) fn take_uninspected(&self) -> Vec<RunId> {
+        std::mem::take(&mut self.state().uninspected)
+    }
+
+    /// Returns whether a job wants the result of this attempt lost.
+    fn loses(&self, task: &str, step: &StepOf) -> bool {
+        let State { jobs, lost, .. } = &mut *self.state();
+        let (own, is_undo) = step.as_ref().map_or((task, false), |(label, is_undo)| (label.as_str(), *is_undo));
+        let mut labels = jobs.iter().filter(|job| job.stops_at().is_some() == is_undo).flat_map(|job| &job.lose);
+        labels.any(|label| (label == own || label == task) && lost.insert(label.clone()))
     }
 
     /// Notes the step of a run that publishes a message.
@@ -144,9 +175,16 @@ impl StandIns {
             Some((label, false)) => vec![label, task],
             None => vec![task],
         };
-        let Trouble { fails, is_held } = self.begin(run, &labels);
+        let Trouble { fails, is_held, is_withheld } = self.begin(run, &labels);
+        let is_lost = self.loses(task, &step);
         let output = labels.iter().find_map(|label| self.setup.outputs.get(*label)).cloned();
-        Attempt { arrival, takes: if is_held { HOLD_TIME } else { WORK_TIME }, fails, output }
+        Attempt {
+            arrival,
+            takes: if is_held { HOLD_TIME } else { WORK_TIME },
+            fails: fails || is_withheld,
+            is_lost,
+            output,
+        }
     }
 
     pub(super) fn answer(&self, attempt: &Attempt, is_done: bool) {
@@ -194,6 +232,9 @@ impl StandIns {
         }
         sleep(WORK_TIME).await;
         self.answer(&attempt, is_done);
+        if attempt.is_lost {
+            return;
+        }
         let done =
             CompleteRun { run, token, result: WorkResult::Succeed, output: attempt.output, error: None, retry: None };
         let (error, retry) = (Some(FAILURE.to_owned()), Some(RetryAsked::Never));
@@ -229,6 +270,9 @@ impl StandIns {
         };
         sleep(delay + attempt.takes).await;
         self.answer(&attempt, status < 300);
+        if attempt.is_lost {
+            return Err("the answer is lost".into());
+        }
         response(status, if attempt.fails { FAILURE } else { attempt.output.as_ref().map_or("", Json::as_str) })
     }
 }

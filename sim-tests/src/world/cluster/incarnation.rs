@@ -13,7 +13,7 @@ use campanile_store::{RowCounts, StoreResult, View};
 
 use super::{Incarnation, NodeExit, NodeSummary};
 use crate::history::{Event, Members, NodeEvent, RaftState, Rows, STOP_REQUESTED, TaskRows};
-use crate::workload::definitions;
+use crate::workload::definitions::{self, FastForward};
 use crate::workload::recorder::Recorder;
 use crate::world::livelock;
 
@@ -45,6 +45,7 @@ pub(super) async fn run_node(mut incarnation: Incarnation) {
                     incarnation.recorder.clone(),
                     incarnation.summaries.clone(),
                     incarnation.poll_interval,
+                    incarnation.fast_forward.clone(),
                 ));
                 let fatal = tokio::select! {
                     biased;
@@ -112,6 +113,7 @@ async fn poll(
     recorder: Recorder,
     summaries: Arc<Mutex<BTreeMap<NodeId, NodeSummary>>>,
     interval: Duration,
+    fast_forward: Option<FastForward>,
 ) {
     let node = replica.node_id();
     let (mut last_state, mut last_members) = (None, None);
@@ -122,6 +124,11 @@ async fn poll(
         let status = replica.status();
         let leadership = *replica.leadership().borrow();
         let view = replica.store().view();
+        if let Some(time) = &fast_forward {
+            // A node that has not looked at its clock for a week takes the difference for a mistake.
+            replica.retention_time();
+            time.observe(&view);
+        }
         // A scenario's definitions may keep runs waiting for days. Their own checker judges those.
         let defined = view.namespace(definitions::NAMESPACE).ok().flatten().map_or(0, |it| it.counts.live_runs);
         let live_runs = view.counts().map_or(0, |counts| counts.live_runs - defined);
