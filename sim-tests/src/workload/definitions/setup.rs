@@ -206,8 +206,7 @@ pub fn event(kind: &str, id: String, data: Option<Json>) -> CloudEvent {
     event
 }
 
-/// Makes a step accept the stand-in's signal or event, whoever sends it and whatever its key. That event has
-/// the step's label as its subject.
+/// Turns off a step's `not_by_starter`, and makes it match events by their subject, which is the step's label.
 fn take_any_answer(step: &mut Step, label: &str) -> Option<Answer> {
     if let Some(signal) = &mut step.signal {
         signal.not_by_starter = false;
