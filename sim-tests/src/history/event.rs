@@ -98,8 +98,7 @@ pub struct Asked {
 
 impl Asked {
     pub fn of(scenario: &Scenario) -> Self {
-        let ignored_labels =
-            crate::workload::definitions::ignored_labels(&scenario.workload.definitions, scenario.nodes);
+        let ignored_labels = crate::scenario::labels::ignored_labels(&scenario.workload.definitions, scenario.nodes);
         let Scenario { expect, final_phase, time_scale, faults, workload, .. } = scenario.clone();
         let tasks = workload.tasks.into_keys().chain(workload.definitions.tasks.into_keys());
         Self {

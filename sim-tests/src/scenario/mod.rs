@@ -10,6 +10,7 @@ mod check;
 pub mod definitions;
 pub mod faults;
 pub mod jobs;
+pub mod labels;
 pub(crate) mod nearest;
 mod read;
 pub mod receiver_paths;

@@ -1,34 +1,20 @@
 //! Follows each trial with the ways that its runs did not take: the other value of an `if`, an empty list, a timeout, and
 //! another winner of a race. Each step is failed, cancelled and left without an answer on the first path that reaches it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use campanile_model::api::StepView;
 use campanile_model::{Join, Json, Step, StepState};
 
 use super::data::RunData;
-use super::trials::{Planner, Purpose, Trial};
+use super::trials::{Path, Planner, Purpose, Trial};
 use crate::history::EndedRun;
 use crate::report::Summary;
 use crate::scenario::definitions::Definitions;
-use crate::scenario::jobs::{Job, Samples, step_label, steps_of};
+use crate::scenario::jobs::{Job, step_label, steps_of};
 
 /// The `why` of a step that its own condition has skipped.
 const IF_WAS_FALSE: &str = "if was false";
-
-/// How to make a job take one way through its steps.
-#[derive(Clone)]
-pub struct Path {
-    /// The task whose steps are explored. `task` may be a child of it that gets a payload of its own.
-    root: String,
-    pub task: String,
-    /// How it differs from the first path.
-    pub changes: Vec<String>,
-    pub samples: Samples,
-    pub withheld: Vec<String>,
-    /// The values of conditions that no data could change, by their texts.
-    pub forced: BTreeMap<String, bool>,
-}
 
 /// What can happen to a step.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,7 +7,6 @@ use anyhow::{Result, bail};
 use campanile_definitions::checks::compile_calendars;
 use campanile_model::{DEFAULT_NAMESPACE, Millis, Overlap, Target, TaskName, TaskStatus, Timestamp};
 
-use super::paths::Path;
 use super::windows::{self, Times};
 use crate::plan::{Fault, NodeRole, NodeSelector, PlannedFault};
 use crate::scenario::definitions::is_for_own_events;
@@ -41,6 +40,20 @@ pub struct Trial {
     pub purpose: Purpose,
     /// A run that fails is a warning: its definition may accept that, or the trial may be impossible.
     pub only_warns: bool,
+}
+
+/// How to make a job take one way through its steps.
+#[derive(Clone)]
+pub struct Path {
+    /// The task whose steps are explored. `task` may be a child of it that gets a payload of its own.
+    pub root: String,
+    pub task: String,
+    /// How it differs from the first path.
+    pub changes: Vec<String>,
+    pub samples: Samples,
+    pub withheld: Vec<String>,
+    /// The values of conditions that no data could change, by their texts.
+    pub forced: BTreeMap<String, bool>,
 }
 
 pub enum Purpose {

@@ -1,20 +1,14 @@
 //! The stand-in for what nodes execute: commands, handlers, plug-ins and backups. It runs as a command of a node, so it
 //! obeys labels, and dies with that node.
 
-use std::collections::BTreeSet;
+use campanile_model::{ExecTarget, Labels, Target};
 
-use campanile_model::{ExecTarget, Labels, NodeId, Target, TaskSpec, node_labels};
-
-use crate::scenario::definitions::Definitions;
+use crate::scenario::labels::known_labels;
 
 /// The working directory by which the stand-in knows its commands.
 const DIRECTORY: &str = "/stand-in";
 /// The only exit code that is retried. A job fails a command with another.
 const RETRIED: i32 = 75;
-
-pub fn runs_on_a_node(target: &Target) -> bool {
-    matches!(target, Target::Exec(_) | Target::Handler(_) | Target::Plugin(_) | Target::Backup(_))
-}
 
 /// Returns the command that takes the place of a target in a cluster of this many nodes.
 pub fn command_for(target: &Target, nodes: u32) -> ExecTarget {
@@ -24,29 +18,6 @@ pub fn command_for(target: &Target, nodes: u32) -> ExecTarget {
     };
     let labels = known_labels(target.labels().unwrap_or(&Labels::new()), nodes);
     ExecTarget { cwd: Some(DIRECTORY.to_owned()), success: vec![0], retry: Some(vec![RETRIED]), labels, ..exec }
-}
-
-/// Returns the part of a selector that names a simulated node.
-pub fn known_labels(selector: &Labels, nodes: u32) -> Labels {
-    let mut all = (1..=u64::from(nodes)).map(|node| node_labels(NodeId(node)));
-    all.find(|labels| labels.iter().all(|(key, value)| selector.get(key) == Some(value))).unwrap_or_default()
-}
-
-/// Returns the selectors by which a task chooses nodes.
-pub fn selectors(spec: &TaskSpec) -> impl Iterator<Item = &Labels> {
-    let broadcast = spec.broadcast.as_ref().filter(|_| runs_on_a_node(&spec.target));
-    spec.targets().filter(|it| runs_on_a_node(it)).filter_map(Target::labels).chain(broadcast.map(|it| &it.labels))
-}
-
-/// Returns a phrase for each label that a task requires of a node, and that the simulation ignores.
-pub fn ignored_labels(all: &Definitions, nodes: u32) -> Vec<String> {
-    let mut ignored = BTreeSet::new();
-    for selector in all.tasks.values().flat_map(selectors) {
-        let known = known_labels(selector, nodes);
-        let unknown = selector.iter().filter(|(key, _)| !known.contains_key(*key));
-        ignored.extend(unknown.map(|(key, value)| format!("every node was taken to have the label {key}={value}")));
-    }
-    ignored.into_iter().collect()
 }
 
 #[cfg(madsim)]

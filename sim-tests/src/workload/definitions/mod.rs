@@ -22,7 +22,6 @@ use campanile_model::{Json, Millis, NodeId, Rule, RunId, RunState, StepState, Ta
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
-pub use self::commands::ignored_labels;
 pub use self::fast_forward::FastForward;
 use self::setup::Answer;
 pub use self::setup::{Setup, event};

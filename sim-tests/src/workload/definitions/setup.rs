@@ -14,6 +14,7 @@ use campanile_model::{
 use super::{NAMESPACE, commands, guess};
 use crate::scenario::definitions::Definitions;
 use crate::scenario::jobs::{Job, Samples, step_label, steps_of};
+use crate::scenario::labels::{known_labels, runs_on_a_node, selectors};
 
 /// The host of every broker, the source of events, and the queue of the tasks that are not defined.
 pub const STAND_IN: &str = "stand-in";
@@ -104,8 +105,8 @@ impl Setup {
     }
 
     fn redirect_task(&mut self, name: &str, spec: &mut TaskSpec, nodes: u32, receiver: &str) {
-        if let Some(broadcast) = spec.broadcast.as_mut().filter(|_| commands::runs_on_a_node(&spec.target)) {
-            broadcast.labels = commands::known_labels(&broadcast.labels, nodes);
+        if let Some(broadcast) = spec.broadcast.as_mut().filter(|_| runs_on_a_node(&spec.target)) {
+            broadcast.labels = known_labels(&broadcast.labels, nodes);
         }
         spec.callback.iter_mut().for_each(|http| redirect_webhook(http, receiver));
         let broadcast_labels = spec.broadcast.as_ref().map(|broadcast| broadcast.labels.clone()).unwrap_or_default();
@@ -192,7 +193,7 @@ impl Setup {
                 || spec.rate_limit.is_some()
                 || spec.overlap == Overlap::BufferAll
                 || spec.targets().any(is_limited)
-                || commands::selectors(spec).any(|labels| !labels.is_empty())
+                || selectors(spec).any(|labels| !labels.is_empty())
                 || steps_of(spec).any(|(_, step)| holds(step))
                 || defaults.is_some_and(|defaults| defaults.concurrency.is_some() || defaults.rate_limit.is_some())
         })
