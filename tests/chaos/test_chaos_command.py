@@ -95,6 +95,26 @@ def test_a_stale_attempt_without_a_successor_is_no_pass(tmp_path):
     assert "1 of 2 trials passed" in text and "a fault took the last attempt of t" in text
 
 
+def test_a_doubled_delayed_job_is_caught(tmp_path):
+    arguments = files(tmp_path, handler="t.enqueue(2, delay=3600)")
+    text = chaos(tmp_path, *arguments, "--check=true", "--faults=lost", "--", "python", "worker.py", status=1)
+    assert "2 delayed jobs of t wait, and 1 without faults" in text
+
+
+def test_a_broadcast_gets_no_stale_attempt(tmp_path):
+    arguments = files(tmp_path)
+    (tmp_path / "tasks.json").write_text(json.dumps({"name": "t", "target": QUEUE, "broadcast": {}}))
+    text = chaos(tmp_path, *arguments, "--check=true", "--faults=lost,stale", "--", "python", "worker.py")
+    assert "2 of 2 trials passed" in text and "not exercised: a stale attempt of t" in text
+
+
+def test_an_allowed_command_runs(tmp_path):
+    arguments = files(tmp_path, {"name": "u", "target": {"exec": {"argv": ["/bin/mkdir", str(tmp_path / "ran")]}}})
+    (tmp_path / "jobs").write_text('{"task": "t", "payload": 1}\n{"task": "u"}\n')
+    arguments += ["--allow=command=/bin/mkdir", "--check=rmdir ran", "--faults=lost"]
+    assert "2 of 2 trials passed" in chaos(tmp_path, *arguments, "--", "python", "worker.py")
+
+
 def test_programs_get_only_the_named_variables(tmp_path):
     variables = {"CAMPANILE_ENDPOINT": "http://live.invalid", "CAMPANILE_TOKEN": "live", "DB": "live", "MODE": "test"}
     arguments = [*files(tmp_path), "--env=MODE", "--reset=env >a", "--check=env >b", "--faults=lost"]

@@ -4,11 +4,13 @@
 //! `faults` for `workers` and `webhooks`. It repeats real effects, so every definition passes the `guard`, and the
 //! configured endpoint and token are never used.
 
+mod api;
 mod faults;
 mod guard;
 mod programs;
 mod proxy;
 mod report;
+mod state;
 mod trial;
 mod webhooks;
 mod workers;
@@ -195,7 +197,7 @@ impl Chaos {
             let trial = Trial::new(self, inputs, number, &planned, &cluster)?;
             let outcome = trial.run(&mut cluster).await?;
             let line = report.add(&planned, &outcome)?;
-            plan.learn(&planned, &outcome, line.has_passed());
+            plan.learn(&planned, &outcome.seen, line.has_passed());
             output.note(&format!("[{}/{}] {}", number + 1, number + 1 + plan.remaining(), line.progress()));
             report.not_run = plan.remaining();
         }

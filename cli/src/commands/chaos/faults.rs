@@ -1,6 +1,6 @@
 //! The faults, and the plan of trials. A *place* is a task, a step as `WORKFLOW/STEP`, or an undo as `WORKFLOW/STEP@undo`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -9,8 +9,6 @@ use clap::ValueEnum;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-
-use super::trial::Outcome;
 
 const HALFWAY: u8 = 50;
 /// Work that takes this long is also killed near its start and its end.
@@ -84,6 +82,23 @@ impl FromStr for Fault {
     }
 }
 
+/// What a trial has shown of the definitions.
+#[derive(Clone, Default)]
+pub struct Seen {
+    /// The places that are defined, and those whose failure starts other work.
+    pub defined: BTreeSet<String>,
+    pub may_fail: BTreeSet<String>,
+    /// The tasks whose runs are bound to one worker each.
+    pub broadcasts: BTreeSet<String>,
+    /// How many jobs of each task were left, because they are delayed.
+    pub delayed: BTreeMap<String, usize>,
+    /// The places and tasks of all attempts.
+    pub attempted: BTreeSet<String>,
+    /// How long the first success took at each place.
+    pub durations: BTreeMap<String, Duration>,
+    pub gaps: BTreeSet<String>,
+}
+
 pub struct Planned {
     /// The faults, each with how long after the start of the work a kill comes. The clean trial has none.
     pub faults: Vec<(Fault, Duration)>,
@@ -144,19 +159,24 @@ impl Plan {
     }
 
     /// Plans the faults for the places that a trial was the first to reach.
-    pub fn learn(&mut self, planned: &Planned, outcome: &Outcome, has_passed: bool) {
+    pub fn learn(&mut self, planned: &Planned, seen: &Seen, has_passed: bool) {
         let base: Vec<Fault> = planned.faults.iter().map(|(fault, _)| fault.clone()).collect();
         if !has_passed || base.iter().any(|fault| fault.kind != Kind::Fail) {
             return;
         }
-        let durations = &outcome.seen.durations;
+        let durations = &seen.durations;
         for (place, took) in durations {
             if self.durations.contains_key(place) {
                 continue;
             }
             self.durations.insert(place.clone(), *took);
-            let may_fail = base.is_empty() && outcome.seen.may_fail.contains(place);
-            for kind in self.kinds.iter().filter(|kind| !self.is_fixed && (**kind != Kind::Fail || may_fail)) {
+            let may_fail = base.is_empty() && seen.may_fail.contains(place);
+            let applies = |kind: &&Kind| match kind {
+                Kind::Fail => may_fail,
+                Kind::Stale => !seen.broadcasts.contains(place),
+                _ => true,
+            };
+            for kind in self.kinds.iter().filter(|_| !self.is_fixed).filter(applies) {
                 let count = if *kind == Kind::Kill && *took >= LONG_WORK { 3 } else { 1 };
                 let faults = [HALFWAY, 10, 90].map(|percent| Fault { percent, ..Fault::new(*kind, place) });
                 self.queue.extend(faults.into_iter().take(count).map(|fault| [&base[..], &[fault]].concat()));

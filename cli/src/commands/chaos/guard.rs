@@ -130,7 +130,9 @@ impl Guard {
 
     /// Makes a task fit for a trial. Returns what of it is left untested.
     pub fn task(&self, name: &str, spec: &mut TaskSpec, route: &mut Route<'_>) -> Result<Vec<String>, String> {
-        spec.callback.iter_mut().try_for_each(|http| self.webhook(http, route))?;
+        spec.callback
+            .iter_mut()
+            .try_for_each(|http| self.webhook(http, route).map_err(|why| format!("in `callback`, {why}")))?;
         for (_, target) in spec.targets_mut() {
             match target {
                 Target::Http(http) => self.webhook(http, route)?,

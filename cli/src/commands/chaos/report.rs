@@ -20,6 +20,8 @@ pub struct Report {
     /// How many runs fail at each place in the clean trial.
     #[serde(skip)]
     clean_failures: BTreeMap<String, usize>,
+    #[serde(skip)]
+    clean_delayed: BTreeMap<String, usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -98,6 +100,15 @@ impl Report {
                 problems.extend(run.map(|run| format!("more runs failed than without faults, such as {run}")));
             }
         }
+        // No check can see the effects of these jobs. A failure on purpose takes another path, which may have more.
+        if planned.faults.iter().all(|(fault, _)| fault.kind != Kind::Fail) {
+            for (task, clean) in &self.clean_delayed {
+                let count = outcome.seen.delayed.get(task).filter(|count| *count > clean);
+                problems.extend(count.map(|count| {
+                    format!("{count} delayed jobs of {task} wait, and {clean} without faults: submit them with a key")
+                }));
+            }
+        }
         let is_alone =
             planned.faults.iter().any(|(it, _)| it.kind == Kind::Stale && outcome.exhausted.contains(&it.place));
         let verdict = match (problems.is_empty(), outcome.absent.is_empty(), planned.seed) {
@@ -134,6 +145,7 @@ impl Report {
             let lines = [vec![format!("the trial without faults failed: {problem}")], failed].concat();
             return Err(Failure::failed(lines.join("\n")));
         }
+        self.clean_delayed = outcome.seen.delayed.clone();
         self.warnings.extend(failed);
         self.clean_failures = outcome.failed.iter().map(|(place, runs)| (place.clone(), runs.len())).collect();
         self.not_exercised.extend(outcome.seen.defined.iter().map(|place| unreached(place)));

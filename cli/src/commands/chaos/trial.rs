@@ -13,10 +13,11 @@ use campanile_model::api::RunView;
 use campanile_model::{AttemptRecord, AttemptResult, Millis, RunId, RunState, Target};
 use tokio::time::{sleep, timeout};
 
-use super::faults::{Fault, Kind, Planned, step_place};
+use super::faults::{Fault, Kind, Planned, Seen, step_place};
 use super::programs::Program;
-use super::proxy::{self, Armed, Proxy, Seen, Victim, Victims};
-use super::{CLUSTER_TIMEOUT, Chaos, Inputs, POLL_INTERVAL, workers};
+use super::proxy::{Proxy, Victim, Victims};
+use super::state::Armed;
+use super::{CLUSTER_TIMEOUT, Chaos, Inputs, POLL_INTERVAL, api, workers};
 use crate::commands::apply::apply_definitions;
 use crate::commands::dev::to_failure;
 use crate::commands::failure::Failure;
@@ -141,7 +142,7 @@ impl<'t> Trial<'t> {
     }
 
     fn start(&self, argv: &[String]) -> Result<Program, Failure> {
-        let address = self.proxy.listen(proxy::api).map_err(to_failure)?;
+        let address = self.proxy.listen(api::handle).map_err(to_failure)?;
         let started = Program::start(argv, &self.options.env, format!("http://{address}"));
         started.map_err(|error| Failure::failed(format!("cannot start {}: {error}", argv[0])))
     }
@@ -266,11 +267,11 @@ impl<'t> Trial<'t> {
             let is_late = |run: &RunView| run.delayed && run.due_at.since(now()) > LONGEST_DELAY;
             let (late, live): (Vec<RunView>, Vec<RunView>) = self.runs(&LIVE).await?.into_iter().partition(is_late);
             let mut state = self.proxy.state();
-            let late = late.into_iter().filter_map(|run| run.task);
-            state
-                .seen
-                .gaps
-                .extend(late.map(|task| format!("the jobs of {task} that are delayed for over {LONGEST_DELAY}")));
+            state.seen.delayed.clear();
+            for task in late.into_iter().filter_map(|run| run.task) {
+                state.seen.gaps.insert(format!("the jobs of {task} that are delayed for over {LONGEST_DELAY}"));
+                *state.seen.delayed.entry(task).or_default() += 1;
+            }
             let is_idle = live.is_empty() && state.workers.is_idle() && state.webhooks.is_idle();
             idle_polls = if is_idle { idle_polls + 1 } else { 0 };
         }
@@ -381,7 +382,8 @@ impl<'t> Trial<'t> {
             let is_unanswered = |attempt: &AttemptRecord| {
                 attempt.error.starts_with("chaos: ")
                     || attempt.result == AttemptResult::OutcomeUnknown
-                    || matches!(attempt.status, Some(502 | 504))
+                    || (attempt.status.is_some_and(|status| status >= 500)
+                        && !self.proxy.state().webhooks.answered.contains(&run))
             };
             match view.attempts.last() {
                 _ if is_refused => {}

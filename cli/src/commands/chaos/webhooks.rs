@@ -1,6 +1,5 @@
 //! The faults of webhooks. Each receiver has a port of the proxy in front of it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,26 +13,11 @@ use tokio::time::sleep;
 
 use super::POLL_INTERVAL;
 use super::faults::{Kind, step_place};
-use super::proxy::{Chosen, Error, Proxy, Victim};
+use super::proxy::{Error, Proxy, Victim};
+use super::state::Chosen;
 
 /// How long a stale request waits for its successor. It then goes on alone.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
-
-#[derive(Default)]
-pub struct State {
-    /// The address of each receiver, by that of its port.
-    pub receivers: BTreeMap<String, String>,
-    /// The stale requests that wait for their successors.
-    stale: BTreeMap<RunId, oneshot::Sender<()>>,
-    /// Has a clone for each request that a receiver has yet to answer.
-    in_flight: Arc<()>,
-}
-
-impl State {
-    pub fn is_idle(&self) -> bool {
-        Arc::strong_count(&self.in_flight) == 1
-    }
-}
 
 /// Returns the address of the port in front of a receiver.
 pub fn route(proxy: &Arc<Proxy>, receiver: &str) -> Result<String, String> {
@@ -75,6 +59,7 @@ impl Webhook {
 
     async fn deliver(self, place: String, chosen: Option<Chosen>) -> Result<Response, Error> {
         let (proxy, run) = (self.proxy.clone(), self.run);
+        proxy.state().webhooks.answered.remove(&run);
         // The service may be starting again after a kill.
         while tokio::net::TcpStream::connect(&self.receiver).await.is_err() {
             sleep(POLL_INTERVAL).await;
@@ -110,6 +95,7 @@ impl Webhook {
         if response.status().is_success() && proxy.state().succeed(run, &place, start.elapsed()) {
             return Err("chaos: the result was lost".into());
         }
+        proxy.state().webhooks.answered.insert(run);
         Ok(response)
     }
 

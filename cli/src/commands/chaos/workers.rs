@@ -4,7 +4,6 @@
 //! in doubt in the same way. A stale attempt meets its successor in a second copy of the command, the *spare*, which gets
 //! no other run.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,12 +11,13 @@ use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::Response;
 use campanile_model::api::{BeatRequest, BeatRun, CompleteRequest, CompleteRun, RetryAsked, StepContext, WorkResult};
-use campanile_model::{Json, Millis, RunId, Token};
+use campanile_model::{Json, Millis};
 use tokio::sync::Barrier;
 use tokio::time::{sleep, timeout};
 
 use super::faults::{Kind, step_place};
-use super::proxy::{Chosen, Error, Object, Proxy, Victim, get, read, set};
+use super::proxy::{Error, Object, Proxy, Victim, get, read, set};
+use super::state::{Attempt, Chosen, Lease};
 
 /// How long a stale attempt waits for its successor. Its worker must start it within 5 s.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(4);
@@ -26,49 +26,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest wait of a claim, so that it soon sees whose turn it is.
 const CLAIM_WAIT: Millis = Millis(500);
 const TICK: Duration = Duration::from_millis(2);
-
-type Lease = (RunId, Token);
-
-#[derive(Default)]
-pub struct State {
-    /// The programs that have claimed and still run, by their addresses.
-    pub connected: BTreeSet<String>,
-    pub spare: Option<String>,
-    attempts: BTreeMap<Lease, Attempt>,
-    /// The results that are lost, also if they are sent again.
-    lost: BTreeSet<Lease>,
-    /// The stale attempt whose successor no worker has yet, and its queue.
-    wanted: Option<(Lease, String)>,
-}
-
-struct Attempt {
-    program: String,
-    worker: String,
-    place: String,
-    chosen: Option<Chosen>,
-    /// When it was claimed, and then when its first heartbeat was answered.
-    since: Instant,
-    has_started: bool,
-    /// Shared by a stale attempt and its successor.
-    start: Option<Arc<Barrier>>,
-}
-
-impl Attempt {
-    fn has(&self, kind: Kind) -> bool {
-        self.chosen.is_some_and(|chosen| chosen.kind == kind)
-    }
-}
-
-impl State {
-    /// Returns whether no attempt goes on that the cluster has given up.
-    pub fn is_idle(&self) -> bool {
-        !self.attempts.values().any(|attempt| attempt.has(Kind::Stale))
-    }
-
-    fn is_turn_of(&self, program: &str) -> bool {
-        self.wanted.is_some() == (self.spare.as_deref() == Some(program))
-    }
-}
 
 fn lease_of(item: &Object) -> Lease {
     (get(item, "run").unwrap_or_default(), get(item, "token").unwrap_or_default())
@@ -154,8 +111,8 @@ pub async fn handle(
     let mut answer: Object = serde_json::from_slice(&read(body).await?)?;
     results.iter().for_each(|result| _ = proxy.state().workers.attempts.remove(&lease_of(result)));
     if call == "claims" {
-        let worker = get(&request, "worker").unwrap_or_default();
-        answer = proxy.spawn(edit_runs(proxy.clone(), program, worker, answer)).await??;
+        let worker: String = get(&request, "worker").unwrap_or_default();
+        answer = edit_runs(proxy, &program, &worker, answer).await?;
     }
     if let Some(mut states) = get::<Vec<Object>>(&answer, heartbeats) {
         for (beat, state) in beats.iter().zip(&mut states) {
@@ -191,21 +148,21 @@ async fn edit_claim(proxy: &Proxy, program: &str, claim: &mut Object, may_wait: 
 }
 
 /// Gives the runs of a claim their faults, and takes out those that the worker is not to start.
-async fn edit_runs(proxy: Arc<Proxy>, program: String, worker: String, mut answer: Object) -> Result<Object, Error> {
+async fn edit_runs(proxy: &Proxy, program: &str, worker: &str, mut answer: Object) -> Result<Object, Error> {
     let runs: Vec<Object> = get(&answer, "runs").unwrap_or_default();
     let (taken, declined): (Vec<&Object>, Vec<&Object>) =
-        runs.iter().partition(|run| take(&proxy, &program, &worker, run));
-    decline(&proxy, &worker, &Vec::from_iter(declined.into_iter().map(lease_of))).await?;
+        runs.iter().partition(|run| take(proxy, program, worker, run));
+    decline(proxy, worker, &Vec::from_iter(declined.into_iter().map(lease_of))).await?;
     for lease in taken.into_iter().map(lease_of) {
         let chosen = proxy.state().workers.attempts.get(&lease).and_then(|attempt| attempt.chosen);
         match chosen {
             Some(Chosen { kind: Kind::Fail, index, .. }) => {
                 proxy.state().workers.attempts.remove(&lease);
-                fail(&proxy, &worker, failure(lease, "failed on purpose", RetryAsked::Never)).await?;
+                fail(proxy, worker, failure(lease, "failed on purpose", RetryAsked::Never)).await?;
                 proxy.state().hit(index, lease.0);
             }
             Some(Chosen { kind: Kind::Stale, .. }) => {
-                let result = timeout(SUCCESSOR_TIMEOUT, make_stale(&proxy, &worker, lease)).await;
+                let result = timeout(SUCCESSOR_TIMEOUT, make_stale(proxy, worker, lease)).await;
                 let state = &mut proxy.state().workers;
                 state.wanted.take_if(|(wanted, _)| *wanted == lease);
                 if !matches!(result, Ok(Ok(()))) {

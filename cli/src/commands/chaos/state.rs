@@ -1,0 +1,152 @@
+//! What the proxy knows of a trial, and the choice of the attempts that get a fault.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use campanile_model::{RunId, TaskSpec, Token};
+use tokio::sync::{Barrier, oneshot};
+
+use super::faults::{Fault, Kind, Seen};
+
+/// The place of the tasks that appear during a trial, such as callbacks. Their names may differ in the next.
+pub const OTHERS: &str = "@others";
+
+/// A fault of the trial.
+pub struct Armed {
+    pub fault: Fault,
+    pub delay: Duration,
+    /// The runs that were chosen for it.
+    pub chosen: Vec<RunId>,
+    /// The runs for which it took place.
+    pub hit: Vec<RunId>,
+}
+
+impl Armed {
+    pub fn wants(&self, run: RunId, place: &str) -> bool {
+        self.fault.place == place && !self.chosen.contains(&run) && self.chosen.len() < self.fault.kind.max_runs()
+    }
+}
+
+/// The fault that an attempt gets, by its position in the trial.
+#[derive(Clone, Copy)]
+pub struct Chosen {
+    pub index: usize,
+    pub kind: Kind,
+    pub delay: Duration,
+}
+
+#[derive(Default)]
+pub struct State {
+    pub faults: Vec<Armed>,
+    pub seen: Seen,
+    /// The tasks that were defined before the jobs began.
+    pub tasks: BTreeMap<String, TaskSpec>,
+    pub has_begun: bool,
+    /// The first thing that the guard refused.
+    pub refusal: Option<String>,
+    /// The place of each run that had an attempt, and whether it was failed on purpose.
+    pub runs: BTreeMap<RunId, (String, bool)>,
+    /// The runs whose back-off a fault has caused.
+    pub to_hurry: BTreeSet<RunId>,
+    pub workers: Workers,
+    pub webhooks: Webhooks,
+}
+
+impl State {
+    pub fn place_of(&self, task: &str, step: Option<String>) -> String {
+        step.unwrap_or_else(|| if self.tasks.contains_key(task) { task } else { OTHERS }.to_owned())
+    }
+
+    fn choose(&mut self, run: RunId, place: &str, fits: impl Fn(Kind) -> bool) -> Option<Chosen> {
+        let index = self.faults.iter().position(|armed| armed.wants(run, place) && fits(armed.fault.kind))?;
+        let armed = &mut self.faults[index];
+        armed.chosen.push(run);
+        Some(Chosen { index, kind: armed.fault.kind, delay: armed.delay })
+    }
+
+    /// Notes an attempt, and returns its fault. A lost result is chosen later, when there is a success.
+    pub fn begin(&mut self, run: RunId, task: &str, place: &str, fits: impl Fn(Kind) -> bool) -> Option<Chosen> {
+        self.seen.attempted.extend([place, task].map(str::to_owned));
+        let chosen = self.choose(run, place, |kind| kind != Kind::Lost && fits(kind));
+        self.runs.insert(run, (place.to_owned(), chosen.is_some_and(|chosen| chosen.kind == Kind::Fail)));
+        chosen
+    }
+
+    /// Notes a success, and returns whether it is to be lost.
+    pub fn succeed(&mut self, run: RunId, place: &str, took: Duration) -> bool {
+        self.seen.durations.entry(place.to_owned()).or_insert(took);
+        self.choose(run, place, |kind| kind == Kind::Lost).map(|chosen| self.hit(chosen.index, run)).is_some()
+    }
+
+    /// Notes that a kill has come too late to interrupt the work.
+    pub fn miss(&mut self, place: &str) {
+        self.seen.gaps.insert(format!("a kill inside {place}: its work had ended before one of the kills came"));
+    }
+
+    pub fn hit(&mut self, index: usize, run: RunId) {
+        self.faults[index].hit.push(run);
+        self.to_hurry.insert(run);
+    }
+}
+
+pub type Lease = (RunId, Token);
+
+#[derive(Default)]
+pub struct Workers {
+    /// The programs that have claimed and still run, by their addresses.
+    pub connected: BTreeSet<String>,
+    pub spare: Option<String>,
+    pub attempts: BTreeMap<Lease, Attempt>,
+    /// The results that are lost, also if they are sent again.
+    pub lost: BTreeSet<Lease>,
+    /// The stale attempt whose successor no worker has yet, and its queue.
+    pub wanted: Option<(Lease, String)>,
+}
+
+pub struct Attempt {
+    pub program: String,
+    pub worker: String,
+    pub place: String,
+    pub chosen: Option<Chosen>,
+    /// When it was claimed, and then when its first heartbeat was answered.
+    pub since: Instant,
+    pub has_started: bool,
+    /// Shared by a stale attempt and its successor.
+    pub start: Option<Arc<Barrier>>,
+}
+
+impl Attempt {
+    pub fn has(&self, kind: Kind) -> bool {
+        self.chosen.is_some_and(|chosen| chosen.kind == kind)
+    }
+}
+
+impl Workers {
+    /// Returns whether no attempt goes on that the cluster has given up.
+    pub fn is_idle(&self) -> bool {
+        !self.attempts.values().any(|attempt| attempt.has(Kind::Stale))
+    }
+
+    pub fn is_turn_of(&self, program: &str) -> bool {
+        self.wanted.is_some() == (self.spare.as_deref() == Some(program))
+    }
+}
+
+#[derive(Default)]
+pub struct Webhooks {
+    /// The address of each receiver, by that of its port.
+    pub receivers: BTreeMap<String, String>,
+    /// The stale requests that wait for their successors.
+    pub stale: BTreeMap<RunId, oneshot::Sender<()>>,
+    /// The runs whose latest attempt got the receiver's own answer.
+    pub answered: BTreeSet<RunId>,
+    /// Has a clone for each request that a receiver has yet to answer.
+    pub in_flight: Arc<()>,
+}
+
+impl Webhooks {
+    pub fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.in_flight) == 1
+    }
+}
