@@ -185,7 +185,35 @@ def test_the_warnings_of_validate_and_an_error_of_a_filter():
 def test_the_timeline_has_runs_steps_and_undos():
     steps = {"a": {**WORK, "undo": WORK}, "nap": {"needs": ["a"], "sleep": "1d"}, "b": reading("payload.no", "nap")}
     verdict(workflow("w", steps, payload={}))
-    sim("run", "sim-failures/trial-1.toml", "--report", "page.html", status=1)
+    sim("run", str(next(Path("sim-failures").glob("trial-1-*.toml"))), "--report", "page.html", status=1)
     data = json.loads(re.search('application/json">(.*?)</script>', Path("page.html").read_text())[1])
     lanes = {lane["name"]: [bar["kind"] for bar in lane["bars"]] for lane in data["work"]}
     assert lanes == {"w": ["bad"], "w/a": ["good"], "w/nap": ["good"], "w/b": ["bad"], "undo w/a": ["good"]}
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        reading("item.skuu", for_each={"items": "payload.list", "max_failures": 2}),
+        {"optional": True, "target": {"exec": {"argv": ["/bin/report", "{{ payload.lsit }}"], "templates": True}}},
+    ],
+)
+def test_a_tolerated_failure_without_a_fault_fails_the_test(step):
+    text = verdict(workflow("w", {"a": step}, payload={"list": [{"sku": 1}, {"sku": 2}]}))
+    assert "FAILED: w/a fails without any fault" in text
+
+
+def test_items_that_a_dedup_key_merges_are_named():
+    step = {"for_each": {"items": [1, 2, 3]}, "task": "mail", "with": {"to": "item"}}
+    mail = {"name": "mail", "dedup": {"key": "order", "ttl": "1h"}, **WORK}
+    assert "share a run of mail" in verdict(workflow("w", {"a": step}), mail)
+
+
+def test_what_no_trial_tries_is_named():
+    def lock(field):
+        return {"key": "account-{{ payload." + field + " }}", "limit": 1}
+
+    step = reading("payload.a > 9 ? 1 : 0", concurrency=lock("b"), repeat={"until": "true", "every": "2h", "max": 3})
+    text = verdict(workflow("w", {"a": step}, concurrency=lock("a"), deadline="1h", payload={"a": 1, "b": 2}))
+    for line in ("can wait for each other", "a second round of w/a", "the later rounds of w/a", "`? :` in w/a"):
+        assert line in text

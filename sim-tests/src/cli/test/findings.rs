@@ -8,7 +8,7 @@ use campanile_model::{RunState, StepState};
 use serde::Serialize;
 
 use super::trials::{Purpose, Trial};
-use super::{events, review};
+use super::{events, hidden, review};
 use crate::cli::child::TrialResult;
 use crate::history::EndedRun;
 use crate::report::tasks::{self, JobOutcome, TaskLine};
@@ -99,7 +99,12 @@ impl Findings {
             self.add_gaps(trial, summary);
             tasks::merge(&mut self.tasks, summary.tasks.clone());
             match trial.purpose {
-                Purpose::Calm => self.runs.extend(summary.runs.clone()),
+                Purpose::Calm => {
+                    self.runs.extend(summary.runs.clone());
+                    let mut merges = hidden::merges(&trial.scenario.workload.definitions, summary);
+                    merges.retain(|merge| !self.warnings.contains(merge));
+                    self.warnings.extend(merges);
+                }
                 Purpose::Stop(_) => self.jobs.extend(summary.jobs.clone()),
                 _ => {}
             }
@@ -166,7 +171,7 @@ impl Findings {
         );
         self.warn_of_what_stays_done(all, samples);
         let events = events::check(all, samples, &self.runs);
-        self.errors.extend(events.errors);
+        self.errors.extend(events.errors.into_iter().chain(hidden::failures(all, &self.runs)));
         self.warnings.extend(events.warnings.into_iter().chain(review::warnings(all)));
         self.replaced = review::replacements(all, samples);
         self.warnings

@@ -3,6 +3,7 @@
 mod data;
 mod events;
 mod findings;
+mod hidden;
 mod paths;
 mod review;
 mod trials;
@@ -181,7 +182,9 @@ impl Session<'_> {
         let done = AtomicUsize::new(0);
         let numbered: Vec<(usize, &Trial)> = (self.findings.trials.len() + 1..).zip(trials).collect();
         let results = in_parallel(&numbered, self.test.jobs, |(number, trial)| {
-            let (name, text) = (format!("trial-{number}.toml"), trial.scenario.text()?);
+            let text = trial.scenario.text()?;
+            // The hash keeps the failures of other tests from being overwritten.
+            let name = format!("trial-{number}-{:06x}.toml", xxhash_rust::xxh3::xxh3_64(text.as_bytes()) >> 40);
             let file = self.scratch.path().join(&name);
             write_file(&file, &text)?;
             let result =

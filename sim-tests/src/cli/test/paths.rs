@@ -275,7 +275,7 @@ impl<'p> Explorer<'p> {
                 let is_missing = |case| !self.seen.contains(&(label.clone(), case));
                 let is_open = |case| is_missing(case) && condition_for(step, case).is_some();
                 if is_missing(Case::Works) {
-                    gaps.push(format!("step {label} was not reached with these samples"));
+                    gaps.push(format!("step {label} never succeeded with these samples"));
                     continue;
                 }
                 let found = [

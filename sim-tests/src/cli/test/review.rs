@@ -10,15 +10,61 @@ use crate::scenario::definitions::is_for_own_events;
 use crate::scenario::jobs::{Samples, step_label, steps_of};
 use crate::workload::definitions::guess;
 
-/// Returns what can wait for ever.
+/// Returns what can wait for ever, or for too long.
 pub fn warnings(all: &Definitions) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, spec) in &all.tasks {
         warnings.extend(endless_waits(name, spec, spec.deadline.is_some() || parents_have_limits(all, name)));
+        for (step_name, step) in steps_of(spec) {
+            let label = step_label(name, step_name);
+            if step.repeat.as_ref().zip(spec.deadline).is_some_and(|(repeat, deadline)| repeat.every >= deadline) {
+                warnings.push(format!("a second round of {label} would come after its run's `deadline`"));
+            }
+            let called = step.task.as_ref().and_then(|task| all.tasks.get(task)?.concurrency.as_ref());
+            if let Some((held, wanted)) = spec.concurrency.as_ref().zip(step.concurrency.as_ref().or(called))
+                && may_cross(&held.key, &wanted.key)
+            {
+                let (held, wanted) = (&held.key, &wanted.key);
+                warnings.push(format!(
+                    "two runs can wait for each other: {name} holds {held:?} while {label} needs {wanted:?}"
+                ));
+            }
+        }
     }
     let paused = all.queues.iter().filter(|(_, queue)| queue.paused).map(|(name, _)| name);
     warnings.extend(paused.map(|name| format!("queue {name} is paused, so its runs can wait for ever")));
     warnings
+}
+
+/// Returns whether two key templates differ only in their placeholders, so that two runs can fill them crosswise.
+fn may_cross(held: &str, wanted: &str) -> bool {
+    let text = |key: &str| Vec::from_iter(key.split("{{").map(|part| part.rsplit("}}").next().map(str::to_owned)));
+    held.replace(' ', "") != wanted.replace(' ', "") && text(held) == text(wanted)
+}
+
+/// Returns the ways through a task that no trial aims at.
+fn other_ways(task: &str, spec: &TaskSpec) -> Vec<String> {
+    let (mut ways, mut conditions) = (Vec::new(), BTreeSet::new());
+    for (name, step) in steps_of(spec) {
+        conditions.extend(&step.condition);
+        let found = [
+            (step.for_each.as_ref().is_some_and(|list| list.max_failures > 0), "a tolerated failure of some items of"),
+            (step.repeat.is_some(), "the later rounds of"),
+            (step.with.as_ref().is_some_and(|with| with.as_str().contains(" ? ")), "both sides of `? :` in"),
+        ];
+        ways.extend(
+            found.iter().filter(|(is_gap, _)| *is_gap).map(|(_, what)| format!("{what} {}", step_label(task, name))),
+        );
+    }
+    let found = [
+        (conditions.len() > 1, "all combinations of the conditions of"),
+        (
+            spec.rate_limit.is_some() && !spec.schedules.is_empty(),
+            "more than six occurrences under the `rate_limit` of",
+        ),
+    ];
+    ways.extend(found.iter().filter(|(is_gap, _)| *is_gap).map(|(_, what)| format!("{what} task {task:?}")));
+    ways
 }
 
 /// Returns what the stand-ins leave untested.
@@ -27,6 +73,7 @@ pub fn gaps(all: &Definitions) -> BTreeSet<String> {
     let missing = all.triggered().into_iter().filter(|name| !all.tasks.contains_key(*name));
     gaps.extend(missing.map(|name| format!("task {name:?} is not in the files; a stand-in took its runs")));
     for (name, spec) in &all.tasks {
+        gaps.extend(other_ways(name, spec));
         for target in spec.targets() {
             let is_replaced = matches!(target, Target::Handler(_) | Target::Plugin(_) | Target::Backup(_));
             let queue = target.queue().filter(|queue| is_replaced && all.queues.contains_key(queue));
@@ -79,9 +126,11 @@ pub fn replacements(all: &Definitions, samples: &Samples) -> Vec<String> {
             guessed.extend((is_read && step.task.is_none() && !sample.steps.contains_key(step_name)).then_some(label));
         }
     }
+    let secrets = all.tasks.values().flat_map(TaskSpec::named_secrets).map(str::to_owned).collect();
     let lines = [
         (work, "", ", by stand-ins that take 40 ms; `campanile chaos` tests your code"),
         (answered, "the signals and events of ", ", which came at once or never"),
+        (secrets, "the secrets ", ", by made-up values"),
         (guessed, "the data of ", ", by guesses; --samples gives yours"),
     ];
     let lines = lines.into_iter().filter(|(names, ..)| !names.is_empty());
