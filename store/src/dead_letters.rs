@@ -21,8 +21,8 @@ pub(crate) fn is_failure(run: &Run, level: Level) -> bool {
         }
         _ => false,
     };
-    // A step is run again by retrying its workflow run.
-    has_failed && run.owned_step().is_none()
+    // A step is run again by retrying its workflow run, and a call by retrying its function.
+    has_failed && run.owned_step().is_none() && run.details.called_by.is_none()
 }
 
 /// Returns whether a finished run has left work in doubt or an undo, and no other run speaks for it. A person who cancels

@@ -337,6 +337,11 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
             Some(run.failed_undos).filter(|count| *count > 0).map(|count| count.to_string()).unwrap_or_default(),
         ),
         ("replaced by", run.replaced_by.map(|run| run.to_string()).unwrap_or_default()),
+        ("called by", run.called_by.as_ref().map(|it| format!("step {:?} of {}", it.step, it.run)).unwrap_or_default()),
+        (
+            "durable",
+            if run.durable { format!("`campanile workflow show {}` lists its steps", run.id) } else { String::new() },
+        ),
         ("caused by", run.caused_by.map(|run| run.to_string()).unwrap_or_default()),
         ("successors", run.followed_by.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
         ("callback", run.callback.map(|task| format!("by task {task}")).unwrap_or_default()),

@@ -41,7 +41,7 @@ impl Progress {
     /// Reads the run first, so that the steps are final if the run has ended.
     pub async fn read(client: &Client, id: RunId, step: Option<&str>) -> campanile_client::Result<Self> {
         let run = client.get_run(id).await?;
-        let items = if run.steps.is_some() { client.all_steps(id, step).await? } else { Vec::new() };
+        let items = if run.steps.is_some() || run.durable { client.all_steps(id, step).await? } else { Vec::new() };
         Ok(Self { run, items })
     }
 

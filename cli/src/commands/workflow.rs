@@ -305,7 +305,7 @@ impl Runs {
             Self::Show { id, step, follow } => {
                 // An unreachable cluster is an error here. Only once it has answered does `--follow` wait for it.
                 let progress = steps::Progress::read(client, id, step.as_deref()).await?;
-                if progress.run.steps.is_none() {
+                if progress.run.steps.is_none() && !progress.run.durable {
                     return Err(Failure::rejected(Code::NotAWorkflow, format!("run {id} is not a workflow run")));
                 }
                 if follow.follow {

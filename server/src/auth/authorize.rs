@@ -157,6 +157,7 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
             let mut queues = stored.iter().flat_map(|row| &row.about.queues).chain(&report.queues);
             queues.try_for_each(|queue| principal::check_work(by, &worker.namespace, queue))
         }
+        Command::StoreSteps(store) => check_runs(view, by, &store.worker.namespace, std::iter::once(store.run)),
         Command::Beat(beat) => check_runs(view, by, &beat.worker.namespace, beat.lines.iter().map(|line| line.run)),
         Command::Complete(complete) => {
             check_runs(view, by, &complete.worker.namespace, complete.lines.iter().map(|line| line.run))

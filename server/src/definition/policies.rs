@@ -1,7 +1,7 @@
 //! Validates a definition's policies: retries, catch-up, shared limits, fan-out and successors.
 
 use campanile_model::templates::check_templates;
-use campanile_model::{Millis, Ratio, Rejection, Target, TaskId, TaskSpec, limits};
+use campanile_model::{Delivery, Millis, Ratio, Rejection, Target, TaskId, TaskSpec, limits};
 
 use super::webhook::check_http;
 use super::{check_labels, check_name, check_range, invalid, limit};
@@ -56,6 +56,7 @@ fn check_flow(spec: &TaskSpec) -> Result<(), Rejection> {
         check_range("start_by", start_by, Millis(1), Millis::from_days(365))?;
     }
     check_fan_out(spec)?;
+    check_durable(spec)?;
     let successors = [("on_success", &spec.on_success), ("on_failure", &spec.on_failure), ("on_end", &spec.on_end)];
     for (field, name) in successors {
         if let Some(name) = name.as_ref().filter(|name| name.parse::<TaskId>().is_err()) {
@@ -68,6 +69,29 @@ fn check_flow(spec: &TaskSpec) -> Result<(), Rejection> {
     let Some(callback) = &spec.callback else { return Ok(()) };
     super::placeholders::check_callback(callback)?;
     check_http("callback", callback)
+}
+
+fn check_durable(spec: &TaskSpec) -> Result<(), Rejection> {
+    let Some(durable) = &spec.durable else { return Ok(()) };
+    if !matches!(spec.target, Target::Queue(_) | Target::Handler(_)) {
+        return Err(invalid("durable", "a durable function needs a queue or a handler as its target"));
+    }
+    if spec.delivery == Delivery::AtMostOnce || spec.shards.is_some() || spec.broadcast.is_some() {
+        return Err(invalid(
+            "durable",
+            "a durable function cannot have at_most_once, shards or broadcast; call a task that has",
+        ));
+    }
+    if durable.calls.len() > limits::CALLED_TASKS {
+        return Err(limit(
+            "durable.calls",
+            format!("there are {}, the limit is {}", durable.calls.len(), limits::CALLED_TASKS),
+        ));
+    }
+    durable
+        .calls
+        .iter()
+        .try_for_each(|name| check_name(name).map_err(|rejection| rejection.with_field("durable.calls")))
 }
 
 fn check_fan_out(spec: &TaskSpec) -> Result<(), Rejection> {

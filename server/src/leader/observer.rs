@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use campanile_model::{AttemptResult, RunId, RunState, Timestamp};
+use campanile_model::{AttemptResult, RunId, RunState, StepState, Timestamp};
 use campanile_raft::{EffectEvent, Replica};
 use campanile_store::{Effect, RunChange, StoreResult, View};
 
@@ -99,7 +99,8 @@ fn export_spans(
         ("campanile.run.id", run.id.to_string().into()),
         ("campanile.target", run.target_kind().into()),
     ];
-    attributes.extend(run.step().map(|link| ("campanile.step", link.step.as_str().into())));
+    let step = run.step().map(|link| &link.step).or(run.details.called_by.as_ref().map(|link| &link.step));
+    attributes.extend(step.map(|step| ("campanile.step", step.as_str().into())));
     let child = |name: &str, span, (start, end)| Span {
         context: SpanContext { span, ..context },
         parent: Some(context.span),
@@ -122,15 +123,33 @@ fn export_spans(
         let has_failed = !matches!(attempt.result, AttemptResult::Succeeded | AttemptResult::Cancelled);
         exporter.export(Span { kind: SpanKind::Client, error: has_failed.then(|| attempt.error.clone()), ..span });
     }
+    // A durable function has released its run to wait. The spans of its worker are children of this one.
+    let released = run.work.as_ref().and_then(|work| work.released).filter(|_| run.details.journal.is_some());
+    if let Some((token, start)) = released.zip(started).filter(|_| ended.is_none()) {
+        exporter.export(Span {
+            kind: SpanKind::Client,
+            ..child("attempt", tracer.attempt_span(&run, token), (start, change.at))
+        });
+    }
     if change.state.is_finished() {
+        for row in view.chains().rows(&view.chains().journal(&run)?.unwrap_or_default(), 0) {
+            let row = row?;
+            // A call has the span of its own run.
+            if let Some(end) = row.finished_at.filter(|_| row.run == run.id && row.child.is_none()) {
+                let mut span =
+                    child(&format!("step {}", row.name), tracer.step_span(&run, row.position), (row.started_at, end));
+                span.attributes.push(("campanile.step", row.name.into()));
+                exporter.export(Span { error: (row.state == StepState::Failed).then_some(row.error), ..span });
+            }
+        }
         let start = run.due_at.min(run.fired_at);
         if run.is_listed() {
             exporter.export(child("fire", tracer.fire_span(&run), (start, run.fired_at)));
         }
         // The name of a span must not be an id.
-        let name = match (run.step(), run.part()) {
+        let name = match (step, run.part()) {
             (_, Some(_)) => format!("part {}", task.name),
-            (Some(link), None) => format!("step {}", link.step),
+            (Some(step), None) => format!("step {step}"),
             (None, None) => format!("run {}", task.name),
         };
         let mut span =

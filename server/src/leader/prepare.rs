@@ -197,6 +197,7 @@ impl Preparer {
             | Command::PutQueue { .. }
             | Command::DeleteQueue { .. }
             | Command::Beat(_)
+            | Command::StoreSteps(_)
             | Command::ForgetDead { .. }
             | Command::OrderWorker { .. }
             | Command::StopRun { .. }

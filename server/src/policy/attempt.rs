@@ -54,7 +54,7 @@ pub fn report(run: &Run, spec: &TaskSpec, result: SendResult, now: Timestamp, ra
         ResultKind::Failed { .. } | ResultKind::RetryAfter { .. } => {
             let delay = match kind {
                 ResultKind::RetryAfter { wait } => wait,
-                ResultKind::Failed { wait } => backoff::delay(&spec.retry, run.attempt, random, wait),
+                ResultKind::Failed { wait } => backoff::delay(&spec.retry, run.counted_attempts(), random, wait),
                 _ => Millis(0),
             };
             match next_attempt(run, spec, now, delay) {
@@ -63,7 +63,7 @@ pub fn report(run: &Run, spec: &TaskSpec, result: SendResult, now: Timestamp, ra
             }
         }
         ResultKind::TimedOut => {
-            match next_attempt(run, spec, now, backoff::delay(&spec.retry, run.attempt, random, None)) {
+            match next_attempt(run, spec, now, backoff::delay(&spec.retry, run.counted_attempts(), random, None)) {
                 NextAttempt::After(after) => Outcome::Retry { after, timed_out: true },
                 no_retry => no_retry.final_outcome(Outcome::TimedOut, &mut error),
             }
@@ -107,7 +107,7 @@ pub fn after_pinned_node_lost(run: &Run, spec: &TaskSpec, now: Timestamp, random
 }
 
 fn time_out(run: &Run, spec: &TaskSpec, now: Timestamp, random: u64) -> AttemptAction {
-    let delay = backoff::delay(&spec.retry, run.attempt, random, None);
+    let delay = backoff::delay(&spec.retry, run.counted_attempts(), random, None);
     let retry_after = match next_attempt(run, spec, now, delay) {
         NextAttempt::After(after) => Some(after),
         NextAttempt::Exhausted | NextAttempt::TooLate => None,
@@ -121,7 +121,7 @@ pub fn when_due(run: &Run, spec: &TaskSpec, now: Timestamp) -> AttemptAction {
 }
 
 fn has_attempts_left(run: &Run, spec: &TaskSpec) -> bool {
-    run.attempt < spec.retry.max_attempts
+    run.counted_attempts() < spec.retry.max_attempts
 }
 
 /// Returns the run's deadline.

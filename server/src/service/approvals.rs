@@ -1,13 +1,13 @@
 //! Lists the steps of a namespace that wait for a signal.
 
-use campanile_model::api::{ApprovalView, ParentRun};
+use campanile_model::api::ApprovalView;
 use campanile_model::{Code, Json, Phase, Rule, RunId, StepKey, WorkflowRun, limits};
 use campanile_seam::knob;
 use campanile_store::{StoreResult, View, approval_position};
 
 use super::admission::check_page_size;
 use super::tasks::Listed;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, journals, op};
 
 /// How many earlier runs of a chain of retries are searched for a rejection.
 const MAX_RETRIES_READ: usize = 20;
@@ -56,11 +56,17 @@ fn page(view: &View, namespace: &str, query: &ApprovalQuery) -> ServiceResult<Li
         }
         let (id, step) = row?;
         last = Some(approval_position(id, step));
-        let Some(run) = view.workflow_run(id)?.filter(|run| !run.is_stopping()) else { continue };
-        let parents = run.ancestors.iter().filter_map(|id| view.workflow_run(*id).transpose());
-        let parents = parents.collect::<StoreResult<Vec<_>>>()?;
-        if query.task.as_ref().is_none_or(|task| parents.iter().chain([&run]).any(|run| run.context.name == *task)) {
-            let approval = describe(view, (&run, &parents), step)?;
+        let (run, parents) = (view.workflow_run(id)?, journals::parents(view, id)?);
+        let is_wanted = |own: &String| {
+            query.task.as_ref().is_none_or(|task| own == task || parents.iter().any(|it| it.task == *task))
+        };
+        let approval = match run {
+            Some(run) if run.is_stopping() || !is_wanted(&run.context.name) => None,
+            Some(run) => Some(describe(view, &run, step)?),
+            None => journals::approval(view, id)?.filter(|approval| is_wanted(&approval.task)),
+        };
+        if let Some(mut approval) = approval {
+            approval.parents = parents;
             let stale = approval.stale.iter().filter_map(|stale| stale.input.as_ref());
             bytes += approval.data.iter().chain(stale).map(Json::len).sum::<usize>()
                 + approval.prompt.as_ref().map_or(0, String::len);
@@ -70,7 +76,7 @@ fn page(view: &View, namespace: &str, query: &ApprovalQuery) -> ServiceResult<Li
     Ok((items, None))
 }
 
-fn describe(view: &View, (run, parents): (&WorkflowRun, &[WorkflowRun]), step: u32) -> StoreResult<ApprovalView> {
+fn describe(view: &View, run: &WorkflowRun, step: u32) -> StoreResult<ApprovalView> {
     let (definition, row) = (view.compiled_step(run, step)?, view.step_row(run.id, StepKey::whole(step))?);
     let signal = definition.signal().cloned().unwrap_or_default();
     let mut approval = ApprovalView::default();
@@ -79,7 +85,8 @@ fn describe(view: &View, (run, parents): (&WorkflowRun, &[WorkflowRun]), step: u
     (approval.prompt, approval.fail_unless) = (signal.prompt, signal.fail_unless);
     approval.data =
         if definition.action.with.is_some() { view.step_input(run.id, step)? } else { view.workflow_payload(run)? };
-    approval.parents = parents.iter().map(|parent| ParentRun::new(parent.context.name.clone(), parent.id)).collect();
+    let parents = run.ancestors.iter().filter_map(|id| view.workflow_run(*id).transpose());
+    let parents = parents.collect::<StoreResult<Vec<_>>>()?;
     for run in parents.iter().chain([run]) {
         approval.paused |= run.paused;
         approval.failure =

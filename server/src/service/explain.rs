@@ -14,6 +14,7 @@ use campanile_model::{
 use campanile_raft::RunQuery;
 use campanile_store::{RunBlob, View, WorkerQuery};
 
+use super::explain_workflow::{explain_parked, explain_workflow};
 use super::selectors::serves;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 
@@ -109,7 +110,7 @@ impl Service {
                 (Why::InLine, "the cluster is held after a restore, until `campanile cluster resume`".into(), None)
             }
             RunState::Running if run.is_workflow() => {
-                super::explain_workflow::explain_workflow(view, run, |step| Self::reason(view, step, now))?
+                explain_workflow(view, run, |step| Self::reason(view, step, now))?
             }
             RunState::Running => match run.lease() {
                 Some(lease) => (Why::Running, format!("worker {:?} is running it", lease.worker), Some(lease.until)),
@@ -128,6 +129,11 @@ impl Service {
                 let detail =
                     format!("an attempt failed{error}; the next one is due later, or can be started with retry-now");
                 (Why::Retrying, detail, run.retry_at)
+            }
+            RunState::Pending
+                if let Some(reason) = explain_parked(view, run, |child| Self::reason(view, child, now))? =>
+            {
+                reason
             }
             RunState::Pending if run.is_delayed() && run.due_at > now => {
                 (Why::InLine, format!("it is delayed until {}", run.due_at), Some(run.due_at))
@@ -481,7 +487,11 @@ pub(super) fn describe_no_workers(
         return Ok(Some("the workers of its queue have no handler for it; it waits for one that has".into()));
     }
     let labels = labels.iter().filter(|(key, _)| *key != EXCLUDED_NODES_LABEL);
-    let labels: Vec<_> = labels.map(|(key, value)| format!("{key}={value}")).collect();
+    let describe = |(key, value): (&String, _)| match key.as_str() {
+        campanile_model::DURABLE_LABEL => "durable functions".to_owned(),
+        _ => format!("{key}={value}"),
+    };
+    let labels: Vec<_> = labels.map(describe).collect();
     let with = if labels.is_empty() { String::new() } else { format!(" with {}", labels.join(", ")) };
     Ok(Some(match queue.strip_prefix(HANDLER_QUEUE) {
         Some(handler) => format!("no node{with} has a handler {handler:?}, or it is busy"),

@@ -1,4 +1,4 @@
-//! Explains what a running workflow run waits for.
+//! Explains what a running workflow run or a parked durable function waits for.
 
 use std::fmt::Write;
 
@@ -80,6 +80,30 @@ pub(super) fn explain_workflow(
         let _ = write!(detail, "; step {:?}: {}", step.step, step.why.unwrap_or_default());
     }
     Ok((why.unwrap_or(Why::Running), detail, until))
+}
+
+/// Explains a durable function by its first open step, if it has one. `explain_run` explains the run of a call.
+pub(super) fn explain_parked(
+    view: &View,
+    run: &Run,
+    explain_run: impl Fn(&Run) -> ServiceResult<Reason>,
+) -> ServiceResult<Option<Reason>> {
+    let journal = view.chains().journal(run)?.unwrap_or_default();
+    let Some(step) = view.chains().first_open(&journal)?.map(|row| row.view(run.id)) else { return Ok(None) };
+    let (why, text, until) = match step.run.map(|child| view.run(child)).transpose()?.flatten() {
+        Some(child) => {
+            explain_run(&child).map(|(why, text, until)| (why, format!("run {}: {text}", child.id), until))?
+        }
+        None => {
+            let why = if step.awaits_signal { Why::AwaitingSignal } else { Why::Retrying };
+            let end = step.until.map_or_else(String::new, |until| format!(" until {until}"));
+            (why, step.why.unwrap_or_default() + &end, step.until)
+        }
+    };
+    let calls =
+        if journal.open.len() > 1 { format!("it waits for {} calls; ", journal.open.len()) } else { String::new() };
+    let why = if why == Why::AwaitingSignal { why } else { Why::Retrying };
+    Ok(Some((why, format!("{calls}step {:?}: {text}", step.step), until)))
 }
 
 /// Returns the first `max` of `keys` that are in a state.

@@ -344,6 +344,9 @@ fn completed_run(run: RunId, reply: CompleteReply) -> CompletedRun {
                 format!("this attempt has already ended with a different result, and the run is {}", state.as_str()),
             )
         }
+        CompleteReply::HasOpenSteps => {
+            refused(Code::RunLive, "a step of the run is open; release the run instead".into())
+        }
         CompleteReply::Lost => refused(Code::LeaseLost, "this worker does not hold the run".into()),
     }
 }

@@ -30,6 +30,7 @@ mod history;
 mod hooks;
 mod inbox;
 mod jobs;
+mod journals;
 mod leases;
 mod local_worker;
 mod logs;
@@ -58,6 +59,7 @@ mod shared_scans;
 mod staleness;
 mod steps;
 mod storage;
+mod store_steps;
 mod stuck;
 mod tasks;
 #[cfg(feature = "grpc")]
@@ -112,6 +114,7 @@ pub use runs::run_view;
 use scan_limiter::ScanLimiter;
 pub use selections::RunAction;
 pub use steps::StepQuery;
+pub use store_steps::refused_steps;
 pub use tasks::TaskExtra;
 
 /// The entry point for all operations. Clones share state.

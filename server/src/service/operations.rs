@@ -197,6 +197,7 @@ operations! {
     BEAT = new("beat", "POST", "/v1/namespaces/{ns}/beats", Permission(Work))
         .class(WorkerReport).alias("/v1/namespaces/{ns}/heartbeats");
     COMPLETE = new("complete", "POST", "/v1/namespaces/{ns}/completions", Permission(Work)).class(WorkerReport);
+    STORE_STEPS = new("store_steps", "POST", "/v1/namespaces/{ns}/steps", Permission(Work)).class(WorkerReport);
     APPEND_LOGS = new("append_logs", "POST", "/v1/namespaces/{ns}/logs", Permission(Work));
     LIST_QUEUES = new("list_queues", "GET", "/v1/namespaces/{ns}/queues", Permission(Read));
     GET_QUEUE = new("get_queue", "GET", "/v1/namespaces/{ns}/queues/{name}", Permission(Read));

@@ -34,7 +34,7 @@ impl Service {
         self.authorize(&op::RETRY_RUN, by, Some(&namespace)).await?;
         check_request(&request)?;
         let (mut run, mut plan) = (self.view().run(id)?, RetryPlan::default());
-        let has_pieces = |run: &Run| run.is_workflow() || run.shards().is_some();
+        let has_pieces = |run: &Run| run.is_workflow() || run.shards().is_some() || request.force;
         if self.view().level().has(Rule::WorkRecords) && run.as_ref().is_none_or(has_pieces) {
             self.barrier(Consistency::Linearizable).await?;
             run = find_run(&self.view(), &namespace, id).ok().map(|(run, _)| run);
@@ -195,7 +195,7 @@ fn retry_command(
 fn needs_plan(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<bool> {
     let is_open = run.details.retried_as.is_none() && request.from != Some(RetryFrom::Undo);
     let Some(state) = view.chains().workflow(run.id)?.filter(|it| it.phase == Phase::Done && is_open) else {
-        return Ok(repeats_parts(run, request));
+        return Ok(repeats_parts(run, request) || (request.force && view.chains().is_function(run, view.level())?));
     };
     let is_changed = request.payload.is_some() || view.task(run.task)?.is_some_and(|task| task.version != run.version);
     Ok(is_changed
@@ -220,6 +220,9 @@ fn plan_of(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<Retr
     let has_steps = version == run.version || task.flow.as_ref().is_some_and(|flow| flow.is_workflow);
     let newest = view.chains().newest(run.id)?.1.filter(|_| request.from.is_none() || !run.is_workflow());
     let run = newest.as_ref().filter(|newest| newest.state.is_finished()).unwrap_or(run);
+    if view.chains().is_function(run, view.level())? {
+        return Ok(super::journals::plan(view, run, request.force)?);
+    }
     plan.steps = match view.chains().workflow(run.id)?.filter(|_| has_steps) {
         Some(source) if retry.only_undoes => plan_undos(view, &source, retry.resend)?,
         Some(source) => return Ok(plan_steps(view, &source, (version, payload), &retry)?),

@@ -110,6 +110,7 @@ fn adds_data(command: &Command) -> bool {
         | Command::DeleteQueue { .. }
         | Command::Claim(_)
         | Command::Beat(_)
+        | Command::StoreSteps(_)
         | Command::Complete(_)
         | Command::ForgetDead { .. }
         | Command::OrderWorker { .. }

@@ -167,8 +167,10 @@ pub fn run_view(view: &View, namespace: &str, id: RunId) -> ServiceResult<RunVie
     let stack = text(run.details.has_stack, RunBlob::Stack)?;
     let output_tail = text(run.details.has_output_tail, RunBlob::OutputTail)?;
     let left = if run.in_doubt() > 0 || run.owes_undo() { view.chains().workflow(id)? } else { None };
-    let unsettled =
-        left.map(|left| view.chains().unsettled(&left, limits::PAGE_ITEMS_DEFAULT)).transpose()?.unwrap_or_default();
+    let unsettled = match left {
+        Some(left) => view.chains().unsettled(&left, limits::PAGE_ITEMS_DEFAULT)?,
+        None => super::journals::unsettled(view, &run)?,
+    };
     Ok(RunView { payload, stack, output_tail, unsettled, ..with_output(view, run, task)? })
 }
 

@@ -24,6 +24,14 @@ pub struct StepQuery {
     pub after: Option<Vec<u8>>,
 }
 
+impl StepQuery {
+    /// Returns the position at which the page begins.
+    pub(super) fn first(&self) -> ServiceResult<u32> {
+        let invalid = |_| ServiceError::new(Code::InvalidPageToken, "the page token is not one of this list");
+        self.after.as_deref().map_or(Ok(0), |after| after.try_into().map(u32::from_be_bytes)).map_err(invalid)
+    }
+}
+
 pub(super) struct StepReader<'a> {
     view: &'a View,
     pub run: WorkflowRun,
@@ -55,9 +63,7 @@ impl<'a> StepReader<'a> {
 
     /// Reads a page. It ends early with the step whose output reaches the limit on a page's size.
     pub fn page(&self, query: &StepQuery) -> ServiceResult<(Vec<StepView>, Option<Vec<u8>>)> {
-        let invalid = |_| ServiceError::new(Code::InvalidPageToken, "the page token is not one of this list");
-        let first =
-            query.after.as_deref().map_or(Ok(0), |after| after.try_into().map(u32::from_be_bytes)).map_err(invalid)?;
+        let first = query.first()?;
         let step = query.step.as_deref().map(|name| self.number(name)).transpose()?;
         let total = match step {
             None => self.run.graph.all_steps,

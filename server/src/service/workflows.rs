@@ -7,7 +7,7 @@ use super::admission::check_page_size;
 use super::runs::find_run;
 use super::steps::{StepQuery, StepReader};
 use super::tasks::Listed;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, journals, op};
 
 pub(super) fn command(namespace: &str, run: RunId, action: WorkflowAction) -> Command {
     Command::Workflow(Box::new(WorkflowCommand { namespace: namespace.to_owned(), run, action }))
@@ -49,9 +49,14 @@ impl Service {
         self.authorize(&op::LIST_STEPS, by, Some(&namespace)).await?;
         check_page_size(query.max)?;
         self.barrier(consistency).await?;
-        let read =
-            move |view: &_, namespace: &str| StepReader::new(view, &find_run(view, namespace, run)?.0)?.page(&query);
-        self.read(&namespace.clone(), move |view| read(view, &namespace)).await
+        self.read(&namespace.clone(), move |view| {
+            let (run, _) = find_run(view, &namespace, run)?;
+            if view.chains().is_function(&run, view.level())? {
+                return journals::page(view, &run, &query);
+            }
+            StepReader::new(view, &run)?.page(&query)
+        })
+        .await
     }
 
     /// Sends a signal to a step, and returns the step.
@@ -105,8 +110,13 @@ impl Service {
         // The same signal can be sent again, so an error from here on is safe to retry.
         self.barrier(Consistency::Linearizable).await?;
         let view = self.view();
-        let steps = StepReader::new(&view, &find_run(&view, namespace, run)?.0)?;
-        let signalled = steps.view(StepKey::whole(steps.number(&step)?))?;
+        let (run, _) = find_run(&view, namespace, run)?;
+        let signalled = if run.details.journal.is_some() {
+            journals::step(&view, &run, &step)?
+        } else {
+            let steps = StepReader::new(&view, &run)?;
+            steps.view(StepKey::whole(steps.number(&step)?))?
+        };
         Ok(if by.may_read(namespace) { signalled } else { StepView::new(step, signalled.state) })
     }
 

@@ -107,7 +107,12 @@ impl Service {
     }
 
     /// Seals the commands' secrets and proposes them, with the actor attached if authentication is on.
-    async fn propose(&self, lane: Lane, by: &Principal, mut commands: Vec<Command>) -> ServiceResult<Vec<Reply>> {
+    pub(super) async fn propose(
+        &self,
+        lane: Lane,
+        by: &Principal,
+        mut commands: Vec<Command>,
+    ) -> ServiceResult<Vec<Reply>> {
         self.wait_for_level(commands.iter().map(Command::since).fold(Level::BASELINE, Ord::max)).await;
         let level = self.replica.levels().current();
         if level < Level::BASELINE {

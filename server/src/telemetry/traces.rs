@@ -109,6 +109,10 @@ impl Tracer {
         self.id("fire", run, Token::default()) as u64
     }
 
+    pub fn step_span(&self, run: &Run, position: u32) -> u64 {
+        self.id("step", run, Token(position.into())) as u64
+    }
+
     pub fn attempt_span(&self, run: &Run, token: Token) -> u64 {
         self.id("attempt", run, token) as u64
     }
@@ -119,7 +123,7 @@ impl Tracer {
         let mut ancestors: Vec<Run> = Vec::new();
         while ancestors.len() < MAX_ANCESTORS {
             let last = ancestors.last().unwrap_or(run);
-            let parent = last.part().map(|part| part.of).or(last.step().map(|link| link.run));
+            let parent = last.part().map(|part| part.of).or(last.started_by());
             let Some(parent) = parent.map(|id| view.run(id)).transpose()?.flatten() else { break };
             ancestors.push(parent);
         }

@@ -37,6 +37,7 @@ impl<'a> Apply<'a> {
             Command::PutQueue { namespace, queue, settings } => self.put_queue(namespace, queue, *settings),
             Command::DeleteQueue { namespace, queue } => self.delete_queue(namespace, queue),
             Command::Claim(claim) => self.handle_claim(claim),
+            Command::StoreSteps(store) => self.store_steps(store),
             Command::Beat(beat) => self.handle_heartbeat(beat),
             Command::Complete(complete) => self.handle_complete(complete),
             Command::RetryRun(retry) => self.retry_run(retry),

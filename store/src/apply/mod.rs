@@ -17,6 +17,7 @@ mod context;
 mod correction;
 mod dispatch;
 mod events;
+mod functions;
 mod limits;
 mod notice;
 pub(crate) mod offline;

@@ -1,4 +1,4 @@
-//! What the rest of `apply` tells workflow runs.
+//! What the rest of `apply` tells workflow runs and journals.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob};
 
-/// The notices of one entry, by workflow run. They are never stored.
+/// The notices of one entry, by workflow run or journal. They are never stored.
 pub(crate) type Notices = BTreeMap<RunId, Vec<Notice>>;
 
-/// Something that has happened to a workflow run.
+/// Something that has happened to a workflow run or a journal.
 #[derive(Debug)]
 pub(crate) enum Notice {
     /// The run may have work to do.
@@ -47,6 +47,14 @@ pub(crate) enum Notice {
     Evaluated(Evaluation),
     /// A caller has retried a run below this one by itself, and that retry has ended.
     RetriedAlone,
+    /// The journal may have clean-up to do.
+    JournalDue,
+    /// The run of the call at this position of the journal has ended.
+    CallEnded {
+        position: u32,
+        result: RunResult,
+        is_in_doubt: bool,
+    },
 }
 
 /// How a workflow run differs from a new root run.

@@ -102,6 +102,7 @@ impl Apply<'_> {
         if run.is_workflow() {
             self.notify(run.id, Notice::Restored { gap, fired_at: run.fired_at });
         }
+        self.extend_wait(&run, gap)?;
         if spec.deadline.is_some() || spec.start_by.is_some() {
             run.details.extension.0 += gap.after(run.fired_at).0;
             self.arm_deadline(&run);

@@ -218,6 +218,7 @@ impl Apply<'_> {
     /// Removes a finished run and the rows that belong to it.
     pub fn remove_run(&mut self, run: &Run, namespace: &str) -> StoreResult<()> {
         schema::delete_finished_run(self.overlay, run.id);
+        self.leave_journal(run)?;
         if self.is_indexed(run) {
             schema::delete_indexed_run(self.overlay, run, namespace);
         }

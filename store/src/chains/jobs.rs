@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use campanile_model::{
-    Delivery, EventKey, FanOut, InputChange, Json, Plan, Run, RunId, RunState, StepKey, StepRow, TaskId, TaskSpec,
-    TaskState, WorkFacts, WorkState, WorkflowRun, limits, plan,
+    CallLink, Delivery, EventKey, FanOut, InputChange, Json, Plan, Run, RunId, RunState, StepKey, StepRow, TaskId,
+    TaskSpec, TaskState, WorkFacts, WorkState, WorkflowRun, limits, plan,
 };
 
 use super::reader::Chains;
@@ -32,10 +32,7 @@ pub(crate) fn part_name(worker: Option<&String>, index: u32, total: u32) -> Stri
 impl Chains<'_> {
     /// Plans the retry of a finished run that is no workflow, with this definition and this payload of its own.
     pub fn plan_run(self, run: &Run, spec: &TaskSpec, payload: Option<&Json>, is_forced: bool) -> StoreResult<Plan> {
-        let sent = match lookups::own_payload(self.0, run)? {
-            None => schema::spec(self.0, run.task, run.version)?.and_then(|spec| spec.payload),
-            own => own,
-        };
+        let sent = self.payload(run)?;
         let payload = payload.or(spec.payload.as_ref());
         let is_same = sent.as_ref() == payload || EventKey::of(sent.as_ref()) == EventKey::of(payload);
         Ok(plan(WorkFacts {
@@ -105,6 +102,12 @@ impl Chains<'_> {
     /// Returns why the run of a step or of a part must not be repeated by itself: its chain has undone or passed it.
     /// `payload` is the request's.
     pub fn objection(self, run: &Run, payload: Option<&Json>) -> StoreResult<Option<String>> {
+        let whole = run.part().map(|part| lookups::run(self.0, part.of)).transpose()?.flatten();
+        let called =
+            |link: &CallLink| Ok(Some(format!("run {} belongs to step {:?} of run {}", run.id, link.step, link.run)));
+        if let Some(link) = &whole.as_ref().unwrap_or(run).details.called_by {
+            return called(link);
+        }
         let is_changed = payload.is_some()
             && run.for_step().is_some()
             && EventKey::of(payload) != EventKey::of(lookups::own_payload(self.0, run)?.as_ref());
@@ -129,6 +132,9 @@ impl Chains<'_> {
             };
             is_cleanup |= key.is_undo() || key.step >= state.graph.steps;
             let is_failing = !is_cleanup && state.outcome.is_some_and(|outcome| outcome != RunState::Succeeded);
+            if let Some(link) = parent.details.called_by.as_ref().filter(|_| is_failing) {
+                return called(link);
+            }
             if parent.details.retried_as.is_some() {
                 return objection(&format!("was retried as run {}", self.newest(id)?.0));
             } else if is_failing && state.is_cancelled() {

@@ -2,6 +2,7 @@
 //! plan of a retry, share these reads. Nothing here writes.
 
 mod jobs;
+mod journals;
 mod reader;
 mod records;
 mod retries;

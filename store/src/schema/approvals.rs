@@ -26,7 +26,12 @@ pub fn approval_position(run: RunId, step: u32) -> Vec<u8> {
 }
 
 pub(crate) fn set_approval(overlay: &mut Overlay, run: &WorkflowRun, step: u32, is_waiting: bool) {
-    let key = kind_key(run.id.place().partition(), STEP, &run.context.namespace, &approval_position(run.id, step));
+    list_approval(overlay, &run.context.namespace, (run.id, step), is_waiting);
+}
+
+/// The step of a durable function is its position in the journal.
+pub(crate) fn list_approval(overlay: &mut Overlay, namespace: &str, (run, step): (RunId, u32), is_waiting: bool) {
+    let key = kind_key(run.place().partition(), STEP, namespace, &approval_position(run, step));
     if is_waiting { overlay.put(APPROVALS, key, Vec::new()) } else { overlay.delete(APPROVALS, key) }
 }
 

@@ -22,6 +22,7 @@ mod graphs;
 mod history;
 mod idempotency;
 mod inbox;
+mod journals;
 mod keys;
 mod ledger;
 mod matches;
@@ -61,6 +62,7 @@ pub use graphs::*;
 pub use history::*;
 pub use idempotency::*;
 pub use inbox::*;
+pub use journals::*;
 pub use keys::*;
 pub use ledger::*;
 pub(crate) use matches::Matches;
@@ -88,7 +90,7 @@ pub use workers::*;
 use crate::engine::Family;
 
 /// Every family of the state database, in the order in which the digest reads them.
-pub const FAMILIES: [Family; 31] = [
+pub const FAMILIES: [Family; 32] = [
     META,
     NAMES,
     TASKS,
@@ -120,4 +122,5 @@ pub const FAMILIES: [Family; 31] = [
     BACKUP_TASKS,
     APPROVALS,
     UNSETTLED,
+    JOURNALS,
 ];

@@ -7,6 +7,7 @@
 mod events;
 mod history;
 mod jobs;
+mod journals;
 mod work;
 mod workflows;
 
@@ -99,6 +100,7 @@ impl View {
         self.check_workflows(&rows, &mut violations)?;
         self.check_history(&rows, &mut violations)?;
         self.check_jobs(&rows, &mut violations)?;
+        self.check_journals(&rows, &mut violations)?;
         self.check_events(&rows, &mut violations)?;
         let counts = self.counts()?;
         let visible = rows.tasks.values().filter(|task| task.status != TaskStatus::Deleted).count() as u64;
@@ -250,7 +252,9 @@ impl View {
             || (run.state == RunState::Pending && run.flow.as_ref().is_some_and(|flow| flow.is_paced));
         let came_back = run.returns() > 0 || run.work.as_ref().is_some_and(|work| work.released.is_some());
         // From level 17 on, so does a run that has left its buffer or is kept apart from another.
-        let may_wait = came_back || (self.level().has(Rule::Jobs) && (run.attempt == 0 || run.may_kill_workers()));
+        let may_wait = came_back
+            || run.details.journal.is_some()
+            || (self.level().has(Rule::Jobs) && (run.attempt == 0 || run.may_kill_workers()));
         let may_have_retry_at = may_have_retry_at || (run.state == RunState::Pending && may_wait);
         let has_retry_at = run.retry_at.is_some();
         violations.require(

@@ -126,7 +126,7 @@ impl View {
             older_runs = older_runs.saturating_sub(is_fired.into());
             let is_live = run.as_ref().is_some_and(|run| !run.state.is_finished());
             let is_kept = run.as_ref().map_or(Ok(false), |run| self.is_kept_failure(run, task, now))?;
-            let is_held = run.as_ref().map_or(Ok(false), |run| self.is_held_workflow(run))?;
+            let is_held = run.as_ref().map_or(Ok(false), |run| self.is_held_run(run))?;
             let is_counted = match run.as_ref().filter(|run| run.details.is_counted) {
                 Some(run) => (is_live && run.counts_while_live()) || self.is_open_failure(run, task)?,
                 None => false,
@@ -165,8 +165,11 @@ impl View {
         dead_letters::is_kept(self.read(), (run, task), now, retention_of)
     }
 
-    /// Returns whether the parent or a retry of a workflow run may still undo or continue it.
-    fn is_held_workflow(&self, run: &Run) -> StoreResult<bool> {
+    /// Returns whether the parent or a retry of a run may still undo or continue it.
+    fn is_held_run(&self, run: &Run) -> StoreResult<bool> {
+        if self.chains().may_be_continued(run)? {
+            return Ok(true);
+        }
         Ok(run.is_workflow()
             && (self.workflow_run(run.id)?.is_some_and(|workflow| workflow.holders > 0)
                 || self.chains().is_needed_for_undos(run)?))

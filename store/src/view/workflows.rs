@@ -164,6 +164,9 @@ impl View {
 
     /// Returns the time of a workflow run's own timer.
     pub fn workflow_wake_at(&self, run: &Run) -> StoreResult<Option<campanile_model::Timestamp>> {
+        if let Some(journal) = self.chains().stored_journal(run)? {
+            return Ok(journal.cleanup.filter(|_| journal.run == run.id).map(|(_, at)| at));
+        }
         Ok(if run.is_workflow() { self.workflow_run(run.id)?.and_then(|workflow| workflow.wake_at) } else { None })
     }
 }

@@ -133,6 +133,8 @@ pub fn task(task: &TaskView) -> String {
             "absent workers",
             unless_default(spec.absent_workers != defaults.absent_workers, json_name(spec.absent_workers)),
         ),
+        ("durable", unless_default(spec.durable.is_some(), "a function with stored steps".into())),
+        ("calls", unless_default(!spec.calls().is_empty(), spec.calls().join(", "))),
         ("coalesce", unless_default(spec.coalesce, "at most one occurrence waits".into())),
         ("on success", optional(spec.on_success.clone())),
         ("on failure", optional(spec.on_failure.clone())),

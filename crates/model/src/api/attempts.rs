@@ -59,6 +59,9 @@ pub struct ClaimedAttempt {
     /// The claim has confirmed the run, so it may start without a heartbeat, and `expires_in` applies at once.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub confirmed: bool,
+    /// Present if the claim and the task are `durable`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub journal: Option<super::functions::ClaimedJournal>,
 }
 
 /// A run that is now leased to the worker. Released programs write all its fields out, so it gets no new ones.

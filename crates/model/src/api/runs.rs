@@ -136,6 +136,11 @@ pub struct RunView {
     /// The run did not succeed, but a person or a late result has settled its work as made.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub settled_as_made: bool,
+    /// The run is a durable function's, and has steps to list.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub durable: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub called_by: Option<super::functions::CalledBy>,
     /// The workflow step that started the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workflow: Option<super::workflows::StepContext>,
@@ -194,6 +199,12 @@ impl RunView {
             undo_owed: run.owes_undo(),
             unsettled: Vec::new(),
             settled_as_made: run.details.work_state == Some(crate::WorkState::Made),
+            durable: run.details.journal.is_some(),
+            called_by: run
+                .details
+                .called_by
+                .as_ref()
+                .map(|caller| super::functions::CalledBy { run: caller.run, step: caller.step.clone() }),
             retried_as: run.details.retried_as,
             workflow: run.step().map(Into::into),
             event: run.event().cloned(),

@@ -52,6 +52,9 @@ pub struct ClaimRequest {
     /// they wait for their leases to end, and lose an attempt.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub confirm: bool,
+    /// The worker can run durable functions. Only such a claim gets a run that has stored steps.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub durable: bool,
     /// Results to report, as in `POST …/completions`. A claim that has completions or heartbeats waits only with
     /// `confirm`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -87,6 +90,7 @@ impl ClaimRequest {
             grace: None,
             busy: None,
             confirm: false,
+            durable: false,
             completions: Vec::new(),
             heartbeats: Vec::new(),
         }

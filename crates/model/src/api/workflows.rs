@@ -49,7 +49,7 @@ impl From<&StepLink> for StepContext {
     }
 }
 
-/// A step of a workflow run, one of its items, or its undo.
+/// A step of a workflow run, one of its items, or its undo. Also a step of a durable function.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -127,6 +127,15 @@ pub struct StepView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(no_recursion))]
     pub undone_first: Option<Box<StepView>>,
+    /// For a durable function: `run`, `sleep`, `wait` or `call`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+    /// For a durable function: the step's idempotency key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The function has gone on after this failure, so a retry keeps it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub handled: bool,
 }
 
 impl StepView {
@@ -157,6 +166,9 @@ impl StepView {
             rounds: None,
             undo: None,
             undone_first: None,
+            kind: None,
+            key: None,
+            handled: false,
             stale: false,
             work_id: None,
         }

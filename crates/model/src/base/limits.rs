@@ -272,6 +272,22 @@ pub const STEP_WAIT_MAX: Millis = Millis::from_days(365);
 pub const APPROVAL_TEXT_BYTES: usize = 4096;
 /// Levels of child workflows below a root run.
 pub const WORKFLOW_DEPTH: usize = 10;
+/// Steps of a durable function after which it can start no other. Results are stored up to twice this number.
+pub const JOURNAL_ROWS: u32 = 10_000;
+/// The same in bytes.
+pub const JOURNAL_BYTES: u64 = 8 << 20;
+/// Calls of one durable function that have not ended.
+pub const OPEN_CALLS: usize = 1000;
+/// Tasks in `durable.calls`.
+pub const CALLED_TASKS: usize = 100;
+/// Signals that a durable function has not waited for yet.
+pub const EARLY_SIGNALS: u32 = 100;
+/// Longest sleep of a durable function, and longest timeout of its waits.
+pub const FUNCTION_WAIT_MAX: Millis = Millis::from_days(365);
+/// Steps, and runs, in one request of a worker.
+pub const REPORTED_STEPS: usize = 250;
+/// Bytes of the key of a durable function's step.
+pub const STEP_KEY_BYTES: usize = 64;
 /// Steps and items of a root run and of all child workflows below it.
 pub const WORKFLOW_RUN_SIZE: u32 = 100_000;
 /// Rounds of a step with `repeat`.

@@ -160,6 +160,7 @@ impl Command {
             Self::ForgetWorker { worker } => ("forget_worker", Operate, &worker.namespace, worker.name.clone()),
             Self::ReportMachine { worker, .. } => ("report_machine", Work, &worker.namespace, worker.name.clone()),
             Self::Claim(claim) => ("claim", Work, &claim.worker.namespace, claim.worker.name.clone()),
+            Self::StoreSteps(store) => ("store_steps", Work, &store.worker.namespace, store.worker.name.clone()),
             Self::Beat(beat) => ("beat", Work, &beat.worker.namespace, beat.worker.name.clone()),
             Self::Complete(complete) => ("complete", Work, &complete.worker.namespace, complete.worker.name.clone()),
             Self::CreateNamespace { namespace } => ("create_namespace", Namespaces, namespace, String::new()),

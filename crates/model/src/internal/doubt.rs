@@ -26,9 +26,9 @@ impl Run {
         self.step().map(|link| (link.run, link.key)).or(self.details.for_step).filter(|_| !self.details.is_detached)
     }
 
-    /// Returns whether the run works for no other run, as a step or as a part.
+    /// Returns whether the run works for no other run, as a step, a part or a call.
     pub fn stands_alone(&self) -> bool {
-        self.for_step().is_none() && self.part().is_none()
+        self.for_step().is_none() && self.part().is_none() && self.details.called_by.is_none()
     }
 
     /// Returns the id and the state of the run's work.
@@ -44,6 +44,14 @@ impl Run {
             None | Some(WorkState::Refused) if self.attempts.iter().any(|it| self.is_unanswered(it)) => {
                 WorkState::InDoubt
             }
+            // A durable function may have made some of its steps, so no refusal gives it a new id.
+            None | Some(WorkState::Refused) if self.details.journal.is_some() => {
+                if self.details.in_doubt > 0 {
+                    WorkState::InDoubt
+                } else {
+                    WorkState::NotMade
+                }
+            }
             Some(state) => state,
             None if self.attempts.last().and_then(|last| last.status).is_some_and(is_refusal) => WorkState::Refused,
             None => WorkState::NotMade,
@@ -54,6 +62,7 @@ impl Run {
     pub fn is_unanswered(&self, attempt: &AttemptRecord) -> bool {
         match attempt.result {
             _ if self.is_workflow() => false,
+            _ if self.details.journal.is_some() && attempt.number <= self.uncounted_attempts() => false,
             AttemptResult::Succeeded => false,
             AttemptResult::OutcomeUnknown | AttemptResult::TimedOut => true,
             AttemptResult::Cancelled => {

@@ -98,13 +98,16 @@ pub struct RunDetails {
     pub for_step: Option<(RunId, crate::StepKey)>,
     /// Its workflow run has succeeded without it, and retention has removed that run.
     pub is_detached: bool,
-    /// For a workflow run: see [`Run::in_doubt`] and [`Run::owes_undo`].
+    /// For a workflow run or a durable function: see [`Run::in_doubt`] and [`Run::owes_undo`].
     pub in_doubt: u32,
     pub owes_undo: bool,
     pub parts: Option<Box<PartRecords>>,
     pub refusals: Option<Box<crate::Refusals>>,
     /// Oldest first, at most [`crate::limits::START_HISTORY`].
     pub starts: Vec<crate::AttemptStart>,
+    /// For a durable function that has stored a step, or has got a signal.
+    pub journal: Option<crate::JournalLink>,
+    pub called_by: Option<Box<crate::CallLink>>,
 }
 
 super::codec::extended_layout! {
@@ -116,6 +119,7 @@ super::codec::extended_layout! {
     [starts],
     [work_id, work_state, for_step, is_detached, in_doubt, owes_undo, parts],
     [refusals],
+    [journal, called_by],
 }
 
 /// What a fan-out records about its parts for a retry.

@@ -19,6 +19,7 @@ pub(crate) mod history;
 pub(crate) mod identity;
 pub(crate) mod inbox;
 pub(crate) mod job;
+pub(crate) mod journal;
 pub(crate) mod level;
 pub(crate) mod namespace;
 pub(crate) mod own_event;

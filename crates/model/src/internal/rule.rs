@@ -183,6 +183,8 @@ rules! {
         RecordFingerprints,
         /// The cookies of single sign-on hold sealed claims, and a refresh token without base64.
         SealedSessions,
+        /// A job can keep a journal of steps.
+        Functions,
     }
 }
 

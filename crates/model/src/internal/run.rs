@@ -119,8 +119,28 @@ impl Run {
 
     /// Returns whether the last two attempts ended with the loss of their worker, so that the run may be the cause.
     pub fn may_kill_workers(&self) -> bool {
-        let last_two = self.attempts.last_chunk::<2>();
+        let last_two = self.attempts.last_chunk::<2>().filter(|[first, _]| first.number > self.uncounted_attempts());
         last_two.is_some_and(|attempts| attempts.iter().all(|attempt| attempt.result == AttemptResult::OutcomeUnknown))
+    }
+
+    /// See [`crate::JournalLink::earlier_attempts`].
+    pub(crate) fn uncounted_attempts(&self) -> u32 {
+        self.details.journal.map_or(0, |link| link.earlier_attempts)
+    }
+
+    /// Returns the attempts that count for the retry policy. Each step of a durable function renews that policy.
+    pub fn counted_attempts(&self) -> u32 {
+        self.attempt.saturating_sub(self.uncounted_attempts())
+    }
+
+    /// Returns the workflow run or the durable function that has started the run.
+    pub fn started_by(&self) -> Option<RunId> {
+        self.step().map(|link| link.run).or(self.details.called_by.as_ref().map(|link| link.run))
+    }
+
+    /// Returns whether the run was cancelled, and has time to end.
+    pub fn is_stopping(&self) -> bool {
+        self.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some())
     }
 
     /// Returns whether a backfill started the run. Any other manual run is scheduled for the time that it is due.

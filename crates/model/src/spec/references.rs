@@ -92,6 +92,7 @@ impl TaskSpec {
     pub fn references(&self) -> Vec<Reference<'_>> {
         let reference = |need, field: &'static str| Reference { need, field: field.into() };
         let mut all: Vec<_> = self.successors().map(|(field, name)| reference(Need::Successor(name), field)).collect();
+        all.extend(self.calls().iter().map(|name| reference(Need::Step(name), "durable.calls")));
         let workflows = self.target.workflow().into_iter();
         for (is_finally, steps) in workflows.flat_map(|workflow| [(false, &workflow.steps), (true, &workflow.finally)])
         {

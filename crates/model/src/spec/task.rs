@@ -109,6 +109,9 @@ pub struct TaskSpec {
     /// How many versions the task's history keeps, including the current one. Default: 20.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_versions: Option<u32>,
+    /// The handler is a durable function: it stores its steps, and can wait without holding a worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub durable: Option<Durable>,
     #[serde(skip)]
     pub carried: Option<Box<RunContext>>,
     /// Set on the task that the leader creates for each part of a run.
@@ -119,7 +122,7 @@ pub struct TaskSpec {
     pub for_worker: Option<String>,
 }
 
-// `keep_versions` and `triggers` belong to level 16, `description` to level 17, and the last group to level 18.
+// `keep_versions` and `triggers` belong to level 16, `description` to level 17, and the last two groups to level 18.
 // To add a field, see the header of `codec`.
 extended_layout! {
     TaskSpec,
@@ -134,6 +137,24 @@ extended_layout! {
     [triggers],
     [description],
     [coalesce, absent_workers],
+    [durable],
+}
+
+/// The settings of a durable function.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, expecting = "an object with calls, or an empty one")]
+#[non_exhaustive]
+pub struct Durable {
+    /// The tasks that the function may call.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub calls: Vec<String>,
+}
+
+impl Durable {
+    pub fn calling(tasks: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { calls: tasks.into_iter().map(Into::into).collect() }
+    }
 }
 
 impl Versioned for TaskSpec {
@@ -195,6 +216,7 @@ impl TaskSpec {
             coalesce: false,
             success_ratio: None,
             keep_versions: None,
+            durable: None,
             carried: None,
             part: None,
             for_worker: None,
@@ -203,6 +225,9 @@ impl TaskSpec {
 
     /// Returns the lowest feature level that supports everything in this definition.
     pub fn since(&self) -> Level {
+        if self.durable.is_some() {
+            return crate::Rule::Functions.since();
+        }
         if self.coalesce || !is_default(&self.absent_workers) {
             return crate::Rule::Machines.since();
         }
@@ -237,6 +262,11 @@ impl TaskSpec {
             return Level::V16;
         }
         self.schedules.iter().map(Schedule::since).max().unwrap_or(Level::BASELINE)
+    }
+
+    /// Returns the tasks that a durable function may call.
+    pub fn calls(&self) -> &[String] {
+        self.durable.as_ref().map_or(&[], |durable| &durable.calls)
     }
 
     /// Returns the names of the calendars that the schedules use.

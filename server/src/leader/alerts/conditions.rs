@@ -94,12 +94,23 @@ impl Subject<'_> {
     }
 
     fn approval_waiting(&self, span: Millis) -> StoreResult<Verdict> {
-        if !self.task.flow.as_ref().is_some_and(|flow| flow.is_workflow) {
+        let is_function = self.view.spec(self.task.id, self.task.version)?.is_some_and(|spec| spec.durable.is_some());
+        if !is_function && !self.task.flow.as_ref().is_some_and(|flow| flow.is_workflow) {
             return Ok(Verdict::Clear);
         }
+        let holds = |name: String, id, since| {
+            Ok(Verdict::Holds(format!("step {name:?} of run {id} has waited for a signal since {since}")))
+        };
         let listed = self.view.approvals(&self.task.namespace, &[]).take(MAX_APPROVALS).map(|row| Ok(row?.0));
         let listed = listed.collect::<StoreResult<Vec<_>>>()?;
         for id in listed.iter().copied().chain(self.old_runs.iter().map(|run| run.id)) {
+            if is_function
+                && let Some(run) = self.view.run(id)?.filter(|run| run.task == self.task.id)
+                && let Some(row) =
+                    self.view.chains().open_wait(&run)?.filter(|row| self.now.since(row.started_at) >= span)
+            {
+                return holds(row.name, id, row.started_at);
+            }
             let Some(run) = self.view.workflow_run(id)?.filter(|run| run.context.task == self.task.id) else {
                 continue;
             };
@@ -108,10 +119,7 @@ impl Subject<'_> {
                 if let Some(since) =
                     row.started_at.filter(|at| row.stage == StepStage::AwaitingSignal && self.now.since(*at) >= span)
                 {
-                    let name = self.view.compiled_step(&run, step)?.name;
-                    return Ok(Verdict::Holds(format!(
-                        "step {name:?} of run {id} has waited for a signal since {since}"
-                    )));
+                    return holds(self.view.compiled_step(&run, step)?.name, id, since);
                 }
             }
         }

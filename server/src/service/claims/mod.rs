@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use campanile_model::api::{BeatRequest, ClaimRequest, ClaimResponse, ClaimedAttempt, Held, RefusedQueue};
 use campanile_model::codec::encoded_len;
 use campanile_model::{
-    APP_NAME_LABEL, AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey,
-    Delivery, Json, Labels, Millis, Overlap, Rejection, Reply, Rule, Run, RunId, TaskId, Timestamp, WORKER_LABEL,
-    WorkerDetails, WorkerName, WorkerOrder, limits, private_queue, worker_tag,
+    APP_NAME_LABEL, AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DURABLE_LABEL,
+    DefinitionKey, Delivery, Json, Labels, Millis, Overlap, Rejection, Reply, Rule, Run, RunId, TaskId, Timestamp,
+    WORKER_LABEL, WorkerDetails, WorkerName, WorkerOrder, limits, private_queue, worker_tag,
 };
 use campanile_seam::{self as seam, knob};
 use campanile_store::{RunBlob, View};
@@ -56,6 +56,8 @@ struct Definition {
     app: Option<String>,
     /// It starts at most once, and its runs need not wait for each other.
     may_outlast: bool,
+    /// The task's current version is durable.
+    is_durable: bool,
 }
 
 /// How hard a claim looks for runs before it returns without any.
@@ -131,6 +133,9 @@ impl Service {
         WorkerDetails { handlers, grace, busy: request.busy.clone() }.store_in(&mut request.labels);
         if self.replica.levels().current().has(Rule::UnreadablePayloads) {
             request.labels.insert(WORKER_LABEL.to_owned(), worker_tag(&request.worker));
+        }
+        if request.durable && self.replica.levels().current().has(Rule::Functions) {
+            request.labels.insert(DURABLE_LABEL.to_owned(), String::new());
         }
         request.confirm &= self.replica.levels().current().has(Rule::ConfirmedClaims);
         let started = self.clock.instant();
@@ -447,9 +452,13 @@ impl Service {
                 beat_within = run.lease().map_or(beat_within, |lease| beat_within.min(lease.period));
                 let is_cancelled = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
                 let may_start = request.confirm && !is_cancelled && run.lease().is_some_and(|lease| lease.confirmed);
+                let is_function = run.details.journal.is_some() || (definition.is_durable && run.is_listed());
+                let journal = (request.durable && is_function)
+                    .then(|| self.claimed_journal(&view, &run, definition.max_attempts));
                 let mut run =
                     claimed_run(&view, self.tracer.with_attempt_context(run), definition, self.clock.now(), waited)?;
                 run.confirmed = may_start;
+                run.journal = journal.transpose()?;
                 let length = |json: &Option<Json>| json.as_ref().map_or(0, |json| json.len());
                 bytes += length(&run.payload)
                     + length(&run.checkpoint)
@@ -520,8 +529,9 @@ fn read_definitions(view: &View, runs: &[Run], definitions: &mut Definitions) ->
         let max_attempts = if spec.delivery == Delivery::AtMostOnce { 1 } else { spec.retry.max_attempts };
         let may_outlast =
             spec.delivery == Delivery::AtMostOnce && spec.overlap == Overlap::Allow && spec.concurrency.is_none();
+        let is_durable = newer.as_ref().unwrap_or(&spec).durable.is_some();
         let app = newer.map_or(spec.labels, |newer| newer.labels).remove(APP_NAME_LABEL);
-        definitions.insert(key, Definition { name, payload: spec.payload, max_attempts, app, may_outlast });
+        definitions.insert(key, Definition { name, payload: spec.payload, max_attempts, app, may_outlast, is_durable });
     }
     Ok(())
 }
@@ -549,7 +559,7 @@ fn claimed_run(
         // The lease's limit includes the worker's grace period.
         Millis(lease.times_out.since(lease.renewed_at).min(work.route.timeout).0 + waited.0)
     });
-    let last_attempt = run.attempt >= definition.max_attempts;
+    let last_attempt = run.counted_attempts() >= definition.max_attempts;
     let may_outlast = match &run.work {
         // The result is taken only from the worker of a recorded start.
         Some(work) if definition.may_outlast && run.stands_alone() && !run.details.starts.is_empty() => {
@@ -592,6 +602,7 @@ pub(crate) fn described_run(run: &Run, task: &str, expires_in: Millis) -> Claime
         app: None,
         may_outlast: false,
         confirmed: false,
+        journal: None,
     }
 }
 

@@ -1,16 +1,16 @@
-//! Handles heartbeat and completion requests item by item, so that one invalid item does not fail the others.
+//! Handles the heartbeats, completions and steps of workers item by item, so that one invalid item does not fail the others.
 
 use axum::body::Body;
-use campanile_model::api::{BeatRequest, BeatRun, Beaten, BeatenRun, Completed, RunReport};
+use campanile_model::api::{BeatRequest, BeatRun, Beaten, BeatenRun, Completed, RunReport, RunSteps, StepsResponse};
 use campanile_model::json::{MAX_DEPTH, Text, check};
-use campanile_model::{Rejection, RunId, Token, limits};
+use campanile_model::{Rejection, RunId, Token, WorkerName, limits};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::Api;
 use super::extract::{body, read_json};
 use crate::definition::json_errors::{invalid_body, invalid_json};
-use crate::service::{Principal, ServiceError, ServiceResult, check_count, rejected_completion};
+use crate::service::{Principal, ServiceError, ServiceResult, check_count, refused_steps, rejected_completion};
 
 /// The nesting depth around an item: the body object and its `runs` array.
 const OUTER_DEPTH: usize = 2;
@@ -68,6 +68,15 @@ impl WorkerReport<Result<RunReport, InvalidItem>> {
         let reject = |item: InvalidItem| rejected_completion(item.run.unwrap_or(RunId(0)), ServiceError(item.error));
         let runs = self.runs.into_iter().map(|item| item.map_err(reject)).collect();
         api.service.complete(caller, namespace, self.worker, runs).await
+    }
+}
+
+impl WorkerReport<Result<RunSteps, InvalidItem>> {
+    /// Stores or reads the steps of the valid items, and rejects the others.
+    pub async fn store(self, api: &Api, caller: &Principal, namespace: String) -> ServiceResult<StepsResponse> {
+        let reject = |item: InvalidItem| refused_steps(item.run.unwrap_or(RunId(0)), ServiceError(item.error));
+        let runs = self.runs.into_iter().map(|item| item.map_err(reject)).collect();
+        api.service.store_steps(caller, WorkerName { namespace, name: self.worker }, runs).await
     }
 }
 

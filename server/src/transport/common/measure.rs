@@ -57,7 +57,7 @@ fn begin_span(api: &Api, route: &str, request: &mut Request) -> Option<Span> {
         extract::trace(request.headers(), Rule::TraceState.since()).and_then(|trace| SpanContext::parse(&trace));
     let grpc = request.extensions().get::<&Operation>().copied();
     let (http_route, is_read) = grpc.map_or((route, request.method().is_safe()), |op| (op.route, op.method == "GET"));
-    let is_of_worker = [op::CLAIM, op::BEAT, op::COMPLETE, op::APPEND_LOGS]
+    let is_of_worker = [op::CLAIM, op::BEAT, op::COMPLETE, op::STORE_STEPS, op::APPEND_LOGS]
         .iter()
         .flat_map(Operation::routes)
         .any(|of| of == http_route);

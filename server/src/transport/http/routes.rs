@@ -127,6 +127,7 @@ handlers! {
         CLAIM => work::claim,
         BEAT => work::beat,
         COMPLETE => work::complete,
+        STORE_STEPS => work::store_steps,
         APPEND_LOGS => work::append_logs,
         LIST_QUEUES => work::list_queues,
         GET_QUEUE => work::get_queue,

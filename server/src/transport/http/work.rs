@@ -7,7 +7,8 @@ use axum::{Extension, Json};
 use campanile_model::api::{
     AppendLogsRequest, BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimResponse, ClaimedAttempt, CompleteRequest,
     Completed, DeadAnswer, DeadRequest, LogsAppended, MachineReport, MachineStatus, Page, Problem,
-    QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunReport, RunView, Triggered, WhyView, WorkerView,
+    QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunReport, RunSteps, RunView, StepsRequest, StepsResponse,
+    Triggered, WhyView, WorkerView,
 };
 use campanile_model::{Code, QueueSettings, WorkerName, WorkerOrder, limits};
 use campanile_store::WorkerQuery;
@@ -85,6 +86,22 @@ pub async fn complete(
     let completed = report.complete(&api, &caller, ns).await?;
     let is_forbidden = completed.runs.iter().filter_map(|run| run.code.as_deref()).any(is_forbidden);
     Ok(partial_response(completed, is_forbidden))
+}
+
+/// Stores or reads the steps of the durable functions that a worker holds. Each run gets its own result. A step that
+/// is stored already is returned unchanged.
+#[utoipa::path(post, path = op::STORE_STEPS.route, operation_id = op::STORE_STEPS.name, tag = "work", request_body = StepsRequest,
+    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = StepsResponse)))]
+pub async fn store_steps(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(ns): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<PartialResponse<StepsResponse>> {
+    let response = read_report::<RunSteps>(request, limits::REPORTED_STEPS).await?.store(&api, &caller, ns).await?;
+    let is_forbidden = response.runs.iter().filter_map(|run| run.code.as_deref()).any(is_forbidden);
+    Ok(partial_response(response, is_forbidden))
 }
 
 /// Adds lines to the logs of a worker's runs. Each run gets its own result. Logs are not replicated.

@@ -57,6 +57,7 @@ fn other_ways(task: &str, spec: &TaskSpec) -> Vec<String> {
         );
     }
     let found = [
+        (spec.durable.is_some(), "the steps, which only `campanile chaos` can test, of"),
         (conditions.len() > 1, "all combinations of the conditions of"),
         (
             spec.rate_limit.is_some() && !spec.schedules.is_empty(),

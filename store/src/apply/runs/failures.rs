@@ -88,7 +88,8 @@ impl Apply<'_> {
         let blobs: usize = blobs.iter().flatten().map(|json| json.len()).sum();
         let errors: usize = run.attempts.iter().map(|attempt| attempt.error.len()).sum();
         let labels: usize = run.details.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
-        Ok(RUN_BYTES + blobs + errors + labels + spec.map_or(0, |spec| spec.bytes()))
+        let steps = self.journal_of(run)?.map_or(0, |journal| journal.bytes as usize);
+        Ok(RUN_BYTES + steps + blobs + errors + labels + spec.map_or(0, |spec| spec.bytes()))
     }
 
     /// Forgets the counts and the failures of a namespace that is deleted. Its runs are removed later, with their tasks.

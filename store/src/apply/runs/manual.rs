@@ -1,8 +1,9 @@
 //! Operators' commands on runs: trigger, start, stop, prioritize and cancel.
 
 use campanile_model::{
-    Code, Counts, Due, FanOut, JobOptions, Json, Millis, Origin, Overlap, Reason, Reply, Rule, Run, RunContext,
-    RunDetails, RunId, RunReply, RunSource, RunState, StartRun, TaskName, TaskState, TriggerTask, templates,
+    Code, Counts, DURABLE_LABEL, Due, FanOut, JobOptions, Json, Millis, Origin, Overlap, Reason, Reply, Rule, Run,
+    RunContext, RunDetails, RunId, RunReply, RunSource, RunState, StartRun, TaskName, TaskState, TriggerTask,
+    templates,
 };
 
 use super::retries::RetryKind;
@@ -40,7 +41,8 @@ impl Apply<'_> {
             return Ok(Reply::Deduplicated(holder));
         }
         let needed = quota_for_run(&task);
-        self.check_quota(&task.namespace, if input.has_quota { Counts { live_runs: 0, ..needed } } else { needed })?;
+        let has_quota = input.has_quota || self.call.as_ref().is_some_and(|call| call.is_only_child);
+        self.check_quota(&task.namespace, if has_quota { Counts { live_runs: 0, ..needed } } else { needed })?;
         let origin = Origin::Manual(task.triggers.wrapping_add(1));
         let start = match task.overlap {
             // Undos cancel no other run, and wait for their turn.
@@ -173,7 +175,11 @@ impl Apply<'_> {
                 );
             }
             run.details.refusals = None;
-            self.change_route(&mut run, |route| (route.queue, route.labels) = (current.queue, current.labels))?;
+            self.change_route(&mut run, |route| {
+                route.queue = current.queue;
+                route.labels.retain(|key, _| key == DURABLE_LABEL);
+                route.labels.extend(current.labels);
+            })?;
             schema::put_live_run(self.overlay, &run);
         }
         Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }))

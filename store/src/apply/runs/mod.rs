@@ -180,6 +180,9 @@ impl Apply<'_> {
     ) -> StoreResult<RunReply> {
         let mut flow = input.policy_for(task).unwrap_or_default();
         flow.dedup.take_if(|_| input.takes_no_dedup_key);
+        if let Some(call) = &self.call {
+            self.borrow_permit(call.link.run, &mut flow)?;
+        }
         let is_workflow = flow.is_workflow;
         let dedup = flow.dedup.clone();
         let is_parent = matches!(flow.fan, Some(FanOut::Whole { .. } | FanOut::Each(_)));
@@ -228,7 +231,11 @@ impl Apply<'_> {
             // The task may be from before level 17.
             self.set_backup_task(task.id, true);
         }
-        let run = Run { retry_of: input.retry_of, details, ..run };
+        if let Some(call) = self.call.take() {
+            details.called_by = Some(Box::new(call.link));
+        }
+        let mut run = Run { retry_of: input.retry_of, details, ..run };
+        self.join_journal(&mut run)?;
         schema::put_run_labels(self.overlay, &task.namespace, run.id, &run.details.labels);
         if run.counts_while_live() {
             self.update_task_counts(task.id, |counts| counts.live += 1)?;
@@ -261,7 +268,8 @@ impl Apply<'_> {
     /// Returns the [`RunDetails::starters`] of a new run: the first, and the latest of the others.
     fn starters_of(&self, input: &RunInput) -> Vec<String> {
         let mut starters = Vec::new();
-        let all = input.details.starters.iter().chain(&input.workflow.starters).chain(&self.caller);
+        let of_call = self.call.iter().flat_map(|call| &call.starters);
+        let all = input.details.starters.iter().chain(&input.workflow.starters).chain(of_call).chain(&self.caller);
         for starter in all.filter(|_| self.level().has(Rule::Approvals)) {
             if !starters.contains(starter) {
                 starters.push(starter.clone());
@@ -320,6 +328,9 @@ impl Apply<'_> {
     fn start_attempt_of(&mut self, task: Option<&TaskState>, mut run: Run, token: Token) -> StoreResult<()> {
         if run.shards().is_some() {
             return self.start_fan_out(run, token);
+        }
+        if let Some(delay) = self.parking_time(&run)? {
+            return self.wait_for_attempt(run, RunState::Pending, delay);
         }
         if !self.admit(&mut run)? {
             return Ok(());
@@ -394,6 +405,7 @@ impl Apply<'_> {
         run.state = state;
         run.retry_at = None;
         run.finished_at = Some(self.time);
+        self.end_function(&mut run)?;
         self.add_dead_letter(&run, namespace)?;
         if run.counts_while_live() {
             self.update_task_counts(run.task, |counts| counts.live -= 1)?;

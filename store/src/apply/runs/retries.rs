@@ -38,13 +38,7 @@ impl Apply<'_> {
 
     /// Starts a new run to retry the finished run `id`. Without a new payload it reuses that run's payload, and
     /// resolves its keys from the current definition. A job that was cancelled while it was delayed keeps its due time.
-    pub(super) fn start_retry_run(
-        &mut self,
-        namespace: &str,
-        id: RunId,
-        mut input: RunInput,
-        kind: RetryKind,
-    ) -> ApplyResult {
+    pub fn start_retry_run(&mut self, namespace: &str, id: RunId, mut input: RunInput, kind: RetryKind) -> ApplyResult {
         let (run, task) = self.retryable_run(namespace, id)?;
         if kind == RetryKind::Replay && !self.is_replayable(&run, namespace)? {
             return reject(
@@ -70,6 +64,10 @@ impl Apply<'_> {
         if input.payload.is_none() && run.own_payload {
             input.payload = schema::run_blob(&self.read(), id, RunBlob::Payload)?;
             input.carried = Some(self.resolve_run_keys(&task, input.payload.as_ref())?);
+        }
+        let last = newest.as_ref().unwrap_or(&run);
+        if self.may_have_steps(last)? {
+            self.continue_function(last, &task, &mut input, kind == RetryKind::Forced)?;
         }
         if kind != RetryKind::Forced {
             input.details.occurrence = self.retry_id(&run, input.payload.as_ref());
@@ -117,7 +115,8 @@ impl Apply<'_> {
     ) -> ApplyResult<()> {
         let (read, is_forced) = (self.read(), kind == RetryKind::Forced);
         let (chains, last) = (Chains(&read), newest.unwrap_or(run));
-        if let Some(why) = chains.objection(last, input.payload.as_ref())?.filter(|_| !is_forced) {
+        if let Some(why) = chains.objection(last, input.payload.as_ref())?.filter(|_| !is_forced && self.call.is_none())
+        {
             return Self::refuse_alone(&why);
         }
         if last.details.work_state == Some(WorkState::Made) && !is_forced {
@@ -125,6 +124,9 @@ impl Apply<'_> {
                 Code::RetryRefused,
                 format!("run {} was settled as made; use force to repeat the work", last.id),
             );
+        }
+        if self.may_have_steps(last)? {
+            return Ok(());
         }
         // Force repeats what a retry has made, or is making, unless that is still in doubt.
         let (newest_id, end) = chains.newest(last.id)?;
@@ -284,9 +286,9 @@ impl Apply<'_> {
 
     /// Returns what a retry takes over from the trigger of the run that it retries.
     pub fn inherited_details(&self, run: &Run) -> RunDetails {
-        let RunDetails { priority, labels, starters, .. } = run.details.0.clone();
+        let RunDetails { priority, labels, starters, called_by, .. } = run.details.0.clone();
         let for_step = run.for_step().filter(|_| self.level().has(Rule::WorkRecords));
-        RunDetails { priority, labels, starters, for_step, ..RunDetails::default() }
+        RunDetails { priority, labels, starters, for_step, called_by, ..RunDetails::default() }
     }
 
     /// Returns a finished run and its task, or rejects a retry of the run.

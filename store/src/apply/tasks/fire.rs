@@ -85,7 +85,8 @@ impl Apply<'_> {
     fn last_run_still_waits(&self, task: &TaskState) -> ApplyResult<bool> {
         let Some(id) = task.details.last_fired.filter(|_| task.details.coalesces) else { return Ok(false) };
         let Some(run) = schema::live_run(&self.read(), id)? else { return Ok(false) };
-        let is_unconfirmed = run.attempt == 1 && run.lease().is_some_and(|lease| !lease.confirmed);
+        let is_unconfirmed =
+            run.attempt == 1 && run.details.journal.is_none() && run.lease().is_some_and(|lease| !lease.confirmed);
         if run.has_begun() && !is_unconfirmed {
             return Ok(false);
         }

@@ -94,7 +94,7 @@ impl Apply<'_> {
     /// `retried` caches which definitions have a second attempt.
     fn can_spare_attempt(&self, run: &Run, retried: &mut BTreeMap<DefinitionKey, bool>) -> StoreResult<bool> {
         // A lost attempt would also use up the run's deadline, and let it start after its `start_by`.
-        if run.attempt > 0 || run.expires_at().is_some() {
+        if run.counted_attempts() > 0 || run.expires_at().is_some() {
             return Ok(false);
         }
         let key = run.definition_key();
@@ -328,6 +328,11 @@ impl Apply<'_> {
                 None => CompleteReply::Lost,
             });
         };
+        if matches!(item.result, Completion::Succeeded { .. })
+            && self.journal_of(&run)?.is_some_and(|journal| !journal.open.is_empty())
+        {
+            return Ok(CompleteReply::HasOpenSteps);
+        }
         // Any worker that has started the run could read its payload.
         let is_declined = matches!(item.result, Completion::Declined | Completion::Unhandled);
         let refusals = if is_declined { None } else { take_refusals(&mut run) };
@@ -422,7 +427,7 @@ impl Apply<'_> {
 
     /// Whether this worker holds the run's current lease. Tokens are unique but can be guessed, so an external caller
     /// must also give the worker's name.
-    fn holds_lease(&self, run: &Run, token: Token, worker: &WorkerName) -> bool {
+    pub fn holds_lease(&self, run: &Run, token: Token, worker: &WorkerName) -> bool {
         let is_current = run.token == token || planted!(StaleWorkerAccepted);
         let name_matches = |lease: &Lease| lease.worker == worker.name || !self.is_external;
         is_current && run.lease().is_some_and(name_matches) && self.is_visible_to_worker(run, worker)
@@ -454,11 +459,11 @@ impl Apply<'_> {
         self.requeue_after(run, delay)
     }
 
-    /// Like [`Self::requeue`], but the run can be claimed only after a delay.
+    /// Like [`Self::requeue`], but the run can be claimed only after a delay, or when its open steps have ended.
     fn requeue_after(&mut self, mut run: Run, delay: Millis) -> StoreResult<()> {
-        if delay == Millis(0) {
+        let Some(delay) = self.parking_time(&run)?.or((delay > Millis(0)).then_some(delay)) else {
             return self.requeue(run);
-        }
+        };
         self.undo_attempt(&mut run)?;
         // `start_by` counts again if the run has not begun.
         self.arm_deadline(&run);

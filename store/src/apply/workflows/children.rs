@@ -161,6 +161,17 @@ impl Driver<'_, '_> {
             }
         }
         input.payload = payload;
+        if let Some(earlier) = earlier
+            && self.apply.may_have_steps(earlier)?
+        {
+            let is_forced = self.run.recovery.options.is_forced && row.history.is_repeated && row.rounds == 0;
+            match self.apply.continue_function(earlier, task, &mut input, is_forced) {
+                Err(ApplyError::Rejected(refusal)) if refusal.code == Code::RunLive => {
+                    reject(Code::Overloaded, refusal.message)
+                }
+                result => result,
+            }?;
+        }
         Ok(input)
     }
 

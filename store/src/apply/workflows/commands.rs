@@ -74,6 +74,9 @@ impl Apply<'_> {
         answer: Result<(Option<&Json>, &str), &str>,
     ) -> ApplyResult {
         let (run, _) = self.existing_run(namespace, id)?;
+        if self.is_function(&run)? {
+            return self.signal_function(run, namespace, name, answer);
+        }
         let workflow = self.existing_workflow(&run)?;
         let step = self.existing_step(workflow.version(), name)?;
         let definition = schema::compiled_step(&self.read(), workflow.version(), step)?;

@@ -32,6 +32,7 @@ impl Apply<'_> {
         }
         if self.level().has(Rule::Workflows) {
             let calls = compiled.iter().flat_map(|compiled| &compiled.calls).map(|name| ("target.workflow", name));
+            let calls = calls.chain(put.spec.calls().iter().map(|name| ("durable.calls", name)));
             self.check_no_call_cycle(put, current, calls.chain(put.spec.successors()))?;
         }
         Ok(compiled)
@@ -67,6 +68,9 @@ impl Apply<'_> {
         let (read, mut names) = (self.read(), BTreeSet::new());
         if task.flow.as_ref().is_some_and(|flow| flow.is_workflow) {
             names = schema::graph_calls(&read, (task.id, task.version))?;
+        }
+        if task.route.is_some() && self.level().has(Rule::Functions) {
+            names.extend(schema::required_spec(&read, task.id, task.version)?.calls().iter().cloned());
         }
         if task.flow.as_ref().is_some_and(|flow| flow.is_followed) {
             names.extend(

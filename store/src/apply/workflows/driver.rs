@@ -82,7 +82,7 @@ impl<'d, 'a> Driver<'d, 'a> {
     fn handle(&mut self, notice: Notice) -> StoreResult<()> {
         match notice {
             _ if self.run.phase >= Phase::Done => {}
-            Notice::Wake | Notice::RetriedAlone => {}
+            Notice::Wake | Notice::RetriedAlone | Notice::JournalDue | Notice::CallEnded { .. } => {}
             // A timer that was armed under the earlier token is stale.
             Notice::Started(token) => (self.run.token, self.run.wake_at) = (Some(token), None),
             Notice::Cancel { stop_by } => {

@@ -33,7 +33,7 @@ mod undo;
 mod work;
 
 use campanile_model::{
-    AttemptItem, Phase, Rule, Run, RunContext, RunId, StepCounts, TaskState, WorkflowContext, WorkflowRun,
+    AttemptItem, Phase, Rule, Run, RunContext, RunId, RunState, StepCounts, TaskState, WorkflowContext, WorkflowRun,
 };
 use campanile_seam::knob;
 
@@ -65,8 +65,12 @@ impl Apply<'_> {
     pub fn advance_workflows(&mut self) -> StoreResult<()> {
         let mut work_left = knob!(WorkflowWork, WORK_PER_ENTRY);
         while let Some((id, notices)) = self.notices.pop_last() {
-            let Some(run) = schema::workflow_run(&self.read(), id)? else { continue };
             let share = (work_left / (self.notices.len() as u32 + 1)).max(MIN_WORK_PER_RUN).min(work_left);
+            if notices.iter().any(|it| matches!(it, Notice::JournalDue | Notice::CallEnded { .. })) {
+                work_left -= self.advance_journal(id, notices, share)?;
+                continue;
+            }
+            let Some(run) = schema::workflow_run(&self.read(), id)? else { continue };
             let recounts =
                 run.size <= MAX_RECOUNTED_SIZE && notices.iter().any(|it| matches!(it, Notice::RetriedAlone));
             let spent = Driver::new(self, run).advance(notices, share)?;
@@ -136,6 +140,11 @@ impl Apply<'_> {
         if run.is_workflow() {
             self.notify(run.id, Notice::Ended);
         }
+        if let Some(link) = &run.details.called_by {
+            let result = RunResult::of(&self.read(), run)?;
+            let is_in_doubt = run.in_doubt() > 0 && run.state != RunState::Succeeded;
+            self.notify(link.journal, Notice::CallEnded { position: link.position, result, is_in_doubt });
+        }
         if run.details.for_step.is_some() {
             self.notify(Chains(&self.read()).top(run)?, Notice::RetriedAlone);
         }
@@ -162,9 +171,12 @@ impl Apply<'_> {
         Ok(waiters.len() == WAITERS_PER_FOLLOW_UP)
     }
 
-    /// Handles the timer of a workflow run. Returns whether it was due.
+    /// Handles the timer of a workflow run or a journal. Returns whether it was due.
     pub fn wake_workflow(&mut self, item: &AttemptItem) -> StoreResult<bool> {
-        let Some(run) = schema::workflow_run(&self.read(), item.run)? else { return Ok(false) };
+        let Some(run) = schema::workflow_run(&self.read(), item.run)? else {
+            let link = schema::finished_run(&self.read(), item.run)?.and_then(|run| run.details.journal);
+            return Ok(link.inspect(|link| self.notify(link.id, Notice::JournalDue)).is_some());
+        };
         let Some(wake_at) = run.wake_at else { return Ok(false) };
         if wake_at > self.time {
             // The leader's clock was ahead of log time. The timer's row is still in the time index.

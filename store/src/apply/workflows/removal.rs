@@ -20,10 +20,11 @@ impl Apply<'_> {
     /// run holds them.
     pub fn has_steps_to_remove(&mut self, run: &Run, task_expires: bool) -> StoreResult<bool> {
         let workflow = if run.is_workflow() { schema::workflow_run(&self.read(), run.id)? } else { None };
-        let Some(mut workflow) = workflow else { return Ok(false) };
+        let Some(mut workflow) = workflow else { return self.is_kept_for_journal(run, task_expires) };
         if workflow.phase >= Phase::Done
             && workflow.readers == 0
             && workflow.holders == 0
+            && (task_expires || !Chains(&self.read()).may_be_continued(run)?)
             && (task_expires || !Chains(&self.read()).is_needed_for_undos(run)?)
         {
             self.stop_keeping_events(&mut workflow)?;

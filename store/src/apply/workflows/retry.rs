@@ -157,7 +157,10 @@ impl Apply<'_> {
             let message = format!("run {id} was retried as run {newest}, whose work is not settled; retry that one");
             return reject(Code::AlreadyRetried, message);
         }
-        match chains.objection(run, retry.payload.as_ref())?.filter(|_| !retry.force && !retry.only_undoes) {
+        match chains
+            .objection(run, retry.payload.as_ref())?
+            .filter(|_| !retry.force && !retry.only_undoes && self.call.is_none())
+        {
             Some(why) => Self::refuse_alone(&why),
             None => Ok(()),
         }

@@ -304,6 +304,8 @@ impl Driver<'_, '_> {
                 return Ok(true);
             }
         }
-        Ok(false)
+        let root = schema::live_run(&self.apply.read(), *self.run.ancestors.first().unwrap_or(&self.run.id))?;
+        root.and_then(|root| root.details.0.called_by)
+            .map_or(Ok(false), |link| self.apply.borrow_permit(link.run, policy))
     }
 }

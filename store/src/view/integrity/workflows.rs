@@ -99,6 +99,11 @@ impl View {
                 }
             }
         }
+        for journal in self.all_journals()? {
+            if let Some(row) = self.chains().first_open(&journal)?.filter(|row| row.awaits_signal()) {
+                violations.require(listed.remove(&(row.run, row.position)), || format!("{row:?} is not listed"));
+            }
+        }
         violations.require(listed.is_empty(), || format!("the steps {listed:?} are listed, but wait for no signal"));
         Ok(())
     }

@@ -12,6 +12,7 @@ mod backfill;
 mod event;
 mod items;
 mod reply;
+mod steps;
 mod task;
 mod work;
 mod workflow;
@@ -28,6 +29,7 @@ pub use backfill::*;
 pub use event::*;
 pub use items::*;
 pub use reply::*;
+pub use steps::*;
 pub use task::*;
 pub use work::*;
 pub use workflow::*;
@@ -357,6 +359,7 @@ pub enum Command {
     ForgetWorker {
         worker: WorkerName,
     },
+    StoreSteps(Box<StoreSteps>),
 }
 
 impl Command {
@@ -396,6 +399,7 @@ impl Command {
             Self::ResumeCluster | Self::ClusterStep(_) => Level::V16,
             Self::CompactLedger { .. } | Self::StartDelayed { .. } | Self::RescheduleRun { .. } => Level::V17,
             Self::MoveRun { .. } | Self::ReportMachine { .. } | Self::ForgetWorker { .. } => Level::V18,
+            Self::StoreSteps(_) => Level::V18,
             Self::Claim(claim) if claim.confirm => Level::V18,
             Self::PutQueue { settings, .. } if settings.strict_priority => Level::V18,
             Self::StartRun(start) if start.options.as_ref().is_some_and(|it| it.content_key.is_some()) => Level::V18,
@@ -477,6 +481,7 @@ impl Command {
             | Self::FinishNamespace { max_keys, .. } => 2 + *max_keys as usize,
             // A token and a timer for each run.
             Self::Claim(claim) => 2 + 2 * claim.max as usize,
+            Self::StoreSteps(store) => 2 + 4 * store.steps.len(),
             Self::Beat(beat) => 2 + beat.lines.len(),
             Self::Complete(complete) => 2 + 2 * complete.lines.len(),
             Self::CompactLedger { entries, .. } => 2 + entries.len(),

@@ -42,6 +42,7 @@ pub enum Reply {
     Revision(crate::LogPosition),
     /// A job was stored, and is due at this time.
     Delayed(RunReply, crate::Timestamp),
+    Steps(Box<super::steps::StepsReply>),
 }
 
 /// The result of a claim.
@@ -70,6 +71,8 @@ pub enum CompleteReply {
     Otherwise(RunState),
     /// The worker does not hold the lease.
     Lost,
+    /// A durable function cannot succeed while a step is open. The worker still holds the run.
+    HasOpenSteps,
 }
 
 /// The result of one heartbeat item.

@@ -48,9 +48,9 @@ pub fn labels_match(selector: &Labels, labels: &Labels) -> bool {
     })
 }
 
-/// Returns whether a selector excludes nodes or workers that have refused a run. No task has such a selector.
+/// Returns whether a selector excludes nodes or workers that cannot take a run. No task has such a selector.
 pub fn has_exclusions(selector: &Labels) -> bool {
-    [EXCLUDED_NODES_LABEL, EXCLUDED_HANDLERS_LABEL, EXCLUDED_WORKERS_LABEL]
+    [EXCLUDED_NODES_LABEL, EXCLUDED_HANDLERS_LABEL, EXCLUDED_WORKERS_LABEL, crate::DURABLE_LABEL]
         .iter()
         .any(|key| selector.contains_key(*key))
 }

@@ -74,7 +74,8 @@ impl AboutWorker {
     pub(crate) fn own_labels(&self) -> Labels {
         let mut labels = self.labels.clone();
         labels.retain(|key, _| {
-            ![EXCLUDED_NODES_LABEL, HANDLERS_LABEL, GRACE_LABEL, BUSY_LABEL, WORKER_LABEL].contains(&key.as_str())
+            ![EXCLUDED_NODES_LABEL, HANDLERS_LABEL, GRACE_LABEL, BUSY_LABEL, WORKER_LABEL, crate::DURABLE_LABEL]
+                .contains(&key.as_str())
         });
         labels
     }

@@ -29,7 +29,8 @@ fn can_take_back(run: &Run, task: &TaskState, clock: Correction) -> bool {
         Origin::Manual(_) => run.state != RunState::Cancelled || run.details.error.is_some(),
         Origin::Event(_) => false,
     };
-    let is_untouched = (!run.has_begun() || run.never_began()) && run.details.retried_as.is_none();
+    let is_untouched =
+        (!run.has_begun() || run.never_began()) && run.details.retried_as.is_none() && run.details.journal.is_none();
     is_early(run, clock) && is_untouched && has_place_to_wait && task.status != TaskStatus::Deleted
 }
 
@@ -149,6 +150,7 @@ impl Apply<'_> {
         run.details.starts.iter_mut().for_each(|start| clock.clamp(&mut start.at));
         let attempts = run.attempts.iter_mut().map(|attempt| &mut attempt.ended_at);
         attempts.chain(&mut run.finished_at).chain([&mut run.fired_at]).for_each(|at| clock.clamp(at));
+        self.correct_journal(run, clock)?;
         if run.has_immediate_step() || run.waits_for_rate() {
             schema::put_retry_timer(self.overlay, clock.now, run.id, run.token);
         }

@@ -1,0 +1,171 @@
+//! The journal of a durable function: the steps that a run and its retries have stored.
+
+use std::collections::BTreeSet;
+
+use bincode::{Decode, Encode};
+
+use super::codec::{Versioned, encoded_len};
+use crate::{Json, RunId, StepState, Timestamp, limits};
+
+/// The label that a run with stored steps requires, and that only `durable` claims have.
+pub const DURABLE_LABEL: &str = "durable=";
+
+/// What a run records about its journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct JournalLink {
+    pub id: RunId,
+    /// The attempts before the one that stored the latest step. They count for nothing.
+    pub earlier_attempts: u32,
+}
+
+/// The step that has called a run.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct CallLink {
+    pub journal: RunId,
+    pub position: u32,
+    pub run: RunId,
+    pub step: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Journal {
+    /// The run that has begun it.
+    pub id: RunId,
+    pub namespace: String,
+    /// The newest of its runs, and how many of them retention has kept.
+    pub run: RunId,
+    pub runs: u32,
+    pub rows: u32,
+    pub bytes: u64,
+    /// The positions of the steps that have not ended: calls, or one sleep or wait.
+    pub open: BTreeSet<u32>,
+    pub in_doubt: u32,
+    pub early_signals: u32,
+    /// What is left to do after its run has ended, and when.
+    pub cleanup: Option<(JournalCleanup, Timestamp)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum JournalCleanup {
+    /// Cancels the open steps from a position on. Their runs get until `by` to end.
+    Stop { from: u32, by: Timestamp },
+    /// Removes the rows, last first.
+    Remove { task_expires: bool },
+}
+
+impl Versioned for Journal {
+    const NAME: &'static str = "journal";
+}
+
+impl Journal {
+    /// Returns whether it has reached this multiple of a limit.
+    pub fn has_reached(&self, times: u32) -> bool {
+        self.rows >= times * limits::JOURNAL_ROWS || self.bytes >= u64::from(times) * limits::JOURNAL_BYTES
+    }
+
+    pub fn is_being_removed(&self) -> bool {
+        matches!(self.cleanup, Some((JournalCleanup::Remove { .. }, _)))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+pub enum JournalKind {
+    Run,
+    Sleep,
+    Wait,
+    Call,
+}
+
+/// One step.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct JournalRow {
+    /// Rows are numbered in the order of their first writes.
+    pub position: u32,
+    pub name: String,
+    /// Empty for a signal that no run has waited for.
+    pub key: String,
+    pub kind: JournalKind,
+    /// `Running` while it is open, and `Waiting` for a signal that has come early.
+    pub state: StepState,
+    /// The run that has started it last.
+    pub run: RunId,
+    pub output: Option<Json>,
+    pub error: String,
+    /// The function has gone on after its failure.
+    pub is_handled: bool,
+    pub is_in_doubt: bool,
+    pub child: Option<RunId>,
+    pub started_at: Timestamp,
+    pub finished_at: Option<Timestamp>,
+    pub until: Option<Timestamp>,
+    pub prompt: Option<String>,
+    pub data: Option<Json>,
+    pub answer: Option<SignalAnswer>,
+    pub rejected_before: Option<String>,
+}
+
+/// A signal without its output, or a rejection.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct SignalAnswer {
+    /// Empty without authentication.
+    pub by: String,
+    pub is_rejection: bool,
+    /// The comment or the reason.
+    pub text: String,
+}
+
+impl Versioned for JournalRow {
+    const NAME: &'static str = "journal row";
+}
+
+impl JournalRow {
+    /// Creates an open step without a key.
+    pub fn new(position: u32, name: &str, kind: JournalKind, run: RunId, now: Timestamp) -> Self {
+        Self {
+            position,
+            name: name.to_owned(),
+            key: String::new(),
+            kind,
+            state: StepState::Running,
+            run,
+            output: None,
+            error: String::new(),
+            is_handled: false,
+            is_in_doubt: false,
+            child: None,
+            started_at: now,
+            finished_at: None,
+            until: None,
+            prompt: None,
+            data: None,
+            answer: None,
+            rejected_before: None,
+        }
+    }
+
+    pub fn ended(self, state: StepState, error: impl Into<String>, now: Timestamp) -> Self {
+        Self { state, error: error.into(), finished_at: Some(now), ..self }
+    }
+
+    /// Returns whether every later attempt and retry gets this result.
+    pub fn is_final(&self) -> bool {
+        self.state == StepState::Succeeded || self.is_handled
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.state == StepState::Running
+    }
+
+    pub fn is_early_signal(&self) -> bool {
+        self.state == StepState::Waiting
+    }
+
+    pub fn awaits_signal(&self) -> bool {
+        self.is_open() && self.kind == JournalKind::Wait
+    }
+
+    pub fn bytes(&self) -> u64 {
+        encoded_len(&[self]) as u64
+    }
+}

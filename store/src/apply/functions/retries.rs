@@ -1,0 +1,133 @@
+//! Retries of durable functions, whoever starts them, and a person's word on their steps.
+
+use campanile_model::api::SettleRequest;
+use campanile_model::{
+    Code, EventKey, Journal, JournalKind, JournalLink, JournalRow, Rule, Run, StepState, TaskState, WorkState,
+};
+
+use super::require_durable_worker;
+use crate::apply::context::{Apply, ApplyResult, reject};
+use crate::apply::runs::RunInput;
+use crate::chains::Chains;
+use crate::error::StoreResult;
+use crate::schema;
+
+impl Apply<'_> {
+    /// Returns whether a run may have sent steps under keys that derive from its work id.
+    pub fn may_have_steps(&self, run: &Run) -> StoreResult<bool> {
+        let has_version = self.level().has(Rule::Functions) && run.work.is_some() && run.is_listed();
+        let spec = if has_version { schema::spec(&self.read(), run.task, run.version)? } else { None };
+        Ok(spec.is_some_and(|spec| spec.durable.is_some()) || self.is_function(run)?)
+    }
+
+    /// Gives the retry of `earlier` its seed and its journal, or new ones if it repeats work on purpose.
+    pub fn continue_function(
+        &self,
+        earlier: &Run,
+        task: &TaskState,
+        input: &mut RunInput,
+        is_forced: bool,
+    ) -> ApplyResult<()> {
+        let (id, journal) = (earlier.id, self.journal_of(earlier)?);
+        (input.details.work_id, input.details.work_state) = (None, None);
+        if journal.as_ref().is_some_and(|journal| journal.run == id && !journal.open.is_empty()) {
+            return reject(Code::RunLive, format!("the steps of run {id} are still being cancelled"));
+        }
+        if is_forced || earlier.work_state() == WorkState::Made {
+            return Ok(());
+        }
+        let spec = schema::required_spec(&self.read(), task.id, task.version)?;
+        let payload = input.payload.as_ref().or(spec.payload.as_ref());
+        let problem = if EventKey::of(payload) != EventKey::of(Chains(&self.read()).payload(earlier)?.as_ref()) {
+            "the payload has changed"
+        } else if spec.durable.is_none() {
+            "its task is no longer durable"
+        } else if journal.is_none() && earlier.details.journal.is_some() {
+            "retention has removed its steps"
+        } else if let Some(journal) = &journal
+            && schema::is_live(&self.read(), journal.run)?
+        {
+            return reject(Code::RunLive, format!("run {} continues run {id}", journal.run));
+        } else {
+            // The journal keeps the doubts of its steps, and the run only that of a lost attempt.
+            let mut attempts = earlier.clone();
+            attempts.details.in_doubt = 0;
+            input.details.resend(&attempts.work_record());
+            input.details.journal = journal.map(|journal| JournalLink { id: journal.id, earlier_attempts: 0 });
+            return Ok(());
+        };
+        if !earlier.has_begun() && earlier.details.work_id.is_none() {
+            return Ok(());
+        }
+        let advice = "force starts the function afresh, and repeats all its steps under new keys";
+        reject(
+            Code::RetryRefused,
+            format!("run {id} may have made steps, and cannot be continued: {problem}; {advice}"),
+        )
+    }
+
+    /// Makes a new run the newest of its journal, if it has one. The caller writes the run.
+    pub fn join_journal(&mut self, run: &mut Run) -> StoreResult<()> {
+        if let Some(journal) = self.journal_of(run)? {
+            schema::put_journal(self.overlay, &Journal { run: run.id, runs: journal.runs + 1, ..journal });
+            require_durable_worker(run);
+        }
+        Ok(())
+    }
+
+    /// Settles a step of the newest run of a chain, which has ended.
+    pub fn settle_function_step(
+        &mut self,
+        mut run: Run,
+        namespace: &str,
+        name: &str,
+        request: &SettleRequest,
+    ) -> ApplyResult<()> {
+        let (id, mut journal) = (run.id, self.open_journal(&mut run, namespace)?);
+        let invalid = |problem: &str| reject(Code::InvalidField, format!("step {name:?} of run {id} {problem}"));
+        if !journal.open.is_empty() || schema::is_live(&self.read(), journal.run)? {
+            return reject(Code::RunLive, format!("the steps of run {} have not ended", journal.run));
+        }
+        let Some(old) = schema::find_journal_row(&self.read(), journal.id, name)? else {
+            return reject(Code::StepNotFound, format!("run {id} has stored no step {name:?}"));
+        };
+        if request.item.is_some() || request.undo || request.work_id.is_some() {
+            return invalid("has no items, undo or work id");
+        } else if matches!(old.kind, JournalKind::Sleep | JournalKind::Wait) {
+            return invalid("only waits, so it cannot be settled");
+        } else if old.state == StepState::Succeeded {
+            let is_repeat = request.made && EventKey::of(request.output.as_ref()) == EventKey::of(old.output.as_ref());
+            return if is_repeat { Ok(()) } else { invalid("has succeeded, so there is nothing to settle") };
+        } else if old.is_handled && request.made {
+            return invalid(
+                "has failed, and the function has gone on; take its effect back, and settle it as not made",
+            );
+        }
+        let mut row = JournalRow { is_in_doubt: false, ..old.clone() };
+        match old.child.map(|child| self.newest_retry(child)).transpose()?.and_then(|(_, newest)| newest) {
+            Some(child) if !child.state.is_finished() => {
+                return reject(Code::RunLive, format!("run {} is doing that work now", child.id));
+            }
+            Some(child) if child.is_workflow() || child.details.journal.is_some() => {
+                if child.in_doubt() > 0 {
+                    return invalid(&format!("has steps of its own; settle those of run {}", child.id));
+                }
+            }
+            Some(child) => self.settle_run(child, namespace, request)?,
+            None => row.child = None,
+        }
+        if request.made {
+            row = JournalRow {
+                output: request.output.clone(),
+                ..row.ended(StepState::Succeeded, "it was settled as made", self.time)
+            };
+        }
+        self.replace_row(&mut journal, Some(&old), &row);
+        schema::put_journal(self.overlay, &journal);
+        if old.is_in_doubt && journal.in_doubt == 0 && run.work_state() == WorkState::InDoubt {
+            self.list_unsettled(&run, namespace, false);
+            run.details.work_state = Some(WorkState::NotMade);
+        }
+        Ok(self.recount_doubts(run, &journal)?)
+    }
+}
