@@ -1168,6 +1168,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/steps": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["store_steps"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/tasks": {
 parameters: {
 query?: never;
@@ -2173,6 +2189,10 @@ change: components["schemas"]["Change"];
 name: string;
 warnings?: components["schemas"]["Warning"][];
 };
+CalledBy: {
+run: components["schemas"]["RunId"];
+step: string;
+};
 CatchUp: {
 /** @default 10s */
 grace?: components["schemas"]["Millis"];
@@ -2192,6 +2212,7 @@ capacity?: number | null;
 claim_id?: string | null;
 completions?: components["schemas"]["CompleteRun"][];
 confirm?: boolean;
+durable?: boolean;
 grace?: null | components["schemas"]["Millis"];
 handlers?: string | null;
 heartbeats?: components["schemas"]["BeatRun"][];
@@ -2216,6 +2237,14 @@ refused?: components["schemas"]["RefusedQueue"][];
 runs: components["schemas"]["ClaimedRun"][];
 timeouts?: components["schemas"]["Millis"][];
 };
+ClaimedJournal: {
+announce?: boolean;
+/** Format: int64 */
+attempts_left: number;
+/** Format: int64 */
+rows: number;
+seed: string;
+};
 ClaimedRun: {
 app?: string | null;
 /** Format: int64 */
@@ -2224,6 +2253,7 @@ checkpoint?: null | components["schemas"]["Json"];
 confirmed?: boolean;
 event?: null | components["schemas"]["CloudEvent"];
 expires_in: components["schemas"]["Millis"];
+journal?: null | components["schemas"]["ClaimedJournal"];
 labels?: components["schemas"]["BTreeMap"];
 last_attempt?: boolean;
 may_outlast?: boolean;
@@ -2400,6 +2430,9 @@ index: number;
 level: number;
 /** Format: int64 */
 tasks: number;
+};
+Durable: {
+calls?: string[];
 };
 EndedRun: {
 /** Format: int64 */
@@ -3420,16 +3453,40 @@ until?: null | components["schemas"]["Timestamp"];
 };
 /** @enum {string} */
 RunState: "pending" | "running" | "retrying" | "succeeded" | "failed" | "cancelled" | "timed_out" | "missed";
+RunSteps: {
+/** Format: int64 */
+after?: number | null;
+run: components["schemas"]["RunId"];
+steps?: components["schemas"]["StepReport"][];
+token: components["schemas"]["Token"];
+};
+RunStepsResult: {
+announce?: boolean;
+/** Format: int64 */
+attempts_left: number;
+cancelled?: boolean;
+code?: string | null;
+detail?: string | null;
+full?: boolean;
+/** Format: int64 */
+next?: number | null;
+run: components["schemas"]["RunId"];
+/** Format: int64 */
+status: number;
+steps: components["schemas"]["StepView"][];
+};
 RunView: {
 /** Format: int64 */
 attempt: number;
 attempts: components["schemas"]["AttemptRecord"][];
 backfill?: boolean;
 callback?: null | components["schemas"]["TaskId"];
+called_by?: null | components["schemas"]["CalledBy"];
 cancelled_by?: null | components["schemas"]["Timestamp"];
 caused_by?: null | components["schemas"]["RunId"];
 delayed?: boolean;
 due_at: components["schemas"]["Timestamp"];
+durable?: boolean;
 ending?: null | components["schemas"]["RunState"];
 error?: string | null;
 event?: null | components["schemas"]["CloudEvent"];
@@ -3571,6 +3628,9 @@ SignalRequest: {
 comment?: string;
 /** @default null */
 output?: null | components["schemas"]["Json"];
+};
+SignalWait: {
+prompt?: string | null;
 };
 /** @enum {string} */
 SignatureScheme: "standard_webhooks" | "github" | "stripe" | "slack" | "hmac";
@@ -3747,6 +3807,19 @@ retry?: null | components["schemas"]["Retry"];
 /** @default null */
 timeout?: null | components["schemas"]["Millis"];
 };
+StepReport: {
+doubt?: string | null;
+error?: string | null;
+key: string;
+output?: null | components["schemas"]["Json"];
+payload?: null | components["schemas"]["Json"];
+signal?: null | components["schemas"]["SignalWait"];
+sleep?: null | components["schemas"]["Millis"];
+step: string;
+task?: string | null;
+timeout?: null | components["schemas"]["Millis"];
+took?: null | components["schemas"]["Millis"];
+};
 /** @enum {string} */
 StepState: "waiting" | "running" | "succeeded" | "failed" | "cancelled" | "skipped" | "blocked";
 StepView: {
@@ -3756,10 +3829,13 @@ data?: null | components["schemas"]["Json"];
 fail_unless?: string | null;
 finally?: boolean;
 finished_at?: null | components["schemas"]["Timestamp"];
+handled?: boolean;
 /** Format: int64 */
 item?: number | null;
 items?: null | components["schemas"]["StepCounts"];
 kept?: boolean;
+key?: string | null;
+kind?: string | null;
 needs?: string[];
 optional?: boolean;
 outcome_unknown?: boolean;
@@ -3778,6 +3854,13 @@ undone_first?: null | components["schemas"]["StepView"];
 until?: null | components["schemas"]["Timestamp"];
 why?: string | null;
 work_id?: null | components["schemas"]["OccurrenceId"];
+};
+StepsRequest: {
+runs: components["schemas"]["RunSteps"][];
+worker: string;
+};
+StepsResponse: {
+runs: components["schemas"]["RunStepsResult"][];
 };
 Tally: {
 /** Format: int64 */
@@ -3867,6 +3950,7 @@ deadline?: null | components["schemas"]["Millis"];
 dedup?: null | components["schemas"]["Dedup"];
 delivery?: components["schemas"]["Delivery"];
 description?: string | null;
+durable?: null | components["schemas"]["Durable"];
 /** @example 2099-01-01T00:00:00Z */
 end_at?: null | components["schemas"]["Timestamp"];
 /** @example 5m */
@@ -3924,6 +4008,7 @@ deadline?: null | components["schemas"]["Millis"];
 dedup?: null | components["schemas"]["Dedup"];
 delivery?: components["schemas"]["Delivery"];
 description?: string | null;
+durable?: null | components["schemas"]["Durable"];
 /** @example 2099-01-01T00:00:00Z */
 end_at?: null | components["schemas"]["Timestamp"];
 /** @example 5m */
@@ -4114,6 +4199,7 @@ deadline?: null | components["schemas"]["Millis"];
 dedup?: null | components["schemas"]["Dedup"];
 delivery?: components["schemas"]["Delivery"];
 description?: string | null;
+durable?: null | components["schemas"]["Durable"];
 /** @example 2099-01-01T00:00:00Z */
 end_at?: null | components["schemas"]["Timestamp"];
 /** @example 5m */
@@ -4349,6 +4435,7 @@ deadline?: null | components["schemas"]["Millis"];
 dedup?: null | components["schemas"]["Dedup"];
 delivery?: components["schemas"]["Delivery"];
 description?: string | null;
+durable?: null | components["schemas"]["Durable"];
 /** @example 2099-01-01T00:00:00Z */
 end_at?: null | components["schemas"]["Timestamp"];
 /** @example 5m */
@@ -7999,6 +8086,39 @@ headers: {
 };
 content: {
 "application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+store_steps: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["StepsRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["StepsResponse"];
 };
 };
 default: {

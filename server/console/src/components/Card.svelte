@@ -2,13 +2,15 @@
 <script lang="ts">
   import type { Snippet } from 'svelte';
 
+  import { visible } from '../format/text';
+
   type Props = { title: string; hideTitle?: boolean; table?: boolean; actions?: Snippet; children: Snippet };
   let { title, hideTitle = false, table = false, actions, children }: Props = $props();
 </script>
 
-<section aria-label={title}>
+<section aria-label={visible(title)}>
   <header class={['row', { 'visually-hidden': hideTitle }]}>
-    <h2>{title}</h2>
+    <h2>{visible(title)}</h2>
     {#if actions}<div class="row">{@render actions()}</div>{/if}
   </header>
   <!-- svelte-ignore a11y_no_noninteractive_tabindex -->

@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Schemas } from '../api/client';
-  import { errorOf, stateOf } from '../format/runs';
+  import { errorOf, isParked, stateOf } from '../format/runs';
   import { LATE_AFTER_MS } from '../format/states';
   import { duration, runDuration, runWait } from '../format/time';
   import { route } from '../state/route.svelte';
@@ -16,6 +16,7 @@
   let { runs, showsTask = true, showsWorker = false, current }: Props = $props();
 
   function note(run: Schemas['RunView']): string {
+    if (isParked(run)) return '';
     if (run.steps) return errorOf(run) || `${run.steps.succeeded ?? 0} of ${run.steps.total} steps succeeded`;
     return errorOf(run) || (run.attempt > 1 ? `${run.attempt} attempts` : '');
   }
@@ -42,7 +43,9 @@
         {#if showsTask}
           <td>
             {#if task}<a href={route.to(['tasks', task])}><Text value={task} clip={36} /></a>{/if}
-            {#if run.workflow}<ParentRun of={run.workflow} />{/if}
+            {#if run.workflow}<ParentRun of={run.workflow} />{:else if run.called_by}<ParentRun
+                of={run.called_by}
+              />{/if}
           </td>
         {/if}
         {#if showsWorker}<td><Text value={run.worker ?? (run.node ? `node ${run.node}` : '–')} clip={30} /></td>{/if}

@@ -85,7 +85,9 @@
     <textarea class="prose" rows="2" bind:value={comment}></textarea>
   </label>
   {#if verb === 'Reject'}
-    <p class="muted">The run stops and fails, and its error includes the reason.</p>
+    <p class="muted">
+      A workflow stops and fails with this reason. So does a durable function, unless its code handles the rejection.
+    </p>
   {:else}
     <label class="field">
       <span>Output</span><textarea rows="2" spellcheck="false" bind:value={output}></textarea>

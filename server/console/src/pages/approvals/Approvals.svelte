@@ -60,7 +60,8 @@
           </Empty>
         {:else}
           <Empty title="Nothing waits for an approval">
-            A workflow's step with <code>signal</code> is listed here while it waits.
+            A workflow's step with <code>signal</code>, or a durable function's <code>wait</code>, is listed here while
+            it waits.
           </Empty>
         {/if}
       </Card>

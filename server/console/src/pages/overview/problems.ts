@@ -1,6 +1,6 @@
 // Finds what is failing, late or stuck. Each search reads few pages, so that it is cheap in a large namespace.
 import { api, call, collect, nodeTime, type Listed, type Schemas } from '../../api/client';
-import { errorOf } from '../../format/runs';
+import { errorOf, isParked } from '../../format/runs';
 import { FAILURE_STATES, LATE_AFTER_MS, LIVE_STATES, STUCK_AFTER } from '../../format/states';
 import { readApprovals } from '../approvals/list';
 
@@ -57,7 +57,7 @@ export function findLate(ns: string): Promise<Listed<Schemas['TaskView']>> {
   );
 }
 
-/** Lists stuck runs, oldest first. A run that waits for a person is not stuck. */
+/** Lists stuck runs, oldest first. A run that waits for a person is not stuck, nor is a parked function. */
 export async function findStuck(ns: string): Promise<Listed<Stuck>> {
   const query = { state: LIVE_STATES.join(), until: STUCK_AFTER, delayed: false };
   const stuck: Listed<Stuck> = await collect(
@@ -65,6 +65,7 @@ export async function findStuck(ns: string): Promise<Listed<Stuck>> {
     (page) => call(api.GET('/v1/namespaces/{ns}/runs', { params: { path: { ns }, query: { ...query, ...page } } })),
     1,
   );
+  stuck.items = stuck.items.filter((run) => !isParked(run));
   if (stuck.items.some(({ steps }) => steps)) {
     const approvals = await readApprovals(ns, COUNTED).catch(() => undefined);
     const asking = approvals?.items.flatMap((approval) => [approval, ...(approval.parents ?? [])]);

@@ -21,7 +21,9 @@
   const original = untrack(() => formatField(run.payload));
   // The plan must not depend on `run`, which every poll replaces.
   const isWorkflow = untrack(() => !!run.steps);
-  const canKeep = untrack(() => !!run.steps && (!!step || run.state !== 'succeeded'));
+  const isFunction = untrack(() => !!run.durable);
+  const hasSteps = isWorkflow || isFunction;
+  const canKeep = untrack(() => hasSteps && !run.settled_as_made && (!!step || run.state !== 'succeeded'));
   let text = $state(original);
   let keepsResults = $state(canKeep);
   let usesLatest = $state(false);
@@ -42,6 +44,7 @@
     const resend = resends || undefined;
     if (onlyUndoes) return { from: 'undo', version, resend };
     const payload = text === original ? undefined : parseField(text, 'payload');
+    if (isFunction) return { payload, force: (canKeep && !keepsResults) || resend };
     if (!isWorkflow) return { payload, from: hasFailedParts && !repeatsParts ? 'failed' : undefined, force: resend };
     // Without `force`, a workflow that did not succeed would keep its results.
     if (!keepsResults) return { payload, force: canKeep || undefined, resend };
@@ -96,9 +99,9 @@
   {#if run.retried_as}
     <p class="notice" data-tone="warning">
       This run has already been retried as <a href={route.to(['runs', run.retried_as])}>{run.retried_as}</a>.
-      {run.steps ? 'Continue from the newest retry.' : 'Another retry may do the same work twice.'}
+      {hasSteps ? 'Continue from the newest retry.' : 'Another retry may do the same work twice.'}
     </p>
-    {#if !run.steps}
+    {#if !hasSteps}
       <label class="check">
         <input
           type="checkbox"
@@ -125,16 +128,16 @@
       parts
     </label>
   {/if}
-  {#if keepsResults || onlyUndoes}
+  {#if isWorkflow && (keepsResults || onlyUndoes)}
     <label class="check">
       <input type="checkbox" bind:checked={usesLatest} />Use the latest version of the workflow
     </label>
-  {:else if canKeep}
+  {:else if isWorkflow && canKeep}
     <p class="notice" data-tone="warning">Every step runs again, also those that had their effect.</p>
   {:else if run.parts && (repeatsParts || !hasFailedParts)}
     <p class="notice" data-tone="warning">Every part runs again, also those that succeeded.</p>
   {/if}
-  {#if hasPlans && (run.in_doubt || run.settled_as_made || resends)}
+  {#if hasPlans && ((run.in_doubt && !isFunction) || run.settled_as_made || resends)}
     <label class="check">
       <input type="checkbox" bind:checked={resends} />
       {#if run.settled_as_made}Repeat the work, although it was settled as made
@@ -144,11 +147,11 @@
   {/if}
   {#if !onlyUndoes}
     <label class="field">
-      <span>Payload</span><textarea rows={run.steps ? 4 : 9} spellcheck="false" bind:value={text}></textarea>
+      <span>Payload</span><textarea rows={hasSteps ? 4 : 9} spellcheck="false" bind:value={text}></textarea>
     </label>
   {/if}
   {#if hasPlans}
-    <Plan plan={plan.error ? undefined : plan.value} {choices} canChoose={keepsResults && !onlyUndoes} />
+    <Plan plan={plan.error ? undefined : plan.value} {choices} canChoose={isWorkflow && keepsResults && !onlyUndoes} />
     {#if plan.error}<p class="notice" data-tone="warning">There is no plan: <Text value={plan.error.message} /></p>{/if}
   {/if}
 </Dialog>

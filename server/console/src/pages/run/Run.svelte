@@ -9,7 +9,7 @@
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
   import WorkBadges from '../../components/WorkBadges.svelte';
-  import { errorOf, stateOf } from '../../format/runs';
+  import { errorOf, isParked, stateOf } from '../../format/runs';
   import { isLive, toneOf } from '../../format/states';
   import { plural } from '../../format/text';
   import { explanation } from '../../format/time';
@@ -73,7 +73,8 @@
       </p>
     {/if}
     {#if why && why.why !== 'finished'}
-      <p class="notice" data-tone={why.why === 'running' ? 'active' : 'warning'}>
+      {const isOnCourse = $derived(why.why === 'running' || (isParked(run) && why.why === 'retrying'))}
+      <p class="notice" data-tone={isOnCourse ? 'active' : 'warning'}>
         <Text value={explanation(why.detail)} />
         {#if why.until && !run.delayed}(<Time at={why.until} />){/if}
       </p>
@@ -99,15 +100,16 @@
       </Card>
     {/if}
     {#if run.event}<Card title="Event"><Attributes event={run.event} /></Card>{/if}
-    {#if run.steps}
-      <Workflow {path} {run} />
-    {:else if run.parts}
+    {#if run.steps || run.durable}<Workflow {path} {run} />{/if}
+    {#if run.parts}
       <Parts {path} parts={run.parts} />
-    {:else if hasLog(run) && !run.delayed}
+    {:else if !run.steps && hasLog(run) && !run.delayed}
+      <!-- A released attempt is not counted, but has a log. -->
+      {const latest = $derived(Math.max(run.attempt, run.starts?.at(-1)?.attempt ?? 0))}
       <Log
         {path}
-        attempt={Number(route.get('attempt')) || run.attempt}
-        attempts={[...new Set([...run.attempts.map(({ number }) => number), run.attempt])]}
+        attempt={Number(route.get('attempt')) || latest}
+        attempts={[...new Set([...run.attempts.map(({ number }) => number), latest])]}
       />
     {/if}
     {#if run.output_tail}

@@ -17,7 +17,7 @@
   let priority = $state(0);
   let dueAt = $state('');
   const header = idempotencyKey();
-  const mayRetry = $derived(session.may('run') && run.task && !run.workflow && !run.part);
+  const mayRetry = $derived(session.may('run') && run.task && !run.workflow && !run.part && !run.called_by);
   const onclose = (): void => (dialog = undefined);
 
   async function send(action: 'cancel' | 'retry-now' | 'pause' | 'resume', result: string): Promise<string> {
@@ -76,8 +76,8 @@
   <button class="danger" onclick={() => (dialog = 'cancel')}>Cancel run</button>
 {:else if run.retried_as}
   <button onclick={() => act(openNewest)}>Open newest retry</button>
-  <!-- A workflow continues only from the newest run of its chain. -->
-  {#if mayRetry && !run.steps}<button onclick={() => (dialog = 'retry')}>Retry again</button>{/if}
+  <!-- A workflow or a function continues only from the newest run of its chain. -->
+  {#if mayRetry && !run.steps && !run.durable}<button onclick={() => (dialog = 'retry')}>Retry again</button>{/if}
 {:else if mayRetry}
   {#if run.failed_undos || run.undo_owed}<button onclick={() => (dialog = 'undo')}>Retry undos</button>{/if}
   <button class={{ primary: run.state !== 'succeeded' }} onclick={() => (dialog = 'retry')}>
@@ -96,7 +96,9 @@
     <p>
       {run.steps
         ? 'Running steps are stopped, and finished steps are undone if they have an undo.'
-        : 'An attempt that has started is told to stop, and its result is ignored.'}
+        : run.durable
+          ? 'The function starts no further step, and its open calls are cancelled. Nothing is undone.'
+          : 'An attempt that has started is told to stop, and its result is ignored.'}
     </p>
   </Dialog>
 {:else if dialog === 'priority'}

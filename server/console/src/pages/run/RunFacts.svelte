@@ -82,6 +82,13 @@
         </dd>
       </div>
     {/if}
+    {#if run.called_by}
+      {const { run: caller, step } = $derived(run.called_by)}
+      <div>
+        <dt>Called by</dt>
+        <dd><a href={route.to(['runs', caller], { step })}>{caller}, step <Text value={step} /></a></dd>
+      </div>
+    {/if}
     {#if run.queue}<div>
         <dt>Queue</dt>
         <dd><a href={route.to(['queues', run.queue])}><Text value={run.queue} /></a></dd>

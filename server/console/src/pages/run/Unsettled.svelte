@@ -12,8 +12,9 @@
   let { run }: { run: Schemas['RunView'] } = $props();
 
   const pieces: Work[] = $derived.by(() => {
-    // A step is settled in its workflow run.
-    if (run.steps || run.workflow || !run.in_doubt) return run.unsettled ?? [];
+    // A step is settled in its workflow run or its function. A function's lost attempt may have no step to name.
+    const isSettledByStep = run.durable ? run.unsettled?.length : run.steps || run.called_by;
+    if (isSettledByStep || run.workflow || !run.in_doubt) return run.unsettled ?? [];
     return [{ run: run.id, in_doubt: true, work_id: run.parts ? undefined : (run.work_id ?? run.occurrence_id) }];
   });
   let settling = $state.raw<Work>();
@@ -22,7 +23,9 @@
 {#if pieces.length}
   <Card title="Unsettled work" table>
     {#snippet actions()}
-      {#if run.in_doubt}<span class="muted">{count(run.in_doubt)} in doubt, which may have had an effect</span>{/if}
+      {#if run.in_doubt}<span class="muted">
+          {count(run.in_doubt)} in doubt, which may have had an effect
+        </span>{/if}
     {/snippet}
     <table>
       <thead><tr><th>Work</th><th class="wide-only">Work id</th><th>State</th></tr></thead>

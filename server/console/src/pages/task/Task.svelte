@@ -117,6 +117,19 @@
           <dt>Version</dt>
           <dd>{task.version}, written <Time at={task.updated_at} /></dd>
         </div>
+        {#if task.durable}
+          <div class="whole">
+            <dt>Durable function</dt>
+            <dd class="row">
+              May call
+              {#each task.durable.calls ?? [] as called, index (index)}
+                <a href={route.to(['tasks', called])}><Text value={called} /></a>
+              {:else}
+                no task
+              {/each}
+            </dd>
+          </div>
+        {/if}
         {#if task.triggers?.length}
           <div class="whole">
             <dt>Triggers</dt>

@@ -15,23 +15,29 @@
   const RENDERED_ROWS = 40;
 
   let scrollTop = $state(0);
+  const isFunction = $derived(!!run.durable);
   const startOf = (step: Step): number => (step.kept ? 0 : Date.parse(step.started_at ?? '') || Number.MAX_VALUE);
   const matches = $derived.by(() => {
     const [search, state] = [route.get('search').toLowerCase(), route.get('state')];
     const isMatch = (step: Step): boolean =>
       step.step.toLowerCase().includes(search) && (!state || stateOf(step) === state);
-    return steps.filter(isMatch).sort((a, b) => startOf(a) - startOf(b));
+    const found = steps.filter(isMatch);
+    return isFunction ? found : found.sort((a, b) => startOf(a) - startOf(b));
   });
   const first = $derived(
     Math.max(0, Math.min(Math.floor(scrollTop / ROW_HEIGHT) - 10, matches.length - RENDERED_ROWS)),
   );
   const total = $derived(Math.max(runDuration(run), 1));
 
-  /** Returns the step's start, counted from the run's, and its length. */
+  /** Returns the step's start, counted from the run's, and its length. A function's step may reach into other runs. */
   function spanOf({ started_at, finished_at, kept }: Step): [number, number] | undefined {
     if (!started_at || kept) return undefined;
     const start = Date.parse(started_at);
     return [start - Date.parse(run.fired_at), Math.max(0, (finished_at ? Date.parse(finished_at) : clock.now) - start)];
+  }
+
+  function percent(time: number): number {
+    return 100 * Math.min(Math.max(time / total, 0), 1);
   }
 </script>
 
@@ -56,13 +62,19 @@
           aria-pressed={step.step === selected}
           onclick={() => route.set({ step: step.step })}
         >
-          <span class="name"><Text value={step.step} /></span>
+          <span class="name">
+            {#if step.kind}<span class="muted kind">{step.kind}</span>{/if}
+            <Text value={step.step} />
+          </span>
           <span class="track">
-            {#if span}<span class="bar" style:left="{(100 * span[0]) / total}%" style:width="{(100 * span[1]) / total}%"
+            {#if span}<span
+                class="bar"
+                style:left="{percent(span[0])}%"
+                style:width="{percent(span[0] + span[1]) - percent(span[0])}%"
               ></span>{/if}
           </span>
           <span class="toned state">{sentenceCase(stateOf(step))}</span>
-          <span class="muted number">{span ? duration(span[1]) : ''}</span>
+          <span class="muted number">{span ? duration(span[1]) : step.kept ? 'kept' : ''}</span>
         </button>
       {/each}
     </div>
@@ -107,6 +119,11 @@
     text-overflow: ellipsis;
   }
 
+  .kind {
+    display: inline-block;
+    width: 5ch;
+  }
+
   .track {
     position: relative;
     height: 100%;
@@ -127,6 +144,7 @@
       grid-template-columns: 30% 1fr 52px;
     }
 
+    .kind,
     .state {
       display: none;
     }

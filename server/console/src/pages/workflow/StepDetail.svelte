@@ -35,12 +35,19 @@
         )
       : undefined,
   );
-  // Only the list of approvals has the stale inputs, and the failure of a parent.
+  // Only the list of approvals has the stale inputs, an earlier rejection, and the failure of a parent.
   const mayWarn = $derived(!!step.awaits_signal && !!(run.retry_of || run.workflow || run.ending));
   const task = $derived(run.task ?? undefined);
   const approvals = new Live(async () => (mayWarn ? readApprovals(path.ns, SEARCHED_APPROVALS, task) : undefined));
   const approval = $derived(approvals.value?.items.find((it) => it.run === path.id && it.step === name));
-  const question = $derived({ ...step, run: run.id, failure: approval?.failure, stale: approval?.stale });
+  const question = $derived({
+    ...step,
+    run: run.id,
+    failure: approval?.failure,
+    stale: approval?.stale,
+    rejected_before: approval?.rejected_before,
+  });
+  const mayRetryFrom = $derived(!run.durable && !run.retried_as && !step.finally && !run.workflow && !run.called_by);
   let dialog = $state<Verb | 'retry'>();
   const onclose = (): void => (dialog = undefined);
 </script>
@@ -49,17 +56,21 @@
   {#snippet actions()}
     <Badge state={stateOf(step)} tone={toneOfStep(step)} />
     {#if step.stale}<Badge state="stale" tone="warning" />{/if}
-    {#if step.outcome_unknown}<Badge state="outcome_unknown" />{/if}
+    {#if step.outcome_unknown && !step.kind}<Badge state="outcome_unknown" />{/if}
     {#if session.may('run') && step.awaits_signal}
       <button class="small danger" onclick={() => (dialog = 'Reject')}>Reject</button>
       <button class="small primary" onclick={() => (dialog = 'Approve')}>Approve</button>
-    {:else if session.may('run') && run.finished_at && !run.retried_as && !step.finally && !run.workflow}
+    {:else if session.may('run') && run.finished_at && mayRetryFrom}
       <button class="small" onclick={() => (dialog = 'retry')}>Retry from this step</button>
     {/if}
   {/snippet}
   {#if step.why}<p class="notice" data-tone={toneOfStep(step)}><Text value={explanation(step.why)} /></p>{/if}
   <Asked {question} />
   <dl class="facts">
+    {#if step.kind}<div>
+        <dt>Kind</dt>
+        <dd>{step.kind}</dd>
+      </div>{/if}
     <div>
       <dt>Started</dt>
       <dd><Time at={step.started_at} /></dd>
@@ -95,6 +106,14 @@
     {#if step.kept}<div>
         <dt>Result</dt>
         <dd>kept from the retried run{step.stale ? ', and made from another input' : ''}</dd>
+      </div>{/if}
+    {#if step.handled}<div>
+        <dt>Failure</dt>
+        <dd>final, because the function has gone on</dd>
+      </div>{/if}
+    {#if step.key}<div class="whole">
+        <dt>Key</dt>
+        <dd class="mono"><Text value={step.key} /></dd>
       </div>{/if}
     {#if step.work_id}<div>
         <dt>Work id</dt>
@@ -144,7 +163,8 @@
     {/each}
   </div>
 </Card>
-{#if runPath && own.value && hasLog(own.value)}<Log path={runPath} attempt={own.value.attempt} />{/if}
+<!-- A function has its own log on this page. -->
+{#if !run.durable && runPath && own.value && hasLog(own.value)}<Log path={runPath} attempt={own.value.attempt} />{/if}
 
 {#if dialog === 'retry'}
   <Retry {path} {run} step={name} {onclose} />

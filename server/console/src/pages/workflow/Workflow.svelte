@@ -1,4 +1,4 @@
-<!-- @component The steps of a workflow run, as a graph or over time, and the selected step. -->
+<!-- @component The steps of a run, as a graph or over time, and the selected step. A durable function has no graph. -->
 <script lang="ts">
   import { api, call, collect, type RunPath, type Schemas } from '../../api/client';
   import Card from '../../components/Card.svelte';
@@ -14,12 +14,14 @@
 
   let { path, run }: { path: RunPath; run: Schemas['RunView'] } = $props();
 
-  // The steps of a finished run are read again only after some of its work has been settled.
-  const ending = $derived(run.finished_at ? `${run.in_doubt} ${run.unsettled?.length}` : undefined);
+  // The steps of a finished run are read again only after some of its work has been settled. Those of a function
+  // also change in its retries, and while its calls are being cancelled.
+  const isContinued = $derived(!!run.durable && !!run.retried_as);
+  const ending = $derived(run.finished_at && !isContinued ? `${run.in_doubt} ${run.unsettled?.length}` : undefined);
   let last: { ending?: string; items: Schemas['StepView'][] } | undefined;
   const data = new Live(async () => {
     const current = ending;
-    if (!last?.ending || last.ending !== current) {
+    if (!last?.ending || last.ending !== current || last.items.some(({ kind, state }) => kind && state === 'running')) {
       const { items } = await collect(Infinity, (query) =>
         call(api.GET('/v1/namespaces/{ns}/runs/{id}/steps', { params: { path, query } })),
       );
@@ -46,10 +48,13 @@
         </a>
       {/if}
     {/each}
-    <Choice label="View" name="view" choices={{ '': 'Graph', gantt: 'Gantt' }} />
+    {#if !run.durable}<Choice label="View" name="view" choices={{ '': 'Graph', gantt: 'Gantt' }} />{/if}
   {/snippet}
   <Loaded {data}>
-    {#if route.get('view') === 'gantt'}
+    {#if isContinued}<p class="muted">
+        A retry that continues this run shares these steps, and may have changed them.
+      </p>{/if}
+    {#if run.durable || route.get('view') === 'gantt'}
       <Gantt {steps} {run} selected={selected?.step} />
     {:else if selected}
       <Graph {steps} selected={selected.step} />
