@@ -370,14 +370,14 @@ def install(directory: Path, requirement: str) -> None:
         subprocess.run([*pip, "install", "--target", str(directory / "peer"), requirement], check=True)
 
 
-def in_turns(rounds: int, columns: Sequence[str], rows: dict[str, Callable[[], list[float]]]) -> None:
+def in_turns(rounds: int, columns: Sequence[str], rows: dict[str, Callable[[], list[float]]], digits: int = 0) -> None:
     results: dict[str, list[list[float]]] = {name: [] for name in rows}
     for _ in range(rounds):
         for name, measure in rows.items():
             results[name].append(measure())
     print(" " * 20, *(f"{column:>19}" for column in columns))
     for name, figures in results.items():
-        print(f"{name:20}", *(f"{statistics.median(column):19,.0f}" for column in zip(*figures, strict=True)))
+        print(f"{name:20}", *(f"{statistics.median(column):19,.{digits}f}" for column in zip(*figures, strict=True)))
     print(flush=True)
 
 

@@ -335,6 +335,8 @@ def generate(document: Schema) -> dict[str, str]:
     operations = [operation for path in document["paths"].values() for operation in path.values()]
     # The keyword arguments of `put_task`. Responses have its policies too, so each gets a copy for Python's durations.
     fields = dict(schemas["TaskSpec"]["properties"])
+    # `put_task` and `App.task` each have a type of their own for it.
+    del fields["durable"]
     added = {
         "TaskFields": {"type": "object", "properties": fields, "description": "The fields of a task, all optional."}
     }

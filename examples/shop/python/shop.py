@@ -7,7 +7,7 @@ from datetime import timedelta
 from decimal import Decimal
 from typing import Any
 
-from campanile import App, Job, PermanentError, Run
+from campanile import App, Job, PermanentError, Run, StepFailed
 
 app = App(name="shop", queue="shop")
 
@@ -37,11 +37,15 @@ def sql(statement: str, *values: object) -> list[Any]:
         return database.execute(statement, values).fetchall()
 
 
-def deploy() -> None:
+def create_tables() -> None:
     sql("CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY, state TEXT)")
     sql("CREATE TABLE IF NOT EXISTS outbox (key TEXT PRIMARY KEY, recipient TEXT, subject TEXT)")
     sql("CREATE TABLE IF NOT EXISTS payments (key TEXT PRIMARY KEY, order_id INTEGER, cents INTEGER)")
     sql("CREATE TABLE IF NOT EXISTS parcels (order_id INTEGER PRIMARY KEY)")
+
+
+def deploy() -> None:
+    create_tables()
     app.sync()
 
 
@@ -76,6 +80,23 @@ def refund(sale: Sale, job: Job) -> None:
 def ship(sale: Sale) -> None:
     sql("INSERT OR IGNORE INTO parcels VALUES (?)", sale.order)
     send_mail.enqueue(Mail(sale.email, f"Order {sale.order} is on its way"), idempotency_key=f"shipped-{sale.order}")
+
+
+def book(order: int, cents: int, key: str) -> None:
+    # A step can run twice. Its key is the same both times.
+    sql("INSERT OR IGNORE INTO payments VALUES (?, ?, ?)", key, order, cents)
+
+
+@app.task(durable={"calls": [ship]})
+def fulfil(sale: Sale, job: Job) -> None:
+    job.steps.run("charge", book, sale.order, sale.cents)
+    try:
+        if sale.cents >= 100_000:
+            job.steps.wait("approve", timeout=timedelta(days=1), prompt=f"Ship order {sale.order}?")
+        job.steps.call("parcel", ship, sale)
+    except StepFailed:
+        job.steps.run("refund", book, sale.order, -sale.cents)
+        raise
 
 
 @app.task(cron="0 6 * * *", time_zone="Europe/Berlin")

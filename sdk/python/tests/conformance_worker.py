@@ -9,6 +9,7 @@ from typing import Any
 
 from campanile import Job, PermanentError, Worker
 from conformance_app import run_script
+from conformance_function import register_functions
 
 POLL_SECONDS = 0.02
 
@@ -63,6 +64,7 @@ def main(endpoints: str, queue: str, lease: str, concurrency: str, token_file: s
         finally:
             report("end", job)
 
+    register_functions(worker)
     worker.run()
 
 

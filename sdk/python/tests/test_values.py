@@ -208,6 +208,30 @@ async def use(order: Order) -> None:
     sweep.enqueue(order)  # wrong
     call(mail, 1)  # wrong
     app.task(retry={"attempts": 1})  # wrong
+
+from campanile import CallStep, Job, RunStep
+from typing_extensions import assert_type
+
+def book(cents: int, key: str) -> float: return 1
+async def notify(to: str, key: str) -> bool: return True
+
+@app.task(durable={"calls": [mail, "other"]}, changed=["a"])
+async def function(order: Order, job: Job) -> None:
+    steps = job.steps
+    assert_type(steps.run("a", book, 1), float)
+    assert_type(await steps.run_async("a", book, 1), float)
+    assert_type(await steps.run_async("a", notify, "ann"), bool)
+    assert_type(await steps.all_async(RunStep("a", book, 1), RunStep("b", notify, "ann")), tuple[float, bool])
+    assert_type(steps.all(*[RunStep(name, book, 1) for name in "ab"]), tuple[float, ...])
+    assert_type(steps.all(RunStep("a", book, 1), CallStep("b", mail, order))[1].to, str)
+    assert_type(steps.call("a", mail, order).to, str)
+    steps.call("a", sweep)
+    steps.run("a", book, "1")  # wrong
+    steps.run("a", book)  # wrong
+    await steps.run_async("a", notify, 1)  # wrong
+    steps.call("a", mail, 1)  # wrong
+    steps.call("a", mail)  # wrong
+    steps.sleep_async("a", 1)  # wrong
 """
 
 

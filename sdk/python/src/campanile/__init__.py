@@ -8,10 +8,11 @@ from ._client import AsyncClient, Client
 from ._definition import TaskOptions
 from ._enqueue_call import EnqueueCall
 from ._errors import ApiError, BatchError, CampanileError, OutcomeUnknownError, UnreachableError
-from ._job import Cancelled, Job, PermanentError, Release, RetryLater, UnreadablePayload
+from ._job import Cancelled, Job, PermanentError, Release, RetryLater, StepFailed, UnreadablePayload
 from ._jobs import BatchJob, JobOptions, RunFilter
 from ._log_handler import JobLogHandler
 from ._receiver import FencingGuard, SignatureError, StaleTokenError, Webhook, verify_webhook
+from ._steps import CallStep, RunStep, Steps
 from ._task import Run, RunFailedError, Task
 from ._worker import Worker
 
@@ -24,6 +25,7 @@ __all__ = [
     "AsyncClient",
     "BatchError",
     "BatchJob",
+    "CallStep",
     "CampanileError",
     "Cancelled",
     "Client",
@@ -39,8 +41,11 @@ __all__ = [
     "Run",
     "RunFailedError",
     "RunFilter",
+    "RunStep",
     "SignatureError",
     "StaleTokenError",
+    "StepFailed",
+    "Steps",
     "Task",
     "TaskOptions",
     "UnreachableError",

@@ -11,6 +11,7 @@ from typing_extensions import TypedDict, Unpack
 from ._client import AsyncClient, Client
 from ._definition import HandlerOptions, definition, queue_of
 from ._enqueue_call import EnqueueCall
+from ._function import check_changed
 from ._job import Job
 from ._log import log
 from ._middleware import Middleware, checked_middleware
@@ -36,6 +37,11 @@ class WorkerOptions(TypedDict, total=False):
     name: str | None
     labels: Mapping[str, str] | None
     weights: Mapping[str, int] | None
+
+
+class DurableOptions(TypedDict, total=False):
+    calls: Sequence[str | Task[Any, Any]]
+    """The tasks that the function may call."""
 
 
 class TaskDecorator(Protocol):
@@ -100,12 +106,17 @@ class App:
         *,
         former_names: Sequence[str] = (),
         exclude_unset: bool = False,
+        durable: bool | DurableOptions = False,
+        changed: Sequence[str] = (),
         **options: Unpack[HandlerOptions],
     ) -> TaskDecorator:
         """Makes a function a task, named after it by default. The options are those of `Client.put_task`.
 
         The function also does the runs of the tasks in `former_names`. With `exclude_unset`, a payload leaves out the
         fields that its Pydantic models were not given.
+
+        A `durable` function has `job.steps`. `changed` names the steps that were inserted, removed or given another
+        input since its live runs began.
         """
         if isinstance(former_names, str) or not all(isinstance(former, str) and former for former in former_names):
             raise TypeError(f"former_names must be a list of names, got {former_names!r}")
@@ -116,12 +127,17 @@ class App:
         fields = definition({"target": {"queue": {"name": self._queue}}}, options)
         if "queue" not in fields["target"]:
             raise ValueError("the target of a function's task must be a queue")
+        if durable not in (False, None):
+            fields["durable"] = _durable_field(durable)
+        check_changed("durable" in fields, changed)
         fields["labels"] = {**fields.get("labels", {}), APP_LABEL: "true"}
         if self._name:
             fields["labels"][NAME_LABEL] = self._name
 
         def declare(function: Callable[..., Any], /) -> Task[Any, Any]:
-            task: Task[Any, Any] = Task(self, name or function.__name__, function, fields, former_names, exclude_unset)
+            task: Task[Any, Any] = Task(
+                self, name or function.__name__, function, fields, former_names, exclude_unset, changed
+            )
             names = [task.name, *former_names]
             for one in names:
                 if one in self._taken_names or names.count(one) > 1:
@@ -173,7 +189,19 @@ class App:
         worker._handlers.app = self._name
         for task in self._tasks.values():
             for name in (task.name, *task.former_names):
-                worker.task(name, steps=False)(task.handler)
+                worker.task(name, steps=False, durable="durable" in task.definition, changed=task._changed)(
+                    task.handler
+                )
         for middleware in self._job_middleware:
             worker.around_job(middleware)
         return worker
+
+
+def _durable_field(durable: object) -> dict[str, list[str]]:
+    if durable is True:
+        return {}
+    if isinstance(durable, Mapping) and durable.keys() <= {"calls"}:
+        calls = durable.get("calls", ())
+        if isinstance(calls, list | tuple) and all(isinstance(task, str | Task) for task in calls):
+            return {"calls": [task if isinstance(task, str) else task.name for task in calls]}
+    raise TypeError(f'durable must be True, or {{"calls": […]}} with tasks or their names, got {durable!r}')

@@ -20,7 +20,7 @@ APP_HEADER = "campanile-app"
 _READING_POSTS = {"preview", "preview_backfill", "plan_retry"}
 _IDEMPOTENT_POSTS = {
     *("beat", "complete", "send_events", "signal_step", "reject_step", "cancel_backfill", "resume_cluster"),
-    "append_logs",
+    *("append_logs", "store_steps"),
     *("pause_task", "resume_task", "pause_run", "resume_run", "pause_worker", "drain_worker", "resume_worker"),
 }
 _SLOW_OPERATIONS = {"add_node", "remove_node", "transfer_leader", "read_dump", "delete_namespace"}

@@ -44,7 +44,7 @@ def error_completion(error: BaseException) -> Completion:
     retry = duration(max(delays)) if delays else "auto"
     if any(isinstance(one, PermanentError) for one in failures):
         retry = "never"
-    failure = failure_completion("; ".join(dict.fromkeys(map(_describe, failures))), retry)
+    failure = failure_completion("; ".join(dict.fromkeys(map(describe, failures))), retry)
     stack = _stack(error).encode(errors="replace")
     if len(stack) > STACK_BYTES:
         stack = stack[: STACK_BYTES // 2] + "\n…\n".encode() + stack[-STACK_BYTES // 2 :]
@@ -53,11 +53,15 @@ def error_completion(error: BaseException) -> Completion:
 
 
 def failure_completion(message: str, retry: str) -> Completion:
+    return Completion("fail", b',"error":%b,"retry":%b' % (encode_json(shorten(message)), encode_json(retry)))
+
+
+def shorten(message: str) -> str:
+    """Returns the message as one that the cluster stores unchanged."""
     if len(message) > ERROR_CHARACTERS:
         message = f"{message[: ERROR_CHARACTERS // 2]} … {message[-ERROR_CHARACTERS // 2 :]}"
     # A file name in a message can have surrogates, which UTF-8 cannot encode.
-    message = message.encode(errors="replace").decode()
-    return Completion("fail", b',"error":%b,"retry":%b' % (encode_json(message), encode_json(retry)))
+    return message.encode(errors="replace").decode()
 
 
 def leaves(error: BaseException) -> list[BaseException]:
@@ -67,7 +71,7 @@ def leaves(error: BaseException) -> list[BaseException]:
     return [error]
 
 
-def _describe(error: BaseException) -> str:
+def describe(error: BaseException) -> str:
     try:
         message = str(error)
     except Exception:
@@ -85,4 +89,4 @@ def _stack(error: BaseException) -> str:
     try:
         return "".join(traceback.format_exception(type(error), error, frames))
     except Exception:
-        return _describe(error)
+        return describe(error)

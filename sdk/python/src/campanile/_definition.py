@@ -23,6 +23,7 @@ class TaskOptions(HandlerOptions, total=False):
     url: str
     at: Time
     delay: Duration
+    durable: types.Durable | None
 
 
 def definition(body: Mapping[str, Any] | None, options: Mapping[str, Any]) -> Any:
@@ -48,6 +49,11 @@ def definition(body: Mapping[str, Any] | None, options: Mapping[str, Any]) -> An
 def queue_of(task: Mapping[str, Any]) -> str:
     """Empty if the task has another target."""
     return str(task["target"].get("queue", {}).get("name", ""))
+
+
+def calls_of(task: Mapping[str, Any]) -> list[str]:
+    """The tasks that a durable function may call."""
+    return list(task.get("durable", {}).get("calls", ()))
 
 
 def warn_of_lost_work(name: str, fields: Mapping[str, Any], written: types.TaskWritten) -> types.TaskWritten:

@@ -17,9 +17,9 @@ from typing import Any, Protocol
 
 from ._attempt import Attempt, Completion
 from ._call import adopt_trace
-from ._completion import DECLINE, error_completion, leaves, output_completion
+from ._completion import DECLINE, RELEASE, error_completion, leaves, output_completion, release
 from ._handlers import Handler, Handlers
-from ._job import Cancelled, Job, Release, UnreadablePayload
+from ._job import Cancelled, Job, Parked, Release, UnreadablePayload
 from ._log import log
 from ._log_handler import current_job
 from ._middleware import enter_middleware
@@ -147,6 +147,8 @@ class Executor:
 
 def _failed(attempt: Attempt, job: Job, error: BaseException) -> Completion:
     _exit_if_forked(attempt, error)
+    if isinstance(error, Parked):
+        return release(error.delay) if error.delay else RELEASE
     expected = (Release, Cancelled, asyncio.CancelledError) if attempt.has_noticed else Release
     if isinstance(error, UnreadablePayload):
         log.warning("the worker cannot read the payload of %s, which fails unless another can: %s", attempt, error)

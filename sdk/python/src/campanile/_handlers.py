@@ -34,6 +34,9 @@ class Handlers:
         self._handlers: dict[Key, Handler] = {}
         self._fingerprint: tuple[object, str] = (None, "")
         """The dictionary that was hashed last, and its hash."""
+        self.durable: frozenset[Key] = frozenset()
+        self.gets_journals = True
+        """The last claim had `durable`."""
         self._warned: set[Key] = set()
         self.middleware: list[Middleware[Job]] = []
         self.app: str | None = None
@@ -41,10 +44,12 @@ class Handlers:
     def __bool__(self) -> bool:
         return bool(self._handlers)
 
-    def add(self, handler: Handler, *keys: Key) -> None:
+    def add(self, handler: Handler, *keys: Key, is_durable: bool = False) -> None:
         for key in keys:
             if key in self._handlers:
                 raise ValueError(f"the handler of {key} is registered twice")
+        if is_durable:
+            self.durable = self.durable.union(keys)
         # A running worker reads the dictionary on another thread.
         self._handlers = {**self._handlers, **dict.fromkeys(keys, handler)}
 
@@ -56,8 +61,13 @@ class Handlers:
             return None
         for key in keys_of(run):
             if key in self._handlers:
-                return self._handlers[key]
-        return self._handlers.get(_DEFAULT)
+                break
+        else:
+            key = _DEFAULT
+        if self.durable and key in self.durable:
+            return self._handlers.get(key) if self.gets_journals else None
+        # A plain handler would do the stored steps again.
+        return None if (journal := run.get("journal")) and journal["rows"] else self._handlers.get(key)
 
     def check_step(self, run: ClaimedRun) -> None:
         """Warns once if a step that triggers one task goes to the handler of another, which has the step's name."""
@@ -75,12 +85,23 @@ class Handlers:
 
     def fingerprint(self) -> str | None:
         """The same for workers that handle the same runs, and None for one that handles all."""
-        if _DEFAULT in (handlers := self._handlers) and not self.app:
+        if _DEFAULT in (handlers := self._handlers) and not self.app and not self.durable:
             return None
         if self._fingerprint[0] is not handlers:
             names = repr(sorted(map(tuple, handlers))) + (self.app or "")
+            if self.durable:
+                names += repr(sorted(map(tuple, self.durable)))
             self._fingerprint = handlers, hashlib.sha256(names.encode()).hexdigest()[:16]
         return self._fingerprint[1]
+
+    def claim_fields(self, node_has_functions: bool) -> dict[str, object]:
+        fingerprint = self.fingerprint()
+        if not self.durable:
+            return {"handlers": fingerprint} if fingerprint else {}
+        # Another hash, so that what it declines for an old node's sake still reaches other workers with its code.
+        return (
+            {"handlers": fingerprint, "durable": True} if node_has_functions else {"handlers": str(fingerprint)[::-1]}
+        )
 
 
 def keys_of(run: ClaimedRun) -> list[Key]:

@@ -11,6 +11,7 @@ from typing import Any
 
 from ._attempt import Attempt
 from ._encode import encode_json
+from ._steps import Steps
 from ._times import Seconds, seconds
 from .types import CloudEvent, Part, StepContext
 
@@ -25,6 +26,26 @@ class PermanentError(Exception):
 
 class UnreadablePayload(PermanentError):
     """The payload does not fit the task's type, and its function has not started. Another worker may read it."""
+
+
+class StepFailed(PermanentError):
+    """A step of a durable function has failed for good. Going on to another step, or returning, makes that final."""
+
+    def __init__(self, step: str, why: str) -> None:
+        super().__init__(step, why)
+        self.step = step
+        self.why = why
+
+    def __str__(self) -> str:
+        return f"step {self.step!r} failed: {self.why}"
+
+
+class Parked(BaseException):
+    """Releases a durable function. It is no `Exception`, so that middleware does not take it for a failure."""
+
+    def __init__(self, delay: float = 0) -> None:
+        super().__init__("the function waits")
+        self.delay = delay
 
 
 class RetryLater(Exception):
@@ -54,6 +75,8 @@ class Cancelled(Exception):
 class Job:
     """One attempt of a run. Any thread of the worker's process may use it."""
 
+    _steps: Steps | None = None
+
     def __init__(self, attempt: Attempt) -> None:
         self._attempt = attempt
         run = attempt.run
@@ -79,6 +102,13 @@ class Job:
 
     def __repr__(self) -> str:
         return f"<Job {self.run_id} of {self.task}, attempt {self.attempt}>"
+
+    @property
+    def steps(self) -> Steps:
+        """The steps of a durable function."""
+        if not self._steps:
+            raise RuntimeError("job.steps needs a handler with durable=True, which a worker or crash_test runs")
+        return self._steps
 
     @property
     def labels(self) -> dict[str, str]:

@@ -1438,6 +1438,20 @@ class Operations:
         )
         return cast("types.Written", self._sender.send(call))
 
+    def store_steps(self, body: types.StepsRequest, *, headers: Mapping[str, str] | None = None) -> types.StepsResponse:
+        """Stores or reads the steps of the durable functions that a worker holds. Each run gets its own result. A
+        step that is stored already is returned unchanged."""
+        call = build_call(
+            "store_steps",
+            "POST",
+            "/v1/namespaces/{}/steps",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
+        )
+        return cast("types.StepsResponse", self._sender.send(call))
+
     def list_tasks(
         self,
         *,
@@ -3612,6 +3626,22 @@ class AsyncOperations:
             expects=("name", "change"),
         )
         return cast("types.Written", await self._sender.send(call))
+
+    async def store_steps(
+        self, body: types.StepsRequest, *, headers: Mapping[str, str] | None = None
+    ) -> types.StepsResponse:
+        """Stores or reads the steps of the durable functions that a worker holds. Each run gets its own result. A
+        step that is stored already is returned unchanged."""
+        call = build_call(
+            "store_steps",
+            "POST",
+            "/v1/namespaces/{}/steps",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
+        )
+        return cast("types.StepsResponse", await self._sender.send(call))
 
     async def list_tasks(
         self,

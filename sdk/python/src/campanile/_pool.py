@@ -55,7 +55,7 @@ class _Process:
         """Known once the process has imported the app."""
         self.jobs = 0
         self.attempt: Attempt | None = None
-        self.is_ending = False
+        self.is_ending = self.is_draining = False
         self.completion: Completion | None = None
         """What to report for the attempt of a killed process."""
         self._loop = asyncio.get_running_loop()
@@ -149,6 +149,7 @@ class ProcessPool:
         self,
         options: PoolOptions,
         size: int,
+        worker: str,
         queues: list[str],
         on_exit: Callable[[Attempt, Completion], None],
         on_ready: Callable[[], None],
@@ -158,7 +159,7 @@ class ProcessPool:
         self._processes: set[_Process] = set()
         self._options = options
         self._size = size
-        self._arguments = (options.target, queues, options.log_level, options.max_memory is not None)
+        self._arguments = (options.target, worker, queues, options.log_level, options.max_memory is not None)
         self._on_exit = on_exit
         self._on_ready = on_ready
         self._restart_at = -math.inf
@@ -190,6 +191,13 @@ class ProcessPool:
     def renew(self, attempt: Attempt) -> None:
         if process := self._running(attempt):
             process.set_deadline(attempt.expires_at + KEEPER_MARGIN)
+
+    def drain(self) -> None:
+        """Tells the durable functions to stop at their next step."""
+        for attempt, process in self.busy.items():
+            if "journal" in attempt.run and not process.is_draining:
+                process.is_draining = True
+                process.send("drain")
 
     def interrupt(self, attempt: Attempt) -> None:
         if process := self._running(attempt):

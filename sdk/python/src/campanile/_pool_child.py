@@ -1,6 +1,6 @@
 """A pool process. It imports the app, and does the runs that the worker sends, one at a time. It holds no lease.
 
-Each message is a line with a JSON array: a kind, and its values.
+Each message is a line with a JSON array: a kind, and its values. Durable functions send their steps straight to a node.
 """
 
 import asyncio
@@ -21,10 +21,10 @@ from typing import Any
 from ._attempt import Attempt, Completion
 from ._completion import UNHANDLED
 from ._executor import Executor
-from ._handlers import Handlers
 from ._program import configure_logging, load_app
 from ._signals import handling_signals
 from ._subtasks import guard_subtasks
+from ._worker import Worker
 from .types import ClaimedRun
 
 
@@ -49,15 +49,16 @@ class _RelayedAttempt(Attempt):
 
 
 class _Child:
-    def __init__(self, channel: socket.socket, handlers: Handlers, reports_memory: bool) -> None:
+    def __init__(self, channel: socket.socket, worker: Worker, reports_memory: bool) -> None:
         self._channel = channel
-        self._handlers = handlers
+        self._handlers = worker._handlers
+        self._step_sender = worker._step_sender
         self._reports_memory = reports_memory
         self._send_lock = threading.RLock()
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._loop = asyncio.new_event_loop()
         guard_subtasks(self._loop)
-        self._executor = Executor(self._loop, self._calls.put, handlers, self._on_exit)
+        self._executor = Executor(self._loop, self._calls.put, self._handlers, self._on_exit)
 
     def run(self) -> None:
         """Plain handlers run on the main thread, where they can use signals."""
@@ -89,6 +90,8 @@ class _Child:
                 self._on_exit(self._attempt, UNHANDLED)
         elif kind == "cancel":
             self._attempt.cancel(value)
+        elif kind == "drain":
+            self._step_sender.is_draining = lambda: True
         elif kind == "interrupt":
             self._executor.interrupt(self._attempt)
         elif kind == "stored":
@@ -116,7 +119,9 @@ def _resident_bytes() -> int:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
-def serve(descriptor: int, target: str, queues: list[str], log_level: str | None, reports_memory: bool) -> None:
+def serve(
+    descriptor: int, target: str, name: str, queues: list[str], log_level: str | None, reports_memory: bool
+) -> None:
     os.set_inheritable(descriptor, False)
     faulthandler.enable()
     with socket.socket(fileno=descriptor) as channel:
@@ -124,4 +129,6 @@ def serve(descriptor: int, target: str, queues: list[str], log_level: str | None
         configure_logging(log_level)
         # A supervisor may signal every process. The worker then drains, and this one must finish its job.
         with handling_signals(lambda _: None):
-            _Child(channel, app.worker(queues=queues)._handlers, reports_memory).run()
+            worker = app.worker(queues=queues)
+            worker._step_sender.open(name)
+            _Child(channel, worker, reports_memory).run()

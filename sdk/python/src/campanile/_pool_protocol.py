@@ -39,7 +39,12 @@ class PoolProtocol(Protocol):
     def __init__(self, options: PoolOptions, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._executor = self._pool = ProcessPool(
-            options, self._concurrency, self._claim["queues"], self._on_exit, self._slot_freed.set
+            options,
+            self._concurrency,
+            self._claim["worker"],
+            self._claim["queues"],
+            self._on_exit,
+            self._slot_freed.set,
         )
         self._short_exits: deque[float] = deque(maxlen=MAX_AHEAD)
         self._timeouts: dict[Attempt, float] = {}
@@ -62,6 +67,8 @@ class PoolProtocol(Protocol):
                 self._pool.kill(attempt, reason, failure_completion(reason, "timed_out"))
         if self._control.drain_until is None:
             self._pool.fill()
+        else:
+            self._pool.drain()
         self._control.has_handlers = self._pool.is_working
         if self._executing and not (self._has_open_claim or self._watch) and now >= self._claimed_at + WATCH_AFTER:
             self._watch = asyncio.create_task(self._watch_cancellations())

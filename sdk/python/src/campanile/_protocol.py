@@ -117,7 +117,7 @@ class Protocol:
         """The first claim with the current id, once it is sent."""
         self._is_healthy = False
         """A completion was accepted, and no call has failed since."""
-        self._confirms_from = -math.inf
+        self._confirms_from = self._durable_from = -math.inf
         self._is_confirming = False
         self._full_claims = 0
         self._will_carry = False
@@ -272,8 +272,14 @@ class Protocol:
 
     def _newer_fields(self) -> dict[str, object]:
         """Those of a claim that an old cluster rejects."""
-        fingerprint = self._handlers.fingerprint()
-        return {"handlers": fingerprint} if fingerprint else {}
+        return self._handlers.claim_fields(time.monotonic() >= self._durable_from)
+
+    def _drops_durable(self, error: CampanileError, request: dict[str, object]) -> bool:
+        """It is the newest field of a claim, so it is the first to go."""
+        if drops := error.code == "unknown_field" and "durable" in request:
+            self._durable_from = time.monotonic() + OLD_CLUSTER_SECONDS
+            log.warning("a node is too old for durable functions, so the worker leaves them to others for now")
+        return drops
 
     async def _wait(self, event: asyncio.Event, will_carry: bool) -> None:
         self._will_carry = will_carry
@@ -300,6 +306,7 @@ class Protocol:
         request = {**self._claim, "claim_id": self._claim_id, "max": free, "wait": duration(wait)}
         if started_at >= self._is_old_until:
             request.update(self._newer_fields())
+        self._handlers.gets_journals = "durable" in request
         if confirms:
             request["confirm"] = True
         self._unanswered = self._unanswered or request
@@ -358,6 +365,8 @@ class Protocol:
             claimed: Claimed = await self._sender.send(self._call("claim", "claims", encode_json(request), wait))
             return claimed
         except CampanileError as error:
+            if self._drops_durable(error, request):
+                return None
             if error.code in OLD_CLUSTER and "confirm" in request:
                 self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
                 return None
@@ -379,6 +388,8 @@ class Protocol:
                     self._on_completion(attempt, result["status"], result.get("code"), result.get("detail"))
             return claimed
         except CampanileError as error:
+            if self._drops_durable(error, request):
+                return None
             if error.code in OLD_CLUSTER and "confirm" in request:
                 self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
             elif error.code in OLD_CLUSTER and not _drop_unreadable(carried):

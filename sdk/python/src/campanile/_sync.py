@@ -4,14 +4,14 @@ It must never take another app's task unasked, delete a task that has work, or u
 may sync at the same time, and any may stop between two writes.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Any, Literal, TypeAlias, TypeVar
 
 from . import types
 from ._client import Client
-from ._definition import queue_of, warn_of_lost_work
+from ._definition import calls_of, queue_of, warn_of_lost_work
 from ._errors import ApiError, CampanileError, OutcomeUnknownError, api_error
 from ._log import log
 from ._task import Task
@@ -61,7 +61,7 @@ class Sync:
         for task in tasks:
             task._warn_of_missing_payload()
             self._names.update((task.name, *task.former_names))
-        changes = {task.name: _repeat_after_races(self._sync_task, task) for task in tasks}
+        changes = {task.name: _repeat_after_races(self._sync_task, task) for task in _callees_first(tasks)}
         try:
             self._find_removed(queues)
         except CampanileError as error:
@@ -289,6 +289,19 @@ class Sync:
             any(self.client.paginate(self.client.list_dead, queue["name"], task=task["name"]))
             for queue in self.client.paginate(self.client.list_queues)
         )
+
+
+def _callees_first(tasks: Collection[Task[Any, Any]]) -> Iterator[Task[Any, Any]]:
+    """The node warns of a durable function that calls a task which does not exist yet."""
+    left = {task.name: task for task in tasks}
+
+    def visit(names: list[str]) -> Iterator[Task[Any, Any]]:
+        for name in names:
+            if task := left.pop(name, None):
+                yield from visit(calls_of(task.definition))
+                yield task
+
+    return visit(list(left))
 
 
 def _repeat_after_races(write: Callable[[Any], T], argument: object) -> T:

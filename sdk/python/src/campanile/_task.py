@@ -26,12 +26,11 @@ from ._log import log
 from ._middleware import Middleware
 from ._output_check import OutputCheck
 from ._round_trip import RoundTrip
+from ._steps import NO_PAYLOAD
 from ._times import Duration, Time, convert_times
 
 P = TypeVar("P")
 R = TypeVar("R")
-
-NO_PAYLOAD = object()
 
 
 class AppClients(Protocol):
@@ -108,11 +107,13 @@ class Task(Generic[P, R]):
         definition: Any,
         former_names: Sequence[str] = (),
         exclude_unset: bool = False,
+        changed: Sequence[str] = (),
     ) -> None:
         self.app: Any = app
         """The `App`. Its module imports this one, so the type cannot be named here."""
         self.name = name
         self.former_names = tuple(former_names)
+        self._changed = tuple(changed)
         self._exclude_unset = exclude_unset
         self.function = function
         self.definition: types.TaskSpecSentBack = definition
@@ -210,11 +211,11 @@ class Task(Generic[P, R]):
 
     @functools.cached_property
     def _payload_type(self) -> Any:
-        return _resolve(self.function, self._payload.annotation) if self._payload else None
+        return resolve_annotation(self.function, self._payload.annotation) if self._payload else None
 
     @functools.cached_property
     def _result_type(self) -> Any:
-        return _resolve(self.function, inspect.signature(self.function).return_annotation)
+        return resolve_annotation(self.function, inspect.signature(self.function).return_annotation)
 
     @functools.cached_property
     def _round_trip(self) -> RoundTrip:
@@ -232,6 +233,10 @@ class Task(Generic[P, R]):
         except Mismatch as error:
             raise TypeError(f"the task {self.name!r}: {error}") from None
         return None if payload is None or payload is NO_PAYLOAD else encoded
+
+    def _call_payload(self, payload: P) -> Any:
+        """Gives `steps.call` the type of the payload."""
+        return self._checked(payload)
 
     def _or_own(self, payload: Any) -> Any:
         """The cluster reads null as no payload, so a None that is meant as a value may not arrive."""
@@ -379,7 +384,7 @@ def _is_job(function: Callable[..., Any], parameter: inspect.Parameter) -> bool:
     return annotation is Job or (annotation is parameter.empty and parameter.name == "job")
 
 
-def _resolve(function: Callable[..., Any], annotation: Any) -> Any:
+def resolve_annotation(function: Callable[..., Any], annotation: Any) -> Any:
     """Called at the type's first use, so that an annotation may name a class further down in its module."""
     if annotation is inspect.Parameter.empty:
         return Any

@@ -32,6 +32,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
     "Repeat": {"every": "duration"},
     "Retention": {"age": "duration"},
     "Retry": {"initial": "duration", "max": "duration"},
+    "RunSteps": {"steps": "StepReport"},
     "Schedule": {"at": "time", "delay": "duration", "every": "duration"},
     "Step": {
         "repeat": "Repeat",
@@ -42,6 +43,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
         "undo": "Undo",
     },
     "StepDefaults": {"retry": "Retry", "timeout": "duration"},
+    "StepReport": {"sleep": "duration", "timeout": "duration", "took": "duration"},
     "Target": {"exec": "ExecTarget", "workflow": "Workflow", "backup": "BackupTarget"},
     "TimeWindow": {"from": "time", "until": "time"},
     "Trigger": {"debounce": "Debounce", "delay": "duration"},
@@ -144,6 +146,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
     "seek_source.body": {"time": "time"},
     "silence_alert.body": {"for": "duration"},
     "start_backfill.body": {"from": "time", "to": "time"},
+    "store_steps.body": {"runs": "RunSteps"},
     "trigger_batch.body": {"at": "time", "delay": "duration"},
     "trigger_batch.header": {"Idempotency-TTL": "duration"},
     "trigger_task.body": {"at": "time", "delay": "duration"},

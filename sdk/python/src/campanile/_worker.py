@@ -17,6 +17,7 @@ from typing import TypeVar
 
 from typing_extensions import Unpack
 
+from ._function import check_changed, durable_handler
 from ._handlers import Handler, Handlers, Key
 from ._hung import HungHandlers
 from ._job import Job
@@ -26,6 +27,7 @@ from ._protocol import IDLE_TICK, Control, Protocol
 from ._sender import AsyncSender
 from ._settings import ClientOptions, Endpoints, Settings
 from ._signals import handling_signals
+from ._step_sender import StepSender
 from ._subtasks import guard_subtasks
 from ._threads import GreenletPool, ThreadPool, handler_pool, start_system_thread, uses_gevent
 from ._times import Seconds, duration, seconds
@@ -90,13 +92,21 @@ class Worker:
             "labels": dict(labels or {}),
         }
         self._handlers = Handlers()
+        self._step_sender = StepSender(self._settings)
         self._control = Control()
         self._protocol: Callable[..., Protocol] = Protocol
         self._running_in: int | None = None
 
-    def task(self, name: str, *, steps: bool = True) -> Callable[[H], H]:
-        """Registers the handler of a task and, unless `steps` is false, of every workflow's step with the same name."""
-        return self._decorator(Key("task", name), *([Key("step", name)] if steps else []))
+    def task(
+        self, name: str, *, steps: bool = True, durable: bool = False, changed: Sequence[str] = ()
+    ) -> Callable[[H], H]:
+        """Registers the handler of a task and, unless `steps` is false, of every workflow's step with the same name.
+
+        A `durable` handler has `job.steps`, and gets only the runs of its task. `changed` is as in `App.task`.
+        """
+        check_changed(durable, changed)
+        keys = [Key("task", name), *([Key("step", name)] if steps and not durable else [])]
+        return self._decorator(*keys, durable=durable, changed=changed)
 
     def step(self, workflow: str, step: str) -> Callable[[H], H]:
         """Registers the handler of one workflow's step."""
@@ -160,12 +170,13 @@ class Worker:
         """
         self._control.drain(time.monotonic() + _checked_timeout(timeout))
 
-    def _decorator(self, *keys: Key) -> Callable[[H], H]:
+    def _decorator(self, *keys: Key, durable: bool = False, changed: Sequence[str] = ()) -> Callable[[H], H]:
         if not isinstance(keys[0].name, str):
             raise TypeError(f'the decorator needs a name: @worker.{keys[0].kind}("name")')
 
         def register(handler: H) -> H:
-            self._handlers.add(handler, *keys)
+            added = durable_handler(handler, self._step_sender, changed) if durable else handler
+            self._handlers.add(added, *keys, is_durable=durable)
             return handler
 
         return register
@@ -194,6 +205,7 @@ class Worker:
             control.is_aborted = True
             self._control = Control()
             self._running_in = None
+            await self._step_sender.close()
 
     def _start_heartbeat_thread(
         self, control: Control, pool: ThreadPool | GreenletPool, returned: threading.Event | None
@@ -203,6 +215,8 @@ class Worker:
         claim = self._claim.copy()
         # Named here, so that processes forked from one worker differ. Containers can share a host name and a pid.
         claim["worker"] = claim["worker"] or f"{socket.gethostname()[:64]}-{os.getpid()}-{uuid.uuid4().hex[:8]}"
+        self._step_sender.open(claim["worker"])
+        self._step_sender.is_draining = lambda: control.drain_until is not None
         hung = HungHandlers(claim["max"], self._hung_after)
 
         async def serve() -> None:

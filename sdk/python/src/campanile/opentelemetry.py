@@ -11,6 +11,7 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 from . import App, Cancelled, EnqueueCall, Job, Release, Worker, trace_context
 from ._completion import leaves
+from ._job import Parked
 
 __all__ = ["instrument"]
 
@@ -35,7 +36,7 @@ def instrument(target: App | Worker, *, tracer_provider: trace.TracerProvider | 
             try:
                 yield
             except BaseException as error:
-                if not all(_is_release(job, leaf) for leaf in leaves(error)):
+                if not isinstance(error, Parked) and not all(_is_release(job, leaf) for leaf in leaves(error)):
                     _record(span, error)
                 raise
 

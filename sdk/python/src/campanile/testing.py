@@ -6,21 +6,27 @@ Without a cluster, payloads, outputs and checkpoints still pass through JSON, as
 import asyncio
 import inspect
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from contextvars import copy_context
 from typing import Any, TypeVar, overload
 
+from typing_extensions import TypedDict, Unpack
+
 from ._completion import output_completion
+from ._crash_test import CrashTest
 from ._decode import Mismatch
+from ._definition import calls_of
 from ._encode import encode_json
 from ._fake_job import FakeJob
+from ._function import StepStore, durable_handler
 from ._job import Job
 from ._local_node import LocalNode
 from ._middleware import enter_middleware
-from ._task import NO_PAYLOAD, Task
+from ._steps import NO_PAYLOAD
+from ._task import Task
 
-__all__ = ["FakeJob", "LocalNode", "call", "call_async"]
+__all__ = ["FakeJob", "LocalNode", "call", "call_async", "crash_test"]
 
 P = TypeVar("P")
 R = TypeVar("R")
@@ -34,7 +40,10 @@ def call(handler: Task[P, R], payload: P, *, job: FakeJob | None = None) -> R: .
 def call(handler: Callable[[Job], Any], payload: Any = None, *, job: FakeJob | None = None) -> Any: ...
 def call(handler: Any, payload: Any = NO_PAYLOAD, *, job: FakeJob | None = None) -> Any:
     """Runs one attempt of a task, or of a handler of `Worker`. Returns its result, or raises what it raises."""
-    function, job = _prepare(handler, payload, job)
+    return _call(handler, *_prepare(handler, payload, job))
+
+
+def _call(handler: Any, function: Callable[[Job], Any], job: Job) -> Any:
     if inspect.iscoroutinefunction(function):
         return _result(handler, asyncio.run(_attempt(handler, function, job)))
 
@@ -55,6 +64,46 @@ async def call_async(handler: Callable[[Job], Any], payload: Any = None, *, job:
 async def call_async(handler: Any, payload: Any = NO_PAYLOAD, *, job: FakeJob | None = None) -> Any:
     """Like `call`, on the current event loop."""
     return _result(handler, await asyncio.create_task(_attempt(handler, *_prepare(handler, payload, job))))
+
+
+class CrashOptions(TypedDict, total=False):
+    reset: Callable[[], object]
+    """Empties the fakes before each run. They must be deterministic."""
+    effects: Callable[[], object]
+    """Returns what a run has done to the fakes."""
+    signals: Mapping[str, Any]
+    """The output of each wait, by the step's name."""
+    calls: Mapping[str, Any]
+    """The result of each call, by the step's name. The called task does not run."""
+
+
+@overload
+def crash_test(handler: Task[None, R], **options: Unpack[CrashOptions]) -> R: ...
+@overload
+def crash_test(handler: Task[P, R], payload: P, **options: Unpack[CrashOptions]) -> R: ...
+@overload
+def crash_test(handler: Callable[[Job], Any], payload: Any = None, **options: Unpack[CrashOptions]) -> Any: ...
+def crash_test(handler: Any, payload: Any = NO_PAYLOAD, **options: Unpack[CrashOptions]) -> Any:
+    """Tests a durable function without a cluster. Returns the result of its clean run, or raises its failure.
+
+    It crashes the function before each body, between each body and its commit, and after each commit, and resumes it.
+    Then it fails each step for good, and does the same on that path. An `AssertionError` names the first difference in
+    steps, keys, result or effects. Sleeps take no time, and the bodies of `all` run in order.
+    """
+    if unknown := options.keys() - CrashOptions.__annotations__.keys():
+        raise TypeError(f"crash_test has no option {min(unknown)!r}")
+    if isinstance(handler, Task) and "durable" not in handler.definition:
+        raise TypeError(f"the task {handler.name!r} is not durable")
+
+    def attempt(job: FakeJob, store: StepStore) -> Any:
+        function, job = _prepare(handler, payload, job)
+        # Without `changed`, which would hide an input that differs in each attempt.
+        return _call(handler, durable_handler(function, store, (), parallel=1), job)
+
+    reset, effects = options.get("reset", lambda: None), options.get("effects", lambda: None)
+    answers = {"signals": options.get("signals", {}), "calls": options.get("calls", {})}
+    tasks = calls_of(handler.definition) if isinstance(handler, Task) else None
+    return CrashTest(attempt, reset, effects, answers, tasks).run()
 
 
 def _prepare(handler: Any, payload: Any, job: FakeJob | None) -> tuple[Callable[[Job], Any], FakeJob]:

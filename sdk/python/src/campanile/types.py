@@ -677,6 +677,13 @@ class CalendarWritten(TypedDict):
     warnings: NotRequired[list[Warning]]
 
 
+class CalledBy(TypedDict):
+    """The step of a durable function that has started a run."""
+
+    run: RunId
+    step: str
+
+
 class CatchUp(TypedDict):
     """What happens to occurrences that could not fire on time because there was no leader."""
 
@@ -708,6 +715,8 @@ class ClaimRequest(TypedDict):
     confirm: NotRequired[bool]
     """Asks to start runs without a first heartbeat: see their `confirmed`. If the worker never gets the response,
     they wait for their leases to end, and lose an attempt."""
+    durable: NotRequired[bool]
+    """The worker can run durable functions. Only such a claim gets a run that has stored steps."""
     grace: NotRequired[Millis | float | timedelta | None]
     handlers: NotRequired[str | None]
     """Identifies the worker's set of handlers, in at most 16 letters and digits. A run that it declines as
@@ -754,6 +763,19 @@ class Claimed(TypedDict):
     """The timeout of each run, if the claim has a `grace` and the cluster has granted it."""
 
 
+class ClaimedJournal(TypedDict):
+    """What a worker needs to run a durable function."""
+
+    announce: NotRequired[bool]
+    """The worker is to store a `doubt` for the next step before it runs that step."""
+    attempts_left: int
+    """The attempts that may follow this one, unless a step is stored."""
+    rows: int
+    """How many steps are stored."""
+    seed: str
+    """Goes into the key of each step. Retries and restores keep it."""
+
+
 class ClaimedRun(TypedDict):
     """A run that is now leased to the worker."""
 
@@ -766,6 +788,7 @@ class ClaimedRun(TypedDict):
     event: NotRequired[CloudEvent | None]
     expires_in: Millis
     """The time left on the lease, counted from when the request was sent."""
+    journal: NotRequired[ClaimedJournal | None]
     labels: NotRequired[BTreeMap]
     """The run's own labels."""
     last_attempt: NotRequired[bool]
@@ -1039,6 +1062,13 @@ class Dump(TypedDict):
     """The log index of the state. It has every write that was acknowledged before the request."""
     level: int
     tasks: int
+
+
+class Durable(TypedDict):
+    """The settings of a durable function."""
+
+    calls: NotRequired[list[str]]
+    """The tasks that the function may call."""
 
 
 class EndedRun(TypedDict):
@@ -2503,6 +2533,38 @@ class RunSelection(TypedDict):
     until: NotRequired[Timestamp | datetime | None]
 
 
+class RunSteps(TypedDict):
+    """The steps to store for one run, or the page of its steps to read."""
+
+    after: NotRequired[int | None]
+    """Reads a page: 0 for the first, and then the `next` of the page before."""
+    run: RunId
+    steps: NotRequired[list[StepReport]]
+    token: Token
+
+
+class RunStepsResult(TypedDict):
+    announce: NotRequired[bool]
+    """Store a `doubt` for the next step before running that step."""
+    attempts_left: int
+    """The attempts that may follow this one, unless another step is stored."""
+    cancelled: NotRequired[bool]
+    """The run was cancelled. Start no further step, and release it."""
+    code: NotRequired[str | None]
+    """The error code; see `docs/errors/`."""
+    detail: NotRequired[str | None]
+    full: NotRequired[bool]
+    """The journal has reached a limit. Start no further step."""
+    next: NotRequired[int | None]
+    """The `after` of the next page, if there is one."""
+    run: RunId
+    """`r0` if the request's item names no run."""
+    status: int
+    """200, or the HTTP status of the first step that was refused. The steps before that one are stored."""
+    steps: list[StepView]
+    """The page, or each step as it is stored now."""
+
+
 class RunView(TypedDict):
     """A run: one execution of an occurrence, with its attempts."""
 
@@ -2513,11 +2575,14 @@ class RunView(TypedDict):
     backfill: NotRequired[bool]
     """A backfill started the run. Its origin is `manual`, and `scheduled_at` is the past occurrence."""
     callback: NotRequired[TaskId | None]
+    called_by: NotRequired[CalledBy | None]
     cancelled_by: NotRequired[Timestamp | None]
     caused_by: NotRequired[RunId | None]
     delayed: NotRequired[bool]
     """The run is a job that is not due yet. It is `pending` until `due_at`."""
     due_at: Timestamp
+    durable: NotRequired[bool]
+    """The run is a durable function's, and has steps to list."""
     ending: NotRequired[RunState | None]
     error: NotRequired[str | None]
     """Why the run ended without an attempt, or why a live workflow run is going to fail. The errors of attempts are
@@ -2722,6 +2787,13 @@ class SignalRequest(TypedDict):
     comment: NotRequired[str]
     """Is kept with the step, beside the caller's name."""
     output: NotRequired[Json | None]
+
+
+class SignalWait(TypedDict):
+    """A wait for a signal."""
+
+    prompt: NotRequired[str | None]
+    """The question for the approver."""
 
 
 Silence = TypedDict("Silence", {"for": "Millis | float | timedelta"})
@@ -2954,6 +3026,27 @@ class StepDefaults(TypedDict):
     timeout: NotRequired[Millis | None]
 
 
+class StepReport(TypedDict):
+    """One step to store. It has at most one of `output`, `error`, `doubt`, `sleep`, `signal` and `task`. With none,
+    it is a success without an output."""
+
+    doubt: NotRequired[str | None]
+    """Why the step has no result, although it may have had its effect."""
+    error: NotRequired[str | None]
+    """The step has failed, and the function goes on. That makes the failure final."""
+    key: str
+    """A hash of the seed, and of the step's name, kind and input."""
+    output: NotRequired[Json | None]
+    payload: NotRequired[Json | None]
+    signal: NotRequired[SignalWait | None]
+    sleep: NotRequired[Millis | float | timedelta | None]
+    step: str
+    task: NotRequired[str | None]
+    """The task to call."""
+    timeout: NotRequired[Millis | float | timedelta | None]
+    took: NotRequired[Millis | float | timedelta | None]
+
+
 StepView = TypedDict(
     "StepView",
     {
@@ -2963,9 +3056,12 @@ StepView = TypedDict(
         "fail_unless": "NotRequired[str | None]",
         "finally": "NotRequired[bool]",
         "finished_at": "NotRequired[Timestamp | None]",
+        "handled": "NotRequired[bool]",
         "item": "NotRequired[int | None]",
         "items": "NotRequired[StepCounts | None]",
         "kept": "NotRequired[bool]",
+        "key": "NotRequired[str | None]",
+        "kind": "NotRequired[str | None]",
         "needs": "NotRequired[list[str]]",
         "optional": "NotRequired[bool]",
         "outcome_unknown": "NotRequired[bool]",
@@ -2985,7 +3081,20 @@ StepView = TypedDict(
         "work_id": "NotRequired[OccurrenceId | None]",
     },
 )
-"""A step of a workflow run, one of its items, or its undo."""
+"""A step of a workflow run, one of its items, or its undo. Also a step of a durable function."""
+
+
+class StepsRequest(TypedDict):
+    """The body of `POST …/steps`."""
+
+    runs: list[RunSteps]
+    worker: str
+
+
+class StepsResponse(TypedDict):
+    """The response to `POST …/steps`: one item per run, in the order of the request."""
+
+    runs: list[RunStepsResult]
 
 
 class Tally(TypedDict):
@@ -3134,6 +3243,7 @@ class TaskSpec(TypedDict):
     delivery: NotRequired[Delivery]
     description: NotRequired[str | None]
     """What the task is for, in plain text."""
+    durable: NotRequired[Durable | None]
     end_at: NotRequired[Timestamp | None]
     jitter: NotRequired[Millis]
     """Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the
@@ -3188,6 +3298,7 @@ class TaskSpecSentBack(TypedDict):
     delivery: NotRequired[Delivery]
     description: NotRequired[str | None]
     """What the task is for, in plain text."""
+    durable: NotRequired[Durable | None]
     end_at: NotRequired[Timestamp | None]
     jitter: NotRequired[Millis]
     """Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the
@@ -3276,6 +3387,7 @@ class TaskView(TypedDict):
     delivery: NotRequired[Delivery]
     description: NotRequired[str | None]
     """What the task is for, in plain text."""
+    durable: NotRequired[Durable | None]
     end_at: NotRequired[Timestamp | None]
     jitter: NotRequired[Millis]
     """Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the
@@ -3491,6 +3603,7 @@ VersionView = TypedDict(
         "dedup": "NotRequired[Dedup | None]",
         "delivery": "NotRequired[Delivery]",
         "description": "NotRequired[str | None]",
+        "durable": "NotRequired[Durable | None]",
         "end_at": "NotRequired[Timestamp | None]",
         "jitter": "NotRequired[Millis]",
         "keep_versions": "NotRequired[int | None]",

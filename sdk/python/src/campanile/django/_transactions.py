@@ -9,7 +9,8 @@ from typing_extensions import Unpack
 
 from .. import EnqueueCall
 from .._log import log
-from .._task import NO_PAYLOAD, EnqueueOptions, Task
+from .._steps import NO_PAYLOAD
+from .._task import EnqueueOptions, Task
 
 P = TypeVar("P")
 

@@ -1,0 +1,188 @@
+"""Compares durable functions with DBOS on SQLite, and measures what sleeping functions cost.
+
+It starts the nodes (CAMPANILE_BINARY) on loopback. Each round of each row is a new process, the rows take turns, and
+the tables have the medians. A round lasts from the first enqueue to the last result. It needs Linux.
+"""
+
+import argparse
+import importlib
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+# It also puts the SDK on the path.
+from bench import cluster, harness, in_turns
+from campanile import App, Job
+
+Start = Callable[[int, int], list[Any]]
+"""Runs a number of functions at once, each with a number of steps, and returns their results."""
+SLEEP_BATCH = 1000
+SLOTS = 200
+
+
+def add(total: int, key: str = "") -> int:
+    return total + 1
+
+
+async def add_async(total: int, key: str) -> int:
+    return total + 1
+
+
+def chain(steps: int, job: Job) -> int:
+    total = 0
+    for number in range(steps):
+        total = job.steps.run(f"add-{number}", add, total)
+    return total
+
+
+async def chain_async(steps: int, job: Job) -> int:
+    total = 0
+    for number in range(steps):
+        total = await job.steps.run_async(f"add-{number}", add_async, total)
+    return total
+
+
+@contextmanager
+def working(app: App, slots: int) -> Iterator[None]:
+    app.sync()
+    worker = app.worker(concurrency=slots)
+    thread = threading.Thread(target=worker.run, daemon=True)
+    thread.start()
+    yield
+    worker.drain()
+    thread.join()
+
+
+@contextmanager
+def with_campanile(kind: str, endpoints: str, slots: int) -> Iterator[Start]:
+    app = App(endpoints, name="bench", queue="functions")
+    function: Any = chain if kind == "threads" else chain_async
+    task = app.task("chain", durable=True)(function)
+    with working(app, slots):
+        yield lambda functions, steps: [run.result() for run in task.enqueue_many([steps] * functions)]
+
+
+@contextmanager
+def with_dbos() -> Iterator[Start]:
+    dbos = importlib.import_module("dbos").DBOS
+    step = dbos.step()(add)
+
+    def steps_in_order(steps: int) -> int:
+        total = 0
+        for _ in range(steps):
+            total = step(total)
+        return total
+
+    workflow = dbos.workflow()(steps_in_order)
+
+    def start(functions: int, steps: int) -> list[Any]:
+        handles = [dbos.start_workflow(workflow, steps) for _ in range(functions)]
+        return [handle.get_result() for handle in handles]
+
+    with tempfile.TemporaryDirectory() as directory:
+        database = f"sqlite:///{directory}/dbos.sqlite"
+        dbos(config={"name": "bench", "system_database_url": database, "log_level": "ERROR"})
+        dbos.launch()
+        yield start
+        dbos.destroy()
+
+
+def one_round(kind: str, endpoints: str, functions: int, steps: int) -> list[float]:
+    with with_dbos() if kind == "dbos" else with_campanile(kind, endpoints, functions) as start:
+        start(functions, steps // 10 + 1)
+        started_at = time.monotonic()
+        results = start(functions, steps)
+        elapsed = time.monotonic() - started_at
+    harness.expect(results == [steps] * functions, "a function has a wrong result")
+    return [elapsed * 1000 / steps if functions == 1 else functions * steps / elapsed]
+
+
+def compare(directory: Path, options: argparse.Namespace, nodes: int, functions: int, steps: int) -> None:
+    with cluster(directory / str(nodes), nodes, {}) as (endpoints, _):
+
+        def row(kind: str, python: str = sys.executable) -> Callable[[], list[float]]:
+            command = [python, __file__, "--round", json.dumps([kind, endpoints, functions, steps])]
+            return lambda: json.loads(subprocess.check_output(command).splitlines()[-1])
+
+        rows = {"DBOS, SQLite": row("dbos", options.dbos)} if options.dbos else {}
+        rows |= {"Threads": row("threads"), "asyncio": row("asyncio")}
+        print(f"nodes: {nodes}, functions at once: {functions}, steps of each: {steps}")
+        in_turns(options.rounds, ["ms/step" if functions == 1 else "steps/s"], rows, digits=2 if functions == 1 else 0)
+
+
+def resident_mib(pid: int) -> float:
+    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
+
+
+def measure_sleepers(directory: Path, count: int) -> None:
+    """The first figure includes the filling of the node's write buffers and caches, which are bounded."""
+    with cluster(directory / "sleepers", 1, {}) as (endpoint, [node]):
+        app = App(endpoint, name="bench", queue="functions")
+        started = 0
+
+        @app.task(durable=True)
+        async def sleeper(job: Job) -> None:
+            nonlocal started
+            started += 1
+            await job.steps.sleep_async("rest", "1d")
+
+        def put_to_sleep(more: int) -> list[float]:
+            goal = started + more
+            while started < goal:
+                add_batch(min(started + SLEEP_BATCH, goal))
+            harness.wait_for("free slots", lambda: not app.client.get_queue("functions")["leased"])
+            last = app.client.list_runs("sleeper", limit=1)["items"][0]["id"]
+            harness.expect(app.client.list_steps(last)["items"][0]["state"] == "running", "a function is not asleep")
+            harness.expect(started == goal, "a function has woken")
+            return [resident_mib(node), resident_mib(os.getpid())]
+
+        def add_batch(goal: int) -> None:
+            sleeper.enqueue_many([None] * (goal - started))
+            harness.wait_for("the functions to start", lambda: started >= goal)
+
+        with working(app, SLOTS):
+            before = put_to_sleep(min(count, SLEEP_BATCH))
+            for which in ("first", "next"):
+                after = put_to_sleep(count)
+                added = f"{after[0] - before[0]:.1f} MiB to the node and {after[1] - before[1]:.1f} MiB to the worker"
+                print(f"the {which} {count:,} sleeping functions add {added}, and hold no slot", flush=True)
+                before = after
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--dbos", metavar="PYTHON", help="a Python with dbos 3.9; without it, DBOS is left out")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--chain", type=int, default=1000, help="the steps of the lone function; 0 skips it")
+    parser.add_argument("--functions", type=int, default=SLOTS, help="how many run at once; 0 skips them")
+    parser.add_argument("--steps", type=int, default=20, help="the steps of each of those")
+    parser.add_argument("--sleepers", type=int, default=100_000, help="0 skips them")
+    parser.add_argument("--round", type=json.loads, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if min(options.rounds, options.steps) < 1 or min(options.chain, options.functions, options.sleepers) < 0:
+        parser.error("--rounds and --steps must be positive, and no number may be negative")
+    if options.round:
+        return print(json.dumps(one_round(*options.round)))
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        variables = {**harness.environment(), "CAMPANILE_TOKEN": harness.create_keys(harness.BINARY, directory)}
+        os.environ.clear()
+        os.environ.update(variables)
+        if options.chain:
+            compare(directory, options, 1, 1, options.chain)
+        if options.functions:
+            compare(directory, options, 3, options.functions, options.steps)
+        if options.sleepers:
+            measure_sleepers(directory, options.sleepers)
+
+
+if __name__ == "__main__":
+    main()

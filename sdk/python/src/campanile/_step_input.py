@@ -1,0 +1,107 @@
+"""Checks and encodes a step before anything is done for it. A key must be the same in every version of every SDK."""
+
+import functools
+import hashlib
+import inspect
+import json
+import re
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from typing import Any, get_args, get_origin
+
+from ._decode import decode
+from ._encode import encode_json
+from ._steps import NO_PAYLOAD, CallStep, RunStep, SleepStep, Step, WaitStep
+from ._task import resolve_annotation
+from ._times import duration, seconds
+
+NAME_BYTES = 128
+REQUEST_STEPS = 250
+REQUEST_BYTES = 768 * 1024
+"""Of the steps in one request. The rest of the body limit is for the remaining fields."""
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+
+
+@dataclass(slots=True)
+class CheckedStep:
+    name: str
+    kind: str
+    key: str
+    fields: bytes
+    """The JSON members that open a sleep, a wait or a call."""
+    read: Callable[[Any], Any]
+    """Converts the stored output."""
+    body: Callable[[str], Any] | None
+
+    def item(self, fields: bytes) -> bytes:
+        return b'{"step":%b,"key":"%b",%b}' % (encode_json(self.name), self.key.encode(), fields)
+
+
+def check_step(seed: str, step: Step[Any]) -> CheckedStep:
+    name = step.name
+    if not isinstance(name, str) or not name.strip(".") or len(name.encode()) > NAME_BYTES or _CONTROL.search(name):
+        raise ValueError(f"a name must be 1 to {NAME_BYTES} bytes of text, without control characters or only dots")
+    if isinstance(step, RunStep):
+        body = functools.partial(step.body, *step.args)
+        return CheckedStep(name, "run", step_key(seed, name, "run", step.args), b"", _result_reader(body.func), body)
+
+    fields: dict[str, Any]
+    read = _as_stored
+    if isinstance(step, SleepStep):
+        kind, given = "sleep", None
+        fields = {"sleep": duration(max(seconds(step.length), 0))}
+    elif isinstance(step, WaitStep):
+        kind, given = "wait", [step.prompt, step.data]
+        timeout = None if step.timeout is None else duration(max(seconds(step.timeout), 0))
+        fields = {"signal": {"prompt": step.prompt}, "timeout": timeout, "payload": step.data}
+    else:
+        assert isinstance(step, CallStep)
+        if isinstance(step.task, str):
+            fields = {"task": step.task, "payload": None if step.payload is NO_PAYLOAD else step.payload}
+        else:
+            fields = {"task": step.task.name, "payload": step.task._call_payload(step.payload)}
+            read = step.task.read_output
+        kind, given = "call", list(fields.values())
+    key, encoded = step_key(seed, name, kind, given), encode_json(fields)[1:-1]
+    if len(encoded) > REQUEST_BYTES:
+        raise ValueError(f"its input is too large: {len(encoded)} bytes as JSON")
+    return CheckedStep(name, kind, key, encoded, read, None)
+
+
+def _number(text: str) -> float:
+    """Other languages write 1.0 as 1."""
+    number = float(text)
+    return int(number) if number.is_integer() and abs(number) < 1e21 else number
+
+
+_parse = json.JSONDecoder(parse_float=_number).decode
+_sorted = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_keys=True).encode
+
+
+def step_key(seed: str, name: str, kind: str, given: object) -> str:
+    try:
+        text = _sorted(_parse(encode_json([seed, name, kind, given]).decode()))
+    except (TypeError, ValueError, RecursionError) as error:
+        raise ValueError(f"its input is not JSON: {error}") from None
+    return hashlib.sha256(text.encode()).hexdigest()
+
+
+def _as_stored(output: Any) -> Any:
+    return output
+
+
+def _result_reader(body: Any) -> Callable[[Any], Any]:
+    while isinstance(body, functools.partial):
+        body = body.func
+    function = body if hasattr(body, "__name__") else body.__call__
+    if "return" not in getattr(function, "__annotations__", ()):
+        return _as_stored
+    return _annotation_reader(getattr(function, "__func__", function))
+
+
+@functools.lru_cache(256)
+def _annotation_reader(function: Any) -> Callable[[Any], Any]:
+    kind = resolve_annotation(function, inspect.signature(function).return_annotation)
+    if get_origin(kind) in (Awaitable, Coroutine):
+        kind = get_args(kind)[-1]
+    return functools.partial(decode, kind, path="the result")

@@ -1,0 +1,133 @@
+"""Sends the steps of a worker's functions. Those that come while a request is in flight share the next one.
+
+A request leaves from a handler's own thread or event loop. A lone run must never wait for company, and no run's item
+may fail another run.
+"""
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextvars import Context
+from dataclasses import dataclass, replace
+from typing import Any
+
+from ._call import JSON, Call, build_call
+from ._encode import encode_json
+from ._errors import REJECTED_BODY, CampanileError, UnreachableError
+from ._failover import REQUEST_TIMEOUT
+from ._journal import Send
+from ._sender import AsyncSender, Calls, Sender
+from ._settings import Settings
+from ._step_input import REQUEST_BYTES, REQUEST_STEPS
+
+
+@dataclass(slots=True)
+class _Entry:
+    request: Send
+    woken: asyncio.Event | None = None
+    answer: Any = None
+    """The run's item of the response, or an error."""
+
+    def result(self) -> Any:
+        if isinstance(self.answer, Exception):
+            raise self.answer
+        return self.answer
+
+
+class StepSender:
+    def __init__(self, settings: Settings) -> None:
+        self._sender = Sender(settings)
+        self._async_sender = AsyncSender(settings)
+        self.is_draining: Callable[[], bool] = lambda: False
+
+    def open(self, worker: str) -> None:
+        """Called when the worker starts, and so has its name and its process."""
+        settings = self._sender.settings
+        call = build_call("store_steps", "POST", "/v1/namespaces/{}/steps", settings.namespace, expects=("runs",))
+        self._call = replace(call, headers={"content-type": JSON}, timeout=min(settings.timeout, REQUEST_TIMEOUT))
+        self._worker = encode_json(worker)
+        self._answered = threading.Condition()
+        self._waiting: deque[_Entry] = deque()
+        self._is_sending = False
+        self._loops: dict[asyncio.AbstractEventLoop, tuple[deque[_Entry], asyncio.Task[None]]] = {}
+        """The entries that wait on each loop, and the task that sends them."""
+
+    async def close(self) -> None:
+        self._sender.close()
+        await self._async_sender.close()
+
+    def send(self, request: Send) -> Any:
+        entry = _Entry(request)
+        self._waiting.append(entry)
+        while True:
+            with self._answered:
+                while self._is_sending and entry.answer is None:
+                    self._answered.wait()
+                if entry.answer is not None:
+                    return entry.result()
+                self._is_sending = True
+            try:
+                self._sender.run(self._exchange(_take(self._waiting)))
+            finally:
+                with self._answered:
+                    self._is_sending = False
+                    self._answered.notify_all()
+
+    async def send_async(self, request: Send) -> Any:
+        loop, woken = asyncio.get_running_loop(), asyncio.Event()
+        if loop not in self._loops:
+            # The task belongs to no job, so that no job's cancellation reaches it.
+            self._loops[loop] = deque(), Context().run(loop.create_task, self._send_waiting(loop))
+        entry = _Entry(request, woken)
+        self._loops[loop][0].append(entry)
+        await woken.wait()
+        return entry.result()
+
+    async def _send_waiting(self, loop: asyncio.AbstractEventLoop) -> None:
+        try:
+            # An eager task starts before its first entry is there. After an answer, its handlers join the next request.
+            await asyncio.sleep(0)
+            while waiting := self._loops[loop][0]:
+                await self._async_sender.run(self._exchange(_take(waiting)))
+                await asyncio.sleep(0)
+        finally:
+            _settle(list(self._loops.pop(loop)[0]))
+
+    def _exchange(self, batch: list[_Entry]) -> Calls[None]:
+        try:
+            for entry, answer in zip(batch, (yield self._call_for(batch))["runs"], strict=True):
+                entry.answer = answer
+        except Exception as error:
+            for entry in batch:
+                if len(batch) > 1 and isinstance(error, CampanileError) and error.status in REJECTED_BODY:
+                    yield from self._exchange([entry])
+                else:
+                    entry.answer = error
+        finally:
+            _settle(batch)
+
+    def _call_for(self, batch: list[_Entry]) -> Call:
+        items = b",".join([entry.request.item for entry in batch])
+        return replace(self._call, content=b'{"worker":%b,"runs":[%b]}' % (self._worker, items))
+
+
+def _take(waiting: deque[_Entry]) -> list[_Entry]:
+    """Takes as many as one request holds."""
+    batch: list[_Entry] = []
+    steps = size = 0
+    while waiting:
+        steps += waiting[0].request.steps or 1
+        size += len(waiting[0].request.item)
+        if batch and (steps > REQUEST_STEPS or size > REQUEST_BYTES):
+            break
+        batch.append(waiting.popleft())
+    return batch
+
+
+def _settle(batch: list[_Entry]) -> None:
+    for entry in batch:
+        if entry.answer is None:
+            entry.answer = UnreachableError("the request was interrupted")
+        if entry.woken:
+            entry.woken.set()

@@ -1,0 +1,167 @@
+"""`job.steps`: the operations of a durable function, and their types. `_journal` has the rules."""
+
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar, overload
+
+from typing_extensions import TypeVarTuple, Unpack
+
+from ._times import Duration
+
+P = TypeVar("P")
+R = TypeVar("R")
+S = TypeVar("S")
+T = TypeVar("T")
+P_contra = TypeVar("P_contra", contravariant=True)
+R_co = TypeVar("R_co", covariant=True)
+Args = TypeVarTuple("Args")
+Pending: TypeAlias = Coroutine[Any, Any, R]
+
+NO_PAYLOAD = object()
+
+
+class Callee(Protocol[P_contra, R_co]):
+    """A `Task`. Its module imports this one."""
+
+    name: str
+
+    def _call_payload(self, payload: P_contra) -> Any: ...
+    def read_output(self, output: Any) -> R_co: ...
+
+
+@dataclass
+class Step(Generic[R_co]):
+    name: str
+
+
+class RunStep(Step[R_co]):
+    """A member of `steps.all`, with the arguments of `steps.run`."""
+
+    @overload
+    def __init__(self, name: str, body: Callable[[Unpack[Args], str], Awaitable[R_co]], *args: Unpack[Args]): ...
+    @overload
+    def __init__(self, name: str, body: Callable[[Unpack[Args], str], R_co], *args: Unpack[Args]): ...
+    def __init__(self, name: str, body: Any, *args: Any) -> None:  # type: ignore[misc]
+        self.name = name
+        self.body = body
+        self.args = args
+
+
+class CallStep(Step[R_co]):
+    """A member of `steps.all`, with the arguments of `steps.call`."""
+
+    @overload
+    def __init__(self, name: str, task: Callee[None, R_co]) -> None: ...
+    @overload
+    def __init__(self, name: str, task: Callee[P, R_co], payload: P) -> None: ...
+    @overload
+    def __init__(self: "CallStep[Any]", name: str, task: str, payload: Any = ...) -> None: ...
+    def __init__(self, name: str, task: Callee[Any, Any] | str, payload: Any = NO_PAYLOAD) -> None:
+        self.name = name
+        self.task = task
+        self.payload = payload
+
+
+@dataclass
+class SleepStep(Step[None]):
+    length: Duration
+
+
+@dataclass
+class WaitStep(Step[Any]):
+    timeout: Duration | None
+    prompt: str | None
+    data: Any
+
+
+class Performer(Protocol):
+    """Does one operation. A tuple of steps has a tuple of results."""
+
+    def perform(self, steps: Step[Any] | Sequence[Step[Any]]) -> Any: ...
+    def perform_async(self, steps: Step[Any] | Sequence[Step[Any]]) -> Pending[Any]: ...
+
+
+class Steps:
+    """The steps of one run, each with a name of its own. An async handler awaits the methods that end in `_async`.
+
+    Use one at a time. A stored step returns its result, or raises its `StepFailed`, and does nothing else.
+    """
+
+    def __init__(self, performer: Performer) -> None:
+        self._performer = performer
+
+    def run(self, name: str, body: Callable[[Unpack[Args], str], R], *args: Unpack[Args]) -> R:
+        """Calls `body(*args, key)`, and stores its result. Until then the call may repeat, with the same key.
+
+        The result is read from JSON by the body's return annotation. A `PermanentError` of the body becomes
+        `StepFailed`, and any other error fails the attempt.
+        """
+        result: R = self._performer.perform(RunStep(name, body, *args))
+        return result
+
+    @overload
+    def run_async(
+        self, name: str, body: Callable[[Unpack[Args], str], Awaitable[R]], *args: Unpack[Args]
+    ) -> Pending[R]: ...
+    @overload
+    def run_async(self, name: str, body: Callable[[Unpack[Args], str], R], *args: Unpack[Args]) -> Pending[R]: ...
+    def run_async(self, name: str, body: Any, *args: Any) -> Pending[Any]:  # type: ignore[misc]
+        """A body that is not async runs on a thread."""
+        return self._performer.perform_async(RunStep(name, body, *args))
+
+    def sleep(self, name: str, length: Duration) -> None:
+        """Waits for this many seconds, without holding the worker."""
+        self._performer.perform(SleepStep(name, length))
+
+    def sleep_async(self, name: str, length: Duration) -> Pending[None]:
+        return self._performer.perform_async(SleepStep(name, length))
+
+    def wait(self, name: str, *, timeout: Duration | None = None, prompt: str | None = None, data: Any = None) -> Any:
+        """Returns the output of the step's signal. Raises `StepFailed` after a rejection or the timeout.
+
+        The approver sees `prompt`, and `data` or else the run's payload.
+        """
+        return self._performer.perform(WaitStep(name, timeout, prompt, data))
+
+    def wait_async(
+        self, name: str, *, timeout: Duration | None = None, prompt: str | None = None, data: Any = None
+    ) -> Pending[Any]:
+        return self._performer.perform_async(WaitStep(name, timeout, prompt, data))
+
+    @overload
+    def call(self, name: str, task: Callee[None, R]) -> R: ...
+    @overload
+    def call(self, name: str, task: Callee[P, R], payload: P) -> R: ...
+    @overload
+    def call(self, name: str, task: str, payload: Any = ...) -> Any: ...
+    def call(self, name: str, task: Any, payload: Any = NO_PAYLOAD) -> Any:
+        """Runs one of the function's `calls`, and returns its result. Raises `StepFailed` if that run fails."""
+        return self._performer.perform(CallStep(name, task, payload))
+
+    @overload
+    def call_async(self, name: str, task: Callee[None, R]) -> Pending[R]: ...
+    @overload
+    def call_async(self, name: str, task: Callee[P, R], payload: P) -> Pending[R]: ...
+    @overload
+    def call_async(self, name: str, task: str, payload: Any = ...) -> Pending[Any]: ...
+    def call_async(self, name: str, task: Any, payload: Any = NO_PAYLOAD) -> Pending[Any]:
+        return self._performer.perform_async(CallStep(name, task, payload))
+
+    @overload
+    def all(self, first: Step[R], second: Step[S], /) -> tuple[R, S]: ...
+    @overload
+    def all(self, first: Step[R], second: Step[S], third: Step[T], /) -> tuple[R, S, T]: ...
+    @overload
+    def all(self, *steps: Step[R]) -> tuple[R, ...]: ...
+    def all(self, *steps: Step[Any]) -> Any:
+        """Runs `RunStep`s, 16 at a time, and `CallStep`s. When all have ended, it returns or raises in their order."""
+        return self._performer.perform(steps)
+
+    @overload
+    def all_async(self, first: Step[R], second: Step[S], /) -> Pending[tuple[R, S]]: ...
+    @overload
+    def all_async(self, first: Step[R], second: Step[S], third: Step[T], /) -> Pending[tuple[R, S, T]]: ...
+    @overload
+    def all_async(self, *steps: Step[R]) -> Pending[tuple[R, ...]]: ...
+    def all_async(self, *steps: Step[Any]) -> Pending[Any]:
+        return self._performer.perform_async(steps)

@@ -1,0 +1,132 @@
+"""`crash_test` passes a correct function, and names each kind of mistake."""
+
+import itertools
+from dataclasses import dataclass
+
+import pytest
+
+from campanile import App, CallStep, PermanentError, RunStep, StepFailed
+from campanile.testing import crash_test
+
+
+@dataclass
+class Payment:
+    id: int
+
+
+class Bank:
+    def __init__(self):
+        self.ledger = {}
+        self.histories = set()
+        self.sent = []
+
+    def reset(self):
+        self.histories.add(tuple(self.sent))
+        self.sent.clear()
+        self.ledger.clear()
+
+    def pay(self, cents, key) -> Payment:
+        self.sent.append(cents)
+        self.ledger.setdefault(key, cents)
+        return Payment(list(self.ledger).index(key))
+
+    def pay_without_key(self, cents, _key) -> Payment:
+        return self.pay(cents, len(self.ledger))
+
+    def test(self, function, **options):
+        task = App(queue="q").task("f", durable={"calls": ["ship"]})(function)
+        return crash_test(task, reset=self.reset, effects=lambda: list(self.ledger.values()), **options)
+
+    def finding(self, function, **options):
+        with pytest.raises(AssertionError) as raised:
+            self.test(function, **options)
+        return str(raised.value)
+
+
+@pytest.fixture
+def bank():
+    return Bank()
+
+
+def fulfil(charge, refund):
+    def function(job):
+        paid = job.steps.run("charge", charge, 5)
+        try:
+            approver = job.steps.wait("approve")
+            parcel = job.steps.call("parcel", "ship", paid)
+        except StepFailed:
+            job.steps.run("refund", refund, -5)
+            raise
+        job.steps.sleep("rest", 3600)
+        return [paid.id, approver, parcel]
+
+    return function
+
+
+ANSWERS = {"signals": {"approve": "ann"}, "calls": {"parcel": 7}}
+
+
+def test_a_correct_function_passes_with_each_body_repeated_on_each_path(bank):
+    assert bank.test(fulfil(bank.pay, bank.pay), **ANSWERS) == [0, "ann", 7]
+    assert bank.histories == {(), (5,), (5, 5), (5, -5), (5, 5, -5), (5, -5, -5)}
+
+
+def test_an_async_function_with_parallel_steps_passes(bank):
+    def refuse(key):
+        raise PermanentError("expired")
+
+    async def function(job):
+        try:
+            await job.steps.run_async("coupon", refuse)
+        except StepFailed:
+            return await job.steps.all_async(
+                RunStep("a", bank.pay, 1), CallStep("parcel", "ship"), RunStep("b", bank.pay, 2)
+            )
+
+    assert bank.test(function, **ANSWERS) == [{"id": 0}, 7, {"id": 1}]
+    assert {(1, 1, 2), (1, 2, 2), (2,), (1,)} <= bank.histories
+
+
+def test_an_ignored_key_is_named(bank):
+    assert bank.finding(fulfil(bank.pay_without_key, bank.pay), **ANSWERS) == (
+        "with a crash between the body of step 'charge' and its commit, "
+        "step 'charge' ignores its key: the effects are [5, 5], instead of [5]"
+    )
+    assert bank.finding(fulfil(bank.pay, bank.pay_without_key), **ANSWERS) == (
+        "when step 'approve' fails, with a crash between the body of step 'refund' and its commit, "
+        "step 'refund' ignores its key: the effects are [5, -5, -5], instead of [5, -5]"
+    )
+
+
+def test_an_effect_outside_a_step_is_named(bank):
+    assert bank.finding(lambda job: [bank.pay_without_key(1, ""), job.steps.run("charge", bank.pay, 5)]) == (
+        "with a crash before the body of step 'charge', "
+        "there is an effect outside a step: the effects are [1, 1, 5], instead of [1, 5]"
+    )
+    last = bank.finding(lambda job: [job.steps.run("charge", bank.pay, 5), bank.pay_without_key(1, "")])
+    assert last.startswith("with a crash after the function's end, there is an effect outside a step")
+
+
+def test_an_input_from_the_clock_is_named_unless_a_step_reads_it(bank):
+    clock = itertools.count()
+    finding = bank.finding(lambda job: job.steps.run("charge", bank.pay, next(clock)))
+    assert "step 'charge' has another input, and so another key. Read the clock" in finding
+    assert bank.test(
+        lambda job: job.steps.run("charge", bank.pay, job.steps.run("now", lambda _: next(clock)))
+    ).keys() == {"id"}
+
+
+def test_other_steps_and_another_result_are_named(bank):
+    assert "ends with 2, instead of 1" in bank.finding(lambda job: job.attempt)
+    assert "without reaching the stored step 'rest-1'" in bank.finding(
+        lambda job: job.steps.sleep(f"rest-{job.attempt}", 1)
+    )
+
+
+def test_a_broken_path_and_a_missing_answer_are_named(bank):
+    assert bank.finding(fulfil(bank.pay, lambda *_: 1 / 0), **ANSWERS) == (
+        "when step 'approve' fails, without a crash, "
+        "the function fails with StepError: step 'refund': ZeroDivisionError: division by zero"
+    )
+    assert "signals={'approve': …}" in bank.finding(fulfil(bank.pay, bank.pay))
+    assert "'other' is not in the function's `calls`" in bank.finding(lambda job: job.steps.call("parcel", "other"))
