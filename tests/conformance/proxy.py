@@ -42,6 +42,10 @@ class Proxy(ThreadingHTTPServer):
         """The call whose response was dropped."""
         self.failures = []
         """The proxy answers the next calls itself with these statuses. `None` cuts the connection."""
+        self.unknown_field = None
+        """The proxy refuses a request with this field, as an old node does."""
+        self.edit = None
+        """A function of a call and its successful answer, which it may change."""
         self.keeps_connections = True
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
@@ -54,6 +58,12 @@ class Proxy(ThreadingHTTPServer):
 
     def items(self, kind, field="runs"):
         return [item for call in self.calls(kind) for item in call.request.get(field, ())]
+
+    def completions(self):
+        """Also those that claims have carried."""
+        fields = {"completions": "runs", "claims": "completions"}
+        calls = [call for call in self.recorded if call.kind in fields]
+        return [item for call in calls for item in call.request.get(fields[call.kind], ())]
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -91,6 +101,10 @@ class Handler(BaseHTTPRequestHandler):
             return bool(status)
         if call.kind in proxy.drop_requests:
             return False
+        if proxy.unknown_field in (call.request or ()):
+            # The node words the error.
+            body = json.dumps({**call.request, f"{proxy.unknown_field}_": True}).encode()
+            self.headers.replace_header("content-length", str(len(body)))
         headers = {
             name: value for name, value in self.headers.items() if name.lower() not in ("accept-encoding", "host")
         }
@@ -107,6 +121,9 @@ class Handler(BaseHTTPRequestHandler):
             if proxy.drops_silently:
                 select.select([self.connection], [], [], DEADLINE_SECONDS)
             return False
+        if (edit := proxy.edit) and response.status == 200:
+            edit(call, answer := json.loads(content))
+            content = json.dumps(answer).encode()
         self.respond(response.status, response.getheaders(), content)
         return True
 

@@ -3,6 +3,7 @@
 import functools
 import itertools
 import json
+import os
 import tempfile
 import time
 import unittest
@@ -64,11 +65,16 @@ class ClusterCase(unittest.TestCase):
             node.wait_until_ready()
         wait_for("the newest level", lambda: cls.nodes[0].get("/v1/cluster")["level"] == highest_level(BINARY))
 
+    def scenario(self, language):
+        return Scenario(language, self.nodes, self.peers)
+
     def side_by_side(self, test, languages=LANGUAGES):
         """Calls `test(scenario)` on a thread for each language, and reports each result as a subtest."""
+        if chosen := os.environ.get("CONFORMANCE_LANGUAGES"):
+            languages = [one for one in languages if one in chosen.split(",")] or pytest.skip(f"not for {chosen}")
 
         def run(language):
-            with Scenario(language, self.nodes, self.peers) as scenario:
+            with self.scenario(language) as scenario:
                 test(scenario)
 
         with ThreadPoolExecutor(len(languages)) as threads:

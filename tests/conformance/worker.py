@@ -13,6 +13,7 @@ from programs import CACHE, go_environment, missing
 SDKS = ("rust", "python", "typescript", "go")
 REMOTE = (*SDKS, "rust-app")
 EMBEDDED = "rust-embedded"
+ASYNCIO = "python-asyncio"
 LANGUAGES = (*REMOTE, EMBEDDED)
 
 
@@ -28,6 +29,8 @@ def go_worker():
 
 def worker_command(language):
     """The command of a language's worker. Without its toolchain, the test is skipped or fails."""
+    if language == ASYNCIO:
+        return ["env", "CONFORMANCE_ASYNCIO=1", *worker_command("python")]
     if language == "python":
         return [
             "env",
@@ -62,8 +65,11 @@ class Worker:
 
     def events(self, kind):
         """The run and attempt of each event of this kind so far, in order."""
+        return [(event["run"], event["attempt"]) for event in self.printed(kind)]
+
+    def printed(self, kind):
         *lines, _incomplete = self.stdout.read_text().split("\n")
-        return [(event["run"], event["attempt"]) for event in map(json.loads, lines) if event["event"] == kind]
+        return [event for event in map(json.loads, lines) if event["event"] == kind]
 
     def wait_for_event(self, kind, run, attempt=1):
         def has_event():
