@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"net/http"
 	"runtime/debug"
+	"slices"
 	"time"
 )
 
@@ -33,14 +34,16 @@ type claimRequest struct {
 	Labels      map[string]string `json:"labels,omitempty"`
 	Handlers    string            `json:"handlers,omitempty"`
 	Confirm     bool              `json:"confirm,omitempty"`
+	Durable     bool              `json:"durable,omitempty"`
 	Completions []completion      `json:"completions,omitempty"`
 }
 
 type claimedRun struct {
 	Job
-	TimesOutIn duration `json:"times_out_in"`
-	ExpiresIn  duration `json:"expires_in"`
-	Confirmed  bool     `json:"confirmed"`
+	TimesOutIn duration        `json:"times_out_in"`
+	ExpiresIn  duration        `json:"expires_in"`
+	Confirmed  bool            `json:"confirmed"`
+	Journal    *claimedJournal `json:"journal"`
 }
 
 type claimResponse struct {
@@ -65,7 +68,16 @@ func (s *session) newClaim(slots int) claimRequest {
 	if s.handlersField.isLikely() {
 		request.Handlers = s.handlersID
 	}
+	if request.Durable = s.durable != nil; request.Durable && !s.durableField.isLikely() {
+		request.dropDurable()
+	}
 	return request
+}
+
+// dropDurable also changes Handlers: the functions that the worker now declines must still reach others with its code.
+func (r *claimRequest) dropDurable() {
+	r.Durable = false
+	r.Handlers = r.Handlers[:len(r.Handlers)/2]
 }
 
 func (s *session) mayConfirm() bool { return s.isHealthy.Load() && s.confirmField.isLikely() }
@@ -149,6 +161,12 @@ func (s *session) postClaim(ctx context.Context, request *claimRequest, post Req
 	post.isClaim = true
 	claimed := &claimResponse{}
 	if err := s.Client.do(ctx, &post, claimed); err != nil {
+		// It is the newest field, so it is the first to go.
+		if request.Durable && ErrorCode(err) == "unknown_field" {
+			s.durableField.setMissing()
+			request.dropDurable()
+			return s.postClaim(ctx, request, post)
+		}
 		s.isHealthy.Store(false)
 		if request.Confirm && asError(err).isUnsupported() {
 			s.confirmField.setMissing()
@@ -192,6 +210,17 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 			l.deadline = claimed.sentAt.Add(time.Duration(run.TimesOutIn))
 		}
 		handler, runs := s.find(job)
+		switch isDurable := slices.Contains(s.durable, runs); {
+		case isDurable && !request.Durable:
+			handler = nil
+			runs += " while a node is too old for durable functions"
+		case run.Journal == nil:
+		case isDurable:
+			l.journal = newJournal(l, *run.Journal)
+		case run.Journal.Rows > 0:
+			handler = nil // It would do the stored steps again.
+			runs += " that is durable"
+		}
 		l.handler = handler
 		left := time.Duration(run.ExpiresIn) - elapsed
 		// After a wait, only a heartbeat tells exactly when a short timeout ends.
@@ -267,13 +296,7 @@ func (s *session) execute(ctx context.Context, l *lease) {
 	hasReturned := false
 	defer func() {
 		if !hasReturned {
-			reason := "the handler called runtime.Goexit"
-			if value := recover(); value != nil {
-				reason = fmt.Sprint("panic: ", value)
-			}
-			result = failure(reason, "auto")
-			result.Stack = shorten(string(debug.Stack()), maxStackBytes)
-			s.report("run %s failed: %s\n%s", l.Run, result.Error, result.Stack)
+			result = s.resultOfAttempt(ctx, l, nil, newPanicError(recover(), "handler"))
 		}
 		l.cancel(nil)
 		l.stopDeadline()
@@ -295,8 +318,37 @@ func (s *session) execute(ctx context.Context, l *lease) {
 		}
 	}()
 	output, err := l.handler(ctx, l.job)
-	result = s.resultOf(l.Run, output, err, context.Cause(ctx))
+	result = s.resultOfAttempt(ctx, l, output, err)
 	hasReturned = true
+}
+
+// A panicError says that a handler or a step's body did not return.
+type panicError struct{ reason, stack string }
+
+func (e *panicError) Error() string { return e.reason }
+
+// newPanicError takes the value of recover, in the deferred function that got it.
+func newPanicError(value any, function string) error {
+	reason := "the " + function + " called runtime.Goexit"
+	if value != nil {
+		reason = fmt.Sprint("panic: ", value)
+	}
+	return &panicError{reason, shorten(string(debug.Stack()), maxStackBytes)}
+}
+
+func (s *session) resultOfAttempt(ctx context.Context, l *lease, output any, err error) completion {
+	if l.journal != nil {
+		err = l.journal.overrule(err)
+	}
+	if err != nil {
+		if panicked := (*panicError)(nil); errors.As(err, &panicked) {
+			result := failure(err.Error(), "auto")
+			result.Stack = panicked.stack
+			s.report("run %s failed: %s\n%s", l.Run, result.Error, result.Stack)
+			return result
+		}
+	}
+	return s.resultOf(l.Run, output, err, context.Cause(ctx))
 }
 
 // resultOf turns what a handler returned into a completion. That has no Result if the worker must report nothing.
@@ -316,6 +368,9 @@ func (s *session) resultOf(run string, output any, err, stopped error) completio
 		// The work is done, and a retry would repeat it.
 		return failure("invalid output: "+err.Error(), "never")
 	case errors.As(err, &requested) && requested.result == "release":
+		if requested == parkedBriefly {
+			return completion{Result: "release", Delay: requested.retry}
+		}
 		return completion{Result: "release", Retry: requested.retry}
 	case requested != nil && requested.isUnreadable:
 		s.report("cannot read run %s, which fails unless another worker can: %w", run, err)

@@ -27,6 +27,10 @@ type Definition struct {
 	Timeout time.Duration
 	// MaxAttempts is a "retry" policy with the default delays.
 	MaxAttempts int
+	// Durable makes the task a "durable" function, for [Worker.HandleDurable].
+	Durable bool
+	// Calls names the tasks that a Durable function may call.
+	Calls []string
 	// Fields has any fields of docs/reference/tasks.md, under their names in JSON.
 	Fields map[string]any
 }
@@ -60,6 +64,11 @@ func (d Definition) MarshalJSON() ([]byte, error) {
 	}
 	if d.MaxAttempts != 0 {
 		fields["retry"] = object{"max_attempts": d.MaxAttempts}
+	}
+	if d.Durable {
+		fields["durable"] = object{"calls": append([]string{}, d.Calls...)}
+	} else if len(d.Calls) > 0 {
+		return nil, errors.New("Calls needs Durable")
 	}
 	return marshal(fields)
 }

@@ -63,6 +63,45 @@ func ExampleJob_SaveCheckpoint() {
 	}))
 }
 
+var (
+	Fulfil = campanile.Task[Order, string]{Name: "fulfil"}
+	Ship   = campanile.Task[Order, string]{Name: "ship"}
+
+	charge func(ctx context.Context, order Order, key string) (payment string, err error)
+	refund func(ctx context.Context, payment, key string) (cents int, err error)
+)
+
+func ExampleTask_HandleDurable() {
+	definition := campanile.Definition{Queue: "orders", Durable: true, Calls: []string{Ship.Name}}
+	if _, err := client.PutTask(ctx, Fulfil.Name, definition); err != nil {
+		log.Fatal(err)
+	}
+	Fulfil.HandleDurable(worker, func(ctx context.Context, job *campanile.Job, order Order) (string, error) {
+		payment, err := campanile.RunStep(ctx, "charge", charge, order) // charge(ctx, order, key)
+		if err != nil {
+			return "", err
+		}
+		parcel, err := Ship.Call(ctx, "parcel", order)
+		var failed *campanile.StepFailed
+		if errors.As(err, &failed) {
+			_, err = campanile.RunStep(ctx, "refund", refund, payment)
+			return "", errors.Join(failed, err)
+		}
+		return parcel, err
+	})
+}
+
+func ExampleAll() {
+	Fulfil.HandleDurable(worker, func(ctx context.Context, job *campanile.Job, order Order) (parcel string, err error) {
+		approval := campanile.WaitOptions{Prompt: "Ship it?", Timeout: 24 * time.Hour}
+		if _, err := campanile.Wait[any](ctx, "approve", approval); err != nil {
+			return "", err
+		}
+		err = campanile.All(ctx, campanile.RunInto(nil, "charge", charge, order), Ship.CallInto(&parcel, "parcel", order))
+		return parcel, err
+	})
+}
+
 func ExampleNewLogHandler() {
 	slog.SetDefault(slog.New(campanile.NewLogHandler(slog.NewJSONHandler(os.Stderr, nil), nil)))
 	slog.InfoContext(ctx, "charging", "order", 8812) // With a handler's ctx, this also goes to its run's log.
@@ -92,7 +131,7 @@ func ExampleWorker_Use() {
 	worker.Use(func(next campanile.Handler) campanile.Handler {
 		return func(ctx context.Context, job *campanile.Job) (any, error) {
 			output, err := next(ctx, job)
-			if err != nil && job.IsLastAttempt {
+			if err != nil && !errors.Is(err, campanile.ErrParked) && job.IsLastAttempt {
 				slog.Error("the last attempt failed", "task", job.Task, "region", job.Labels["region"], "error", err)
 			}
 			return output, err

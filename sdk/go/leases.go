@@ -50,6 +50,7 @@ type lease struct {
 	session  *session
 	job      *Job
 	handler  Handler
+	journal  *journal // Only a durable handler has one.
 	progress atomic.Pointer[float64]
 	log      attemptLog
 	wasRead  atomic.Bool // A typed handler has started.
@@ -98,6 +99,9 @@ func (l *lease) start() context.Context {
 	}
 	ctx, l.cancel = context.WithCancelCause(ctx)
 	l.expiry = time.AfterFunc(time.Until(l.expiresAt), func() { l.stop(errExpired) })
+	if l.journal != nil {
+		l.journal.attempt = ctx
+	}
 	return ctx
 }
 
@@ -163,6 +167,21 @@ func (s *session) lose(l *lease, cause error) {
 			s.forget(l)
 		}
 	})
+}
+
+func (s *session) holds(l *lease) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !l.isLost && !l.hasExpired()
+}
+
+// abandon gives up a run without a completion.
+func (s *session) abandon(l *lease, cause error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !l.isLost {
+		s.lose(l, cause)
+	}
 }
 
 // renewLeases renews all leases in one call, whenever one of them has used a third of its time.
@@ -240,15 +259,12 @@ func (s *session) renew(
 func (s *session) saveCheckpoint(l *lease, checkpoint json.RawMessage) error {
 	for {
 		beats, err := s.renew(s.base, []*lease{l}, checkpoint, s.Lease/6)
-		s.mu.Lock()
-		isOver := l.isLost || l.hasExpired()
-		s.mu.Unlock()
 		switch {
 		case err == nil && beats[0].Code != "":
 			return &Error{Code: beats[0].Code, Detail: beats[0].Reason}
 		case err == nil && beats[0].ExpiresIn > 0:
 			return nil
-		case err == nil || isOver:
+		case err == nil || !s.holds(l):
 			return errors.Join(ErrLeaseLost, err)
 		case asError(err).isInvalid():
 			return err

@@ -16,13 +16,15 @@ import (
 // maxPayloadDepth ends a cycle through fields that JSON leaves out because they have the same name.
 const maxPayloadDepth = 1000
 
-// marshalPayload refuses a payload that has, at any depth, a struct with values of which JSON can write none.
-func marshalPayload(payload any) (json.RawMessage, error) {
-	encoded, err := marshal(payload)
+func marshalPayload(payload any) (json.RawMessage, error) { return marshalWhole("payload", payload) }
+
+// marshalWhole refuses a value that has, at any depth, a struct with values of which JSON can write none.
+func marshalWhole(name string, value any) (json.RawMessage, error) {
+	encoded, err := marshal(value)
 	if err == nil && bytes.Contains(encoded, []byte("{}")) {
-		if path, lost := findLostStruct(reflect.ValueOf(payload), 0); lost != nil {
-			return nil, fmt.Errorf("payload%s would arrive empty, because %s has no exported fields: export them, "+
-				`give it MarshalJSON (a pointer's method needs a pointer), or leave it out with json:"-"`, path, lost)
+		if path, lost := findLostStruct(reflect.ValueOf(value), 0); lost != nil {
+			return nil, fmt.Errorf("%s%s would arrive empty, because %s has no exported fields: export them, "+
+				`give it MarshalJSON (a pointer's method needs a pointer), or leave it out with json:"-"`, name, path, lost)
 		}
 	}
 	return withoutNull(encoded), err

@@ -44,6 +44,7 @@ type Worker struct {
 	OnError func(error)
 
 	handlers   map[string]Handler // By the description of the runs that they take.
+	durable    []string           // The keys of the handlers that are durable.
 	middleware []func(Handler) Handler
 }
 
@@ -133,18 +134,19 @@ func (w *Worker) Run(ctx context.Context) error {
 // heartbeat never waits for another call.
 type session struct {
 	Worker
-	handlersID string          // The same in all workers that handle the same runs. Empty with a default handler.
+	handlersID string          // The same in all workers that handle the same runs. Empty if it handles all.
 	base       context.Context // It never ends.
 	draining   context.Context
 	drain      context.CancelFunc
 	held       sync.WaitGroup // Counts the runs from their claim until the worker is done with them.
 	turns      *turns
 	logs       *logShipper
+	steps      stepQueue
 	errors     chan error
 	isHealthy  atomic.Bool // A result was accepted, and no call has failed since.
 
-	handlersField, completionsField, confirmField, resultFields feature
-	slotFreed, leasesChanged, resultAdded                       signal
+	handlersField, completionsField, confirmField, durableField, resultFields feature
+	slotFreed, leasesChanged, resultAdded                                     signal
 
 	mu          sync.Mutex
 	freeSlots   int
@@ -199,8 +201,12 @@ func newSession(w Worker) (*session, error) {
 		executing:     map[string]*lease{},
 	}
 	s.logs = newLogShipper(w.Client, w.Name, s.report)
-	if w.Default == nil {
-		hash := sha256.Sum256([]byte(strings.Join(slices.Sorted(maps.Keys(w.handlers)), "\n")))
+	if w.Default == nil || w.durable != nil {
+		names := slices.Concat(slices.Sorted(maps.Keys(w.handlers)), slices.Sorted(slices.Values(w.durable)))
+		if w.Default != nil {
+			names = append(names, "default")
+		}
+		hash := sha256.Sum256([]byte(strings.Join(names, "\n")))
 		s.handlersID = fmt.Sprintf("%x", hash[:8])
 	}
 	return s, nil

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/signal"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -97,6 +98,11 @@ func run(ctx context.Context) error {
 	}
 	worker := campanile.Worker{Client: client, Queues: os.Args[2:3], Lease: lease, Concurrency: concurrency}
 	worker.Default = campanile.Typed(handle)
+	for task := range strings.SplitSeq(os.Getenv("CONFORMANCE_FUNCTIONS"), ",") {
+		if task != "" {
+			worker.HandleDurable(task, campanile.Typed(handleFunction), "changed")
+		}
+	}
 	return worker.Run(ctx)
 }
 

@@ -1,0 +1,85 @@
+package campanile
+
+// A durable handler runs between the reading of its journal and the check before a success. Once the function has
+// stopped, nothing that the handler returns, and no panic, may change how the attempt ends.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// ErrParked is what a worker's middleware gets from a durable function that gives its run back, to go on later. It is
+// neither a failure nor a success.
+var ErrParked = errors.New("campanile: the function goes on at a later claim")
+
+var (
+	parked        = &outcome{error: ErrParked, result: "release"}
+	parkedBriefly = &outcome{error: ErrParked, result: "release", retry: "1s"}
+)
+
+type journalKey struct{}
+
+// HandleDurable is like [Task.Handle], for a durable function. See [Worker.HandleDurable].
+func (t Task[P, R]) HandleDurable(
+	w *Worker, handler func(ctx context.Context, job *Job, payload P) (R, error), changed ...string,
+) {
+	w.HandleDurable(t.Name, Typed(handler), changed...)
+}
+
+// HandleDurable sets the handler of a task with [Definition.Durable]. Its context serves [RunStep], [Sleep], [Wait],
+// [Task.Call] and [All]. At every claim it runs from the top, and the stored steps return their results.
+//
+// The handler must reach every stored step, with the same input, before it starts a new one. The steps named in changed
+// are exempt: those that a deployment has inserted, removed or given another input.
+func (w *Worker) HandleDurable(task string, handler Handler, changed ...string) {
+	runs := describeTask(task)
+	w.add(runs, handler)
+	w.handlers[runs] = durableHandler(handler, slices.Clone(changed))
+	w.durable = slices.Concat(w.durable, []string{runs})
+}
+
+func durableHandler(handler Handler, changed []string) Handler {
+	return func(ctx context.Context, job *Job) (any, error) {
+		if job.lease == nil || job.lease.journal == nil {
+			return nil, fmt.Errorf("the handler is durable, but the task %q is not durable: add that to its definition", job.Task)
+		}
+		j := job.lease.journal
+		// Middleware that tries again gets the first result.
+		j.once.Do(func() {
+			j.changed = changed
+			j.err = errors.New("the function did not return")
+			j.output, j.err = j.handle(context.WithValue(ctx, journalKey{}, j), job, handler)
+		})
+		return j.output, j.err
+	}
+}
+
+func (j *journal) handle(ctx context.Context, job *Job, handler Handler) (output any, err error) {
+	hasReturned := false
+	defer func() {
+		j.close(hasReturned && err == nil)
+		if stop := j.stopped(); stop != nil {
+			_ = recover() // The handler may have ignored the error, and used a result that it never got.
+			output, err = nil, stop
+		}
+	}()
+	if j.load() {
+		output, err = handler(ctx, job)
+		hasReturned = true
+	}
+	if errors.As(err, new(*StepFailed)) && !errors.As(err, new(*outcome)) {
+		err = Permanent(err)
+	}
+	return output, err
+}
+
+// overrule corrects the error from the outermost middleware. That may wrap the failure of a stopped function, but can
+// neither drop it nor fail a function that parks.
+func (j *journal) overrule(err error) error {
+	if stop := j.stopped(); stop != nil && (errors.Is(stop, ErrParked) || !errors.Is(err, stop)) {
+		return stop
+	}
+	return err
+}

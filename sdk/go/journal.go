@@ -1,0 +1,425 @@
+package campanile
+
+// The rules of a durable function, with their numbers from docs/reference/functions.md. No operation may start after
+// the function has stopped, or before the failures that the code has seen are stored. A method that returns false has
+// stopped the function.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+const parallelBodies = 16
+
+type claimedJournal struct {
+	Seed         string
+	Rows         int
+	AttemptsLeft int `json:"attempts_left"`
+	Announce     bool
+}
+
+// A journal is the state of a function during one claim.
+type journal struct {
+	lease   *lease
+	attempt context.Context // The handler may give its steps a context that does not end with the lease.
+	changed []string
+
+	once   sync.Once // Runs the handler, whose result follows.
+	output any
+	err    error
+
+	// These belong to the operation that has the turn.
+	reached   map[string]bool
+	unreached map[string]stepRow // The stored steps that the code has yet to reach (rule 5).
+	raised    []stepReport       // The failures that the code has seen, and that are not stored as handled (rule 3).
+
+	// The bodies of an operation share these under the lock. While none runs, the operation needs no lock.
+	claimedJournal
+	rows                map[string]stepRow
+	isFull, isCancelled bool
+
+	mu        sync.Mutex
+	stop      error  // How the attempt ends, whatever the handler does (rule 4).
+	current   string // Describes the operation that has the turn.
+	operating sync.WaitGroup
+	isClosed  bool
+}
+
+func newJournal(l *lease, claimed claimedJournal) *journal {
+	return &journal{lease: l, claimedJournal: claimed, reached: map[string]bool{}, rows: map[string]stepRow{}}
+}
+
+func stepError(name, format string, values ...any) error {
+	return fmt.Errorf("step %.200q: %w", name, fmt.Errorf(format, values...))
+}
+
+// The severities of the reasons to stop.
+const (
+	releasesRun = iota
+	failsAttempt
+	failsRun
+)
+
+func severity(err error) int {
+	requested := &outcome{}
+	switch errors.As(err, &requested); {
+	case requested.result == "release":
+		return releasesRun
+	case requested.retry == "never":
+		return failsRun
+	}
+	return failsAttempt
+}
+
+// halt stops the function, and returns false. The first of the most severe reasons wins.
+func (j *journal) halt(reason error) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.stop == nil || severity(reason) > severity(j.stop) {
+		j.stop = reason
+	}
+	return false
+}
+
+func (j *journal) stopped() error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.stop
+}
+
+func (j *journal) load() bool {
+	for after := new(int); j.Rows > 0 && after != nil; {
+		page := &stepsItem{After: after}
+		if !j.request(page) {
+			return false
+		}
+		after = page.answer.Next
+	}
+	j.unreached = maps.Clone(j.rows)
+	maps.DeleteFunc(j.unreached, func(_ string, row stepRow) bool { return !row.isFinal() && !row.IsInDoubt })
+	j.updateJob()
+	return true
+}
+
+// close follows the handler. It waits for the step of a goroutine that the handler has left, and allows no other.
+func (j *journal) close(hasSucceeded bool) {
+	j.mu.Lock()
+	j.isClosed = true
+	if j.current != "" && j.stop == nil {
+		j.stop = Permanent(fmt.Errorf("the function returned before %s had ended: run steps in parallel with All", j.current))
+	}
+	j.mu.Unlock()
+	j.operating.Wait()
+	if hasSucceeded && j.stopped() == nil && j.hasReachedAll("returned") {
+		j.storeRaised()
+	}
+}
+
+func (j *journal) operate(ctx context.Context, branches []Branch) error {
+	label := "All"
+	if len(branches) > 0 {
+		label = fmt.Sprintf("step %.200q", branches[0].name)
+	}
+	err := errClosed
+	if j.takeTurn(label) {
+		defer j.endTurn()
+		if steps, ok := j.reach(branches); ok && j.act(ctx, steps) {
+			err = j.deliver(steps)
+		}
+	}
+	stop := j.stopped()
+	if stop != nil && !errors.Is(stop, ErrParked) {
+		return fmt.Errorf("campanile: the function has stopped: %v", stop) // It does not wrap a body's error (rule 2).
+	}
+	return cmp.Or(stop, err)
+}
+
+var errClosed = errors.New("campanile: the function has returned, and can have no more steps")
+
+// takeTurn keeps rules 1 and 4.
+func (j *journal) takeTurn(label string) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.current != "" && j.stop == nil {
+		j.stop = Permanent(fmt.Errorf("%s: %s has not ended: nest no steps, and run them in parallel with All", label, j.current))
+	}
+	if j.stop != nil || j.isClosed {
+		return false
+	}
+	j.current = label
+	j.operating.Add(1)
+	return true
+}
+
+func (j *journal) endTurn() {
+	j.updateJob()
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.current = ""
+	j.operating.Done()
+}
+
+// updateJob must not be called while bodies run, because they may read the job.
+func (j *journal) updateJob() {
+	if isLast := j.AttemptsLeft == 0; j.lease.job.IsLastAttempt != isLast {
+		j.lease.job.IsLastAttempt = isLast
+	}
+}
+
+func (j *journal) reach(branches []Branch) (steps []*checkedStep, ok bool) {
+	for _, branch := range branches {
+		step, err := checkStep(j.Seed, branch)
+		if j.reached[branch.name] {
+			err = errors.New("the name is used twice")
+		}
+		if err != nil {
+			return nil, j.halt(Permanent(stepError(branch.name, "%v", err)))
+		}
+		if row, isStored := j.unreached[step.name]; isStored && row.Key != step.key && !j.acceptChange(step, row) {
+			return nil, false
+		}
+		j.reached[step.name] = true
+		delete(j.unreached, step.name)
+		steps = append(steps, step)
+	}
+	return steps, true
+}
+
+// firstUnreached returns the least name of the unreached steps that match, or "".
+func (j *journal) firstUnreached(matches func(stepRow) bool) (first string) {
+	for name, row := range j.unreached {
+		if matches(row) && (first == "" || name < first) {
+			first = name
+		}
+	}
+	return first
+}
+
+// acceptChange keeps rule 6, for a step that still counts as unreached.
+func (j *journal) acceptChange(step *checkedStep, row stepRow) bool {
+	switch approval := j.firstUnreached(stepRow.isApproval); {
+	case row.Kind != step.kind:
+		return j.halt(stepError(step.name, "it is stored as a %s, and is a %s now", row.Kind, step.kind))
+	case approval != "":
+		return j.halt(stepError(step.name, "it has another input now, for which the signal of step %q does not hold", approval))
+	case !slices.Contains(j.changed, step.name):
+		return j.halt(stepError(step.name, "it has another input now: restore the code, or name it as changed in HandleDurable"))
+	case step.body != nil:
+		step.key = row.Key
+	}
+	return true
+}
+
+// hasReachedAll keeps rule 5.
+func (j *journal) hasReachedAll(action string) bool {
+	missed := j.firstUnreached(func(row stepRow) bool { return !slices.Contains(j.changed, row.Step) })
+	return missed == "" || j.halt(fmt.Errorf("the code %s without reaching the stored step %q: restore the code, "+
+		"or name the inserted or removed step as changed in HandleDurable", action, missed))
+}
+
+func (j *journal) mayStart(step *checkedStep) bool {
+	j.mu.Lock()
+	lacksRoom := j.isFull && j.rows[step.name].State == ""
+	isCancelled := j.isCancelled
+	j.mu.Unlock()
+	s := j.lease.session
+	switch cause := context.Cause(j.attempt); {
+	case errors.Is(cause, ErrLeaseLost) || !s.holds(j.lease):
+		s.abandon(j.lease, errExpired)
+		return j.halt(stepError(step.name, "%w", cmp.Or(cause, errExpired)))
+	case cause != nil || isCancelled || s.draining.Err() != nil:
+		return j.halt(parked)
+	case lacksRoom:
+		return j.halt(Permanent(stepError(step.name, "the journal is full: split the function with calls")))
+	}
+	return true
+}
+
+// act opens or runs the steps that are not final.
+func (j *journal) act(ctx context.Context, steps []*checkedStep) bool {
+	isFinal := func(step *checkedStep) bool { return j.rows[step.name].isFinal() }
+	if steps = slices.DeleteFunc(slices.Clone(steps), isFinal); len(steps) == 0 {
+		return true
+	}
+	for _, step := range steps {
+		isExempt := slices.Contains(j.changed, step.name)
+		if !isExempt && !j.hasReachedAll(fmt.Sprintf("asked for step %q", step.name)) || !j.mayStart(step) {
+			return false
+		}
+	}
+	if !j.storeRaised() {
+		return false
+	}
+	var announcements, openings []stepReport
+	for _, step := range steps {
+		if step.body == nil {
+			openings = append(openings, step.report(step.opening))
+		} else if j.Announce {
+			announcements = append(announcements, step.report(stepReport{Doubt: "an attempt was lost, and may have sent it"}))
+		}
+	}
+	// Any other write ends the node's doubt about the lost attempt, so the announcements come first.
+	if !j.store(append(announcements, openings...)...) || j.stopped() != nil {
+		return false
+	}
+	j.updateJob()
+	j.runBodies(ctx, slices.DeleteFunc(steps, func(step *checkedStep) bool { return step.body == nil || isFinal(step) }))
+	return j.stopped() == nil
+}
+
+// runBodies gives even a single body a goroutine, so that runtime.Goexit cannot skip the rest of the operation.
+func (j *journal) runBodies(ctx context.Context, steps []*checkedStep) {
+	var bodies sync.WaitGroup
+	defer bodies.Wait()
+	slots := make(chan struct{}, parallelBodies)
+	for _, step := range steps {
+		if slots <- struct{}{}; !j.mayStart(step) {
+			return
+		}
+		bodies.Add(1)
+		go func() {
+			defer bodies.Done()
+			defer func() { <-slots }()
+			j.runBody(ctx, step)
+		}()
+	}
+}
+
+// runBody stores what became of a body, unless that has failed for good (rule 3).
+func (j *journal) runBody(ctx context.Context, step *checkedStep) {
+	startedAt := time.Now()
+	store := func(report stepReport) {
+		report.Took = duration(time.Since(startedAt)).String()
+		j.store(step.report(report))
+	}
+	doubt := func(err error) {
+		why := whyOf(err)
+		j.halt(stepError(step.name, "%w", err))
+		store(stepReport{Doubt: why})
+	}
+	hasReturned := false
+	defer func() {
+		if !hasReturned {
+			doubt(newPanicError(recover(), "body"))
+		}
+	}()
+	result, err := step.body(ctx, step.key)
+	switch {
+	case err == nil:
+		if output, err := marshalResult(result); err != nil {
+			doubt(Permanent(err))
+		} else {
+			store(stepReport{Output: output})
+		}
+	case severity(err) == failsRun:
+		failed := stepRow{Step: step.name, State: "failed", Why: whyOf(err)}
+		j.mu.Lock()
+		j.rows[step.name] = failed
+		j.mu.Unlock()
+	default:
+		doubt(err)
+	}
+	hasReturned = true
+}
+
+// whyOf returns a text that the cluster stores unchanged. It is never empty: that would be stored as a success.
+func whyOf(err error) string {
+	return cmp.Or(shorten(strings.ToValidUTF8(err.Error(), "\uFFFD"), maxErrorBytes), "failed")
+}
+
+// deliver gives the code the results, and returns the first failure. It stops the function unless all steps have ended.
+func (j *journal) deliver(steps []*checkedStep) (failed error) {
+	for _, step := range steps {
+		if row := j.rows[step.name]; row.State == "running" {
+			j.halt(parked)
+		} else if row.IsInDoubt && !row.isFinal() {
+			const problem = "it is in doubt, because run %s may have had its effect (%s): retry, or settle the step"
+			j.halt(Permanent(stepError(step.name, problem, row.Run, row.Why)))
+		}
+	}
+	if stop := j.stopped(); stop != nil {
+		return stop
+	}
+	for _, step := range steps {
+		row := j.rows[step.name]
+		if row.State != "succeeded" {
+			why := cmp.Or(row.Why, row.State)
+			failed = cmp.Or[error](failed, &StepFailed{step.name, why})
+			if !row.Handled {
+				j.raised = append(j.raised, step.report(stepReport{Error: why}))
+			}
+		} else if step.read != nil {
+			if err := step.read(row.Output); err != nil {
+				j.halt(stepError(step.name, "its stored result cannot be read: %v", err))
+			}
+		}
+	}
+	return failed
+}
+
+func (j *journal) storeRaised() bool {
+	raised := j.raised
+	j.raised = nil
+	return j.store(raised...)
+}
+
+func (j *journal) store(reports ...stepReport) bool {
+	for len(reports) > 0 {
+		count := fitting(reports)
+		if !j.request(&stepsItem{Steps: reports[:count]}) {
+			return false
+		}
+		reports = reports[count:]
+	}
+	return true
+}
+
+func (j *journal) request(item *stepsItem) bool {
+	err := j.lease.session.sendSteps(j.lease, item)
+	answer := &item.answer
+	if err != nil || answer.Status != http.StatusOK {
+		return j.halt(j.refusal(item, err))
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for _, row := range answer.Steps {
+		if row.State != "waiting" { // That is an early signal.
+			j.rows[row.Step] = row
+		}
+	}
+	j.Announce = answer.Announce
+	// The answers of parallel bodies arrive in any order.
+	j.AttemptsLeft = max(j.AttemptsLeft, answer.AttemptsLeft)
+	j.isFull = j.isFull || answer.Full
+	j.isCancelled = j.isCancelled || answer.Cancelled
+	return true
+}
+
+// refusal returns how the attempt ends after a request's error, or else after the code in its answer.
+func (j *journal) refusal(item *stepsItem, err error) error {
+	answer := &item.answer
+	reason := cmp.Or(err, errors.New(answer.Detail))
+	if stored := len(answer.Steps); stored < len(item.Steps) && !strings.HasPrefix(answer.Detail, "step ") {
+		reason = stepError(item.Steps[stored].Step, "%w", reason)
+	}
+	switch {
+	case answer.Code == "lease_lost":
+		j.lease.session.abandon(j.lease, ErrLeaseLost)
+		return fmt.Errorf("%w: %w", ErrLeaseLost, reason)
+	case answer.Cancelled:
+		return parked
+	case answer.Code == "overloaded":
+		return parkedBriefly
+	case answer.Code == "task_not_found" || err != nil && !asError(err).isInvalid():
+		return reason
+	}
+	return Permanent(reason)
+}
