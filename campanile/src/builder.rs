@@ -146,6 +146,19 @@ impl NodeBuilder {
         self
     }
 
+    /// Like [`Self::handler`], for a durable function: it has [`HandlerContext::steps`], and its tasks need `durable`.
+    /// `changed` names the steps that were inserted, removed or given another input while runs were live.
+    pub fn durable_handler<P, T, F, Fut>(self, name: impl Into<String>, changed: &[&str], function: F) -> Self
+    where
+        P: DeserializeOwned,
+        T: Serialize,
+        F: Fn(HandlerContext, P) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<T, HandlerError>> + Send + 'static,
+    {
+        self.config.handlers.register_with(name, Some(changed), function);
+        self
+    }
+
     /// Sets how many runs of handlers this node does at once. The default is 1,024.
     pub fn handler_slots(mut self, slots: usize) -> Self {
         self.config.handler_slots = slots;

@@ -20,7 +20,7 @@ pub mod testing;
 
 /// The HTTP API client, for workers and remote clusters.
 pub use campanile_client as client;
-pub use campanile_client::{App, Context, JobError, Task};
+pub use campanile_client::{App, Context, JobError, Step, StepFailed, Steps, Task, Wait};
 /// The data model: tasks, schedules and ids.
 pub use campanile_model as model;
 pub use campanile_server::{HandlerContext, HandlerError, NodeConfig, NodeError};

@@ -68,6 +68,17 @@ impl Node {
         self.handlers.register(name, function);
     }
 
+    /// Like [`Self::handler`], for [a durable function](crate::NodeBuilder::durable_handler).
+    pub fn durable_handler<P, T, F, Fut>(&self, name: impl Into<String>, changed: &[&str], function: F)
+    where
+        P: DeserializeOwned,
+        T: Serialize,
+        F: Fn(HandlerContext, P) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<T, HandlerError>> + Send + 'static,
+    {
+        self.handlers.register_with(name, Some(changed), function);
+    }
+
     /// Returns the address that the API listens on, if any, with the port that the system chose.
     pub fn api_address(&self) -> Option<SocketAddr> {
         self.node.api_address()

@@ -215,10 +215,31 @@ impl Cluster {
         F: Fn(HandlerContext, P) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<T, HandlerError>> + Send + 'static,
     {
+        self.register(name, None, function);
+    }
+
+    /// Registers a durable function on every node: see [`crate::NodeBuilder::durable_handler`].
+    pub fn durable_handler<P, T, F, Fut>(&self, name: &str, changed: &[&str], function: F)
+    where
+        P: DeserializeOwned + 'static,
+        T: Serialize + 'static,
+        F: Fn(HandlerContext, P) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<T, HandlerError>> + Send + 'static,
+    {
+        self.register(name, Some(changed), function);
+    }
+
+    fn register<P, T, F, Fut>(&self, name: &str, durable: Option<&[&str]>, function: F)
+    where
+        P: DeserializeOwned + 'static,
+        T: Serialize + 'static,
+        F: Fn(HandlerContext, P) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<T, HandlerError>> + Send + 'static,
+    {
         let function = Arc::new(function);
         for machine in self.machines.values() {
             let (function, gateway) = (function.clone(), self.gateway.clone());
-            machine.handlers.register(name, move |context: HandlerContext, payload| {
+            machine.handlers.register_with(name, durable, move |context: HandlerContext, payload| {
                 let attempt = format!("{} {}", context.run, context.token);
                 let (work, gateway) = (function(context, payload), gateway.clone());
                 async move {

@@ -89,5 +89,7 @@ pub use runs::{EventQuery, LedgerQuery, RunQuery};
 pub use tasks::{BatchMode, Condition, DeleteTask, NamedTask, RunsOnDelete, TaskFilter, TaskQuery};
 #[cfg(not(madsim))]
 pub use worker::RunningWorker;
-pub use worker::{Job, JobError, JobFilter, JobLog, Worker, WorkerBuilder, WorkerHandle};
+pub use worker::{
+    Job, JobError, JobFilter, JobLog, Step, StepFailed, StepTransport, Steps, Wait, Worker, WorkerBuilder, WorkerHandle,
+};
 pub use workflows::StepQuery;

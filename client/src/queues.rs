@@ -5,7 +5,7 @@ use std::time::Duration;
 use campanile_model::api::{
     AppendLogsRequest, BeatRequest, Beaten, ClaimRequest, ClaimResponse, Claimed, ClaimedAttempt, CompleteRequest,
     Completed, DeadAnswer, DeadRequest, LogsAppended, MachineReport, MachineStatus, Page, QueueView, RetryRequest,
-    RunReport, RunView, Triggered, WhyView, WorkerView,
+    RunReport, RunView, StepsRequest, StepsResponse, Triggered, WhyView, WorkerView,
 };
 use campanile_model::{QueueSettings, RunId, WorkerOrder};
 use http::Method;
@@ -81,6 +81,16 @@ impl Client {
         let request = &Request { worker, runs };
         let target = self.namespace_path().literal("/completions").finish();
         self.send(Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?).await?.json()
+    }
+
+    /// Stores or reads the steps of the durable functions that a worker holds. Safe to repeat.
+    pub async fn store_steps(&self, request: &StepsRequest) -> Result<StepsResponse> {
+        self.store_steps_within(request, Duration::MAX).await
+    }
+
+    pub(crate) async fn store_steps_within(&self, request: &StepsRequest, limit: Duration) -> Result<StepsResponse> {
+        let call = Call::new(Method::POST, self.namespace_path().literal("/steps").finish(), Idempotency::Idempotent);
+        self.send(call.json(request)?.max_timeout(limit)).await?.json()
     }
 
     /// Adds lines to the logs of a worker's runs. Safe to repeat.

@@ -378,7 +378,7 @@ class Rules(FunctionCase):
         s.end_child(output=8)
         self.assertEqual((function.output(), function.ended()["attempt"]), ([8], 1))
         release = next(item for item in s.proxy.completions() if item["run"] == function.id)
-        self.assertIn(release["delay"], ("1s", "1000ms"))
+        self.assertIn(release.get("delay") or release["retry"], ("1s", "1000ms"))
 
 
 class Workers(FunctionCase):

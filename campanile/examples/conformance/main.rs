@@ -1,6 +1,7 @@
 //! The program that `tests/conformance` drives. Its README describes the arguments and the variables.
 
 mod app;
+mod function;
 
 use std::error::Error;
 use std::hash::{BuildHasher, RandomState};
@@ -82,13 +83,23 @@ async fn embed(Embedded { id, data, peers, listen }: Embedded) -> Result<Node, B
 }
 
 fn worker(client: Client, queue: &str) -> campanile::client::Result<WorkerBuilder> {
+    let functions = std::env::var("CONFORMANCE_FUNCTIONS").unwrap_or_default();
+    let functions: Vec<&str> = functions.split_terminator(',').collect();
     let Ok(tasks) = std::env::var("CONFORMANCE_TASKS") else {
         let name = format!("conformance-{:016x}", RandomState::new().hash_one(()));
-        return Ok(Worker::builder(client, name).on_queue(queue, handle_job));
+        let mut worker = Worker::builder(client, name).on_queue(queue, handle_job);
+        for task in functions {
+            worker = worker.on_durable_task(task, function::CHANGED, function::handle);
+        }
+        return Ok(worker);
     };
     let mut app = App::new("conformance", client);
-    for task in tasks.split(',') {
+    for task in tasks.split(',').filter(|task| !functions.contains(task)) {
         app.task(task).queue(queue).handler(|job, _: Action| handle_job(job.clone()));
+    }
+    for task in functions {
+        let task = app.task(task).queue(queue).durable(&[]).changed(function::CHANGED);
+        task.handler(|job, _: Value| function::handle(job.clone()));
     }
     app.worker()
 }

@@ -2,6 +2,7 @@
 
 mod app;
 mod faults;
+mod functions;
 mod handlers;
 mod node;
 mod router;

@@ -4,13 +4,13 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::{APP_NAME_LABEL, Dst, Json, QueueTarget, Schedule, Target, TaskSpec};
+use campanile_model::{APP_NAME_LABEL, Dst, Durable, Json, QueueTarget, Schedule, Target, TaskSpec};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::middleware::BoxFuture;
 use super::task::{Producer, Task};
-use crate::worker::{Job, JobError, to_output};
+use crate::worker::{Handler, Job, JobError, to_function, to_output};
 
 /// Marks the tasks that a sync may replace.
 pub(super) const APP_LABEL: &str = "campanile/app";
@@ -42,7 +42,8 @@ pub(super) struct Declared {
     pub name: String,
     pub former_names: Vec<String>,
     pub spec: TaskSpec,
-    pub handler: Arc<dyn Fn(Job) -> BoxFuture<JobResult> + Send + Sync>,
+    pub handler: Handler,
+    pub changed: Vec<String>,
     pub is_blocking: bool,
     /// Why the declaration cannot work.
     pub problem: Option<String>,
@@ -62,6 +63,7 @@ pub struct TaskBuilder<'a, S> {
     tasks: &'a mut Vec<Declared>,
     name: String,
     former_names: Vec<String>,
+    changed: Vec<String>,
     spec: TaskSpec,
     is_blocking: bool,
 }
@@ -69,7 +71,7 @@ pub struct TaskBuilder<'a, S> {
 impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
     pub(super) fn new(producer: Arc<Producer>, state: Arc<S>, tasks: &'a mut Vec<Declared>, name: String) -> Self {
         let spec = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(producer.app.as_str())));
-        Self { producer, state, tasks, name, former_names: Vec::new(), spec, is_blocking: false }
+        Self { producer, state, tasks, name, former_names: Vec::new(), changed: Vec::new(), spec, is_blocking: false }
     }
 
     /// Sets the task's queue. Default: the app's name.
@@ -97,6 +99,17 @@ impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
         self
     }
 
+    /// Makes the task a durable function, which may call these tasks. Its handler has [`Job::steps`].
+    pub fn durable(self, calls: &[&str]) -> Self {
+        self.configure(|spec| spec.durable = Some(Durable::calling(calls.iter().copied())))
+    }
+
+    /// Names steps of a durable function that were inserted, removed or given another input while runs were live.
+    pub fn changed(mut self, steps: &[&str]) -> Self {
+        self.changed.extend(steps.iter().copied().map(String::from));
+        self
+    }
+
     /// Changes any other field of the definition, such as `timeout`, `retry` or `concurrency`.
     pub fn configure(mut self, change: impl FnOnce(&mut TaskSpec)) -> Self {
         change(&mut self.spec);
@@ -110,8 +123,8 @@ impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
         R: Serialize + 'static,
         F: Future<Output = Result<R, JobError>> + Send + 'static,
     {
-        let Self { producer, state, tasks, name, former_names, mut spec, is_blocking } = self;
-        let handler = Arc::new(move |job: Job| -> BoxFuture<JobResult> {
+        let Self { producer, state, tasks, name, former_names, changed, mut spec, is_blocking } = self;
+        let handler: Handler = Arc::new(move |job: Job| -> BoxFuture<JobResult> {
             let work =
                 job.payload().map(|payload| function(Context { job: job.clone(), state: state.clone() }, payload));
             Box::pin(async move {
@@ -123,11 +136,15 @@ impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
                 to_output(&output)
             })
         });
+        let handler = if spec.durable.is_some() { to_function(handler) } else { handler };
         spec.labels.insert(APP_LABEL.to_owned(), "true".to_owned());
         spec.labels.insert(APP_NAME_LABEL.to_owned(), producer.app.clone());
         let problem = match serde_json::from_str::<P>(spec.payload.as_ref().map_or("null", Json::as_str)) {
             _ if !matches!(spec.target, Target::Queue(_)) => {
                 Some(format!("the target of task {name:?} must be a queue"))
+            }
+            _ if is_blocking && spec.durable.is_some() => {
+                Some(format!("task {name:?} is durable, so its handler must be async; use `Job::blocking` in a step"))
             }
             Err(error) if !spec.schedules.is_empty() => {
                 Some(format!("task {name:?} has a schedule, so its definition needs a payload of its type: {error}"))
@@ -135,7 +152,7 @@ impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
             _ => None,
         };
         let task = Task::new(producer, &name, spec.payload.is_some());
-        tasks.push(Declared { name, former_names, spec, handler, is_blocking, problem });
+        tasks.push(Declared { name, former_names, spec, handler, changed, is_blocking, problem });
         task
     }
 

@@ -133,6 +133,9 @@ impl<S: Send + Sync + 'static> App<S> {
                         work.await
                     }
                 });
+                if task.spec.durable.is_some() {
+                    worker = worker.with_steps(name.clone(), task.changed.clone());
+                }
             }
         }
         Ok(worker)

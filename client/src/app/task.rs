@@ -17,6 +17,7 @@ use super::middleware::{BoxFuture, Middleware, Next};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::SubmitOptions;
+use crate::worker::{Step, StepFailed, Steps};
 
 /// The most jobs in one request, and the size of their payloads at which it ends.
 const CHUNK_JOBS: usize = 1000;
@@ -91,6 +92,11 @@ impl<P: Serialize + DeserializeOwned + PartialEq, R> Task<P, R> {
         self.prepare(payloads, true, |client, jobs| jobs.iter().map(|job| Run::new(client, job)).collect())
     }
 
+    /// Returns a call of this task, for [`Steps::all`].
+    pub fn step<'a>(&self, name: impl Into<String>, payload: &P) -> Step<'a, R> {
+        Step::checked_call(name.into(), &self.name, self.encode(payload))
+    }
+
     fn prepare<'p, T>(
         &self,
         payloads: impl IntoIterator<Item = &'p P>,
@@ -125,6 +131,18 @@ impl<P: Serialize + DeserializeOwned + PartialEq, R> Task<P, R> {
             return Err("is null, so the handler would get the payload of the definition".into());
         }
         Ok(json)
+    }
+}
+
+impl Steps {
+    /// Like [`Self::call`], with the types of an app's task.
+    pub async fn call_task<P: Serialize + DeserializeOwned + PartialEq, R: DeserializeOwned>(
+        &self,
+        name: impl Into<String>,
+        task: &Task<P, R>,
+        payload: &P,
+    ) -> std::result::Result<R, StepFailed> {
+        self.one(task.step(name, payload)).await
     }
 }
 

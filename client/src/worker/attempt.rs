@@ -13,7 +13,7 @@ use campanile_model::api::Held;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::job::JobError;
+use super::job_error::JobError;
 use super::lease::Lease;
 use super::log::{AttemptLog, CURRENT};
 

@@ -24,10 +24,12 @@ use self::claiming::Claims;
 use super::Worker;
 use super::attempt::{HandlerExit, Outcome, run_handler};
 use super::claim::{ClaimExchange, ConfirmedClaim, HEARTBEAT_RETRY_DELAY};
-use super::job::{Job, JobError, PendingUpdate};
+use super::job::{Job, PendingUpdate};
+use super::job_error::JobError;
 use super::lease::Lease;
 use super::log::{AttemptLog, Outbox};
 use super::report::{decline_completion, outcome_completion, release_completion};
+use super::steps::{StepRequest, Steps, WorkerTransport};
 use crate::error::{Error, ErrorKind, Result};
 
 /// The delay after a failed call (on top of the client's own back-off), and the minimum interval between empty claims.
@@ -59,6 +61,7 @@ pub(super) struct EventLoop {
     /// Notified when a handler saves a checkpoint.
     checkpoint_saved: Arc<Notify>,
     outbox: Arc<Outbox>,
+    step_requests: mpsc::Sender<StepRequest>,
     /// How many runs the worker may hold now, or why it claims none.
     room: std::result::Result<u32, String>,
     /// When `room` is next updated, if it can change.
@@ -130,11 +133,12 @@ impl Attempt {
 }
 
 impl EventLoop {
-    pub fn new(worker: Worker, outbox: Arc<Outbox>) -> Self {
+    pub fn new(worker: Worker, outbox: Arc<Outbox>, step_requests: mpsc::Sender<StepRequest>) -> Self {
         let now = Instant::now();
         let exits = mpsc::channel(worker.capacity() as usize);
         Self {
             outbox,
+            step_requests,
             room: Ok(worker.capacity()),
             admission_at: worker.admission.as_ref().map(|_| now),
             worker,
@@ -289,12 +293,26 @@ impl EventLoop {
             attempt.completion = Some(decline_completion(held));
         } else if self.is_still_running(held) {
             attempt.completion = Some(outcome_completion(held, Err(JobError::release(RETRY_DELAY))));
-        } else if let Some(handler) = self.worker.handler(&run) {
+        } else if let Some(handler) = self.worker.handler(&run, self.claims.was_durable) {
             let span = tracing::info_span!("attempt", task = run.task, run = %run.run, attempt = run.attempt);
             let threads = update.threads.clone();
-            let job = Job::new(run, cluster_tag, lease_receiver.clone(), update, log.clone());
+            let steps = self.steps(&run, &lease_receiver);
+            let job = Job::new(
+                run,
+                cluster_tag,
+                lease_receiver.clone(),
+                update,
+                log.clone(),
+                steps.clone().unwrap_or_default(),
+            );
             // Call the handler inside its task, because it may also panic before its first `await`.
-            let work = Box::pin(async move { handler(job).await }.instrument(span));
+            let work = async move {
+                let steps = steps?;
+                let outcome = handler(job).await;
+                // Middleware cannot change how a function has stopped.
+                steps.as_ref().map_or(Ok(()), Steps::check_stop).and(outcome)
+            };
+            let work = Box::pin(work.instrument(span));
             (self.worker.spawn)(Box::pin(run_handler(held, work, lease_receiver, log, threads, self.exits.0.clone())));
         } else {
             let (worker, ClaimedAttempt { task, queue, .. }) = (&self.worker.claim.worker, run);
@@ -306,6 +324,18 @@ impl EventLoop {
             attempt.completion = Some(decline);
         }
         self.attempts.insert(held, attempt);
+    }
+
+    /// Returns a run's steps, if its handler is durable.
+    fn steps(
+        &self,
+        run: &ClaimedAttempt,
+        lease: &watch::Receiver<Lease>,
+    ) -> std::result::Result<Option<Steps>, JobError> {
+        let Some(changed) = self.worker.durable.get(&run.task) else { return Ok(None) };
+        let drain = self.worker.drain.subscribe();
+        let transport = Box::new(WorkerTransport { requests: self.step_requests.clone(), lease: lease.clone(), drain });
+        Steps::new(Held { run: run.run, token: run.token }, run.journal.clone(), changed.clone(), transport).map(Some)
     }
 
     fn on_handler_exit(&mut self, held: Held, outcome: Option<Outcome>) {

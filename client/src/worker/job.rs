@@ -1,29 +1,25 @@
-//! A handler's input ([`Job`]) and error type ([`JobError`]).
+//! A handler's input ([`Job`]).
 //!
 //! Nothing here calls the cluster: progress and checkpoints wait in a [`PendingUpdate`] for the worker's next
 //! heartbeat, and lines in an [`AttemptLog`].
 
-use std::any::Any;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use campanile_model::api::{BeatRun, ClaimedAttempt, ClaimedRun, Held, RetryAsked, StepContext};
-use campanile_model::{
-    Json, Labels, Millis, OccurrenceId, Part, Ratio, RunId, Timestamp, Token, json, limits, with_causes,
-};
+use campanile_model::api::{BeatRun, ClaimedAttempt, ClaimedRun, Held, StepContext};
+use campanile_model::{Json, Labels, OccurrenceId, Part, Ratio, RunId, Timestamp, Token, json, limits};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::job_error::JobError;
 use super::lease::Lease;
 use super::log::{AttemptLog, JobLog};
+use super::steps::Steps;
 use crate::error::{Error, ErrorKind, Result};
 
-/// The longest retry delay that the cluster accepts.
-const MAX_RETRY_DELAY: Millis = Millis::from_days(7);
 /// The JSON nesting levels around an output or checkpoint in a request: the body, its list and the list item.
 const ENVELOPE_LEVELS: usize = 3;
 
@@ -44,6 +40,7 @@ struct Details {
     labels: Labels,
     is_last_attempt: bool,
     has_seen_stop: AtomicBool,
+    steps: Option<Steps>,
 }
 
 impl Job {
@@ -53,11 +50,13 @@ impl Job {
         lease: watch::Receiver<Lease>,
         update: Arc<PendingUpdate>,
         log: Arc<AttemptLog>,
+        steps: Option<Steps>,
     ) -> Self {
         let details = Details {
             labels: std::mem::take(&mut run.labels),
             is_last_attempt: run.last_attempt,
             has_seen_stop: AtomicBool::new(false),
+            steps,
         };
         Self { run: Arc::new(run.into()), details: Arc::new(details), cluster_tag, lease, update, log }
     }
@@ -95,7 +94,12 @@ impl Job {
 
     /// Returns whether the task allows no further attempt if this one fails. Nodes of release 0.4 never say so.
     pub fn is_last_attempt(&self) -> bool {
-        self.details.is_last_attempt
+        self.details.steps.as_ref().map_or(self.details.is_last_attempt, Steps::is_last_attempt)
+    }
+
+    /// Returns the steps of a durable function. Panics if the handler was not registered as durable.
+    pub fn steps(&self) -> &Steps {
+        self.details.steps.as_ref().expect("only a durable handler has steps")
     }
 
     /// Returns the run's own labels.
@@ -304,84 +308,6 @@ impl PendingUpdate {
     }
 }
 
-/// A handler's failure: a message, and when to retry the run. `?` converts any error into a `JobError` that follows the
-/// task's retry policy.
-///
-/// ```
-/// use std::time::Duration;
-/// use campanile_client::JobError;
-///
-/// let gone = JobError::new("there is no such customer").never();
-/// let busy = JobError::new("the mail server is busy").after(Duration::from_secs(60));
-/// ```
-#[derive(Clone, PartialEq, Eq)]
-pub struct JobError {
-    pub(super) message: String,
-    pub(super) retry: RetryAsked,
-    /// The run goes back to its queue instead of failing. Without a delay in `retry`, it has not started.
-    pub(super) is_release: bool,
-}
-
-impl JobError {
-    /// Creates an error that follows the task's retry policy.
-    pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), retry: RetryAsked::Auto, is_release: false }
-    }
-
-    /// Gives the run back without counting an attempt. It can be claimed again after this delay (at most a week).
-    pub fn release(delay: Duration) -> Self {
-        Self { is_release: true, ..Self::new("released").after(delay) }
-    }
-
-    /// Gives back a run of which nothing was done. Unlike a release, this does not fail an at-most-once run.
-    #[doc(hidden)]
-    pub fn decline() -> Self {
-        Self { is_release: true, ..Self::new("declined") }
-    }
-
-    /// Says that the handler cannot read the payload, and has done nothing. The run is left to the queue's other workers,
-    /// and fails without a retry once all have refused it.
-    pub fn unreadable(message: impl Into<String>) -> Self {
-        Self { retry: RetryAsked::Unreadable, ..Self::new(message) }
-    }
-
-    pub fn message(&self) -> &str {
-        &self.message
-    }
-
-    /// Returns whether the run goes back to its queue instead of failing.
-    pub fn is_release(&self) -> bool {
-        self.is_release
-    }
-
-    /// Makes the failure permanent: the run is not retried.
-    pub fn never(self) -> Self {
-        Self { retry: RetryAsked::Never, is_release: false, ..self }
-    }
-
-    /// Retries the run after this delay (at most a week), if the task's retry policy allows another attempt.
-    pub fn after(self, pause: Duration) -> Self {
-        Self { retry: RetryAsked::After(Millis::from(pause).min(MAX_RETRY_DELAY)), ..self }
-    }
-
-    pub(super) fn panicked(panic: &(dyn Any + Send)) -> Self {
-        let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref().map(String::as_str));
-        Self::new(format!("the handler panicked: {}", text.unwrap_or("no panic message")))
-    }
-}
-
-impl fmt::Debug for JobError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (retry: {:?})", self.message, self.retry)
-    }
-}
-
-impl<E: std::error::Error> From<E> for JobError {
-    fn from(error: E) -> Self {
-        Self::new(with_causes(&error))
-    }
-}
-
 /// Serializes an output or a checkpoint, and checks its size and nesting depth.
 fn to_json(value: &impl Serialize) -> Result<Json> {
     let invalid = |reason: String| Error::new(ErrorKind::InvalidRequest, reason);
@@ -405,6 +331,10 @@ pub(crate) fn to_output(value: &impl Serialize) -> std::result::Result<Option<Js
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use campanile_model::api::RetryAsked;
+
     use super::*;
 
     #[tokio::test]

@@ -8,11 +8,13 @@ mod attempt;
 mod claim;
 mod event_loop;
 mod job;
+mod job_error;
 mod lease;
 mod log;
 mod report;
 #[cfg(not(madsim))]
 mod running;
+mod steps;
 #[cfg(test)]
 mod tests;
 
@@ -25,15 +27,17 @@ use std::time::Duration;
 use campanile_model::api::{ClaimRequest, ClaimedAttempt};
 use campanile_model::{WorkerOrder, limits};
 use serde::Serialize;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+pub use job::Job;
 #[cfg(not(madsim))]
 pub(crate) use job::to_output;
-pub use job::{Job, JobError};
+pub use job_error::JobError;
 pub use log::JobLog;
 #[cfg(not(madsim))]
 pub use running::RunningWorker;
+pub use steps::{Step, StepFailed, StepTransport, Steps, Wait};
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -43,7 +47,7 @@ const REPORT_MARGIN: Duration = Duration::from_secs(2);
 const MIN_ADMISSION_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_WEIGHT: u32 = 100;
 
-type Handler = Arc<dyn Fn(Job) -> attempt::HandlerFuture + Send + Sync>;
+pub(crate) type Handler = Arc<dyn Fn(Job) -> attempt::HandlerFuture + Send + Sync>;
 type Admission = Box<dyn Fn(u32) -> std::result::Result<u32, String> + Send + Sync>;
 type Spawn = Box<dyn Fn(Pin<Box<dyn Future<Output = ()> + Send>>) + Send + Sync>;
 type OnError = Arc<dyn Fn(&Error) + Send + Sync>;
@@ -89,6 +93,8 @@ pub struct Worker {
     claim: ClaimRequest,
     by_task: BTreeMap<String, Handler>,
     by_queue: BTreeMap<String, Handler>,
+    /// The tasks whose handlers are durable, each with its changed steps.
+    durable: BTreeMap<String, Vec<String>>,
     /// The app whose worker this is. It leaves the runs of other apps alone.
     app: Option<String>,
     /// Empty unless the queues take turns.
@@ -120,6 +126,7 @@ impl Worker {
                 claim,
                 by_task,
                 by_queue,
+                durable: BTreeMap::new(),
                 weights: BTreeMap::new(),
                 app: None,
                 spawn: Box::new(|handler| drop(tokio::spawn(handler))),
@@ -144,10 +151,16 @@ impl Worker {
     pub async fn run(self) {
         let (sender, outbox) = log::LogSender::new();
         let sending = sender.run(self.client.clone(), self.claim.worker.clone(), self.on_error.clone());
+        let (step_requests, requests) = mpsc::channel(limits::REPORTED_STEPS);
+        let name = self.claim.worker.clone();
+        let lease = self.claim.lease.to_std();
+        let storing = steps::send_steps(requests, self.client.clone(), name, lease, self.on_error.clone());
+        let has_functions = !self.durable.is_empty();
         tokio::select! {
             biased;
-            () = event_loop::EventLoop::new(self, outbox).run() => {}
+            () = event_loop::EventLoop::new(self, outbox, step_requests).run() => {}
             () = sending => {}
+            () = storing, if has_functions => {}
         }
     }
 
@@ -156,13 +169,15 @@ impl Worker {
     }
 
     /// Identifies the worker's set of handlers, unless it has one for every run.
-    fn handlers_id(&self) -> Option<String> {
+    fn handlers_id(&self, is_durable_claim: bool) -> Option<String> {
         if let Some((filter, _)) = &self.filter {
             return filter.id.clone();
         }
         let mut hash = DefaultHasher::new();
         self.by_task.keys().chain(self.by_queue.keys()).chain(&self.app).for_each(|name| name.hash(&mut hash));
-        (self.by_queue.len() < self.claim.queues.len()).then(|| format!("{:016x}", hash.finish()))
+        self.durable.keys().for_each(|task| (task, is_durable_claim).hash(&mut hash));
+        let may_decline = self.by_queue.len() < self.claim.queues.len() || !self.durable.is_empty();
+        may_decline.then(|| format!("{:016x}", hash.finish()))
     }
 
     /// Returns the queues in the order of the claim with this number.
@@ -177,9 +192,11 @@ impl Worker {
         queues
     }
 
-    fn handler(&self, run: &ClaimedAttempt) -> Option<Handler> {
+    fn handler(&self, run: &ClaimedAttempt, is_durable_claim: bool) -> Option<Handler> {
+        let has_steps = run.journal.as_ref().is_some_and(|journal| journal.rows > 0);
+        let is_unfit = if self.durable.contains_key(&run.task) { !is_durable_claim } else { has_steps };
         let is_filtered = self.filter.as_ref().is_some_and(|(filter, _)| !(filter.takes)(run));
-        if is_filtered || (self.app.is_some() && run.app.is_some() && self.app != run.app) {
+        if is_unfit || is_filtered || (self.app.is_some() && run.app.is_some() && self.app != run.app) {
             return None;
         }
         self.by_task.get(&run.task).or_else(|| self.by_queue.get(&run.queue)).cloned()
@@ -235,7 +252,28 @@ impl WorkerBuilder {
         W: Future<Output = std::result::Result<T, JobError>> + Send + 'static,
         T: Serialize + 'static,
     {
-        self.worker.by_task.insert(task.into(), to_handler(handler));
+        let task = task.into();
+        self.worker.durable.remove(&task);
+        self.worker.by_task.insert(task, to_handler(handler));
+        self
+    }
+
+    /// Like [`on_task`](Self::on_task), for a durable function: the handler has [`Job::steps`], and the task needs
+    /// `durable`. `changed` names the steps that were inserted, removed or given another input while runs were live.
+    pub fn on_durable_task<F, W, T>(mut self, task: impl Into<String>, changed: &[&str], handler: F) -> Self
+    where
+        F: Fn(Job) -> W + Send + Sync + 'static,
+        W: Future<Output = std::result::Result<T, JobError>> + Send + 'static,
+        T: Serialize + 'static,
+    {
+        let task = task.into();
+        self.worker.by_task.insert(task.clone(), to_function(to_handler(handler)));
+        self.with_steps(task, changed.iter().copied().map(String::from).collect())
+    }
+
+    /// Gives steps to the jobs of a task, whose handler must call one from [`to_function`].
+    pub(crate) fn with_steps(mut self, task: String, changed: Vec<String>) -> Self {
+        self.worker.durable.insert(task, changed);
         self
     }
 
@@ -373,6 +411,15 @@ impl WorkerBuilder {
         };
         Err(Error::new(ErrorKind::InvalidRequest, message))
     }
+}
+
+/// Makes a handler run on its job's journal.
+pub(crate) fn to_function(handler: Handler) -> Handler {
+    Arc::new(move |job| {
+        let handler = handler.clone();
+        let steps = job.steps().clone();
+        Box::pin(async move { steps.drive(async move { handler(job).await }).await })
+    })
 }
 
 fn to_handler<F, W, T>(handler: F) -> Handler

@@ -4,7 +4,7 @@ use campanile_model::api::{CompleteRun, Held, RetryAsked, RunReport, WorkResult}
 use campanile_model::{limits, text};
 
 use super::attempt::Outcome;
-use super::job::JobError;
+use super::job_error::JobError;
 
 pub(super) fn release_completion(Held { run, token }: Held) -> CompleteRun {
     CompleteRun { run, token, result: WorkResult::Release, output: None, error: None, retry: None }

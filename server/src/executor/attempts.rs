@@ -12,14 +12,15 @@ use std::time::Instant;
 
 use campanile_model::api::RetryAsked;
 use campanile_model::{
-    BackupTarget, Completion, Delivery, ExecTarget, HandlerTarget, Json, Millis, PublishTarget, RunId, limits,
-    unanswered,
+    BackupTarget, Completion, Delivery, ExecTarget, HandlerTarget, Json, PublishTarget, RunId, WorkerName, limits,
+    node_worker, unanswered,
 };
 use campanile_runner::{self as runner, End, Program, Rules, Stream};
 use campanile_seam::{Clock, Threads, panic_message, sometimes};
 use futures::FutureExt;
 use tokio::sync::{oneshot, watch};
 
+use super::functions::{LocalTransport, call_function};
 use super::handlers::{HandlerContext, HandlerError, Handlers};
 use super::unrunnable::Unrunnable;
 use crate::events::brokers::Publishers;
@@ -29,8 +30,6 @@ use crate::executor::output::{HandlerLog, Logs};
 use crate::service::claims::described_run;
 use crate::service::{LocalRun, Service};
 use tracing::Instrument;
-
-const MAX_RELEASE_DELAY: Millis = Millis::from_days(7);
 
 /// Which programs a node runs, and how.
 #[derive(Clone, Debug)]
@@ -191,14 +190,36 @@ impl Backends {
     /// Calls a handler. Returns `None` if the lease was lost, so that there is nothing to report.
     pub async fn call_handler(
         &self,
+        service: &Service,
+        namespace: &str,
         claimed: &LocalRun,
         target: &HandlerTarget,
         deadline: watch::Receiver<AttemptDeadline>,
     ) -> Option<Completion> {
         let Some(handler) = self.handlers.get(&target.name) else { return Some(Completion::Released) };
+        if handler.durable.is_none() && service.has_stored_steps(&claimed.run) {
+            return Some(Completion::Unhandled);
+        }
+        let steps = handler.durable.clone().map(|changed| {
+            let worker = WorkerName { namespace: namespace.to_owned(), name: node_worker(service.node) };
+            let clock = self.clock.clone();
+            let deadline = deadline.clone();
+            let times_out_at = clock.instant() + claimed.spec.timeout.to_std();
+            let must_stop = Box::new(move || {
+                let AttemptDeadline { lease_end, stop_by, .. } = *deadline.borrow();
+                stop_by.is_some() || clock.instant() >= lease_end.min(times_out_at)
+            });
+            LocalTransport { service: service.clone(), worker, must_stop }.into_steps(claimed, changed)
+        });
         let log = Arc::new(HandlerLog::new(self.logs.clone(), claimed.run.id, claimed.run.attempt));
         let own_log = Some(log.clone());
-        let call = move |context, payload| handler(HandlerContext { log: own_log, ..context }, payload);
+        let call = move |context, payload| {
+            let context = HandlerContext { log: own_log, ..context };
+            match steps {
+                Some(steps) => call_function(handler, steps, context, payload).boxed(),
+                None => (handler.call)(context, payload),
+            }
+        };
         let completion = self.call(claimed, &target.name, call, deadline).await;
         if let (Some(tail), Some(Completion::Failed { .. })) = (log.end().await, &completion) {
             self.tails().insert(claimed.run.id, tail);
@@ -293,13 +314,10 @@ impl Backends {
             cancel_rx,
             log: None,
             released: Arc::default(),
+            steps: None,
         };
         let released = context.released.clone();
-        let release = || {
-            let delay = released.get().filter(|_| claimed.spec.delivery != Delivery::AtMostOnce)?;
-            // A delay tells the log that the run has started.
-            Some(Completion::Postponed(Millis::from(*delay).clamp(Millis(1), MAX_RELEASE_DELAY)))
-        };
+        let release = || released.get().filter(|_| claimed.spec.delivery != Delivery::AtMostOnce).cloned();
         let span = tracing::info_span!("attempt", task = claimed.task, run = %run.id, attempt = run.attempt);
         let (own_name, payload) = (name.to_owned(), claimed.payload.clone());
         // Call the handler inside the future: its synchronous part can panic or block too.

@@ -7,13 +7,18 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use campanile_model::{Json, OccurrenceId, Origin, Part, RunId, TaskId, Timestamp, Token, unanswered, with_causes};
+use campanile_client::{JobError, Steps};
+use campanile_model::{
+    Completion, Json, Millis, OccurrenceId, Origin, Part, RunId, TaskId, Timestamp, Token, unanswered, with_causes,
+};
 use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 
 use crate::executor::output::HandlerLog;
+
+const MAX_RELEASE_DELAY: Millis = Millis::from_days(7);
 
 /// Information about the current attempt, passed to a handler with its payload.
 #[derive(Clone, Debug)]
@@ -36,8 +41,9 @@ pub struct HandlerContext {
     pub event: Option<campanile_model::CloudEvent>,
     pub(super) cancel_rx: watch::Receiver<bool>,
     pub(super) log: Option<Arc<HandlerLog>>,
-    /// The delay with which the handler has released its run.
-    pub(super) released: Arc<OnceLock<Duration>>,
+    /// How the handler has given its run back, which its error cannot say.
+    pub(super) released: Arc<OnceLock<Completion>>,
+    pub(super) steps: Option<Steps>,
 }
 
 impl HandlerContext {
@@ -61,6 +67,7 @@ impl HandlerContext {
                 cancel_rx,
                 log: None,
                 released: Arc::default(),
+                steps: None,
             },
             cancel_tx,
         )
@@ -83,8 +90,18 @@ impl HandlerContext {
     /// attempt that has timed out still counts.
     #[must_use = "the handler must return it"]
     pub fn release(&self, delay: Duration) -> HandlerError {
-        self.released.get_or_init(|| delay);
+        // A delay tells the log that the run has started.
+        self.released.get_or_init(|| Completion::Postponed(Millis::from(delay).clamp(Millis(1), MAX_RELEASE_DELAY)));
+        if self.steps.is_some() {
+            // A step that ends with this error shows its text.
+            return HandlerError::Failed("released".to_owned());
+        }
         HandlerError::Failed("the handler released a run that may start only once".to_owned())
+    }
+
+    /// Returns the steps of a durable function. Panics if the handler was not registered as durable.
+    pub fn steps(&self) -> &Steps {
+        self.steps.as_ref().expect("only a durable handler has steps")
     }
 
     pub fn is_cancelled(&self) -> bool {
@@ -108,7 +125,23 @@ impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for HandlerError {
     }
 }
 
-pub(super) type Handler =
+impl From<HandlerError> for JobError {
+    fn from(error: HandlerError) -> Self {
+        match error {
+            HandlerError::Failed(message) => Self::new(message),
+            HandlerError::Refused(message) => Self::new(message).never(),
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Handler {
+    pub call: HandlerFn,
+    /// The changed steps, if the handler is durable.
+    pub durable: Option<Vec<String>>,
+}
+
+type HandlerFn =
     Arc<dyn Fn(HandlerContext, Option<Json>) -> BoxFuture<'static, Result<Option<Json>, HandlerError>> + Send + Sync>;
 
 /// The handlers of a node. Clones share one registry.
@@ -135,6 +168,18 @@ impl Handlers {
         F: Fn(HandlerContext, P) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<T, HandlerError>> + Send + 'static,
     {
+        self.register_with(name, None, function);
+    }
+
+    /// Like [`Self::register`]. With `durable`, which names its changed steps, the handler is a durable function.
+    #[doc(hidden)]
+    pub fn register_with<P, T, F, Fut>(&self, name: impl Into<String>, durable: Option<&[&str]>, function: F)
+    where
+        P: DeserializeOwned,
+        T: Serialize,
+        F: Fn(HandlerContext, P) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<T, HandlerError>> + Send + 'static,
+    {
         let call = move |context: HandlerContext, payload: Option<Json>| {
             let text = payload.as_ref().map_or("null", |json| json.as_str());
             let started = serde_json::from_str(text).map(|payload| function(context, payload));
@@ -149,7 +194,8 @@ impl Handlers {
             });
             future
         };
-        self.lock().insert(name.into(), Arc::new(call));
+        let durable = durable.map(|changed| changed.iter().copied().map(String::from).collect());
+        self.lock().insert(name.into(), Handler { call: Arc::new(call), durable });
         self.0.changed.notify_one();
     }
 
@@ -165,6 +211,10 @@ impl Handlers {
 
     pub(super) fn get(&self, name: &str) -> Option<Handler> {
         self.lock().get(name).cloned()
+    }
+
+    pub(super) fn is_durable(&self, name: &str) -> bool {
+        self.lock().get(name).is_some_and(|handler| handler.durable.is_some())
     }
 
     pub(super) async fn changed(&self) {

@@ -7,6 +7,7 @@
 mod attempts;
 pub(crate) mod backups;
 mod calls;
+mod functions;
 mod handlers;
 pub(crate) mod output;
 pub(crate) mod plugins;
@@ -24,8 +25,8 @@ use std::time::{Duration, Instant};
 
 use campanile_model::api::{BeatRequest, BeatRun, Holding, RetryAsked};
 use campanile_model::{
-    Claim, CompleteItem, Completion, EXEC_QUEUE, HANDLER_QUEUE, Labels, Millis, NodeId, PLUGIN_QUEUE, Rule, RunId,
-    Target, Token, labels_match, limits, private_queue,
+    Claim, CompleteItem, Completion, DURABLE_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, Millis, NodeId, PLUGIN_QUEUE,
+    Rule, RunId, Target, Token, limits, private_queue,
 };
 use campanile_raft::{EffectEvent, EffectStream};
 use campanile_runner as runner;
@@ -310,7 +311,7 @@ impl Executor {
                 if self.served.entry(namespace.clone()).or_default().insert(queue.clone()) {
                     self.next_registration = self.clock.instant();
                 }
-                if !selectors.is_empty() && !selectors.iter().any(|selectors| labels_match(selectors, &self.labels)) {
+                if !selectors.is_empty() && !selectors.iter().any(|selector| self.matches(&queue, selector)) {
                     return Ok(());
                 }
                 let queue = (namespace.clone(), queue);
@@ -402,6 +403,9 @@ impl Executor {
         let mut info = self.worker_info(&queue.0);
         if queue.1 == EXEC_QUEUE {
             info.labels.extend(self.stranded_selector(&queue.0).unwrap_or_default());
+        }
+        if !self.runs_functions(&queue.1) {
+            info.labels.remove(DURABLE_LABEL);
         }
         self.claims += 1;
         let claim = Claim {
@@ -593,7 +597,9 @@ impl Executor {
                 };
                 match &target {
                     Target::Exec(exec) => backends.exec(&service, &claimed, exec, hidden, deadline_rx).await,
-                    Target::Handler(handler) => backends.call_handler(&claimed, handler, deadline_rx).await,
+                    Target::Handler(handler) => {
+                        backends.call_handler(&service, &secret_namespace, &claimed, handler, deadline_rx).await
+                    }
                     Target::Publish(target) => backends.publish(&secret_namespace, &claimed, target, deadline_rx).await,
                     Target::Backup(target) => backends.back_up(&service, &claimed, target, deadline_rx).await,
                     #[cfg(feature = "plugins")]

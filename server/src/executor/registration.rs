@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use campanile_model::{
-    AboutWorker, EXCLUDED_NODES_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, Level, NodeId, WorkerDetails, WorkerName,
-    excluded_nodes, labels_match, node_labels, node_worker, parse_private_queue,
+    AboutWorker, DURABLE_LABEL, EXCLUDED_NODES_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, Level, NodeId, Rule,
+    WorkerDetails, WorkerName, excluded_nodes, labels_match, node_labels, node_worker, parse_private_queue,
 };
 use campanile_store::StoreError;
 
@@ -22,12 +22,28 @@ impl Executor {
     /// Returns whether this node can execute the runs of a queue.
     fn serves(&self, queue: &str) -> bool {
         match queue.strip_prefix(HANDLER_QUEUE) {
-            Some(name) => self.backends.handlers.get(name).is_some(),
+            Some(name) => self.backends.handlers.contains(name),
             None if queue == campanile_model::PUBLISH_QUEUE => self.backends.publishers.is_some(),
             None if queue == campanile_model::BACKUP_QUEUE => self.backends.backups.is_some(),
             None if queue == campanile_model::PLUGIN_QUEUE => cfg!(feature = "plugins"),
             None => queue == EXEC_QUEUE && self.backends.commands().is_some(),
         }
+    }
+
+    /// Returns whether this node may claim the runs of a queue that have stored steps.
+    pub(super) fn runs_functions(&self, queue: &str) -> bool {
+        queue.strip_prefix(HANDLER_QUEUE).is_some_and(|name| self.backends.handlers.is_durable(name))
+            && self.service.view().level().has(Rule::Functions)
+    }
+
+    /// Returns whether this node's claims from a queue get the runs with this selector.
+    pub(super) fn matches(&self, queue: &str, selector: &Labels) -> bool {
+        if !selector.contains_key(DURABLE_LABEL) {
+            return labels_match(selector, &self.labels);
+        }
+        let mut others = selector.clone();
+        others.remove(DURABLE_LABEL);
+        self.runs_functions(queue) && labels_match(&others, &self.labels)
     }
 
     /// Returns the served queue that `queue` belongs to, if this node may claim from it. This node's private queue maps
@@ -63,6 +79,9 @@ impl Executor {
     pub(super) fn worker_info(&self, namespace: &str) -> AboutWorker {
         let queues = self.served.get(namespace).into_iter().flatten().cloned().collect();
         let mut labels = self.labels.clone();
+        if self.served.get(namespace).into_iter().flatten().any(|queue| self.runs_functions(queue)) {
+            labels.insert(DURABLE_LABEL.to_owned(), String::new());
+        }
         WorkerDetails { busy: self.command_slots.clone().err(), ..WorkerDetails::default() }.store_in(&mut labels);
         AboutWorker { queues, labels, ..AboutWorker::default() }
     }

@@ -6,9 +6,11 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
+use campanile_model::api::ClaimedJournal;
 use campanile_model::{
     Claim, Code, Command, Complete, CompleteItem, CompleteReply, Json, Millis, Reply, Run, TaskSpec, WorkerName,
 };
+use campanile_store::StoreResult;
 
 use super::claims::with_private_queues;
 use super::{Principal, Service, ServiceError, ServiceResult};
@@ -70,6 +72,19 @@ impl Service {
             runs.push(LocalRun { run: self.tracer.with_attempt_context(run), spec, task, payload, lease_duration });
         }
         Ok((runs, reply.again_in))
+    }
+
+    /// Describes the journal of a run that this node has claimed, if it is a durable function's.
+    pub fn local_journal(&self, LocalRun { run, spec, .. }: &LocalRun) -> StoreResult<Option<ClaimedJournal>> {
+        let view = self.view();
+        let is_function = view.chains().is_function(run, view.level())?;
+        is_function.then(|| self.claimed_journal(&view, run, spec.retry.max_attempts)).transpose()
+    }
+
+    /// Returns whether only a durable handler may take a run. A journal that cannot be read counts.
+    pub fn has_stored_steps(&self, run: &Run) -> bool {
+        run.details.journal.is_some()
+            && !self.view().chains().journal(run).is_ok_and(|journal| journal.is_none_or(|journal| journal.rows == 0))
     }
 
     /// Reports the outcomes of this node's runs.

@@ -46,6 +46,10 @@ pub(super) struct Claims {
     new_fields_at: Instant,
     /// The same for `confirm`, which nodes of release 0.4 reject too.
     confirm_at: Instant,
+    /// The same for `durable`, which nodes of release 0.5 reject too.
+    durable_at: Instant,
+    /// Whether the last claim that was answered had `durable`.
+    pub was_durable: bool,
 }
 
 impl Claims {
@@ -59,6 +63,8 @@ impl Claims {
             takes_completions: false,
             new_fields_at: now,
             confirm_at: now,
+            durable_at: now,
+            was_durable: false,
         }
     }
 }
@@ -138,12 +144,14 @@ impl EventLoop {
     /// Builds a claim with the current id that does not wait.
     fn claim_request(&self, now: Instant, max: u32) -> ClaimRequest {
         let is_current = now >= self.claims.new_fields_at;
+        let durable = !self.worker.durable.is_empty() && now >= self.claims.durable_at;
         ClaimRequest {
             claim_id: Some(format!("{:016x}-{}", self.claims.process, self.claims.number)),
-            handlers: self.worker.handlers_id().filter(|_| is_current),
+            handlers: self.worker.handlers_id(durable).filter(|_| is_current),
             grace: self.worker.claim.grace.filter(|_| is_current),
             busy: self.room.clone().err().map(|reason| text::shorten(reason, limits::LABEL_BYTES)),
             max,
+            durable,
             queues: self.worker.queues_in_turn(self.claims.number),
             ..self.worker.claim.clone()
         }
@@ -155,6 +163,7 @@ impl EventLoop {
             Ok(claimed) => claimed,
             Err(error) => return self.on_claim_error(&request, &error),
         };
+        self.claims.was_durable = request.durable;
         if !request.completions.is_empty() {
             let completed = Completed { runs: take(&mut claimed.completions) };
             self.on_completion_response(take(&mut request.completions), Ok(completed));
@@ -185,7 +194,9 @@ impl EventLoop {
         self.is_healthy = false;
         self.claim_at = now;
         let is_too_new = error.code() == Some(Code::UnknownField.as_str());
-        if is_too_new && request.confirm {
+        if is_too_new && request.durable {
+            self.claims.durable_at = now + OLD_NODE_RECHECK;
+        } else if is_too_new && request.confirm {
             self.claims.confirm_at = now + OLD_NODE_RECHECK;
         } else if is_too_new && now >= self.claims.new_fields_at {
             self.claims.new_fields_at = now + OLD_NODE_RECHECK;

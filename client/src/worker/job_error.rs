@@ -1,0 +1,98 @@
+//! A handler's error type.
+
+use std::any::Any;
+use std::fmt;
+use std::time::Duration;
+
+use campanile_model::api::RetryAsked;
+use campanile_model::{Millis, with_causes};
+
+/// The longest retry delay that the cluster accepts.
+const MAX_RETRY_DELAY: Millis = Millis::from_days(7);
+
+/// A handler's failure: a message, and when to retry the run. `?` converts any error into a `JobError` that follows the
+/// task's retry policy.
+///
+/// ```
+/// use std::time::Duration;
+/// use campanile_client::JobError;
+///
+/// let gone = JobError::new("there is no such customer").never();
+/// let busy = JobError::new("the mail server is busy").after(Duration::from_secs(60));
+/// ```
+#[derive(Clone, PartialEq, Eq)]
+pub struct JobError {
+    pub(super) message: String,
+    pub(super) retry: RetryAsked,
+    /// The run goes back to its queue instead of failing. Without a delay in `retry`, it has not started.
+    pub(super) is_release: bool,
+}
+
+impl JobError {
+    /// Creates an error that follows the task's retry policy.
+    pub fn new(message: impl Into<String>) -> Self {
+        Self { message: message.into(), retry: RetryAsked::Auto, is_release: false }
+    }
+
+    /// Gives the run back without counting an attempt. It can be claimed again after this delay (at most a week).
+    pub fn release(delay: Duration) -> Self {
+        Self { is_release: true, ..Self::new("released").after(delay) }
+    }
+
+    /// Gives back a run of which nothing was done. Unlike a release, this does not fail an at-most-once run.
+    #[doc(hidden)]
+    pub fn decline() -> Self {
+        Self { is_release: true, ..Self::new("declined") }
+    }
+
+    /// Says that the handler cannot read the payload, and has done nothing. The run is left to the queue's other workers,
+    /// and fails without a retry once all have refused it.
+    pub fn unreadable(message: impl Into<String>) -> Self {
+        Self { retry: RetryAsked::Unreadable, ..Self::new(message) }
+    }
+
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Returns whether the run goes back to its queue instead of failing.
+    pub fn is_release(&self) -> bool {
+        self.is_release
+    }
+
+    #[doc(hidden)]
+    pub fn retry(&self) -> RetryAsked {
+        self.retry
+    }
+
+    pub(super) fn is_permanent(&self) -> bool {
+        matches!(self.retry, RetryAsked::Never | RetryAsked::Unreadable)
+    }
+
+    /// Makes the failure permanent: the run is not retried.
+    pub fn never(self) -> Self {
+        Self { retry: RetryAsked::Never, is_release: false, ..self }
+    }
+
+    /// Retries the run after this delay (at most a week), if the task's retry policy allows another attempt.
+    pub fn after(self, pause: Duration) -> Self {
+        Self { retry: RetryAsked::After(Millis::from(pause).min(MAX_RETRY_DELAY)), ..self }
+    }
+
+    pub(super) fn panicked(panic: &(dyn Any + Send)) -> Self {
+        let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref().map(String::as_str));
+        Self::new(format!("the handler panicked: {}", text.unwrap_or("no panic message")))
+    }
+}
+
+impl fmt::Debug for JobError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (retry: {:?})", self.message, self.retry)
+    }
+}
+
+impl<E: std::error::Error> From<E> for JobError {
+    fn from(error: E) -> Self {
+        Self::new(with_causes(&error))
+    }
+}
