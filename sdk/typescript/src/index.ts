@@ -6,6 +6,7 @@ export type { StandardSchema } from './app/schema.js';
 export type { SyncOptions } from './app/sync.js';
 export type { EnqueueCall, EnqueueManyOptions, EnqueueMiddleware, Task } from './app/task.js';
 export { callHandler } from './app/testing.js';
+export { StepFailed, type DurableOptions, type Step, type Steps, type StepWaitOptions } from './functions/steps.js';
 export {
   PermanentError,
   Release,

@@ -8,12 +8,13 @@ import { setTimeout } from 'node:timers/promises';
 import { PermanentError, Worker } from 'campanile';
 
 import { runScript } from './conformance-app.mjs';
+import { runFunction } from './conformance-function.mjs';
 
 const POLL_MS = 20;
 
 /** Writes synchronously, so that the line appears before the handler blocks the event loop. */
-function print(event, job) {
-  writeSync(1, `${JSON.stringify({ event, run: job.runId, attempt: job.attempt })}\n`);
+function print(event, job, fields) {
+  writeSync(1, `${JSON.stringify({ event, run: job.runId, attempt: job.attempt, ...fields })}\n`);
 }
 
 const actions = {
@@ -57,6 +58,9 @@ function work(endpoints, queue, lease, concurrency, tokenFile) {
       print('end', job);
     }
   });
+  for (const task of (process.env.CONFORMANCE_FUNCTIONS ?? '').split(',').filter(Boolean)) {
+    worker.task(task, (job) => runFunction(job, print), { durable: true, changed: ['changed'] });
+  }
   return worker.run();
 }
 

@@ -18,7 +18,7 @@ const SDK = fileURLToPath(new URL('..', import.meta.url));
 const pages = ['typescript.md', 'typescript-worker.md', 'typescript-client.md'];
 const guide = pages.map((page) => readFileSync(join(SDK, '../../docs/guide', page), 'utf8')).join('');
 const examples = [...guide.matchAll(/^```[jt]s\n(.*?)^```/gms)].map(([, code]) => code);
-assert.equal(examples.length, 6, 'every example of the guide needs a test');
+assert.equal(examples.length, 7, 'every example of the guide needs a test');
 
 const node = await startNode();
 after(node.stop);
@@ -87,8 +87,9 @@ test("the guide's typed examples compile and work", async (t) => {
   const files = {
     'app.ts': examples[1],
     'middleware.ts': examples[2],
-    'worker.ts': examples[3],
-    'client.ts': examples[4],
+    'function.ts': examples[3],
+    'worker.ts': examples[4],
+    'client.ts': examples[5],
     'mistakes.ts': mistakes,
   };
   for (const [name, code] of Object.entries(files)) writeFileSync(join(project, name), code);
@@ -103,12 +104,16 @@ test("the guide's typed examples compile and work", async (t) => {
   await client.trigger('export', { pages: 3 });
   start(t, readFileSync(join(project, 'worker.js')));
   assert.deepEqual(await outputOf('export'), { pages: 3 });
+  start(t, readFileSync(join(project, 'function.js')));
+  await waitFor('the sync', () => client.getTask('fulfil').catch(() => false));
+  await client.trigger('fulfil', { id: 7, cents: 500 });
+  assert.deepEqual(await outputOf('fulfil'), { parcel: 'P-7' });
 });
 
 test("the guide's Express example accepts a node's webhook, and rejects stale and unsigned ones", async (t) => {
   const [key, port] = [seededKey('invoices'), await freePort()];
   const [secret, url] = [`whsec_${key.toString('base64')}`, `http://127.0.0.1:${port}/invoices`];
-  start(t, examples[5], { WEBHOOK_SECRET: secret, PORT: port });
+  start(t, examples[6], { WEBHOOK_SECRET: secret, PORT: port });
   const unsigned = await waitFor('the receiver', () => fetch(url, { method: 'POST', body: '{}' }).catch(() => false));
   assert.equal(unsigned.status, 401);
 

@@ -3,6 +3,8 @@ import { checkHandler, rejectUnknown } from '../checks.js';
 import { Client } from '../client.js';
 import { expand, type TaskInput } from '../definition.js';
 import { warn } from '../errors.js';
+import { checkDurable, type DurableOptions } from '../functions/steps.js';
+import type { Durable } from '../generated/types.js';
 import type { ClientOptions, Endpoints } from '../http/settings.js';
 import { appNames } from '../worker/handlers.js';
 import type { JobMiddleware } from '../worker/job.js';
@@ -31,7 +33,7 @@ export interface AppOptions extends ClientOptions {
 /** The fields of a task's definition. Its target is a queue, and a job's own time is an option of `enqueue`. */
 export interface AppTaskOptions<Input = unknown, ResultSchema = StandardSchema> extends Omit<
   TaskInput,
-  'name' | 'url' | 'at' | 'delay'
+  'name' | 'url' | 'at' | 'delay' | 'durable'
 > {
   /** The payload of scheduled runs, and of jobs without one. */
   payload?: Input;
@@ -39,6 +41,10 @@ export interface AppTaskOptions<Input = unknown, ResultSchema = StandardSchema> 
   resultSchema?: ResultSchema;
   /** The task's earlier names. The handler also does their runs, and `sync` stops their schedules and triggers. */
   formerNames?: readonly string[];
+  /** Gives the handler `job.steps`. `calls` are the tasks that it may call, or their names. */
+  durable?: boolean | null | { calls?: readonly (Pick<Task, 'name' | 'handler'> | string)[] };
+  /** The steps that were inserted, removed or given another input since the function's live runs began. */
+  changed?: readonly string[];
 }
 
 type ResultOf<Schema, Returned> = Schema extends StandardSchema ? OutputOf<Schema> : Output<Returned>;
@@ -48,11 +54,23 @@ type Plain<Payload> = Payload extends Decoded<Payload> ? Payload : Payload & Dec
 interface Entry extends Declared {
   task: Task<never>;
   needsPayload: boolean;
+  handling: DurableOptions;
 }
 
 const APP_NAME = /^[\w.-]{1,63}$/;
 /** The source of a function whose first parameter is marked as unused. */
 const IGNORES_PAYLOAD = /^(async\s+)?(_\w*\s*=>|[\w\s]*\(\s*_)/;
+
+function durableField(durable: NonNullable<AppTaskOptions['durable']>): Durable {
+  if (durable === true) return {};
+  const { calls = [], ...rest } = Object(durable);
+  const names = Array.isArray(calls) && calls.map((task) => (task?.handler ? task.name : task));
+  if (typeof durable !== 'object' || !names || names.some((name) => typeof name !== 'string')) {
+    throw new TypeError('durable must be true, or { calls } with a list of tasks or their names');
+  }
+  rejectUnknown(rest);
+  return { calls: names };
+}
 
 /** It connects at its first call, so a module may define it when it loads. */
 export class App {
@@ -114,6 +132,8 @@ export class App {
       schema,
       resultSchema,
       formerNames = [],
+      durable,
+      changed,
       ...fields
     } = options as AppTaskOptions & { schema?: StandardSchema };
     if (!Array.isArray(formerNames) || formerNames.some((former) => typeof former !== 'string' || !former)) {
@@ -128,11 +148,13 @@ export class App {
     if ('at' in fields || 'delay' in fields) throw new TypeError('at and delay are options of enqueue, not of a task');
     const definition = expand({ ...fields, queue: fields.queue ?? (fields.target ? undefined : this.#queue) });
     if (!('queue' in definition.target)) throw new TypeError(`the target of task "${name}" must be a queue`);
+    if (durable) definition.durable = durableField(durable);
+    const handling = checkDurable({ durable: Boolean(durable), changed });
     const values = { schema, resultSchema, payload: fields.payload };
     const queue = definition.target.queue.name;
     const task = new Task<never>({ ...this.#producer, queue }, name, values, handler as TaskHandler<never, unknown>);
     const needsPayload = !schema && (handler as () => unknown).length > 0 && !IGNORES_PAYLOAD.test(String(handler));
-    this.#entries.push({ name, task, definition, queue, formerNames, needsPayload });
+    this.#entries.push({ name, task, definition, queue, formerNames, needsPayload, handling });
     for (const one of names) this.#names.add(one);
     return task;
   }
@@ -203,8 +225,8 @@ export class App {
           'The option queues sets the order, and weights makes them take turns',
       );
     }
-    for (const { task, formerNames } of this.#entries) {
-      for (const name of [task.name, ...formerNames]) worker.task(name, task.handler, { steps: false });
+    for (const { task, formerNames, handling } of this.#entries) {
+      for (const name of [task.name, ...formerNames]) worker.task(name, task.handler, { steps: false, ...handling });
     }
     for (const middleware of this.#jobMiddleware) worker.aroundJob(middleware);
     this.#workers.push(worker);

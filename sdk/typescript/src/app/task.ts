@@ -87,7 +87,7 @@ export class Task<Input = unknown, Result = unknown> {
 
   /** Submits one job. It is stored when the promise resolves. */
   async enqueue(input: Input, options?: JobOptions & KeyOptions): Promise<Run<Result>> {
-    const payload = await this.#checked(input);
+    const payload = await this.checkPayload(input);
     if (this.#producer.middleware.length === 0) {
       return this.#runOf(await this.#client.trigger(this.name, payload, this.#withAppName(options)));
     }
@@ -121,7 +121,7 @@ export class Task<Input = unknown, Result = unknown> {
       const refuse = (cause: unknown): never => {
         throw new TypeError(`the job at index ${index} is invalid: ${describe(cause)}`, { cause });
       };
-      const payload = await this.#checked(input).catch(refuse);
+      const payload = await this.checkPayload(input).catch(refuse);
       const { idempotencyKey: key, ...own } = each?.(input, index) ?? {};
       const due = own.delay === undefined && own.at === undefined ? { delay, at } : {};
       const job = { priority, ...own, ...due, labels: { ...labels, ...own.labels }, payload, key };
@@ -187,8 +187,8 @@ export class Task<Input = unknown, Result = unknown> {
     return new Run(this.#client, run, this.values.resultSchema, deduplicated);
   }
 
-  /** Checks what the handler will get, which is not always what the caller gave. */
-  async #checked(input: Input): Promise<unknown> {
+  /** Returns the payload to send. It checks what the handler will get, which is not always what the caller gave. */
+  async checkPayload(input: Input): Promise<unknown> {
     const payload = throughJson(input);
     const { schema } = this.values;
     const received = schema

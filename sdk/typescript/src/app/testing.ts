@@ -1,14 +1,13 @@
 // Calls a handler in a test, without a cluster.
 import { checkRange } from '../checks.js';
 import { warn } from '../errors.js';
+import { NO_STEPS } from '../functions/steps.js';
 import { encodeCheckpoint } from '../worker/attempt.js';
 import type { JobHandler, RunningJob } from '../worker/job.js';
 import { encodeOutput } from '../worker/results.js';
-import { parse, throughJson, type Output } from './schema.js';
+import { parse, throughJson, type Exactly, type Output } from './schema.js';
 import type { Task } from './task.js';
 
-/** Keeps an argument from widening a type parameter. `NoInfer` would need TypeScript 5.4. */
-type Exactly<Type> = [Type][Type extends unknown ? 0 : never];
 type JobFields = Partial<Omit<RunningJob, 'payload' | 'cancelled'>>;
 
 /**
@@ -52,6 +51,7 @@ export async function callHandler(
     checkpoint: undefined,
     setProgress: (fraction) => checkRange('progress', fraction, 0, 1),
     log: () => undefined,
+    steps: NO_STEPS,
     ...fields,
     payload: throughJson(payload ?? task.values.payload),
     signal,

@@ -73,6 +73,7 @@ export type ClaimRequest = {
   claim_id?: string | null;
   completions?: CompleteRun[];
   confirm?: boolean;
+  durable?: boolean;
   grace?: null | Millis;
   handlers?: string | null;
   heartbeats?: T.BeatRun[];
@@ -199,6 +200,7 @@ export type RunSelection = {
   task?: string | null;
   until?: null | Timestamp;
 };
+export type RunSteps = { after?: number | null; run: T.RunId; steps?: StepReport[]; token: T.Token };
 export type Schedule =
   | { at: Timestamp }
   | { delay: Millis }
@@ -253,6 +255,20 @@ export type StepDefaults = {
   retry?: null | Retry;
   timeout?: null | Millis;
 };
+export type StepReport = {
+  doubt?: string | null;
+  error?: string | null;
+  key: string;
+  output?: null | T.Json;
+  payload?: null | T.Json;
+  signal?: null | T.SignalWait;
+  sleep?: null | Millis;
+  step: string;
+  task?: string | null;
+  timeout?: null | Millis;
+  took?: null | Millis;
+};
+export type StepsRequest = { runs: RunSteps[]; worker: string };
 export type Target =
   | { http: T.HttpTarget }
   | { queue: T.QueueTarget }
@@ -273,6 +289,7 @@ export type TaskSpecSentBack = {
   dedup?: null | Dedup;
   delivery?: T.Delivery;
   description?: string | null;
+  durable?: null | T.Durable;
   end_at?: null | Timestamp;
   jitter?: Millis;
   keep_versions?: number | null;
@@ -386,11 +403,14 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   Retention: { age: 'duration' },
   Retry: { initial: 'duration', max: 'duration' },
   RunSelection: { since: 'instant', until: 'instant' },
+  RunSteps: { steps: 'StepReport' },
   Schedule: { at: 'instant', delay: 'duration', every: 'duration' },
   Silence: { for: 'duration' },
   SourceSeek: { time: 'instant' },
   Step: { repeat: 'Repeat', retry: 'Retry', sleep: 'duration', target: 'Target', timeout: 'duration', undo: 'Undo' },
   StepDefaults: { retry: 'Retry', timeout: 'duration' },
+  StepReport: { sleep: 'duration', timeout: 'duration', took: 'duration' },
+  StepsRequest: { runs: 'RunSteps' },
   Target: { exec: 'ExecTarget', workflow: 'Workflow', backup: 'BackupTarget' },
   TaskSpecSentBack: {
     catch_up: 'CatchUp',

@@ -1239,6 +1239,18 @@ export class Operations {
     return this.#send(operation, { name }, body, options);
   }
 
+  /** `POST /v1/namespaces/{ns}/steps` */
+  storeSteps(body: I.StepsRequest, options?: CallOptions): Promise<T.StepsResponse> {
+    const operation = {
+      id: 'store_steps',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/steps',
+      times: { body: 'StepsRequest' },
+      fields: ['runs'],
+    };
+    return this.#send(operation, {}, body, options);
+  }
+
   /** `GET /v1/namespaces/{ns}/tasks` */
   listTasks(
     options?: CallOptions & {

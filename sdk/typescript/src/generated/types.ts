@@ -211,6 +211,7 @@ export type CalendarView = {
   version: number;
 };
 export type CalendarWritten = { change: Change; name: string; warnings?: Warning[] };
+export type CalledBy = { run: RunId; step: string };
 export type CatchUp = { grace?: Millis; policy?: CatchUpPolicy; window?: Millis };
 export type CatchUpPolicy = 'fire_once' | 'fire_all' | 'skip' | (string & {});
 export type Change = 'created' | 'updated' | 'unchanged' | 'paused' | 'resumed' | 'deleted' | (string & {});
@@ -220,6 +221,7 @@ export type ClaimRequest = {
   claim_id?: string | null;
   completions?: CompleteRun[];
   confirm?: boolean;
+  durable?: boolean;
   grace?: null | Millis;
   handlers?: string | null;
   heartbeats?: BeatRun[];
@@ -243,6 +245,7 @@ export type Claimed = {
   runs: ClaimedRun[];
   timeouts?: Millis[];
 };
+export type ClaimedJournal = { announce?: boolean; attempts_left: number; rows: number; seed: string };
 export type ClaimedRun = {
   app?: string | null;
   attempt: number;
@@ -250,6 +253,7 @@ export type ClaimedRun = {
   confirmed?: boolean;
   event?: null | CloudEvent;
   expires_in: Millis;
+  journal?: null | ClaimedJournal;
   labels?: BTreeMap;
   last_attempt?: boolean;
   may_outlast?: boolean;
@@ -358,6 +362,7 @@ export type Dump = {
   level: number;
   tasks: number;
 };
+export type Durable = { calls?: string[] };
 export type EndedRun = {
   attempts: number;
   error?: string | null;
@@ -865,15 +870,30 @@ export type RunSelection = {
 };
 export type RunState =
   'pending' | 'running' | 'retrying' | 'succeeded' | 'failed' | 'cancelled' | 'timed_out' | 'missed' | (string & {});
+export type RunSteps = { after?: number | null; run: RunId; steps?: StepReport[]; token: Token };
+export type RunStepsResult = {
+  announce?: boolean;
+  attempts_left: number;
+  cancelled?: boolean;
+  code?: string | null;
+  detail?: string | null;
+  full?: boolean;
+  next?: number | null;
+  run: RunId;
+  status: number;
+  steps: StepView[];
+};
 export type RunView = {
   attempt: number;
   attempts: AttemptRecord[];
   backfill?: boolean;
   callback?: null | TaskId;
+  called_by?: null | CalledBy;
   cancelled_by?: null | Timestamp;
   caused_by?: null | RunId;
   delayed?: boolean;
   due_at: Timestamp;
+  durable?: boolean;
   ending?: null | RunState;
   error?: string | null;
   event?: null | CloudEvent;
@@ -957,6 +977,7 @@ export type SignInProvider = { caller_prefix: string; name: string; sign_out_url
 export type SignInRedirect = { url: string };
 export type Signal = { fail_unless?: string | null; not_by_starter?: boolean; prompt?: string | null };
 export type SignalRequest = { comment?: string; output?: null | Json };
+export type SignalWait = { prompt?: string | null };
 export type SignatureScheme = 'standard_webhooks' | 'github' | 'stripe' | 'slack' | 'hmac' | (string & {});
 export type Silence = { for: Millis };
 export type SourceGap = { at: Timestamp; detail: string; messages?: number | null };
@@ -1047,6 +1068,19 @@ export type StepDefaults = {
   retry?: null | Retry;
   timeout?: null | Millis;
 };
+export type StepReport = {
+  doubt?: string | null;
+  error?: string | null;
+  key: string;
+  output?: null | Json;
+  payload?: null | Json;
+  signal?: null | SignalWait;
+  sleep?: null | Millis;
+  step: string;
+  task?: string | null;
+  timeout?: null | Millis;
+  took?: null | Millis;
+};
 export type StepState =
   'waiting' | 'running' | 'succeeded' | 'failed' | 'cancelled' | 'skipped' | 'blocked' | (string & {});
 export type StepView = {
@@ -1056,9 +1090,12 @@ export type StepView = {
   fail_unless?: string | null;
   finally?: boolean;
   finished_at?: null | Timestamp;
+  handled?: boolean;
   item?: number | null;
   items?: null | StepCounts;
   kept?: boolean;
+  key?: string | null;
+  kind?: string | null;
   needs?: string[];
   optional?: boolean;
   outcome_unknown?: boolean;
@@ -1077,6 +1114,8 @@ export type StepView = {
   why?: string | null;
   work_id?: null | OccurrenceId;
 };
+export type StepsRequest = { runs: RunSteps[]; worker: string };
+export type StepsResponse = { runs: RunStepsResult[] };
 export type Tally = {
   beyond_window: number;
   buffer_full: number;
@@ -1117,6 +1156,7 @@ export type TaskSpec = {
   dedup?: null | Dedup;
   delivery?: Delivery;
   description?: string | null;
+  durable?: null | Durable;
   end_at?: null | Timestamp;
   jitter?: Millis;
   keep_versions?: number | null;
@@ -1155,6 +1195,7 @@ export type TaskView = {
   dedup?: null | Dedup;
   delivery?: Delivery;
   description?: string | null;
+  durable?: null | Durable;
   end_at?: null | Timestamp;
   jitter?: Millis;
   keep_versions?: number | null;
@@ -1294,6 +1335,7 @@ export type VersionView = {
   dedup?: null | Dedup;
   delivery?: Delivery;
   description?: string | null;
+  durable?: null | Durable;
   end_at?: null | Timestamp;
   jitter?: Millis;
   keep_versions?: number | null;
@@ -1452,6 +1494,7 @@ export type TaskSpecSentBack = {
   dedup?: null | Dedup;
   delivery?: Delivery;
   description?: string | null;
+  durable?: null | Durable;
   end_at?: null | Timestamp;
   jitter?: Millis;
   keep_versions?: number | null;

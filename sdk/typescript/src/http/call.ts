@@ -77,6 +77,7 @@ const IDEMPOTENT = new Set([
     'beat',
     'complete',
     'append_logs',
+    'store_steps',
     'send_events',
     'signal_step',
     'reject_step',

@@ -3,16 +3,21 @@ import { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
 
 import { checkRange } from '../checks.js';
 import { describe, warn } from '../errors.js';
+import { Execution } from '../functions/execution.js';
+import { Journal, type JournalHost } from '../functions/journal.js';
+import { NO_STEPS } from '../functions/steps.js';
 import type { ClaimedRun } from '../generated/types.js';
 import { traces, type TraceContext } from '../http/trace.js';
 import { toStoredJson } from '../json.js';
 import { runThrough } from '../middleware.js';
+import type { Registered } from './handlers.js';
 import { Release, SHUTTING_DOWN, taskHandlers, type JobHandler, type JobMiddleware, type RunningJob } from './job.js';
 import { formatLine, LogWriter } from './log-writer.js';
 import { withLog } from './loggers.js';
 import { now, type Result, type ToThread } from './messages.js';
 import { abortObserved } from './observed-abort.js';
 import { encodeOutput, failure, requestedResult } from './results.js';
+import type { StepsAnswer, StepsItem } from './step-sender.js';
 
 const traceStorage = (traces.storage ??= new AsyncLocalStorage<TraceContext | undefined>());
 
@@ -25,6 +30,12 @@ export function encodeCheckpoint(checkpoint: unknown): string {
   } catch (cause) {
     throw new TypeError('invalid checkpoint', { cause });
   }
+}
+
+/** What a durable function needs of its worker. */
+export interface StepChannel {
+  send(key: number, item: StepsItem): Promise<StepsAnswer>;
+  isDraining(): boolean;
 }
 
 export class Attempt {
@@ -101,7 +112,9 @@ export class Attempt {
   }
 
   /** Runs the handler inside the middleware. Never rejects. */
-  async run(handler: JobHandler, middleware: readonly JobMiddleware[]): Promise<Result> {
+  async run(registered: Registered, middleware: readonly JobMiddleware[], channel: StepChannel): Promise<Result> {
+    const { handler, durable } = registered;
+    const call: JobHandler = durable ? (job) => this.#runFunction(registered, job, channel) : handler;
     const report = this.#report;
     const isBare = middleware.length === 0;
     const job = this.#job();
@@ -116,9 +129,7 @@ export class Attempt {
           withLog(
             (text, isError) => this.#write(text, isError),
             () =>
-              isBare
-                ? handler(job)
-                : runThrough(middleware, job, async () => this.#checkReturn(handler, await handler(job))),
+              isBare ? call(job) : runThrough(middleware, job, async () => this.#checkReturn(handler, await call(job))),
           ),
         ),
       );
@@ -145,6 +156,30 @@ export class Attempt {
       // The work is done, and a retry would repeat it.
       return failure(`invalid output: ${describe(error)}`, 'never');
     }
+  }
+
+  #runFunction({ handler, changed }: Registered, job: RunningJob, channel: StepChannel): Promise<unknown> {
+    const { journal, task } = this.claimed;
+    if (!journal) throw new Error(`the handler is durable, but the task "${task}" is not durable: sync the app`);
+    const execution = new Execution(new Journal(journal, changed, this.#journalHost(job, channel)));
+    return execution.run(() => handler(Object.assign(job, { steps: execution.steps })));
+  }
+
+  #journalHost(job: { isLastAttempt: boolean }, channel: StepChannel): JournalHost {
+    return {
+      send: async (item) => {
+        const answer = await channel.send(this.#key, item);
+        if ('error' in answer) return answer;
+        if (answer.code === 'lease_lost') this.stop('the worker no longer holds the run');
+        if (!answer.code) job.isLastAttempt = answer.attempts_left === 0;
+        return answer;
+      },
+      obstacle: () => {
+        if (!this.cancelled && !channel.isDraining()) return undefined;
+        return this.hasTimedOut ? new Error('the attempt has reached its timeout') : new Release();
+      },
+      hasSeenStop: () => this.#hasSeenStop,
+    };
   }
 
   /** Returns a handler's output. One that returns after it has seen the stop has probably not finished its work. */
@@ -226,6 +261,7 @@ export class Attempt {
       traceparent: claimed.traceparent ?? undefined,
       tracestate: claimed.tracestate ?? undefined,
       checkpoint: claimed.checkpoint ?? undefined,
+      steps: NO_STEPS,
       get signal() {
         return signal();
       },

@@ -10,7 +10,7 @@ import type { ClaimRequest } from '../generated/inputs.js';
 import type { Operations } from '../generated/operations.js';
 import type { Claimed, CompleteRun } from '../generated/types.js';
 import { formatSeconds } from '../time.js';
-import { now, type FromThread, type Polled, type ThreadData } from './messages.js';
+import { now, type FromThread, type HandlerFields, type Polled, type ThreadData } from './messages.js';
 import { rotation } from './rotation.js';
 import { FieldSupport } from './support.js';
 
@@ -40,8 +40,8 @@ export interface Answer {
 }
 
 export class Claimer {
-  /** The id of the main thread's handlers. */
-  handlers: string | undefined;
+  /** Those of the main thread's handlers. */
+  fields: HandlerFields = {};
   /** Whether the main thread must send all polls. */
   isIntercepted = false;
   /** Whether a result has been accepted, and nothing has failed since. */
@@ -144,7 +144,8 @@ export class Claimer {
     return {
       ...this.#fixed,
       queues: this.#nextQueues(),
-      handlers: this.handlers,
+      handlers: this.fields.handlers,
+      durable: this.fields.durable,
       claim_id: randomUUID(),
       confirm: this.#mayConfirm || undefined,
       max,
@@ -174,17 +175,19 @@ export class Claimer {
     // The first repeat must not wait for a blocked main thread.
     if (!this.isDraining) claimed = await send().catch(() => this.#sendUntilDrain(repeat));
     claimed ??= await send().catch((error: unknown) => void this.#post({ type: 'error', message: describe(error) }));
-    this.#onPolled(this.#settle({ ...request, handlers: repeat.handlers }, sentAt, claimed));
+    const { handlers, durable } = repeat;
+    this.#onPolled(this.#settle({ ...request, handlers, durable }, sentAt, claimed));
   }
 
-  /** Lets the main thread repeat a claim until it is answered. `request` gets the `handlers` that were sent. */
+  /** Lets the main thread repeat a claim until it is answered. `request` gets the `fields` that were sent. */
   async #sendUntilDrain(request: ClaimRequest): Promise<Claimed | undefined> {
-    const { claimed, handlers, hasFailed } = await new Promise<Polled>((resolve) => {
+    const { claimed, fields, hasFailed } = await new Promise<Polled>((resolve) => {
       this.#delegated.set(request.claim_id as string, resolve);
       this.#post({ type: 'poll', request });
     });
     if (hasFailed) this.isHealthy = false;
-    this.handlers = request.handlers = handlers;
+    this.fields = fields;
+    Object.assign(request, fields);
     return claimed;
   }
 }

@@ -10,14 +10,14 @@ import { describe } from '../errors.js';
 import type { ClaimRequest } from '../generated/inputs.js';
 import type { ClaimedRun } from '../generated/types.js';
 import { isIntercepted } from '../http/node-transport.js';
-import { Attempt } from './attempt.js';
-import { subjectOf, type Handlers } from './handlers.js';
-import type { JobHandler } from './job.js';
+import { Attempt, type StepChannel } from './attempt.js';
+import { subjectOf, type Handlers, type Registered } from './handlers.js';
 import {
   now,
   RELEASE_UNHANDLED,
   take,
   type FromThread,
+  type HandlerFields,
   type Offer,
   type Result,
   type ThreadData,
@@ -25,6 +25,7 @@ import {
 } from './messages.js';
 import type { WorkerSettings } from './options.js';
 import { Poller } from './poller.js';
+import type { StepsAnswer } from './step-sender.js';
 import { THREAD_SOURCE } from './thread-source.js';
 
 /** The same error is reported again only after this time. */
@@ -33,6 +34,7 @@ const MAX_RECENT_ERRORS = 1000;
 /** How long a run stays away if its earlier attempt is still stopping, or has been abandoned. */
 const STOPPING_DELAY = '1s';
 const ABANDONED_DELAY = '5s';
+const WORKER_STOPPED: StepsAnswer = { error: 'the worker has stopped' };
 
 export class Dispatcher {
   readonly #settings: WorkerSettings;
@@ -46,6 +48,9 @@ export class Dispatcher {
   readonly #confirmed: number[] = [];
   readonly #isStarting = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   readonly #logBacklog = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+  /** The requests for steps that the lease thread has not answered, by id. */
+  readonly #stepRequests = new Map<number, (answer: StepsAnswer) => void>();
+  #lastStepRequest = 0;
   #thread: Thread | undefined;
   #isDraining = false;
   #isDrained = false;
@@ -79,6 +84,8 @@ export class Dispatcher {
     } finally {
       clearTimeout(timer);
       await thread.terminate();
+      this.#thread = undefined;
+      this.#stepRequests.forEach((resolve) => resolve(WORKER_STOPPED));
     }
     if (this.#crash) throw this.#crash;
   }
@@ -125,20 +132,36 @@ export class Dispatcher {
 
   readonly #post = (message: ToThread): void => this.#thread?.postMessage(message);
 
+  readonly #stepChannel: StepChannel = {
+    isDraining: () => this.#isDraining,
+    send: (key, item) =>
+      new Promise((resolve) => {
+        if (!this.#thread) return resolve(WORKER_STOPPED);
+        const id = ++this.#lastStepRequest;
+        try {
+          this.#post({ type: 'steps', key, id, item });
+          this.#stepRequests.set(id, resolve);
+        } catch (error) {
+          // A value is nested too deeply to be copied.
+          resolve({ error: describe(error), isInvalid: true });
+        }
+      }),
+  };
+
   #permit(): void {
     if (this.#isDraining) return;
     const { endpoints } = this.#settings.client;
-    this.#post({ type: 'permit', handlers: this.#poller.handlersId, isIntercepted: endpoints.some(isIntercepted) });
+    this.#post({ type: 'permit', fields: this.#poller.fields, isIntercepted: endpoints.some(isIntercepted) });
   }
 
   async #poll(request: ClaimRequest): Promise<void> {
     this.#post({ type: 'polled', id: request.claim_id as string, ...(await this.#poller.poll(request)) });
   }
 
-  #accept({ runs, cells, handlers, freed }: Offer): void {
+  #accept({ runs, cells, fields, freed }: Offer): void {
     freed.forEach((key) => this.#free(key));
     // A handler may have been added since the last permit.
-    if (handlers && handlers !== this.#handlers.id) this.#permit();
+    if (fields.handlers !== this.#poller.fields.handlers) this.#permit();
     const unconfirmed: number[] = [];
     for (const [index, { key, claimed, mayStart }] of runs.entries()) {
       if (!take(cells, index)) continue;
@@ -151,7 +174,7 @@ export class Dispatcher {
         this.#report,
       );
       this.#attempts.set(key, attempt);
-      const refusal = this.#refusal(claimed, handlers);
+      const refusal = this.#refusal(claimed, fields);
       if (refusal) attempt.finish(refusal);
       else if (mayStart) this.#start(key);
       else unconfirmed.push(key);
@@ -159,8 +182,8 @@ export class Dispatcher {
     if (unconfirmed.length > 0) this.#post({ type: 'confirm', keys: unconfirmed });
   }
 
-  /** Returns the result for a run that must not start here. `handlersId` is the one that its claim had. */
-  #refusal(claimed: ClaimedRun, handlersId: string | undefined): Result | undefined {
+  /** Returns the result for a run that must not start here. `fields` are those of its claim. */
+  #refusal(claimed: ClaimedRun, fields: HandlerFields): Result | undefined {
     if (this.#isDraining) return { result: 'decline' };
     const earlier = this.#executing.get(claimed.run);
     if (earlier) {
@@ -169,13 +192,16 @@ export class Dispatcher {
       );
       return { result: 'release', delay: earlier.isAbandoned ? ABANDONED_DELAY : STOPPING_DELAY };
     }
-    if (this.#handlers.find(claimed)) return undefined;
+    const found = this.#handlers.find(claimed);
+    // A plain handler would do the stored steps again.
+    if (found && (found.durable ? fields.durable : !claimed.journal?.rows)) return undefined;
+    const lack = !found ? 'has no handler' : found.durable ? 'gets no journal from its node' : 'has no durable handler';
     this.#report(
       new Error(
-        `worker "${this.#settings.name}" has no handler for ${subjectOf(claimed)}, and leaves its runs to other workers`,
+        `worker "${this.#settings.name}" ${lack} for ${subjectOf(claimed)}, and leaves its runs to other workers`,
       ),
     );
-    return handlersId ? { result: 'decline', unhandled: true } : RELEASE_UNHANDLED;
+    return fields.handlers ? { result: 'decline', unhandled: true } : RELEASE_UNHANDLED;
   }
 
   #onMessage(message: FromThread): void {
@@ -202,6 +228,9 @@ export class Dispatcher {
         return this.#attempts.get(message.key)?.stop(message.reason);
       case 'saved':
         return this.#attempts.get(message.key)?.settleCheckpoints(message.number, message.error);
+      case 'stepsAnswer':
+        this.#stepRequests.get(message.id)?.(message.answer);
+        return void this.#stepRequests.delete(message.id);
       case 'needToken':
         return void this.#supplyToken();
       case 'poll':
@@ -260,7 +289,11 @@ export class Dispatcher {
     const { claimed } = attempt;
     this.#executing.set(claimed.run, attempt);
     try {
-      return await attempt.run(this.#handlers.find(claimed) as JobHandler, this.#handlers.middleware);
+      return await attempt.run(
+        this.#handlers.find(claimed) as Registered,
+        this.#handlers.middleware,
+        this.#stepChannel,
+      );
     } finally {
       this.#executing.delete(claimed.run);
     }

@@ -3,6 +3,7 @@ import { createHash } from 'node:crypto';
 
 import { checkHandler } from '../checks.js';
 import { warn } from '../errors.js';
+import type { DurableOptions } from '../functions/steps.js';
 import type { ClaimedRun } from '../generated/types.js';
 import type { JobHandler, JobMiddleware } from './job.js';
 
@@ -13,6 +14,10 @@ export type Selector =
   | { step: string; workflow?: string }
   | { undo: string; workflow?: string }
   | 'default';
+
+export interface Registered extends Required<DurableOptions> {
+  handler: JobHandler;
+}
 
 function keyOf(selector: Selector): string {
   if (selector === 'default') return 'all other runs';
@@ -40,12 +45,13 @@ export function subjectOf(run: ClaimedRun): string {
 export const appNames = new WeakMap<object, string | undefined>();
 
 export class Handlers {
-  readonly #handlers = new Map<string, JobHandler>();
+  readonly #handlers = new Map<string, Registered>();
   /** The first is outermost. */
   readonly middleware: JobMiddleware[] = [];
   readonly #warnedSteps = new Set<string>();
   readonly #app: string | undefined;
   #id: string | undefined;
+  hasDurable = false;
 
   /** The handlers of a named app take no run of another one. */
   constructor(app: string | undefined) {
@@ -58,25 +64,27 @@ export class Handlers {
 
   /** The same in all workers that handle the same runs. A worker that handles every run has none. */
   get id(): string | undefined {
-    if (!this.#app && this.#handlers.has(keyOf('default'))) return undefined;
+    if (!this.#app && !this.hasDurable && this.#handlers.has(keyOf('default'))) return undefined;
+    const keys = (): string[] => [...this.#handlers].map(([key, { durable }]) => (durable ? `${key}, durable` : key));
     const hash = (): string =>
       createHash('sha256')
-        .update([...this.#handlers.keys()].sort().join('\n'))
+        .update(keys().sort().join('\n'))
         .update(this.#app ? `\napp ${this.#app}` : '')
         .digest('hex');
     return (this.#id ??= hash().slice(0, 16));
   }
 
-  add(selectors: [Selector, ...Selector[]], handler: JobHandler): void {
-    checkHandler(keyOf(selectors[0]), handler);
+  add(selectors: [Selector, ...Selector[]], registered: Registered): void {
+    checkHandler(keyOf(selectors[0]), registered.handler);
     const keys = selectors.map(keyOf);
     const taken = keys.find((key) => this.#handlers.has(key));
     if (taken) throw new Error(`there is already a handler for ${taken}`);
-    for (const key of keys) this.#handlers.set(key, handler);
+    for (const key of keys) this.#handlers.set(key, registered);
+    this.hasDurable ||= registered.durable;
     this.#id = undefined;
   }
 
-  find(run: ClaimedRun): JobHandler | undefined {
+  find(run: ClaimedRun): Registered | undefined {
     if (this.#app && run.app && run.app !== this.#app) return undefined;
     for (const selector of [...selectorsOf(run), 'default' as const]) {
       const handler = this.#handlers.get(keyOf(selector));

@@ -1,6 +1,7 @@
 // What a handler receives, and the errors with which it controls retries.
 import { checkRange } from '../checks.js';
 import { shareClass, sharedValue } from '../copies.js';
+import type { Steps } from '../functions/steps.js';
 import type { CloudEvent, Part, StepContext } from '../generated/types.js';
 import type { Middleware } from '../middleware.js';
 import { toMilliseconds, type Duration } from '../time.js';
@@ -45,6 +46,8 @@ export interface RunningJob<Payload = unknown, Checkpoint = unknown> extends Job
   readonly labels: Readonly<Record<string, string>>;
   /** Whether a failure would end the run. False with a node of release 0.4. */
   readonly isLastAttempt: boolean;
+  /** The steps of a durable function. In any other handler, its methods throw. */
+  readonly steps: Steps;
   /** Adds a line to the run's log, formatted as by `console.log`. It never waits, and never throws. */
   log(...values: unknown[]): void;
 }

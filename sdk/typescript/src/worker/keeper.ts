@@ -19,6 +19,7 @@ import {
   type ThreadData,
   type ToThread,
 } from './messages.js';
+import { StepSender } from './step-sender.js';
 import { FieldSupport, INVALID, isRejectedBody } from './support.js';
 import { Watchdog } from './watchdog.js';
 
@@ -45,6 +46,7 @@ export class LeaseKeeper {
   readonly #client: Operations;
   readonly #claimer: Claimer;
   readonly #logs: LogSender;
+  readonly #steps: StepSender;
   readonly #worker: string;
   readonly #concurrency: number;
   readonly #leaseMs: number;
@@ -74,6 +76,7 @@ export class LeaseKeeper {
       if (answer) this.#offer(answer, []);
       this.#schedule();
     });
+    this.#steps = new StepSender(clients.retrying, data, post);
     this.#logs = logs;
     logs.onRelease = () => this.#schedule();
     this.#worker = worker;
@@ -90,6 +93,7 @@ export class LeaseKeeper {
 
   receive(message: Exclude<ToThread, { type: 'token' }>): void {
     if (message.type === 'lines') return this.#logs.add(message);
+    if (message.type === 'steps') return this.#steps.add(message.id, this.#leases.get(message.key), message.item);
     if (message.type === 'polled') return this.#claimer.receive(message.id, message);
     if (message.type === 'flush') return this.#logs.flush();
     if (message.type === 'finish') this.#logs.end(message.key);
@@ -166,10 +170,10 @@ export class LeaseKeeper {
     return this.#concurrency - this.#leases.size - this.#claimer.reserved;
   }
 
-  #onPermit({ handlers, isIntercepted }: Permit): void {
+  #onPermit({ fields, isIntercepted }: Permit): void {
     this.#isPermitRequested = false;
     this.#permittedUntil = now() + PERMIT_MS;
-    this.#claimer.handlers = handlers;
+    this.#claimer.fields = fields;
     this.#claimer.isIntercepted = isIntercepted;
   }
 
@@ -237,7 +241,8 @@ export class LeaseKeeper {
       this.#leases.set(lease.key, lease);
       return { key: lease.key, claimed, mayStart: lease.isConfirmed };
     });
-    this.#post({ type: 'offer', runs, cells, handlers: request.handlers ?? undefined, freed });
+    const fields = { handlers: request.handlers, durable: request.durable };
+    this.#post({ type: 'offer', runs, cells, fields, freed });
     this.#claimer.pollNotBefore = wasIdle && runs.every(({ mayStart }) => mayStart) ? time + LINGER_MS : 0;
     this.#schedule();
   }

@@ -3,6 +3,7 @@ import type { ClaimRequest } from '../generated/inputs.js';
 import type { Claimed, ClaimedRun, LogLine } from '../generated/types.js';
 import type { Settings } from '../http/settings.js';
 import type { Weights } from './rotation.js';
+import type { StepsAnswer, StepsItem } from './step-sender.js';
 
 export interface ThreadData {
   /** Without `token` if that is a function, which only the main thread can call. */
@@ -31,6 +32,9 @@ export type Result =
 /** Returns a run without a handler to a cluster that does not know `unhandled`. */
 export const RELEASE_UNHANDLED: Result = { result: 'release', delay: '5s' };
 
+/** What a claim says about the worker's handlers: their id, and whether one is durable. */
+export type HandlerFields = Pick<ClaimRequest, 'handlers' | 'durable'>;
+
 /** Hands claimed runs to the main thread. */
 export interface Offer {
   type: 'offer';
@@ -41,8 +45,8 @@ export interface Offer {
    * The time is negated if the cause is the attempt's timeout. The second half is for `take`.
    */
   cells: BigInt64Array;
-  /** The id of the handlers that the claim had. */
-  handlers: string | undefined;
+  /** Those that the claim had. */
+  fields: HandlerFields;
   /** As in `free`: the attempts whose results the claim carried. */
   freed: number[];
 }
@@ -62,18 +66,17 @@ export interface Lines {
   size: number;
 }
 
-/** The end of a claim that the main thread has sent with these `handlers`. Only a drain leaves it unanswered. */
+/** The end of a claim that the main thread has sent with these `fields`. Only a drain leaves it unanswered. */
 export interface Polled {
   claimed: Claimed | undefined;
-  handlers: string | undefined;
+  fields: HandlerFields;
   hasFailed: boolean;
 }
 
 /** Allows polls for a moment, because the main thread is not blocked. */
 export interface Permit {
   type: 'permit';
-  /** The current id of the handlers. */
-  handlers: string | undefined;
+  fields: HandlerFields;
   /** Whether the program mocks, redirects or traces its requests, which it cannot do in the lease thread. */
   isIntercepted: boolean;
 }
@@ -88,6 +91,8 @@ export type ToThread =
   | { type: 'finish'; key: number; result: Result }
   | { type: 'progress'; key: number; progress: number }
   | { type: 'checkpoint'; key: number; number: number; json: string }
+  /** The answer is `stepsAnswer`, with this id. */
+  | { type: 'steps'; key: number; id: number; item: StepsItem }
   /** `abandoned` answers `abandon`, and shows that the main thread is not blocked. */
   | { type: 'drain' | 'abandoned' }
   | { type: 'token'; token?: string; error?: string };
@@ -105,6 +110,7 @@ export type FromThread =
   | { type: 'saved'; key: number; number: number; error?: string }
   /** The answer is `polled`, with the claim's id. */
   | { type: 'poll'; request: ClaimRequest }
+  | { type: 'stepsAnswer'; id: number; answer: StepsAnswer }
   | { type: 'error'; message: string };
 
 /** Returns whole milliseconds on a monotonic clock that is the same in all threads. */

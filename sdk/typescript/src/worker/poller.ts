@@ -7,7 +7,7 @@ import { Sender } from '../http/sender.js';
 import type { Settings } from '../http/settings.js';
 import { pause } from '../time.js';
 import type { Handlers } from './handlers.js';
-import type { Polled } from './messages.js';
+import type { HandlerFields, Polled } from './messages.js';
 import { FieldSupport } from './support.js';
 
 const RETRY_DELAY_MS = 1000;
@@ -18,6 +18,7 @@ export class Poller {
   readonly #report: (error: Error) => void;
   readonly #draining = new AbortController();
   readonly #handlersField = new FieldSupport();
+  readonly #durableField = new FieldSupport();
 
   constructor(settings: Settings, handlers: Handlers, report: (error: Error) => void) {
     this.#client = new Operations(new Sender(settings).forOperations(() => ({ maxBackOffs: DEFAULT_BACK_OFFS })));
@@ -25,9 +26,13 @@ export class Poller {
     this.#report = report;
   }
 
-  /** The id of the handlers, unless the cluster does not know that field. */
-  get handlersId(): string | undefined {
-    return this.#handlersField.isLikely ? this.#handlers.id : undefined;
+  /** Those that the cluster does not know are undefined. */
+  get fields(): HandlerFields {
+    const { id, hasDurable } = this.#handlers;
+    const durable = (hasDurable && this.#durableField.isLikely) || undefined;
+    // The functions that the worker declines for an old node's sake must still reach others with its code.
+    const handlers = hasDurable && !durable ? id?.slice(1) : id;
+    return { handlers: this.#handlersField.isLikely ? handlers : undefined, durable };
   }
 
   drain(): void {
@@ -39,15 +44,17 @@ export class Poller {
     const { signal } = this.#draining;
     let hasFailed = false;
     for (; !signal.aborted; hasFailed = true) {
-      const handlers = this.handlersId;
+      const { fields } = this;
       try {
-        return { claimed: await this.#client.claim({ ...request, handlers }, { signal }), handlers, hasFailed };
+        return { claimed: await this.#client.claim({ ...request, ...fields }, { signal }), fields, hasFailed };
       } catch (error) {
-        if (handlers && this.#handlersField.isRejectedBy((error as CampanileError).code)) continue;
+        const { code } = error as CampanileError;
+        if (fields.durable && this.#durableField.isRejectedBy(code)) continue;
+        if (fields.handlers && this.#handlersField.isRejectedBy(code)) continue;
         if (!signal.aborted) this.#report(error as Error);
         await pause(RETRY_DELAY_MS, signal);
       }
     }
-    return { claimed: undefined, handlers: this.handlersId, hasFailed };
+    return { claimed: undefined, fields: this.fields, hasFailed };
   }
 }

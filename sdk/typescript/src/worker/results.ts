@@ -10,7 +10,7 @@ import type { Result } from './messages.js';
 const MAX_ERROR_LENGTH = 4096;
 const MAX_STACK_LENGTH = 16_384;
 
-function shorten(text: string, length: number): string {
+export function shorten(text: string, length: number): string {
   return (text.length > length ? `${text.slice(0, length / 2)} … ${text.slice(-length / 2)}` : text).toWellFormed();
 }
 

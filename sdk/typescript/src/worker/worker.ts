@@ -1,5 +1,6 @@
 // The worker's public interface: its handlers, its start and its drain.
 import { checkHandler, rejectUnknown } from '../checks.js';
+import { checkDurable, type DurableOptions } from '../functions/steps.js';
 import type { Endpoints } from '../http/settings.js';
 import { Dispatcher } from './dispatcher.js';
 import { appNames, Handlers, type Selector } from './handlers.js';
@@ -33,10 +34,9 @@ export class Worker {
   task<Payload = unknown, Checkpoint = unknown>(
     name: string,
     handler: JobHandler<Payload, Checkpoint>,
-    { steps = true, ...rest }: { steps?: boolean } = {},
+    { steps = true, ...rest }: DurableOptions & { steps?: boolean } = {},
   ): this {
-    rejectUnknown(rest);
-    return this.#register([{ task: name }, ...(steps ? [{ step: name }, { workflow: name }] : [])], handler);
+    return this.#register([{ task: name }, ...(steps ? [{ step: name }, { workflow: name }] : [])], handler, rest);
   }
 
   /** Handles one step of one workflow. */
@@ -44,8 +44,9 @@ export class Worker {
     workflow: string,
     step: string,
     handler: JobHandler<Payload, Checkpoint>,
+    options?: DurableOptions,
   ): this {
-    return this.#register([{ step, workflow }], handler);
+    return this.#register([{ step, workflow }], handler, options);
   }
 
   /** Handles the undo of the step with this name, in `workflow` or else in any workflow. */
@@ -59,8 +60,11 @@ export class Worker {
   }
 
   /** Handles the runs that no other handler does. */
-  default<Payload = unknown, Checkpoint = unknown>(handler: JobHandler<Payload, Checkpoint>): this {
-    return this.#register(['default'], handler);
+  default<Payload = unknown, Checkpoint = unknown>(
+    handler: JobHandler<Payload, Checkpoint>,
+    options?: DurableOptions,
+  ): this {
+    return this.#register(['default'], handler, options);
   }
 
   /** Adds middleware around each attempt. The first one added is outermost. */
@@ -88,8 +92,8 @@ export class Worker {
     this.#dispatcher.drain();
   }
 
-  #register(selectors: [Selector, ...Selector[]], handler: unknown): this {
-    this.#handlers.add(selectors, handler as JobHandler);
+  #register(selectors: [Selector, ...Selector[]], handler: unknown, options: DurableOptions = {}): this {
+    this.#handlers.add(selectors, { handler: handler as JobHandler, ...checkDurable(options) });
     return this;
   }
 }

@@ -70,3 +70,51 @@ typeOf(await callHandler((job: Job<{ n: number }>) => job.payload.n, { n: 1 })).
 typeOf(await callHandler((job: Job<null, { page: number }>) => job.saveCheckpoint({ page: 1 }), null)).is<null>(true);
 typeOf(await callHandler((job: RunningJob<null>) => job.log('a'), null)).is<null>(true);
 typeOf<'log' extends keyof Job ? 'breaks hand-written jobs' : 'fine'>('fine').is<'fine'>(true);
+
+declare function charge(total: number, currency: 'eur' | 'usd', key: string): Promise<{ at: Date }>;
+declare function convert(currency: 'eur' | 'usd', order: Order): number;
+declare function round(total: number, digits?: number): number;
+const durable = { calls: [plain, checked, recurring, 'elsewhere'] };
+const fulfil = app.task('fulfil', { durable, changed: ['a'] }, async (order: Order, { steps }) => {
+  typeOf(await steps.run('a', charge, 5, 'eur')).is<{ at: string }>(true);
+  typeOf(await steps.run('a', convert, 'eur', { id: 1, lines: [] })).is<number>(true);
+  typeOf(await steps.run('a', round, 1.5, 0)).is<number>(true);
+  typeOf(await steps.run('a', Date.now)).is<number>(true);
+  typeOf(await steps.run('a', async () => {})).is<null>(true);
+  typeOf(await steps.run('a', (key) => key)).is<string>(true);
+  typeOf(await steps.run('a', (id) => id, order.id)).is<number>(true);
+  typeOf(await steps.run('a', (id, key) => ({ id, key }), order.id)).is<{ id: number; key: string }>(true);
+  // @ts-expect-error: a wrong argument
+  await steps.run('a', charge, '5', 'eur');
+  // @ts-expect-error: a missing argument
+  await steps.run('a', charge, 5);
+  // @ts-expect-error: the key would be the digits
+  await steps.run('a', round, 1.5);
+  // @ts-expect-error: the key would be one of the numbers
+  await steps.run('a', Math.max, 1, 2);
+
+  await steps.sleep('a', { hours: 1 });
+  typeOf(await steps.wait('a', { timeout: '1d', prompt: 'Ship it?', data: order })).is<unknown>(true);
+  typeOf(await steps.wait<boolean>('a')).is<boolean>(true);
+
+  typeOf(await steps.call('a', checked, { to: 'ann', at: '' })).is<{ sent: Date; count: number }>(true);
+  typeOf(await steps.call('a', recurring)).is<null>(true);
+  typeOf(await steps.call('a', 'elsewhere', 1)).is<unknown>(true);
+  // @ts-expect-error: a missing field
+  await steps.call('a', plain, { id: 1 });
+  // @ts-expect-error: a missing payload
+  await steps.call('a', plain);
+
+  const both = await steps.all([steps.run('a', charge, 5, 'eur'), steps.call<boolean>('b', 'elsewhere')]);
+  typeOf(both).is<[{ at: string }, boolean]>(true);
+  typeOf(await steps.all(order.lines.map(({ sku }) => steps.run(sku, () => sku)))).is<string[]>(true);
+  // @ts-expect-error: only bodies and calls run in parallel
+  await steps.all([steps.sleep('a', 1)]);
+  // @ts-expect-error: the async function would start the step by itself
+  await steps.all(order.lines.map(async ({ sku }) => steps.run(sku, () => sku)));
+  return steps.call('a', plain, order);
+});
+typeOf(await (await fulfil.enqueue(order)).result()).is<{ id: number; sent: string }>(true);
+const direct = app.task('direct', { durable: true }, (order: Order, job) => job.steps.run('a', convert, 'eur', order));
+typeOf(await direct.run('r1').result()).is<number>(true);
+app.worker().task('other', (job) => job.steps.sleep('a', 1), { durable: true, changed: ['a'] });

@@ -1,0 +1,104 @@
+// The public side of durable functions: the type of `job.steps`, its error, and the options of a handler.
+import type { Exactly, Output } from '../app/schema.js';
+import type { Task } from '../app/task.js';
+import { rejectUnknown } from '../checks.js';
+import { shareClass } from '../copies.js';
+import type { Duration } from '../time.js';
+import { PermanentError } from '../worker/job.js';
+
+/** A body or a call. It starts when it is awaited, by itself or in `steps.all`. */
+export interface Step<Result = unknown> extends Promise<Result> {
+  readonly kind: 'run' | 'call';
+}
+
+export interface StepWaitOptions {
+  timeout?: Duration;
+  /** The question for the approver. */
+  prompt?: string;
+  /** What the approver sees. Default: the run's payload. */
+  data?: unknown;
+}
+
+/**
+ * The steps of one run, each with a name of its own. Await one at a time. A stored step returns its result, or throws
+ * its `StepFailed`, and does nothing else.
+ */
+export interface Steps {
+  /**
+   * Calls `body(...args, key)`, and stores its result. Until then the call may repeat, with the same key. A
+   * `PermanentError` of the body becomes `StepFailed`, and any other error fails the attempt.
+   */
+  run<Args extends unknown[], Returned>(
+    name: string,
+    body: (...args: [...Args, key: string]) => Returned,
+    ...args: Args
+  ): Step<Output<Awaited<Returned>>>;
+  /** A body may leave out the key, but must have no optional parameter in its place. */
+  run<Args extends unknown[], Returned>(
+    name: string,
+    body: (...args: Args) => Returned,
+    ...args: number extends Args['length'] ? never : Required<Args>
+  ): Step<Output<Awaited<Returned>>>;
+  /** Waits without holding the worker. A number is in seconds. */
+  sleep(name: string, length: Duration): Promise<void>;
+  /** Returns the output of the step's signal, unchecked. Throws `StepFailed` after a rejection or the timeout. */
+  wait<Signal = unknown>(name: string, options?: StepWaitOptions): Promise<Signal>;
+  /** Runs a task of `durable.calls`, and returns its result. Throws `StepFailed` if that run fails. */
+  call<Result = unknown>(name: string, task: string, payload?: unknown): Step<Result>;
+  call<Input, Result>(
+    name: string,
+    task: Task<Input, Result>,
+    ...payload: undefined extends Input ? [payload?: Exactly<Input>] : [payload: Exactly<Input>]
+  ): Step<Result>;
+  /** Runs calls, and 16 bodies at a time. When all have ended, it returns their results or throws the first failure. */
+  all<Members extends readonly Step[] | []>(
+    steps: Members,
+  ): Promise<{ -readonly [Index in keyof Members]: Awaited<Members[Index]> }>;
+}
+
+/** A step has failed for good. If the function goes on, that failure is final. Otherwise it fails the run. */
+export class StepFailed extends PermanentError {
+  static {
+    shareClass(this, 'StepFailed');
+  }
+  override name = 'StepFailed';
+  readonly step: string;
+  readonly why: string;
+
+  constructor(step: string, why: string) {
+    super(`${labelOf(step)} failed: ${why}`);
+    this.step = step;
+    this.why = why;
+  }
+}
+
+export function labelOf(name: unknown): string {
+  return `step ${JSON.stringify(String(name).slice(0, 200))}`;
+}
+
+export interface DurableOptions {
+  /** Gives the handler `job.steps`. Its task must be durable too. */
+  durable?: boolean;
+  /** The steps that were inserted, removed or given another input since the function's live runs began. */
+  changed?: readonly string[];
+}
+
+export function checkDurable({ durable = false, changed = [], ...rest }: DurableOptions): Required<DurableOptions> {
+  rejectUnknown(rest);
+  if (typeof durable !== 'boolean') throw new TypeError("durable must be true or false: calls are the task's");
+  if (!Array.isArray(changed) || changed.some((name) => typeof name !== 'string')) {
+    throw new TypeError('changed must be a list of the names of steps');
+  }
+  if (changed.length > 0 && !durable) throw new TypeError('changed needs durable');
+  return { durable, changed };
+}
+
+function refuse(): never {
+  throw new Error('job.steps needs a worker whose handler has the option durable');
+}
+
+/** The `steps` of any other job. It has no fields of its own, so a copy of the job's data can still be serialized. */
+export const NO_STEPS: Steps = Object.defineProperties(
+  {} as Steps,
+  Object.fromEntries(['run', 'sleep', 'wait', 'call', 'all'].map((method) => [method, { value: refuse }])),
+);

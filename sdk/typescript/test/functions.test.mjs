@@ -1,0 +1,176 @@
+// What tests/conformance cannot ask of durable functions: promises, apps, and the lease thread.
+import assert from 'node:assert/strict';
+import { after, test } from 'node:test';
+import { setImmediate } from 'node:timers/promises';
+
+import { App, callHandler, PermanentError, Release } from 'campanile';
+import { z } from 'zod';
+
+import { aborted, createQueue, gate, ONCE, work } from './support/jobs.mjs';
+import { startNode, waitFor } from './support/node.mjs';
+import { problem, startProxy } from './support/proxy.mjs';
+
+const node = await startNode();
+after(node.stop);
+
+async function createFunction(t, handler, options, definition) {
+  const queue = await createQueue(t, node.endpoint, { durable: {}, ...definition });
+  const register = (worker) => worker.default(handler, { durable: true });
+  const stored = async (id) =>
+    (await queue.client.listSteps(id)).items.map((row) => [row.step, row.outcome_unknown ? 'in doubt' : row.output]);
+  return { ...queue, ...queue.work(undefined, { register, ...options }), stored };
+}
+
+test("an app's function calls a task through its schemas, and middleware sees the wait as a release", async (t) => {
+  const app = new App(node.endpoint, { queue: 'shop' });
+  const schemas = { schema: z.number(), resultSchema: z.coerce.date() };
+  const ship = app.task('ship', schemas, (ms) => new Date(ms));
+  const fulfil = app.task('fulfil', { durable: { calls: [ship] }, changed: ['now'] }, async (ms, { steps }) => {
+    const now = await steps.run('now', () => new Date(0), performance.now());
+    return [typeof now, (await steps.call('parcel', ship, ms)).getTime()];
+  });
+  const thrown = [];
+  app.aroundJob((_, next) => next().catch((error) => thrown.push(error.constructor)));
+  await app.sync();
+  const errors = work(t, app);
+  assert.deepEqual(await (await fulfil.enqueue(7)).result(), ['string', 7]);
+  await assert.rejects((await fulfil.enqueue('7')).result(), /step "parcel": the payload for task "ship" is invalid/);
+  assert.deepEqual([thrown, errors], [[Release, PermanentError], []]);
+  assert.deepEqual(await app.sync(), { ship: 'unchanged', fulfil: 'unchanged' });
+});
+
+test('wrong options are refused, and a plain handler has no steps', async () => {
+  const app = new App(node.endpoint, { queue: 'shop' });
+  for (const [options, message] of [
+    [{ changed: ['a'] }, /changed needs durable/],
+    [{ durable: true, changed: 'a' }, /changed must be a list/],
+    [{ durable: { calls: [Date.now] } }, /a list of tasks or their names/],
+    [{ durable: { call: ['a'] } }, /unknown option "call"/],
+  ]) {
+    assert.throws(() => app.task('a', options, String), message);
+  }
+  await assert.rejects(
+    callHandler((job) => job.steps.sleep('a', 1)),
+    /the option durable/,
+  );
+});
+
+test('steps that overlap or are not awaited fail only their run, and no body starts', async (t) => {
+  const mistakes = [
+    [(run) => Promise.all([run('a'), run('b')]), /step "a" overlaps step "b".*steps.all instead of Promise.all/],
+    [(run) => Promise.allSettled([run('a'), run('b')]), /overlaps/],
+    [(run) => void run('a'), /ended before step "a"/],
+    [(run) => (run('a'), run('b')), /step "b" overlaps step "a"/],
+    [(run) => void run('a').then(String), /ended before step "a"/],
+    [(run) => ['a', 'b'].forEach(async (name) => await run(name)), /step "a"/],
+    [(run, steps) => steps.all(['a', 'b'].map(async (name) => run(name))), /steps.all takes one list/],
+    [(run, steps) => steps.all([run('a'), steps.sleep('b', 1)]), /steps.all takes one list/],
+  ];
+  const body = t.mock.fn();
+  const queue = await createFunction(t, ({ payload, steps }) =>
+    mistakes[payload][0]((name) => steps.run(name, body), steps),
+  );
+  for (const [index, [, message]] of mistakes.entries()) {
+    const { attempts } = await queue.reach(await queue.trigger(index), 'failed');
+    assert.match(attempts[0].error, message);
+    assert.equal(attempts.length, 1);
+  }
+  assert.equal(body.mock.callCount(), 0);
+});
+
+test('a body that loses a race is stored if the function ends, and in doubt if it goes on', async (t) => {
+  const queue = await createFunction(t, async ({ payload: goesOn, steps }) => {
+    const started = gate();
+    await Promise.race([steps.run('slow', () => (started.open(), setImmediate(1))), started]);
+    if (goesOn) await steps.run('next', () => 2);
+  });
+  for (const goesOn of [false, true]) {
+    const { id, attempts } = await queue.reach(await queue.trigger(goesOn), 'failed');
+    assert.match(attempts[0].error, /(ended before|overlaps) step "slow"/);
+    assert.deepEqual(await queue.stored(id), [['slow', goesOn ? 'in doubt' : 1]]);
+  }
+});
+
+test('a loop that catches every error does not block the worker, and a replay ignores a negative sleep', async (t) => {
+  let minutes = 0;
+  const queue = await createFunction(t, async ({ steps }) => {
+    for (let turn = 0; ; turn++) {
+      if (!(await steps.sleep(`rest-${turn}`, { minutes: minutes-- }).catch(String))) return turn;
+    }
+  });
+  assert.equal((await queue.reach(await queue.trigger(), 'succeeded')).output, 0);
+});
+
+test('a long reason is the same in a replay, and a failed attempt has the stack of its body', async (t) => {
+  const reasons = [];
+  const fail = () => Promise.reject(new PermanentError('€'.repeat(3000)));
+  const chargeCard = () => JSON.parse('{');
+  const handler = async ({ steps }) => {
+    await steps.run('coupon', fail).catch(({ why }) => reasons.push(why));
+    await steps.sleep('rest', 0);
+    await steps.run('charge', chargeCard);
+  };
+  const queue = await createFunction(t, handler, {}, ONCE);
+  assert.match((await queue.reach(await queue.trigger(), 'failed')).stack, /SyntaxError.*at chargeCard/s);
+  assert.deepEqual(reasons, Array(2).fill(`${'€'.repeat(680)} … ${'€'.repeat(680)}`));
+});
+
+test('a drain releases a function at its next step, and stores no result of a body that it has cut short', async (t) => {
+  const started = [gate(), gate()];
+  const stopped = gate();
+  const handler = async ({ payload, steps, signal }) => {
+    await steps.run('first', async () => {
+      started[payload].open();
+      await (payload ? aborted(signal).then(stopped.open) : stopped);
+      return 1;
+    });
+    await steps.run('second', () => 2);
+  };
+  const queue = await createFunction(t, handler, { concurrency: 2, drainTimeout: 0 });
+  const ids = [await queue.trigger(0), await queue.trigger(1)];
+  await Promise.all(started);
+  queue.worker.drain();
+  await queue.stopped;
+  for (const id of ids) assert.equal((await queue.client.getRun(id)).state, 'pending');
+  assert.deepEqual(await Promise.all(ids.map(queue.stored)), [[['first', 1]], [['first', 'in doubt']]]);
+});
+
+test('runs share a request, and one that makes it invalid fails alone', async (t) => {
+  const sizes = [];
+  let bodies = 0;
+  const proxy = await startProxy(node.endpoint, async ({ url, body }, forward) => {
+    if (!url.endsWith('/steps')) return forward();
+    sizes.push(JSON.parse(body).runs.length);
+    await waitFor('all bodies', () => bodies === 4);
+    return body.includes('poison') ? problem(400, 'invalid_json') : forward();
+  });
+  const handler = ({ payload, steps }) => steps.run('echo', () => (bodies++, payload));
+  const queue = await createFunction(t, handler, { endpoints: proxy.endpoint, concurrency: 4 });
+  const first = await queue.trigger('first');
+  await waitFor('the first request', () => sizes.length);
+  const [bad, ...good] = await Promise.all(['poison', 'a', 'b'].map((payload) => queue.trigger(payload)));
+  assert.match((await queue.reach(bad, 'failed')).attempts[0].error, /step "echo": invalid_json/);
+  const runs = await Promise.all([first, ...good].map((id) => queue.reach(id, 'succeeded')));
+  assert.deepEqual(
+    runs.map(({ output }) => output),
+    ['first', 'a', 'b'],
+  );
+  assert.deepEqual(sizes, [1, 3, 1, 1, 1]);
+});
+
+test('all runs 16 bodies at a time, and may have more failures than one request holds', async (t) => {
+  let running = 0;
+  let most = 0;
+  async function fail() {
+    most = Math.max(most, ++running);
+    await setImmediate();
+    running--;
+    throw new PermanentError('no');
+  }
+  const queue = await createFunction(t, ({ steps }) =>
+    steps.all(Array.from({ length: 251 }, (_, index) => steps.run(`s${index}`, fail))).catch(({ step }) => step),
+  );
+  const { id, output } = await queue.reach(await queue.trigger(), 'succeeded');
+  const { items } = await queue.client.listSteps(id, { step: 's250' });
+  assert.deepEqual([output, most, items[0].handled], ['s0', 16, true]);
+});
