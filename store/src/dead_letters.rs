@@ -26,13 +26,17 @@ pub(crate) fn is_failure(run: &Run, level: Level) -> bool {
 }
 
 /// Returns whether a finished run has left work in doubt or an undo, and no other run speaks for it. A person who cancels
-/// a job knows of its doubt, and the next occurrence of a schedule makes up for one that is no workflow.
+/// a job knows of its doubt, and the next occurrence of a schedule makes up for one that has no steps.
 pub(crate) fn needs_person(run: &Run) -> bool {
     let is_job = run.state != RunState::Cancelled && !(run.origin == Origin::Schedule && run.details.is_counted);
     (run.in_doubt() > 0 || run.owes_undo())
-        && (run.is_workflow() || is_job)
+        && (has_steps(run) || is_job)
         && run.for_step().is_none()
         && run.part().is_none()
+}
+
+fn has_steps(run: &Run) -> bool {
+    run.is_workflow() || run.details.journal.is_some()
 }
 
 /// Returns the queue in which the run is a dead letter, if it has failed permanently. A fan-out parent is never a dead
@@ -53,7 +57,7 @@ pub(crate) fn is_kept(
     now: Timestamp,
     retention_of: impl FnOnce(&[u8]) -> StoreResult<Option<Millis>>,
 ) -> StoreResult<bool> {
-    let is_unsettled = run.is_workflow() && needs_person(run) && schema::is_unsettled(read, &task.namespace, run)?;
+    let is_unsettled = has_steps(run) && needs_person(run) && schema::is_unsettled(read, &task.namespace, run)?;
     if !(is_unsettled || is_failure(run, Rule::KeptFailures.since())) || task.status == TaskStatus::Deleted {
         return Ok(false);
     }

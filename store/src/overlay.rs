@@ -99,7 +99,8 @@ impl Overlay {
 /// Reports a written row to the simulator, unless rows of its family are reported in another way.
 #[cfg(madsim)]
 pub(crate) fn probe_row(family: Family, key: &[u8], value: Option<&[u8]>) {
-    if ["events", "idem", "ledger", "meta", "names", "namespaces", "runs", "sources"].contains(&family.name) {
+    if ["events", "idem", "journals", "ledger", "meta", "names", "namespaces", "runs", "sources"].contains(&family.name)
+    {
         campanile_seam::probe_row!(
             Detail,
             campanile_seam::sim::Detail::Stored(family.name, key.to_vec(), value.map(Vec::from))

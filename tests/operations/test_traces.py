@@ -89,15 +89,17 @@ class Traces(Case):
         found = [span for span in self.spans if (span.name, span.parent) == ("attempt", parent.id)]
         return sorted(found, key=lambda span: span.attributes["campanile.attempt"])
 
-    def work(self, **result):
+    def work(self, steps=None, **result):
         """Completes the next run of the queue, and returns its lease."""
 
         def claim():
             request = {"worker": "w", "claim_id": unique(), "queues": ["q"], "wait": "1s", "lease": "5m"}
-            return self.node.call("POST", f"{DEFAULT}/claims", request)["runs"]
+            return self.node.call("POST", f"{DEFAULT}/claims", request | {"durable": True})["runs"]
 
         (lease,) = wait_for("a run to claim", claim)
         self.node.call("POST", f"{DEFAULT}/heartbeats", {"worker": "w", "runs": [fence(lease)]})
+        if steps:
+            self.node.call("POST", f"{DEFAULT}/steps", {"worker": "w", "runs": [fence(lease) | {"steps": steps}]})
         self.node.complete(DEFAULT, "w", [fence(lease)], result or {"result": "succeed"})
         return lease
 
@@ -174,6 +176,18 @@ class Traces(Case):
         trace = self.span("fire").trace
         found = [(span.trace, span.attributes["campanile.task"]) for span in self.spans if span.name == "attempt"]
         self.assertEqual(found, [(trace, "a")] * 2)
+
+    def test_the_steps_and_calls_of_a_durable_function_are_in_its_trace(self):
+        self.start_tracing()
+        queue = {"target": {"queue": {"name": "q"}}}
+        for name, fields in (("ship", {}), ("f", {"durable": {"calls": ["ship"]}})):
+            self.node.call("PUT", f"{DEFAULT}/tasks/{name}", queue | fields)
+        self.node.call("POST", f"{DEFAULT}/tasks/f/trigger", {})
+        self.work([{"step": "charge", "key": "a"}, {"step": "parcel", "key": "b", "task": "ship"}], result="release")
+        self.work()
+        self.work()
+        steps = [("step charge",), ("step parcel", ("attempt",), ("fire",))]
+        self.assertEqual(self.tree(self.span("run f")), [("attempt",), ("attempt",), ("fire",), *steps])
 
     def test_each_run_of_a_recurring_task_begins_a_trace_with_a_link(self):
         self.start_tracing()

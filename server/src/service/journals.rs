@@ -19,7 +19,7 @@ fn journal_of(view: &View, run: &Run) -> ServiceResult<Journal> {
 }
 
 fn describe(row: JournalRow, run: &Run) -> StepView {
-    let is_skipped = row.is_early_signal() && run.state.is_finished();
+    let is_skipped = row.is_early_signal() && (run.state.is_finished() || row.run < run.id);
     let mut view = row.view(run.id);
     if is_skipped {
         view.state = StepState::Skipped;
@@ -85,7 +85,7 @@ pub(super) fn plan(view: &View, run: &Run, is_forced: bool) -> StoreResult<Retry
         let (action, why) = match row.kind {
             _ if starts_afresh => ("run", "the function starts afresh, with new keys"),
             _ if row.is_handled => ("keep", "the function has gone on after its failure"),
-            _ if row.is_final() || row.is_early_signal() => ("keep", ""),
+            _ if row.is_final() => ("keep", ""),
             _ if row.is_in_doubt => ("resend", "it is in doubt, and keeps its key"),
             JournalKind::Sleep => ("keep", "it ends at the same time"),
             _ => ("run", ""),

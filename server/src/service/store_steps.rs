@@ -1,5 +1,7 @@
 //! Stores and reads the steps of durable functions for their workers. A fault in one run's item affects no other run.
 
+use std::collections::BTreeSet;
+
 use campanile_model::api::{ClaimedJournal, RunSteps, RunStepsResult, StepReport, StepsResponse};
 use campanile_model::{
     Code, Command, Json, Millis, Reply, Run, RunId, StepChange, StepWrite, StepsReply, StoreSteps, WorkState,
@@ -36,6 +38,7 @@ impl Service {
 
         let (mut response, mut commands, mut waiting) = (StepsResponse::default(), Vec::new(), Vec::new());
         let mut room = knob!(PageBytes, limits::PAGE_BYTES) as u64;
+        let mut repeats = Repeats::default();
         for item in runs {
             let item = match item {
                 Ok(item) => item,
@@ -51,6 +54,9 @@ impl Service {
                 (Ok(held), Some(after)) if item.steps.is_empty() => read_page(&view, &held, after, &mut room)?,
                 (Ok(_), Some(_)) => {
                     refused_steps(run, ServiceError::field(Code::InvalidField, "after", "not with `steps`"))
+                }
+                (Ok(held), None) if repeats.add(&view, &held, &item.steps)? > limits::PAGE_BYTES as u64 => {
+                    refused_steps(run, ServiceError::new(Code::Overloaded, "the request repeats too many large steps"))
                 }
                 (Ok(_), None) => {
                     let names: Vec<String> = item.steps.iter().map(|report| report.step.clone()).collect();
@@ -93,6 +99,24 @@ impl Service {
         // A lost attempt may have sent a step, which only the next attempt can name.
         claimed.announce = run.work_state() == WorkState::InDoubt;
         Ok(claimed)
+    }
+}
+
+/// Counts the bytes that a response would have for steps that are stored already.
+#[derive(Default)]
+struct Repeats {
+    named: BTreeSet<(RunId, String)>,
+    bytes: u64,
+}
+
+impl Repeats {
+    fn add(&mut self, view: &View, run: &Run, steps: &[StepReport]) -> StoreResult<u64> {
+        let journal = view.chains().journal(run)?.unwrap_or_default();
+        for StepReport { step, .. } in steps {
+            self.bytes += view.chains().find_row(&journal, step)?.map_or(0, |row| row.bytes());
+            self.bytes += if self.named.insert((run.id, step.clone())) { 0 } else { limits::OUTPUT_BYTES as u64 };
+        }
+        Ok(self.bytes)
     }
 }
 
@@ -160,11 +184,11 @@ fn checked(report: StepReport) -> ServiceResult<StepWrite> {
         }
     }
     for (field, span) in [("sleep", sleep), ("timeout", timeout), ("took", took)] {
-        if span > Some(limits::FUNCTION_WAIT_MAX) {
+        if span > Some(limits::STEP_WAIT_MAX) {
             return Err(ServiceError::field(
                 Code::LimitExceeded,
                 field,
-                format!("the limit is {}", limits::FUNCTION_WAIT_MAX),
+                format!("the limit is {}", limits::STEP_WAIT_MAX),
             ));
         }
     }

@@ -163,6 +163,8 @@ pub fn view(row: &RunRow) -> RunView {
         RunState::Pending | RunState::Running | RunState::Missed => None,
     };
     RunView {
+        durable: false,
+        called_by: None,
         returns: 0,
         failed_undos: 0,
         starts: Vec::new(),

@@ -54,6 +54,7 @@ pub(crate) enum Notice {
         position: u32,
         result: RunResult,
         is_in_doubt: bool,
+        is_partial: bool,
     },
 }
 

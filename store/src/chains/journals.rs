@@ -31,6 +31,10 @@ impl<'a> Chains<'a> {
         journal.open.first().map(|position| schema::journal_row(self.0, journal.id, *position)).transpose()
     }
 
+    pub(crate) fn has_open_steps(self, run: &Run) -> StoreResult<bool> {
+        Ok(self.journal(run)?.is_some_and(|journal| journal.run == run.id && !journal.open.is_empty()))
+    }
+
     /// Returns the step with which a run waits for a signal.
     pub fn open_wait(self, run: &Run) -> StoreResult<Option<JournalRow>> {
         let open = self.journal(run)?.map(|journal| self.first_open(&journal)).transpose()?.flatten();

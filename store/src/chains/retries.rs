@@ -175,6 +175,11 @@ impl Chains<'_> {
             for (_, Recorded { row, child, .. }) in &records {
                 has_result |= row.stands() && (old.does_work() || (old.undo.is_some() && row.is_undoable()));
                 has_result |= child.as_ref().map_or(Ok(false), |child| self.has_results(child))?;
+                // A durable function that has failed keeps the steps that it has made.
+                let latest = row.record.latest.map(|id| self.newest(id)).transpose()?.and_then(|(_, run)| run);
+                has_result |= latest.is_some_and(|run| {
+                    run.details.journal.is_some() && run.state != campanile_model::RunState::Succeeded
+                });
             }
             let is_in_doubt = match new {
                 Some(_) => records.iter().any(|(_, found)| found.row.history.undo.is_in_doubt()),

@@ -282,8 +282,6 @@ pub const OPEN_CALLS: usize = 1000;
 pub const CALLED_TASKS: usize = 100;
 /// Signals that a durable function has not waited for yet.
 pub const EARLY_SIGNALS: u32 = 100;
-/// Longest sleep of a durable function, and longest timeout of its waits.
-pub const FUNCTION_WAIT_MAX: Millis = Millis::from_days(365);
 /// Steps, and runs, in one request of a worker.
 pub const REPORTED_STEPS: usize = 250;
 /// Bytes of the key of a durable function's step.

@@ -79,8 +79,10 @@ impl Run {
     pub fn in_doubt(&self) -> u32 {
         match self.details.retried_as {
             None if self.is_workflow() => self.details.in_doubt,
-            None => u32::from(self.state.is_finished() && self.work_state() == WorkState::InDoubt),
-            Some(_) => 0,
+            // A durable function may have gone on after a failure that followed a lost answer.
+            None if self.state == RunState::Succeeded => self.details.in_doubt,
+            None if self.state.is_finished() && self.work_state() == WorkState::InDoubt => self.details.in_doubt.max(1),
+            _ => 0,
         }
     }
 

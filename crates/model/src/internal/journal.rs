@@ -39,6 +39,8 @@ pub struct Journal {
     pub bytes: u64,
     /// The positions of the steps that have not ended: calls, or one sleep or wait.
     pub open: BTreeSet<u32>,
+    /// The positions of the calls that a retry must continue. See [`JournalRow::is_partial`].
+    pub partial: BTreeSet<u32>,
     pub in_doubt: u32,
     pub early_signals: u32,
     /// What is left to do after its run has ended, and when.
@@ -96,6 +98,8 @@ pub struct JournalRow {
     pub is_handled: bool,
     pub is_in_doubt: bool,
     pub child: Option<RunId>,
+    /// The call has failed, but its run has steps or parts, of which some may be made.
+    pub is_partial: bool,
     pub started_at: Timestamp,
     pub finished_at: Option<Timestamp>,
     pub until: Option<Timestamp>,
@@ -134,6 +138,7 @@ impl JournalRow {
             is_handled: false,
             is_in_doubt: false,
             child: None,
+            is_partial: false,
             started_at: now,
             finished_at: None,
             until: None,

@@ -1,8 +1,8 @@
 //! Steps that call a task. A call that is asked for again continues the chain of its run.
 
 use campanile_model::{
-    CallLink, Code, Concurrency, Inherited, Journal, JournalRow, Json, PartRecords, Rejection, Reply, Run, RunContext,
-    RunId, RunPolicy, StepPart, StepState, TaskName, TaskState, WorkCause, WorkState, limits,
+    CallLink, Code, Concurrency, EventKey, Inherited, Journal, JournalRow, Json, PartRecords, Rejection, Reply, Run,
+    RunContext, RunId, RunPolicy, StepPart, StepState, TaskName, TaskState, WorkCause, WorkState, limits,
 };
 
 use crate::apply::context::{Apply, ApplyError, ApplyResult, Call, reject};
@@ -34,10 +34,33 @@ impl Apply<'_> {
     ) -> ApplyResult<JournalRow> {
         let task = self.callable_task(run, TaskName { namespace: journal.namespace.clone(), name: name.to_owned() })?;
         self.check_payload(&task.namespace, payload).map_err(for_worker)?;
+        // A call that was renamed would make again what its earlier run has made.
+        if let Some(position) = journal.partial.last().filter(|_| old.is_none())
+            && let other = schema::journal_row(&self.read(), journal.id, *position)?
+            && other.run != run.id
+        {
+            let message = format!(
+                "the code has not continued step {:?}, which is made in part; restore or settle it",
+                other.name
+            );
+            return reject(Code::RetryRefused, message);
+        }
         let earlier = old.map(|old| self.earlier_call(old, &task)).transpose()?.flatten();
+        // Without a payload, a retry would take that of the earlier run.
+        let default = match earlier {
+            Some(_) if payload.is_none() => schema::required_spec(&self.read(), task.id, task.version)?.payload,
+            _ => None,
+        };
+        let sent = earlier.as_ref().map(|earlier| Chains(&self.read()).payload(earlier)).transpose()?.flatten();
+        let is_changed = earlier.is_some() && EventKey::of(payload.or(default.as_ref())) != EventKey::of(sent.as_ref());
+        let default = is_changed.then(|| default.unwrap_or_else(Json::null));
+        let payload = payload.or(default.as_ref());
         if let Some(made) = earlier.as_ref().filter(|earlier| earlier.work_state() == WorkState::Made) {
-            if old.is_some_and(|old| old.key != row.key) {
-                return reject(Code::RetryRefused, format!("run {} has made it from another input", made.id));
+            if is_changed {
+                return reject(
+                    Code::RetryRefused,
+                    format!("run {} has made it from another input; settle the step", made.id),
+                );
             }
             let output = schema::run_blob(&self.read(), made.id, RunBlob::Output)?;
             return Ok(JournalRow { child: Some(made.id), output, ..row.ended(StepState::Succeeded, "", self.time) });
@@ -89,7 +112,7 @@ impl Apply<'_> {
         let Some(child) = old.child else { return Ok(None) };
         match self.newest_retry(child)? {
             (_, Some(newest)) if newest.task == task.id => Ok(Some(newest)),
-            (newest, _) if newest == child && !old.is_in_doubt => Ok(None),
+            (newest, _) if newest == child && !old.is_in_doubt && !old.is_partial => Ok(None),
             (newest, _) => reject(
                 Code::RetryRefused,
                 format!("run {newest} may have had its effect, and cannot be continued; settle the step"),

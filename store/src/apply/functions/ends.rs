@@ -33,12 +33,12 @@ impl Apply<'_> {
     }
 
     /// Writes a finished run with the doubts that its journal has now.
-    pub(super) fn recount_doubts(&mut self, mut run: Run, journal: &Journal) -> StoreResult<()> {
+    pub(super) fn recount_doubts(&mut self, mut run: Run, journal: &Journal) -> StoreResult<Run> {
         self.list_unsettled(&run, &journal.namespace, false);
         run.details.in_doubt = self.doubts(journal)?;
         self.list_unsettled(&run, &journal.namespace, true);
         schema::put_finished_run(self.overlay, &run);
-        Ok(())
+        Ok(run)
     }
 
     /// Handles a journal's notices, and does up to `max_work` units of its clean-up. Returns the units done.
@@ -47,13 +47,17 @@ impl Apply<'_> {
         let Some(run) = lookups::run(&self.read(), journal.run)? else { return Ok(0) };
         let was_open = journal.open.len();
         for notice in notices {
-            if let Notice::CallEnded { position, result, is_in_doubt } = notice
+            if let Notice::CallEnded { position, result, is_in_doubt, is_partial } = notice
                 && journal.open.contains(&position)
                 && let old = schema::journal_row(&self.read(), id, position)?
                 && old.child == Some(result.run)
             {
                 let row = old.clone().ended(result.state, result.detail, self.time);
-                self.replace_row(&mut journal, Some(&old), &JournalRow { output: result.output, is_in_doubt, ..row });
+                self.replace_row(
+                    &mut journal,
+                    Some(&old),
+                    &JournalRow { output: result.output, is_in_doubt, is_partial, ..row },
+                );
             }
         }
         let work = match journal.cleanup.filter(|(_, at)| *at <= self.time) {
@@ -81,7 +85,12 @@ impl Apply<'_> {
         }
         schema::put_journal(self.overlay, &journal);
         if was_open > 0 && journal.open.is_empty() {
-            if run.state.is_finished() { self.recount_doubts(run, &journal) } else { self.unpark(run) }?;
+            if run.state.is_finished() {
+                let run = self.recount_doubts(run, &journal)?;
+                self.notify_run_ended(&run)?;
+            } else {
+                self.unpark(run)?;
+            }
         }
         Ok(work)
     }

@@ -8,7 +8,7 @@ mod ends;
 mod retries;
 mod steps;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 mod waits;
 
 use campanile_model::{Code, DURABLE_LABEL, Journal, JournalLink, JournalRow, Run};
@@ -61,8 +61,10 @@ impl Apply<'_> {
             journal.in_doubt -= u32::from(old.is_in_doubt);
             journal.early_signals -= u32::from(old.is_early_signal());
             journal.open.remove(&old.position);
+            journal.partial.remove(&old.position);
         }
         journal.open.extend(row.is_open().then_some(row.position));
+        journal.partial.extend((row.is_partial && !row.is_final()).then_some(row.position));
         if row.awaits_signal() != old.is_some_and(JournalRow::awaits_signal) {
             schema::list_approval(self.overlay, &journal.namespace, (row.run, row.position), row.awaits_signal());
         }

@@ -2,7 +2,7 @@
 
 use campanile_model::api::SettleRequest;
 use campanile_model::{
-    Code, EventKey, Journal, JournalKind, JournalLink, JournalRow, Rule, Run, StepState, TaskState, WorkState,
+    Code, EventKey, Journal, JournalKind, JournalLink, JournalRow, Rule, Run, RunState, StepState, TaskState, WorkState,
 };
 
 use super::require_durable_worker;
@@ -30,7 +30,7 @@ impl Apply<'_> {
     ) -> ApplyResult<()> {
         let (id, journal) = (earlier.id, self.journal_of(earlier)?);
         (input.details.work_id, input.details.work_state) = (None, None);
-        if journal.as_ref().is_some_and(|journal| journal.run == id && !journal.open.is_empty()) {
+        if journal.as_ref().is_some_and(|journal| (journal.run == id || !is_forced) && !journal.open.is_empty()) {
             return reject(Code::RunLive, format!("the steps of run {id} are still being cancelled"));
         }
         if is_forced || earlier.work_state() == WorkState::Made {
@@ -75,6 +75,24 @@ impl Apply<'_> {
         Ok(())
     }
 
+    /// Rejects settling a run as a whole if that would leave a step of a journal in doubt.
+    pub fn check_settles_no_step(&self, run: &Run, request: &SettleRequest) -> ApplyResult<()> {
+        let id = run.id;
+        if let Some(link) = &run.details.called_by
+            && let Some(journal) = schema::journal(&self.read(), link.journal)?.filter(|it| !it.is_being_removed())
+            && run.details.journal.is_none()
+        {
+            return reject(
+                Code::InvalidField,
+                format!("run {id} is a call; settle step {:?} of run {}", link.step, journal.run),
+            );
+        }
+        if !request.made && self.journal_of(run)?.is_some_and(|journal| journal.in_doubt > 0) {
+            return reject(Code::InvalidField, format!("run {id} has steps in doubt; name the step to settle"));
+        }
+        Ok(())
+    }
+
     /// Settles a step of the newest run of a chain, which has ended.
     pub fn settle_function_step(
         &mut self,
@@ -103,11 +121,13 @@ impl Apply<'_> {
                 "has failed, and the function has gone on; take its effect back, and settle it as not made",
             );
         }
-        let mut row = JournalRow { is_in_doubt: false, ..old.clone() };
+        let mut row = JournalRow { is_in_doubt: false, is_partial: false, ..old.clone() };
         match old.child.map(|child| self.newest_retry(child)).transpose()?.and_then(|(_, newest)| newest) {
             Some(child) if !child.state.is_finished() => {
                 return reject(Code::RunLive, format!("run {} is doing that work now", child.id));
             }
+            Some(child) if child.state == RunState::Succeeded && request.made => {}
+            Some(child) if child.state == RunState::Succeeded => row.child = None,
             Some(child) if child.is_workflow() || child.details.journal.is_some() => {
                 if child.in_doubt() > 0 {
                     return invalid(&format!("has steps of its own; settle those of run {}", child.id));
@@ -128,6 +148,7 @@ impl Apply<'_> {
             self.list_unsettled(&run, namespace, false);
             run.details.work_state = Some(WorkState::NotMade);
         }
-        Ok(self.recount_doubts(run, &journal)?)
+        self.recount_doubts(run, &journal)?;
+        Ok(())
     }
 }

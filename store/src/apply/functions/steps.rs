@@ -87,7 +87,9 @@ impl Apply<'_> {
             }
         }
         // A worker's result has been made already, so it gets more room.
-        if old.is_none_or(JournalRow::is_early_signal) && journal.has_reached(1 + u32::from(kind == JournalKind::Run)) {
+        let is_new = old.is_none_or(JournalRow::is_early_signal);
+        let is_full = if kind == JournalKind::Run { journal.has_reached(2) } else { is_new && journal.has_reached(1) };
+        if is_full {
             let (rows, bytes) = (limits::JOURNAL_ROWS, limits::JOURNAL_BYTES);
             return reject(
                 Code::LimitExceeded,

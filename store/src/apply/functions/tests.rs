@@ -1,1 +1,362 @@
+//! Tests of journals that need control of time, of entries or of a worker's every write.
 
+use campanile_model::api::SettleRequest;
+use campanile_model::*;
+
+use crate::apply::testing::*;
+
+type Held = (RunId, Token);
+
+const SUCCEEDED: Completion = Completion::Succeeded { output: None };
+
+fn function() -> TaskSpec {
+    TaskSpec { durable: Some(Durable::calling(["child"])), ..queue_task() }
+}
+
+/// Creates a function and its child, and claims a run of the function.
+fn start(spec: TaskSpec, child: TaskSpec) -> (Machine, Held) {
+    let mut m = Machine::new();
+    m.create("child", child, None);
+    m.create("f", spec, None);
+    m.trigger("f");
+    let held = claim(&mut m).unwrap();
+    (m, held)
+}
+
+fn claim(m: &mut Machine) -> Option<Held> {
+    assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
+    let mut claim = claim_of("w", None, 1);
+    claim.about.labels.insert(DURABLE_LABEL.into(), String::new());
+    let held = m.claim(claim).pop().map(|it| (it.run, it.token))?;
+    m.heartbeat("w", held, None);
+    Some(held)
+}
+
+fn store_all(m: &mut Machine, (run, token): Held, steps: impl IntoIterator<Item = (String, StepChange)>) -> StepsReply {
+    let write = |(name, change)| StepWrite { name, key: "k".into(), took: Millis(0), change };
+    let steps = steps.into_iter().map(write).collect();
+    match m.run(Command::StoreSteps(Box::new(StoreSteps { worker: worker("w"), run, token, steps }))) {
+        Reply::Steps(reply) => *reply,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn store(m: &mut Machine, held: Held, name: &str, change: StepChange) -> Result<JournalRow, Code> {
+    let mut reply = store_all(m, held, [(name.to_owned(), change)]);
+    reply.rows.pop().ok_or_else(|| reply.refusal.unwrap().code)
+}
+
+fn output(number: u32) -> StepChange {
+    StepChange::Output(Some(Json::from_value(&number.into())))
+}
+
+fn call() -> StepChange {
+    StepChange::Call { task: "child".into(), payload: None }
+}
+
+fn wait(secs: u64) -> StepChange {
+    StepChange::Wait { prompt: Some("Ship it?".into()), data: None, timeout: Some(Millis::from_secs(secs)) }
+}
+
+fn park(m: &mut Machine, held: Held, name: &str, change: StepChange) -> JournalRow {
+    let row = store(m, held, name, change).unwrap();
+    m.complete("w", held, Completion::Released);
+    row
+}
+
+fn wake(m: &mut Machine, run: RunId, secs: i64) -> Option<Held> {
+    m.now = at(secs);
+    m.attempt(run, m.get_run(run).token, AttemptAction::Retry);
+    claim(m)
+}
+
+fn fail(m: &mut Machine, held: Held, outcome: Outcome) {
+    m.complete(
+        "w",
+        held,
+        Completion::Failed { error: "why".into(), retry: Default::default(), prepared: Some(outcome) },
+    );
+}
+
+fn cancel(m: &mut Machine, run: RunId) {
+    assert_eq!(code(&m.run(Command::CancelRun { namespace: "default".into(), run })), None);
+}
+
+fn retry(m: &mut Machine, run: RunId, payload: Option<&str>) -> Option<Code> {
+    let payload = payload.map(|text| text.parse().unwrap());
+    code(&m.run(Command::RetryRun(Box::new(RetryRun { namespace: "default".into(), run, payload, idempotency: None }))))
+}
+
+fn act(m: &mut Machine, run: RunId, action: WorkflowAction) -> Option<Code> {
+    code(&m.run(Command::Workflow(Box::new(WorkflowCommand { namespace: "default".into(), run, action }))))
+}
+
+fn signal(m: &mut Machine, run: RunId, step: &str) -> Option<Code> {
+    act(m, run, WorkflowAction::Signal { step: step.into(), output: None })
+}
+
+/// Writes each kind of row.
+pub(crate) fn script_functions() -> Machine {
+    let (mut m, held) = start(function(), queue_task());
+    signal(&mut m, held.0, "c");
+    let changes = [output(1), StepChange::Error("no".into()), wait(1), StepChange::Doubt("lost".into()), call()];
+    assert_eq!(
+        store_all(&mut m, held, ["a", "b", "c", "d", "e"].map(String::from).into_iter().zip(changes)).rows.len(),
+        5
+    );
+    assert_eq!(store(&mut m, held, "f", StepChange::Sleep(Millis(1))), Err(Code::InvalidField));
+    claim(&mut m);
+    cancel(&mut m, held.0);
+    m
+}
+
+#[test]
+fn a_result_stands_and_renews_the_attempts_but_a_doubt_does_not() {
+    let (mut m, first) = start(function(), queue_task());
+    fail(&mut m, first, Outcome::Retry { after: Millis(0), timed_out: true });
+    let held = wake(&mut m, first.0, 1).unwrap();
+    let replies =
+        [StepChange::Doubt("lost".into()), output(1), output(2)].map(|it| store_all(&mut m, held, [("a".into(), it)]));
+    assert_eq!(replies.each_ref().map(|it| (it.attempts_left, it.is_in_doubt)), [(2, true), (3, false), (3, false)]);
+    assert_eq!(replies[1].rows, replies[2].rows);
+    let stale = StoreSteps { worker: worker("w"), run: first.0, token: first.1, steps: Vec::new() };
+    assert_eq!(code(&m.run(Command::StoreSteps(Box::new(stale)))), Some(Code::LeaseLost));
+}
+
+#[test]
+fn a_run_with_an_open_step_cannot_succeed_and_is_parked_after_a_crash() {
+    let (mut m, held) = start(function(), queue_task());
+    store(&mut m, held, "a", wait(1000)).unwrap();
+    assert_eq!(m.complete("w", held, SUCCEEDED), CompleteReply::HasOpenSteps);
+    m.now = at(100);
+    assert!(m.attempt(held.0, held.1, AttemptAction::Repeat));
+    assert_eq!((claim(&mut m), m.get_run(held.0).retry_at), (None, Some(at(1000))));
+    assert_eq!(signal(&mut m, held.0, "a"), None);
+    assert_eq!(m.claim(claim_of("old", None, 1)), []);
+    assert!(claim(&mut m).is_some());
+}
+
+#[test]
+fn a_sleep_keeps_its_end_in_a_retry_and_a_wait_begins_again() {
+    for (change, until) in [(StepChange::Sleep(Millis::from_secs(60)), 60), (wait(60), 70)] {
+        let (mut m, held) = start(function(), queue_task());
+        park(&mut m, held, "a", change.clone());
+        cancel(&mut m, held.0);
+        m.now = at(10);
+        assert_eq!(retry(&mut m, held.0, Some("1")), Some(Code::RetryRefused));
+        assert_eq!(retry(&mut m, held.0, None), None);
+        let next = claim(&mut m).unwrap();
+        assert_eq!(m.get_run(next.0).work_id(), m.get_run(held.0).work_id());
+        assert_eq!(park(&mut m, next, "a", change).until, Some(at(until)));
+    }
+}
+
+#[test]
+fn a_restore_extends_a_wait_but_no_sleep() {
+    for (change, until) in [(StepChange::Sleep(Millis::from_secs(60)), None), (wait(60), Some(at(1060)))] {
+        let (mut m, held) = start(function(), queue_task());
+        park(&mut m, held, "a", change);
+        m.run(Command::ClusterStep(Box::new(ClusterStep::Restore { hold: true, catch_up: None })));
+        m.now = at(1000);
+        m.run(Command::ResumeCluster);
+        wake(&mut m, held.0, 1000);
+        assert_eq!(m.get_run(held.0).retry_at, until);
+    }
+}
+
+#[test]
+fn a_wrong_clock_does_not_lengthen_a_sleep() {
+    let (mut m, held) = start(function(), queue_task());
+    m.now = at(1_000_000);
+    park(&mut m, held, "a", StepChange::Sleep(Millis::from_secs(60)));
+    let (mut m, _) = m.set_time_back(at(10));
+    m.run(Command::ResumeCluster);
+    assert_eq!((wake(&mut m, held.0, 69).is_some(), wake(&mut m, held.0, 70).is_some()), (false, true));
+}
+
+#[test]
+fn a_call_that_succeeds_after_the_cancel_is_kept() {
+    let (mut m, held) = start(function(), queue_task());
+    park(&mut m, held, "a", call());
+    let child = claim(&mut m).unwrap();
+    cancel(&mut m, held.0);
+    assert_eq!((retry(&mut m, held.0, None), m.get_run(held.0).in_doubt()), (Some(Code::RunLive), 1));
+    m.complete("w", child, SUCCEEDED);
+    assert_eq!((m.get_run(held.0).in_doubt(), retry(&mut m, held.0, None)), (0, None));
+    let next = claim(&mut m).unwrap();
+    assert_eq!(
+        store(&mut m, next, "a", call()).map(|row| (row.state, row.child)),
+        Ok((StepState::Succeeded, Some(child.0)))
+    );
+}
+
+#[test]
+fn only_its_caller_retries_a_call_in_doubt_under_its_id() {
+    let (mut m, held) = start(function(), queue_task());
+    park(&mut m, held, "a", call());
+    let child = claim(&mut m).unwrap();
+    fail(&mut m, child, Outcome::TimedOut);
+    assert_eq!(retry(&mut m, child.0, None), Some(Code::RetryRefused));
+    let held = claim(&mut m).unwrap();
+    let row = store(&mut m, held, "a", StepChange::Error("caught".into())).unwrap();
+    assert_eq!((row.is_in_doubt, row.is_handled), (true, false));
+    fail(&mut m, held, Outcome::Failed);
+    retry(&mut m, held.0, None);
+    let held = claim(&mut m).unwrap();
+    let again = park(&mut m, held, "a", call()).child.map(|run| m.get_run(run)).unwrap();
+    assert_eq!((again.retry_of, again.work_id()), (Some(child.0), m.get_run(child.0).work_id()));
+}
+
+#[test]
+fn a_settled_step_ends_the_doubt_and_is_kept() {
+    let (mut m, held) = start(function(), queue_task());
+    store(&mut m, held, "a", StepChange::Doubt("lost".into())).unwrap();
+    fail(&mut m, held, Outcome::TimedOut);
+    let mut request = SettleRequest::new(true);
+    (request.step, request.output) = (Some("a".into()), "7".parse().ok());
+    assert_eq!(m.get_run(held.0).in_doubt(), 1);
+    assert_eq!((act(&mut m, held.0, WorkflowAction::Settle(request)), m.get_run(held.0).in_doubt()), (None, 0));
+    retry(&mut m, held.0, None);
+    let next = claim(&mut m).unwrap();
+    assert_eq!(store(&mut m, next, "a", output(1)).unwrap().output, "7".parse().ok());
+}
+
+#[test]
+fn a_call_shares_an_ordered_key_and_one_exceeds_the_quota() {
+    let concurrency = Some(Concurrency { key: "k".into(), limit: 0 });
+    let (mut m, held) =
+        start(TaskSpec { concurrency: concurrency.clone(), ..function() }, TaskSpec { concurrency, ..queue_task() });
+    m.run(Command::SetQuota { namespace: "default".into(), quota: Quota { live_runs: Some(1), ..Quota::default() } });
+    let child = store(&mut m, held, "a", call()).unwrap().child;
+    assert_eq!(store(&mut m, held, "b", call()), Err(Code::Overloaded));
+    assert_eq!(claim(&mut m).map(|(run, _)| run), child);
+}
+
+#[test]
+fn a_workflow_continues_the_function_of_its_step() {
+    let (mut m, alone) = start(function(), queue_task());
+    m.complete("w", alone, SUCCEEDED);
+    m.create("w", serde_json::from_str(r#"{"target": {"workflow": {"steps": {"a": {"task": "f"}}}}}"#).unwrap(), None);
+    let workflow = m.trigger("w");
+    let held = claim(&mut m).unwrap();
+    let stored = store(&mut m, held, "a", output(1));
+    let refusal =
+        Completion::Failed { error: "no".into(), retry: api::RetryAsked::Never, prepared: Some(Outcome::Failed) };
+    m.complete("w", held, refusal);
+    assert_eq!(retry(&mut m, workflow, None), None);
+    let next = claim(&mut m).unwrap();
+    assert_eq!(
+        (store(&mut m, next, "a", output(2)), m.get_run(next.0).work_id()),
+        (stored, m.get_run(held.0).work_id())
+    );
+}
+
+#[test]
+fn a_full_journal_takes_only_results_and_goes_with_its_last_run_in_steps() {
+    let (mut m, held) = start(function(), queue_task());
+    assert!(
+        store_all(&mut m, held, (0..limits::JOURNAL_ROWS).map(|number| (number.to_string(), output(number)))).is_full
+    );
+    assert_eq!(store(&mut m, held, "a", call()), Err(Code::LimitExceeded));
+    assert!(store(&mut m, held, "a", output(1)).is_ok());
+    cancel(&mut m, held.0);
+    retry(&mut m, held.0, None);
+    let (last, task) = (claim(&mut m).unwrap(), m.get_run(held.0).task);
+    m.delete("f", true);
+    m.run(Command::ExpireTask { task, max_lines: 10 });
+    let mut entries = 0;
+    while m.view().workflow_wake_at(&m.get_run(last.0)).unwrap().is_some() {
+        entries += u32::from(m.attempt(last.0, last.1, AttemptAction::Steps));
+    }
+    m.run(Command::ExpireTask { task, max_lines: 10 });
+    assert_eq!((entries, m.view().task(task).unwrap(), claim(&mut m)), (5, None, None));
+}
+
+#[test]
+fn a_called_function_that_is_made_in_part_is_continued_or_stops_the_retry() {
+    let child = TaskSpec { durable: Some(Durable::default()), ..queue_task() };
+    let (mut m, held) = start(function(), child.clone());
+    park(&mut m, held, "a", call());
+    let called = claim(&mut m).unwrap();
+    store(&mut m, called, "charge", output(1)).unwrap();
+    fail(&mut m, called, Outcome::Failed);
+    cancel(&mut m, held.0);
+    retry(&mut m, held.0, None);
+    let held = claim(&mut m).unwrap();
+    assert_eq!(store(&mut m, held, "renamed", call()), Err(Code::RetryRefused));
+    m.delete("child", false);
+    m.create("child", child, None);
+    assert_eq!(store(&mut m, held, "a", call()), Err(Code::RetryRefused));
+}
+
+#[test]
+fn a_caller_waits_until_the_calls_of_its_call_have_stopped() {
+    let (mut m, held) = start(function(), TaskSpec { durable: Some(Durable::calling(["leaf"])), ..queue_task() });
+    m.create("leaf", queue_task(), None);
+    park(&mut m, held, "a", call());
+    let called = claim(&mut m).unwrap();
+    park(&mut m, called, "b", StepChange::Call { task: "leaf".into(), payload: None });
+    let leaf = claim(&mut m).unwrap();
+    cancel(&mut m, called.0);
+    assert_eq!(claim(&mut m), None);
+    m.complete("w", leaf, SUCCEEDED);
+    let held = claim(&mut m).unwrap();
+    assert_eq!(
+        store(&mut m, held, "a", call()).map(|row| (row.state, row.is_in_doubt)),
+        Ok((StepState::Cancelled, false))
+    );
+}
+
+#[test]
+fn a_call_takes_no_result_and_no_payload_of_another_input() {
+    for (is_forced, expected) in [(true, Err(Code::RetryRefused)), (false, Ok(Some(Json::null())))] {
+        let (mut m, held) = start(function(), queue_task());
+        let first = StepChange::Call { task: "child".into(), payload: "10".parse().ok() };
+        let child = park(&mut m, held, "a", first.clone()).child.unwrap();
+        cancel(&mut m, held.0);
+        if is_forced {
+            let (namespace, what, payload, carried) =
+                ("default".into(), RunSource::Forced(child), "99".parse().ok(), Default::default());
+            m.run(Command::StartRun(Box::new(StartRun {
+                namespace,
+                what,
+                payload,
+                carried,
+                idempotency: None,
+                options: None,
+            })));
+            let forced = claim(&mut m).unwrap();
+            m.complete("w", forced, SUCCEEDED);
+        }
+        retry(&mut m, held.0, None);
+        let held = claim(&mut m).unwrap();
+        let row = store(&mut m, held, "a", if is_forced { first } else { call() });
+        assert_eq!(row.map(|row| m.view().own_payload(&m.get_run(row.child.unwrap())).unwrap()), expected);
+    }
+}
+
+#[test]
+fn an_early_signal_does_not_pass_to_a_retry() {
+    let (mut m, held) = start(function(), queue_task());
+    signal(&mut m, held.0, "a");
+    fail(&mut m, held, Outcome::Failed);
+    retry(&mut m, held.0, None);
+    let held = claim(&mut m).unwrap();
+    assert!(store(&mut m, held, "a", wait(60)).unwrap().awaits_signal());
+}
+
+#[test]
+fn a_doubt_outlasts_a_handled_failure_and_a_success() {
+    let (mut m, held) = start(function(), queue_task());
+    store(&mut m, held, "a", StepChange::Doubt("lost".into())).unwrap();
+    store(&mut m, held, "a", StepChange::Error("refused".into())).unwrap();
+    m.complete("w", held, SUCCEEDED);
+    assert_eq!(m.get_run(held.0).in_doubt(), 1);
+}
+
+#[test]
+fn calls_cannot_form_a_cycle() {
+    let (mut m, _) = start(function(), queue_task());
+    let back = TaskSpec { durable: Some(Durable::calling(["f"])), ..queue_task() };
+    assert_eq!(code(&m.put("child", back, None)), Some(Code::InvalidField));
+}

@@ -38,8 +38,9 @@ impl Apply<'_> {
         old: Option<&JournalRow>,
         row: JournalRow,
     ) -> StoreResult<JournalRow> {
-        // A signal for the question of an earlier run answers no other question.
-        if let Some(early) = old.filter(|old| old.is_early_signal() && (old.key.is_empty() || old.key == row.key)) {
+        // A signal holds only in the run that has got it, and only for the question that an earlier run has asked.
+        let holds = |early: &JournalRow| early.run == run.id && (early.key.is_empty() || early.key == row.key);
+        if let Some(early) = old.filter(|old| old.is_early_signal() && holds(old)) {
             return Ok(answered(
                 JournalRow { answer: early.answer.clone(), output: early.output.clone(), ..row },
                 self.time,
@@ -70,7 +71,7 @@ impl Apply<'_> {
         let refuse = |problem: &str| reject(Code::SignalRefused, format!("step {name:?} {problem}"));
         let mut journal = self.open_journal(&mut run, namespace)?;
         let old = schema::find_journal_row(&self.read(), journal.id, name)?;
-        let current = old.as_ref().filter(|old| old.run == id || old.is_final() || old.is_early_signal());
+        let current = old.as_ref().filter(|old| old.run == id || old.is_final());
         if let Some(JournalRow { answer: Some(given), output: stored, .. }) = current {
             let is_same =
                 EventKey::of(stored.as_ref()) == EventKey::of(output) && (text.is_empty() || text == given.text);
@@ -91,7 +92,7 @@ impl Apply<'_> {
             None if name.is_empty() || name.len() > limits::STEP_NAME_BYTES || name.contains(char::is_control) => {
                 return reject(Code::StepNotFound, "no step can have that name");
             }
-            _ if journal.early_signals >= limits::EARLY_SIGNALS || journal.has_reached(1) => {
+            None if journal.early_signals >= limits::EARLY_SIGNALS || journal.has_reached(1) => {
                 return refuse("has not been reached, and the run has no room for another early signal");
             }
             _ => {

@@ -519,7 +519,7 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
 }
 
 /// Runs the transcript and the other scripts, which together use every command.
-pub(super) fn all_scripts() -> [Machine; 10] {
+pub(super) fn all_scripts() -> [Machine; 11] {
     [
         record_transcript().m,
         super::workflow_formats::script_workflows(),
@@ -531,6 +531,7 @@ pub(super) fn all_scripts() -> [Machine; 10] {
         super::kept_events::script_kept_events(),
         super::deploys::script_deploys(),
         super::deploys::script_machines(),
+        crate::apply::functions::tests::script_functions(),
     ]
 }
 

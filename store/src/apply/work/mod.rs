@@ -329,7 +329,7 @@ impl Apply<'_> {
             });
         };
         if matches!(item.result, Completion::Succeeded { .. })
-            && self.journal_of(&run)?.is_some_and(|journal| !journal.open.is_empty())
+            && crate::chains::Chains(&self.read()).has_open_steps(&run)?
         {
             return Ok(CompleteReply::HasOpenSteps);
         }
@@ -363,7 +363,10 @@ impl Apply<'_> {
             Completion::Released | Completion::Declined | Completion::Postponed(_) | Completion::Unhandled => {
                 let is_from_handler =
                     run.node().is_some() && item.result.delay().is_some() && self.level().has(Rule::HandlersAsWorkers);
-                let has_started = is_from_handler || (!is_declined && self.has_worker_started(&run));
+                let has_stored_steps =
+                    run.details.journal.is_some() && run.work.as_ref().is_some_and(|work| work.begun);
+                let has_started =
+                    is_from_handler || (!is_declined && (self.has_worker_started(&run) || has_stored_steps));
                 run.work.iter_mut().for_each(|work| work.begun |= has_started);
                 run.details.starts.last_mut().into_iter().for_each(|start| start.released = has_started);
                 if has_started && self.level().has(Rule::CrashLoopGuard) {

@@ -35,7 +35,7 @@ impl Apply<'_> {
         sometimes!(RunReassigned);
         let refused: Vec<String> = refused.iter().map(NodeId::to_string).collect();
         route.labels.insert(EXCLUDED_NODES_LABEL.to_owned(), refused.join(","));
-        self.requeue(run)?;
+        self.requeue_after(run, Default::default())?;
         Ok(None)
     }
 

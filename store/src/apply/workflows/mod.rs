@@ -140,10 +140,16 @@ impl Apply<'_> {
         if run.is_workflow() {
             self.notify(run.id, Notice::Ended);
         }
+        // No undo may overtake the calls of a function. This is done again when they have stopped.
+        if Chains(&self.read()).has_open_steps(run)? {
+            return Ok(());
+        }
         if let Some(link) = &run.details.called_by {
             let result = RunResult::of(&self.read(), run)?;
-            let is_in_doubt = run.in_doubt() > 0 && run.state != RunState::Succeeded;
-            self.notify(link.journal, Notice::CallEnded { position: link.position, result, is_in_doubt });
+            let has_failed = run.state != RunState::Succeeded;
+            let is_in_doubt = has_failed && run.in_doubt() > 0;
+            let is_partial = has_failed && (run.is_parent() || run.details.journal.is_some());
+            self.notify(link.journal, Notice::CallEnded { position: link.position, result, is_in_doubt, is_partial });
         }
         if run.details.for_step.is_some() {
             self.notify(Chains(&self.read()).top(run)?, Notice::RetriedAlone);

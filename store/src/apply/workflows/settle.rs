@@ -46,7 +46,10 @@ impl Apply<'_> {
             None if request.work_id.is_some_and(|wanted| wanted != run.work_id()) => {
                 return reject(Code::InvalidField, format!("the work id of run {id} is {}", run.work_id()));
             }
-            None => self.settle_run(run, namespace, request)?,
+            None => {
+                self.check_settles_no_step(&run, request)?;
+                self.settle_run(run, namespace, request)?;
+            }
         }
         self.recount(top)?;
         Ok(Reply::Done)

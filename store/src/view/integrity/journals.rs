@@ -1,6 +1,6 @@
 //! Checks the journals of durable functions against their rows and runs.
 
-use campanile_model::{Journal, JournalRow, RunState};
+use campanile_model::{Journal, JournalRow, RunId, RunState};
 
 use super::{Rows, Violations};
 use crate::error::StoreResult;
@@ -11,6 +11,12 @@ impl View {
     pub(super) fn all_journals(&self) -> StoreResult<Vec<Journal>> {
         let rows = self.scan_all(schema::JOURNALS).filter(|row| row.as_ref().map_or(true, |(key, _)| key[8] == 0));
         rows.map(|row| schema::decode(&row?.1)).collect()
+    }
+
+    /// Returns whether a run is live, or is a function whose calls are being stopped.
+    pub(super) fn is_under_way(&self, rows: &Rows, id: RunId) -> bool {
+        let is_stopping = |run| matches!(self.chains().has_open_steps(run), Ok(true));
+        rows.live.contains_key(&id) || rows.finished.get(&id).is_some_and(is_stopping)
     }
 
     pub(super) fn check_journals(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
@@ -33,7 +39,7 @@ impl View {
                 ..journal.clone()
             };
             violations.require(counted == *journal, || format!("{journal:?} should be {counted:?}"));
-            violations.require(open().filter_map(|row| row.child).all(|child| rows.live.contains_key(&child)), || {
+            violations.require(open().filter_map(|row| row.child).all(|child| self.is_under_way(rows, child)), || {
                 format!("{journal:?} waits for a run that has ended")
             });
             for run in runs.iter().filter(|run| !run.state.is_finished()) {

@@ -2,6 +2,7 @@
 
 mod books;
 mod cluster;
+mod function;
 mod order;
 
 use campanile_model::{Command, Level, TaskSpec};
@@ -105,11 +106,19 @@ fn follow(graph: &Graph, engine: &Engine, levels: [Level; 2], choose: Choose<'_>
 
 /// Follows every history of up to `depth` faults and actions, and returns their number.
 fn enumerate(graph: &Graph, levels: [Level; 2], depth: usize) -> Result<usize, String> {
+    let engine = Engine::default();
+    enumerate_choices(depth, |choose| follow(graph, &engine, levels, choose))
+}
+
+fn enumerate_choices(
+    depth: usize,
+    follow: impl Fn(&mut dyn FnMut(usize) -> usize) -> Verdict,
+) -> Result<usize, String> {
     // Each choice so far, with its number of options.
-    let (engine, mut path, mut count) = (Engine::default(), Vec::<(usize, usize)>::new(), 0);
+    let (mut path, mut count) = (Vec::<(usize, usize)>::new(), 0);
     loop {
         let (mut position, mut used) = (0, 0);
-        follow(graph, &engine, levels, &mut |options| {
+        follow(&mut |options| {
             if position == path.len() {
                 path.push((0, if used < depth { options } else { 1 }));
             }
