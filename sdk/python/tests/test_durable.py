@@ -132,6 +132,20 @@ class Durable(Case):
             self.assertIn(text, self.error(run := task.enqueue()))
         self.assertIn("lambda _: 1 / 0", self.client.get_run(run.id)["stack"])
 
+    def test_a_body_that_returns_because_of_a_cancel_is_in_doubt(self):
+        app, started = self.app(), threading.Event()
+
+        @app.task(durable=True)
+        def copy(job):
+            job.steps.run("a", lambda _: started.set() or wait_for("the cancel", lambda: job.cancelled))
+
+        app.sync()
+        self.start(app.worker())
+        run = copy.enqueue().id
+        wait(started)
+        self.client.cancel_run(run, grace=60)
+        self.assertEqual([work["step"] for work in self.ended(run, "cancelled")["unsettled"]], ["a"])
+
     def test_wrong_options_are_refused(self):
         app = self.app()
         for options in ({"durable": {"calls": "ship"}}, {"durable": {"call": []}}, {"durable": True, "changed": "a"}):
@@ -200,6 +214,7 @@ class Durable(Case):
         wait_for("the tasks", lambda: len(self.client.list_tasks()["items"]) == 2)
         run = self.client.trigger("parent")["run"]
         self.assertEqual(self.ended(run)["output"], 10)
+        self.assertEqual(self.ended(run)["attempts"][0]["result"], "timed_out")
         key = self.client.list_steps(run)["items"][0]["key"]
         self.assertEqual((self.directory / "keys").read_text().split(), [key, key])
         worker.terminate()

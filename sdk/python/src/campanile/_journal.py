@@ -217,6 +217,8 @@ class Journal:
         assert step.body
         try:
             output = yield Invoke(step.body, step.key)
+            if self._attempt.has_noticed:
+                raise Cancelled("it has returned after a cancellation, so its work may be unfinished")
         except BaseException as error:
             if isinstance(error, GeneratorExit) or os.getpid() != self._attempt.process:
                 raise
