@@ -368,9 +368,6 @@ func (s *session) resultOf(run string, output any, err, stopped error) completio
 		// The work is done, and a retry would repeat it.
 		return failure("invalid output: "+err.Error(), "never")
 	case errors.As(err, &requested) && requested.result == "release":
-		if requested == parkedBriefly {
-			return completion{Result: "release", Delay: requested.retry}
-		}
 		return completion{Result: "release", Retry: requested.retry}
 	case requested != nil && requested.isUnreadable:
 		s.report("cannot read run %s, which fails unless another worker can: %w", run, err)

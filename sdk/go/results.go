@@ -28,7 +28,6 @@ type completion struct {
 	Output json.RawMessage `json:"output,omitempty"`
 	Error  string          `json:"error,omitempty"`
 	Retry  string          `json:"retry,omitempty"` // Also the delay of a release.
-	Delay  string          `json:"delay,omitempty"` // Its newer name, which every node with functions knows.
 
 	// Nodes of release 0.3 refuse these.
 	Stack      string `json:"stack,omitempty"`
