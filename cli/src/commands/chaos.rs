@@ -1,11 +1,13 @@
 //! The `chaos` command: runs a user's real handlers under faults, and lets the user's check judge the effects.
 //!
 //! Each `trial` has a namespace of a scratch cluster, and starts the user's `programs` behind a `proxy`, which makes the
-//! `faults` for `workers` and `webhooks`. It repeats real effects, so every definition passes the `guard`, and the
+//! `faults` for `workers`, `functions` and `webhooks`.
+//! It repeats real effects, so every definition passes the `guard`, and the
 //! configured endpoint and token are never used.
 
 mod api;
 mod faults;
+mod functions;
 mod guard;
 mod programs;
 mod proxy;

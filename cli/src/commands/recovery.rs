@@ -34,7 +34,7 @@ pub async fn retry(
 pub struct Settle {
     /// The run's id, such as r81923
     id: RunId,
-    /// For a workflow run: the step
+    /// For a workflow run or a durable function: the step
     step: Option<String>,
     /// The work had its effect
     #[arg(long, required_unless_present = "not_made", conflicts_with = "not_made")]

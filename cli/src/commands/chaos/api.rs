@@ -8,10 +8,10 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use campanile_model::TaskSpec;
 
-use super::faults::step_place;
+use super::faults::{Kind, step_place};
 use super::proxy::{Error, Object, Proxy, get};
 use super::state::{OTHERS, State};
-use super::{webhooks, workers};
+use super::{functions, webhooks, workers};
 
 impl Proxy {
     /// Guards a task, routes its webhooks through this proxy, and notes its places.
@@ -20,8 +20,9 @@ impl Proxy {
         let State { seen, tasks, has_begun: false, .. } = &mut *self.state() else { return Ok(()) };
         tasks.insert(name.to_owned(), spec.clone());
         seen.gaps.extend(gaps);
+        seen.may_fail.extend(spec.calls().iter().cloned());
         if spec.broadcast.is_some() {
-            seen.broadcasts.insert(name.to_owned());
+            seen.ruled_out.insert((name.to_owned(), Kind::Stale));
             seen.gaps.insert(format!("a stale attempt of {name}, because no other worker may take a broadcast's part"));
         }
         seen.defined.extend(spec.target.workflow().is_none().then(|| name.to_owned()));
@@ -81,6 +82,10 @@ pub async fn handle(proxy: Arc<Proxy>, from: String, mut head: Parts, body: Byte
             // A claim outlives a killed program, so that the runs in its answer are given back.
             let (own, call) = (proxy.clone(), call.to_owned());
             return proxy.spawn(async move { workers::handle(&own, from, &call, head, &body).await }).await?;
+        }
+        if segments[4..] == ["steps"] {
+            let own = proxy.clone();
+            return proxy.spawn(async move { functions::handle(&own, head, body).await }).await?;
         }
         if is_write { proxy.guarded(&segments[4..], body) } else { Ok(body) }
     } else if is_write {

@@ -1,4 +1,4 @@
-//! The faults, and the plan of trials. A *place* is a task, a step as `WORKFLOW/STEP`, or an undo as `WORKFLOW/STEP@undo`.
+//! The faults, and the plan of trials. A *place* is a task, a step as `TASK/STEP`, or an undo as `WORKFLOW/STEP@undo`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -14,7 +14,7 @@ const HALFWAY: u8 = 50;
 /// Work that takes this long is also killed near its start and its end.
 const LONG_WORK: Duration = Duration::from_millis(100);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Kind {
     Lost,
     Kill,
@@ -88,8 +88,8 @@ pub struct Seen {
     /// The places that are defined, and those whose failure starts other work.
     pub defined: BTreeSet<String>,
     pub may_fail: BTreeSet<String>,
-    /// The tasks whose runs are bound to one worker each.
-    pub broadcasts: BTreeSet<String>,
+    /// The faults that cannot happen at a place.
+    pub ruled_out: BTreeSet<(String, Kind)>,
     /// How many jobs of each task were left, because they are delayed.
     pub delayed: BTreeMap<String, usize>,
     /// The places and tasks of all attempts.
@@ -173,8 +173,7 @@ impl Plan {
             let may_fail = base.is_empty() && seen.may_fail.contains(place);
             let applies = |kind: &&Kind| match kind {
                 Kind::Fail => may_fail,
-                Kind::Stale => !seen.broadcasts.contains(place),
-                _ => true,
+                _ => !seen.ruled_out.contains(&(place.clone(), **kind)),
             };
             for kind in self.kinds.iter().filter(|_| !self.is_fixed).filter(applies) {
                 let count = if *kind == Kind::Kill && *took >= LONG_WORK { 3 } else { 1 };

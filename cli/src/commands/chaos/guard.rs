@@ -11,7 +11,7 @@ use super::faults::step_place;
 use crate::commands::failure::Failure;
 
 const KINDS: [&str; 5] = ["webhook", "command", "broker", "notification", "backup"];
-const LONGEST_WAIT: Millis = Millis::from_secs(1);
+pub const LONGEST_WAIT: Millis = Millis::from_secs(1);
 
 /// Is given the address of a receiver on loopback, and returns the one to send its webhooks to.
 pub type Route<'r> = dyn FnMut(&str) -> Result<String, String> + 'r;

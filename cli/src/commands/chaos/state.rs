@@ -45,8 +45,8 @@ pub struct State {
     pub has_begun: bool,
     /// The first thing that the guard refused.
     pub refusal: Option<String>,
-    /// The place of each run that had an attempt, and whether it was failed on purpose.
-    pub runs: BTreeMap<RunId, (String, bool)>,
+    /// The place of each run that had an attempt.
+    pub runs: BTreeMap<RunId, String>,
     /// The runs whose back-off a fault has caused.
     pub to_hurry: BTreeSet<RunId>,
     pub workers: Workers,
@@ -58,7 +58,7 @@ impl State {
         step.unwrap_or_else(|| if self.tasks.contains_key(task) { task } else { OTHERS }.to_owned())
     }
 
-    fn choose(&mut self, run: RunId, place: &str, fits: impl Fn(Kind) -> bool) -> Option<Chosen> {
+    pub fn choose(&mut self, run: RunId, place: &str, fits: impl Fn(Kind) -> bool) -> Option<Chosen> {
         let index = self.faults.iter().position(|armed| armed.wants(run, place) && fits(armed.fault.kind))?;
         let armed = &mut self.faults[index];
         armed.chosen.push(run);
@@ -68,9 +68,8 @@ impl State {
     /// Notes an attempt, and returns its fault. A lost result is chosen later, when there is a success.
     pub fn begin(&mut self, run: RunId, task: &str, place: &str, fits: impl Fn(Kind) -> bool) -> Option<Chosen> {
         self.seen.attempted.extend([place, task].map(str::to_owned));
-        let chosen = self.choose(run, place, |kind| kind != Kind::Lost && fits(kind));
-        self.runs.insert(run, (place.to_owned(), chosen.is_some_and(|chosen| chosen.kind == Kind::Fail)));
-        chosen
+        self.runs.insert(run, place.to_owned());
+        self.choose(run, place, |kind| kind != Kind::Lost && fits(kind))
     }
 
     /// Notes a success, and returns whether it is to be lost.
@@ -114,6 +113,10 @@ pub struct Attempt {
     pub has_started: bool,
     /// Shared by a stale attempt and its successor.
     pub start: Option<Arc<Barrier>>,
+    pub queue: String,
+    pub is_function: bool,
+    /// The places of the bodies that a function is running: since when, and whether they have a fault.
+    pub bodies: BTreeMap<String, (Instant, bool)>,
 }
 
 impl Attempt {

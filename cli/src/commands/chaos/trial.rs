@@ -330,7 +330,11 @@ impl<'t> Trial<'t> {
         let (mut runs, mut next) = (Vec::new(), Some(run));
         while let Some(run) = next.take() {
             let Ok(view) = self.proxy.client.get_run(run).await else { break };
-            next = view.part.map(|part| part.of).or(view.workflow.as_ref().map(|step| step.run));
+            next = view
+                .part
+                .map(|part| part.of)
+                .or(view.workflow.as_ref().map(|step| step.run))
+                .or(view.called_by.as_ref().map(|step| step.run));
             runs.push(view);
         }
         runs
@@ -359,8 +363,10 @@ impl<'t> Trial<'t> {
     /// Reads what became of the runs that were hit, and of those that failed.
     async fn read_runs(&self, outcome: &mut Outcome) -> Result<(), Failure> {
         let faults: Vec<_> = self.proxy.state().faults.iter().map(|it| (it.fault.clone(), it.hit.clone())).collect();
+        let (mut refused, mut parents) = (Vec::new(), Vec::new());
         for (fault, hit) in faults {
-            let all = self.proxy.state().runs.values().filter(|(place, _)| *place == fault.place).count();
+            refused.extend(hit.iter().copied().filter(|_| fault.kind == Kind::Fail));
+            let all = self.proxy.state().runs.values().filter(|place| **place == fault.place).count();
             if fault.kind.max_runs() > 1 && all > fault.kind.max_runs() {
                 self.proxy.state().seen.gaps.insert(format!("{fault} beyond {} runs", fault.kind.max_runs()));
             }
@@ -373,12 +379,13 @@ impl<'t> Trial<'t> {
         for run in self.runs(&FAILED).await? {
             failed.insert(run.id, run.task.unwrap_or_default());
         }
-        // The failure of a step or an undo is that of its own run, and not of the workflows above it.
+        // The failure of a step or an undo is that of its own run, and not of the runs above it.
         let attempted = self.proxy.state().runs.clone();
-        for (run, (place, is_refused)) in attempted {
+        for (run, place) in attempted {
             let runs = self.with_parents(run).await;
             let Some(view) = runs.first().filter(|view| FAILED.contains(&view.state)) else { continue };
-            runs.iter().for_each(|run| _ = failed.remove(&run.id));
+            failed.remove(&run);
+            parents.extend(runs[1..].iter().map(|parent| parent.id));
             let is_unanswered = |attempt: &AttemptRecord| {
                 attempt.error.starts_with("chaos: ")
                     || attempt.result == AttemptResult::OutcomeUnknown
@@ -386,12 +393,12 @@ impl<'t> Trial<'t> {
                         && !self.proxy.state().webhooks.answered.contains(&run))
             };
             match view.attempts.last() {
-                _ if is_refused => {}
+                _ if refused.contains(&run) => {}
                 Some(last) if is_unanswered(last) => outcome.exhausted.push(place),
                 _ => _ = failed.insert(run, place),
             }
         }
-        for (run, place) in failed {
+        for (run, place) in failed.into_iter().filter(|(run, _)| !parents.contains(run)) {
             outcome.failed.entry(place).or_default().push(self.describe(run).await);
         }
         Ok(())

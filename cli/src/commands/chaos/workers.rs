@@ -22,7 +22,7 @@ use super::state::{Attempt, Chosen, Lease};
 /// How long a stale attempt waits for its successor. Its worker must start it within 5 s.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the first heartbeats of the two wait for each other, so that the handlers start together.
-const START_TIMEOUT: Duration = Duration::from_secs(1);
+pub const START_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest wait of a claim, so that it soon sees whose turn it is.
 const CLAIM_WAIT: Millis = Millis(500);
 const TICK: Duration = Duration::from_millis(2);
@@ -31,13 +31,13 @@ fn lease_of(item: &Object) -> Lease {
     (get(item, "run").unwrap_or_default(), get(item, "token").unwrap_or_default())
 }
 
-fn failure((run, token): Lease, why: &str, retry: RetryAsked) -> CompleteRun {
+pub fn failure((run, token): Lease, why: &str, retry: RetryAsked) -> CompleteRun {
     let error = Some(format!("chaos: {why}"));
     CompleteRun { run, token, result: WorkResult::Fail, output: None, error, retry: Some(retry) }
 }
 
 /// Ends an attempt in its worker's name.
-async fn fail(proxy: &Proxy, worker: &str, failure: CompleteRun) -> Result<(), Error> {
+pub async fn fail(proxy: &Proxy, worker: &str, failure: CompleteRun) -> Result<(), Error> {
     let CompleteRun { run, token, .. } = failure;
     let runs = vec![BeatRun { run, token, progress: None, checkpoint: None }];
     proxy.client.heartbeat(&BeatRequest { worker: worker.into(), runs }).await?;
@@ -149,7 +149,14 @@ async fn edit_claim(proxy: &Proxy, program: &str, claim: &mut Object, may_wait: 
 
 /// Gives the runs of a claim their faults, and takes out those that the worker is not to start.
 async fn edit_runs(proxy: &Proxy, program: &str, worker: &str, mut answer: Object) -> Result<Object, Error> {
-    let runs: Vec<Object> = get(&answer, "runs").unwrap_or_default();
+    let mut runs: Vec<Object> = get(&answer, "runs").unwrap_or_default();
+    for run in &mut runs {
+        if let Some(mut journal) = get::<Object>(run, "journal") {
+            set(&mut journal, "announce", true);
+            set(run, "journal", journal);
+        }
+    }
+    set(&mut answer, "runs", &runs);
     let (taken, declined): (Vec<&Object>, Vec<&Object>) =
         runs.iter().partition(|run| take(proxy, program, worker, run));
     decline(proxy, worker, &Vec::from_iter(declined.into_iter().map(lease_of))).await?;
@@ -161,14 +168,7 @@ async fn edit_runs(proxy: &Proxy, program: &str, worker: &str, mut answer: Objec
                 fail(proxy, worker, failure(lease, "failed on purpose", RetryAsked::Never)).await?;
                 proxy.state().hit(index, lease.0);
             }
-            Some(Chosen { kind: Kind::Stale, .. }) => {
-                let result = timeout(SUCCESSOR_TIMEOUT, make_stale(proxy, worker, lease)).await;
-                let state = &mut proxy.state().workers;
-                state.wanted.take_if(|(wanted, _)| *wanted == lease);
-                if !matches!(result, Ok(Ok(()))) {
-                    state.attempts.entry(lease).and_modify(|attempt| attempt.chosen = None);
-                }
-            }
+            Some(Chosen { kind: Kind::Stale, .. }) => make_stale(proxy, worker, lease).await,
             _ => {}
         }
     }
@@ -201,10 +201,12 @@ fn take(proxy: &Proxy, program: &str, worker: &str, run: &Object) -> bool {
         workers.wanted = None;
         Some(workers.attempts.get_mut(&stale)?.start.insert(Arc::new(Barrier::new(2))).clone())
     });
-    let (has_spare, is_idle) = (workers.spare.is_some(), workers.is_idle());
+    let is_function = run.contains_key("journal");
+    let (has_spare, is_idle) = (workers.spare.is_some() && !is_function, workers.is_idle());
     let step = get::<StepContext>(run, "workflow").map(|it| step_place(&it.task, &it.step, it.undo));
     let task: String = get(run, "task").unwrap_or_default();
     let place = state.place_of(&task, step);
+    state.seen.ruled_out.extend(is_function.then(|| (place.clone(), Kind::Stale)));
     // Runs become stale one after another.
     if !is_idle && !is_spare && state.faults.iter().any(|it| it.fault.kind == Kind::Stale && it.wants(lease.0, &place))
     {
@@ -212,23 +214,43 @@ fn take(proxy: &Proxy, program: &str, worker: &str, run: &Object) -> bool {
     }
     let chosen = state.begin(lease.0, &task, &place, |kind| !is_spare && (has_spare || kind != Kind::Stale));
     let (program, worker) = (program.to_owned(), worker.to_owned());
-    let attempt = Attempt { program, worker, place, chosen, since: Instant::now(), has_started: false, start };
+    let (queue, bodies) = (get(run, "queue").unwrap_or_default(), Default::default());
+    let attempt = Attempt {
+        queue,
+        is_function,
+        bodies,
+        program,
+        worker,
+        place,
+        chosen,
+        since: Instant::now(),
+        has_started: false,
+        start,
+    };
     if attempt.has(Kind::Stale) {
-        state.workers.wanted = Some((lease, get(run, "queue").unwrap_or_default()));
+        state.workers.wanted = Some((lease, attempt.queue.clone()));
     }
     state.workers.attempts.insert(lease, attempt);
     true
 }
 
 /// Ends an attempt behind its worker's back, and waits until the spare has the next, if the run may have one.
-async fn make_stale(proxy: &Proxy, worker: &str, lease: Lease) -> Result<(), Error> {
-    fail(proxy, worker, failure(lease, "the attempt is stale, and goes on", RetryAsked::TimedOut)).await?;
-    if !proxy.client.get_run(lease.0).await?.state.is_finished() {
-        while proxy.state().workers.wanted.is_some() {
-            sleep(TICK).await;
+pub async fn make_stale(proxy: &Proxy, worker: &str, lease: Lease) {
+    let hand_over = async {
+        fail(proxy, worker, failure(lease, "the attempt is stale, and goes on", RetryAsked::TimedOut)).await?;
+        if !proxy.client.get_run(lease.0).await?.state.is_finished() {
+            while proxy.state().workers.wanted.is_some() {
+                sleep(TICK).await;
+            }
         }
+        Ok::<_, Error>(())
+    };
+    let result = timeout(SUCCESSOR_TIMEOUT, hand_over).await;
+    let state = &mut proxy.state().workers;
+    state.wanted.take_if(|(wanted, _)| *wanted == lease);
+    if !matches!(result, Ok(Ok(()))) {
+        state.attempts.entry(lease).and_modify(|attempt| attempt.chosen = None);
     }
-    Ok(())
 }
 
 /// Notes that a handler starts, and begins its fault. Returns what it has to wait for.
@@ -236,8 +258,16 @@ fn start(proxy: &Arc<Proxy>, lease: Lease) -> Option<Arc<Barrier>> {
     let mut state = proxy.state();
     let attempt = state.workers.attempts.get_mut(&lease).filter(|attempt| !attempt.has_started)?;
     (attempt.has_started, attempt.since) = (true, Instant::now());
-    let barrier = attempt.start.clone();
-    match attempt.chosen {
+    // Two attempts of a function meet at a step.
+    let barrier = attempt.start.clone().filter(|_| !attempt.is_function);
+    drop(state);
+    begin_fault(proxy, lease);
+    barrier
+}
+
+pub fn begin_fault(proxy: &Arc<Proxy>, lease: Lease) {
+    let mut state = proxy.state();
+    match state.workers.attempts.get(&lease).and_then(|attempt| attempt.chosen) {
         Some(Chosen { kind: Kind::Stale, index, .. }) => state.hit(index, lease.0),
         Some(chosen) => {
             let own = proxy.clone();
@@ -251,7 +281,6 @@ fn start(proxy: &Arc<Proxy>, lease: Lease) -> Option<Arc<Barrier>> {
         }
         None => {}
     }
-    barrier
 }
 
 async fn edit_heartbeat(proxy: &Arc<Proxy>, beat: &Object, state: &mut Object) {
@@ -272,6 +301,19 @@ async fn edit_heartbeat(proxy: &Arc<Proxy>, beat: &Object, state: &mut Object) {
     }
 }
 
+/// Keeps the result of quick work from overtaking its kill. Fails if the worker is the victim.
+pub async fn await_kill(proxy: &Proxy, lease: Lease, place: &str) -> Result<(), Error> {
+    let awaits = |kind| proxy.state().workers.attempts.get(&lease).is_some_and(|attempt| attempt.has(kind));
+    let is_doomed = awaits(Kind::Kill);
+    if is_doomed {
+        proxy.state().miss(place);
+    }
+    while awaits(Kind::Kill) || awaits(Kind::Leader) {
+        sleep(TICK).await;
+    }
+    if is_doomed { Err("the process was killed".into()) } else { Ok(()) }
+}
+
 async fn edit_result(proxy: &Arc<Proxy>, result: &mut Object) -> Result<(), Error> {
     let lease = lease_of(result);
     let kind = get::<WorkResult>(result, "result");
@@ -280,17 +322,8 @@ async fn edit_result(proxy: &Arc<Proxy>, result: &mut Object) -> Result<(), Erro
     }
     let took = proxy.state().workers.attempts.get(&lease).map(|attempt| attempt.since.elapsed());
     start(proxy, lease);
-    // A quick handler's result must not overtake the kill.
-    let awaits = |kind| proxy.state().workers.attempts.get(&lease).is_some_and(|attempt| attempt.has(kind));
-    let is_doomed = awaits(Kind::Kill);
-    let missed = proxy.state().workers.attempts.get(&lease).filter(|_| is_doomed).map(|it| it.place.clone());
-    missed.iter().for_each(|place| proxy.state().miss(place));
-    while awaits(Kind::Kill) || awaits(Kind::Leader) {
-        sleep(TICK).await;
-    }
-    if is_doomed {
-        return Err("the process was killed".into());
-    }
+    let place = proxy.state().workers.attempts.get(&lease).map(|attempt| attempt.place.clone());
+    await_kill(proxy, lease, &place.unwrap_or_default()).await?;
     let mut state = proxy.state();
     let attempt = state.workers.attempts.get(&lease).filter(|attempt| !attempt.has(Kind::Stale));
     let place = attempt.map(|attempt| attempt.place.clone()).filter(|_| kind == Some(WorkResult::Succeed));
