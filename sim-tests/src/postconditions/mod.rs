@@ -151,7 +151,10 @@ impl Tracker {
     fn track_postponed(&mut self, command: &Command, written: &Writes) {
         let Command::Complete(complete) = command else { return };
         for item in complete.lines.iter().filter(|item| item.result.delay().is_some()) {
-            let until = written.runs.get(&item.run).and_then(|rows| rows.last()?.retry_at);
+            // A function's open steps take the place of the delay.
+            let rows = RowView::new(&self.stored, Some(&written.stored));
+            let run = written.runs.get(&item.run).and_then(|rows| rows.last()).filter(|run| !rows.has_open_steps(run));
+            let until = run.and_then(|run| run.retry_at);
             self.postponed.extend(until.map(|until| (item.run, until)));
         }
     }

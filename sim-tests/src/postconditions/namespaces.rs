@@ -91,7 +91,11 @@ fn check_quota(step: &Step) {
     let is_manual = |run: &&Run| {
         matches!(run.origin, Origin::Manual(_)) && run.details.submitted_at.is_none() && run.details.error.is_none()
     };
-    for run in step.new_runs().filter(is_manual).filter(|run| run.step().is_none()) {
+    let is_only_call = |run: &Run| {
+        let journal = run.details.called_by.as_ref().and_then(|link| step.new_rows().journal(link.journal));
+        journal.is_some_and(|journal| journal.open.len() == 1)
+    };
+    for run in step.new_runs().filter(is_manual).filter(|run| run.step().is_none() && !is_only_call(run)) {
         let row = step.task(run.task).and_then(|task| step.new_rows().namespace(&task.namespace));
         let fits = |row: Namespace| row.quota().live_runs.is_none_or(|limit| row.counts.live_runs <= limit);
         step.require_of_run(run, [("the namespace is within its live-run quota", row.is_some_and(fits))]);

@@ -36,7 +36,11 @@ fn run_cause(step: &Step, code: Code) -> Option<bool> {
             live.is_some_and(|run| run.state == RunState::Running && run.work.is_none())
         }
         // A part may be live.
-        (Code::RunLive, _) => live.is_some() || is_delayed || ended.is_some_and(|run| run.shards().is_some()),
+        (Code::RunLive, _) => {
+            live.is_some()
+                || is_delayed
+                || ended.is_some_and(|run| run.shards().is_some() || step.old_rows().has_open_steps(&run))
+        }
         (Code::AlreadyRetried, _) => ended.is_some_and(|run| {
             run.details.retried_as.or(run.retry_of).is_some()
                 || step.old_rows().run_blob(run.id, RunBlob::Replay).is_some()

@@ -11,7 +11,7 @@ use campanile_store::RunBlob;
 use campanile_store::schema::{self, LEDGER, NAMES, Subspace};
 
 use super::Step;
-use super::stored::{RowView, key_of, prefix_of};
+use super::stored::{JOURNALS, RowView, key_of, prefix_of};
 
 /// While a ledger exceeds its task's retention, the leader is notified again after this many entries.
 const TRIM_NOTICE_EVERY: u32 = 64;
@@ -54,6 +54,7 @@ fn check_gc_effects(step: &Step, before: &TaskState, task: &TaskState) {
         let has_freed_run = step.written.runs.values().flatten().any(|run| run.state.is_finished())
             || !step.written.stored.removed(NAMES, &prefix_of(Subspace::DeadLetter)).is_empty()
             || !step.written.stored.removed(LEDGER, &[]).is_empty()
+            || !step.written.stored.removed(JOURNALS, &[]).is_empty()
             || step.new_runs().any(|run| run.retry_of.is_some());
         let may_announce = is_workflow || (step.level.has(Rule::KeptFailures) && has_freed_run);
         step.require(is_announced == is_due || (is_announced && may_announce), || {
@@ -131,7 +132,15 @@ fn is_retained_dead_letter(step: &Step, task: &TaskState, run: &Run) -> bool {
 /// failed work. The rows that decide this are not tracked here.
 fn may_be_kept(step: &Step, run: RunId) -> bool {
     let is_failed_parent = |run: &Run| run.is_parent() && has_failed(step, run) && step.level.has(Rule::KeptFailures);
-    step.old_rows().ended_run(run).is_some_and(|run| run.is_workflow() || is_failed_parent(&run))
+    let has_journal = |run: &Run| {
+        let of_caller =
+            run.details.called_by.as_ref().filter(|_| run.state != RunState::Succeeded).map(|link| link.journal);
+        of_caller
+            .into_iter()
+            .chain(run.details.journal.map(|link| link.id))
+            .any(|id| step.old_rows().journal(id).is_some())
+    };
+    step.old_rows().ended_run(run).is_some_and(|run| run.is_workflow() || is_failed_parent(&run) || has_journal(&run))
 }
 
 /// Returns whether a run has ended so that a person must deal with it.
@@ -216,7 +225,8 @@ fn check_dead_letters(step: &Step) {
         has_quota && ended.iter().any(|run| namespace(run) == name && (has_failed(step, run) || run.retry_of.is_some()))
     };
     for run in &ended {
-        let has_failed = has_failed(step, run) && !run.is_parent() && run.owned_step().is_none();
+        let has_failed =
+            has_failed(step, run) && !run.is_parent() && run.owned_step().is_none() && run.details.called_by.is_none();
         let is_listed = is_dead_letter(new_rows, namespace(run), run);
         step.require_of_run(
             run,

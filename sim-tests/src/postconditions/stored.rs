@@ -4,13 +4,16 @@
 use std::collections::BTreeMap;
 
 use campanile_model::codec::{self, Versioned};
-use campanile_model::{Json, Namespace, Partition, Queue, Run, RunId};
+use campanile_model::{Journal, Json, Namespace, Partition, Queue, Run, RunId};
 use campanile_store::RunBlob;
 use campanile_store::engine::Family;
 use campanile_store::schema::{self, NAMES, NAMESPACES, RUNS, Subspace};
 
 /// The only partition.
 pub const PARTITION: Partition = Partition::FIRST;
+
+/// The probe names a family without saying that it is lazy.
+pub const JOURNALS: Family = Family::new(schema::JOURNALS.name);
 
 /// Rows by key. In a set of changes, `None` marks a deletion.
 type Rows = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -120,6 +123,14 @@ impl<'a> RowView<'a> {
     /// Returns a row from one of the subspaces of the `names` column family.
     pub fn subspace_row<T: Versioned>(self, kind: Subspace, namespace: &str, name: &str) -> Option<T> {
         self.get(NAMES, &key_of(kind, namespace, name))
+    }
+
+    pub fn journal(self, id: RunId) -> Option<Journal> {
+        self.get(JOURNALS, &[&schema::run_key(id)[..], &[0]].concat())
+    }
+
+    pub fn has_open_steps(self, run: &Run) -> bool {
+        run.details.journal.and_then(|link| self.journal(link.id)).is_some_and(|journal| !journal.open.is_empty())
     }
 
     /// Returns how many rows of a kind a namespace has.

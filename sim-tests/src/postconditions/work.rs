@@ -139,7 +139,7 @@ fn check_lease(step: &Step, claim: &Claim, before: &Run, run: &Run, lease: &Leas
         |spec: &campanile_model::TaskSpec| spec.delivery != Delivery::AtMostOnce && spec.retry.max_attempts > 1;
     // A step has its settings in its workflow.
     let is_retried = run.step().is_some() || step.spec(run.task, run.version).is_none_or(has_retry);
-    let may_confirm = claim.confirm && run.attempt == 1 && is_retried && before.expires_at().is_none();
+    let may_confirm = claim.confirm && run.counted_attempts() == 1 && is_retried && before.expires_at().is_none();
     let is_at_work = step.before.workers.get(&claim.worker).is_none_or(|row| row.order == WorkerOrder::Work);
     step.require_of_run(
         run,
@@ -154,6 +154,7 @@ fn check_lease(step: &Step, claim: &Claim, before: &Run, run: &Run, lease: &Leas
                 "an assigned run goes to its worker",
                 route.worker.as_ref().is_none_or(|worker| *worker == claim.worker.name),
             ),
+            ("a function with an open step is not claimed", !step.new_rows().has_open_steps(run)),
             ("the worker is neither paused nor draining", is_at_work),
             (
                 "the delay of a release has passed",
@@ -273,6 +274,10 @@ fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, befor
                     ("a released run with a pending cancellation is cancelled", run.state == RunState::Cancelled)
                 }
                 (None, true) => ("a started at-most-once run is not started again", run.state == RunState::Failed),
+                (None, false) if step.new_rows().has_open_steps(run) => (
+                    "the function is parked, and the attempt does not count",
+                    run.state == RunState::Pending && run.retry_at.is_some() && run.attempt + 1 == before.attempt,
+                ),
                 (None, false) if item.result == Completion::Unhandled => (
                     "the run waits for another worker, and the attempt does not count",
                     run.state == RunState::Pending && run.attempt + 1 == before.attempt,

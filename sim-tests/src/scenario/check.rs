@@ -139,6 +139,7 @@ fn check_workload(scenario: &Scenario) -> Result {
         ("events", workload.random_events),
         ("jobs", workload.random_jobs),
         ("machines", workload.random_machines),
+        ("functions", workload.random_functions),
         ("recovery", workload.random_recovery),
         ("restores", workload.random_restores),
         ("definitions", workload.random_definitions),

@@ -128,6 +128,8 @@ pub struct Workload {
     pub random_recovery: u32,
     /// The percentage of seeds that also run the machine workload. See [`crate::workload::machines`].
     pub random_machines: u32,
+    /// The percentage of seeds that also run durable functions. See [`crate::workload::recovery::functions`].
+    pub random_functions: u32,
     /// The percentage of seeds in which the workers of the worker and job workloads claim with `confirm`.
     pub random_confirms: u32,
     /// The percentage of seeds that also run the restore workload. See [`crate::workload::restore`].
@@ -249,6 +251,7 @@ impl Scenario {
             self.workload.random_jobs,
             self.workload.random_recovery,
             self.workload.random_machines,
+            self.workload.random_functions,
             self.workload.random_restores,
         ];
         clients > 0 && self.swarm.is_some() && !shares.contains(&0)

@@ -245,7 +245,9 @@ impl Simulation {
         let recovery = WorkloadMachine::recovery(&scenario, seed, &recorder);
         let restore = WorkloadMachine::restore(&scenario, seed, &nemesis.cluster, &recorder);
         let machines = WorkloadMachine::machines(&scenario, seed, &recorder);
-        let others: Vec<_> = [calendars, events, jobs, recovery, restore, machines].into_iter().flatten().collect();
+        let functions = WorkloadMachine::functions(&scenario, seed, &recorder);
+        let others: Vec<_> =
+            [calendars, events, jobs, recovery, restore, machines, functions].into_iter().flatten().collect();
         let definitions =
             WorkloadMachine::definitions(&scenario, stand_ins, receiver, nemesis.cluster.fast_forward.clone());
         let load = clients.perform(operations, founders);

@@ -204,6 +204,7 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut B
                     jobs::NAMESPACE,
                     machines::NAMESPACE,
                     recovery::NAMESPACE,
+                    recovery::functions::NAMESPACE,
                     definitions::NAMESPACE,
                 ]
                 .contains(&task.namespace.as_str()) =>
@@ -218,6 +219,7 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut B
         Row::Run(run) => ignored_tasks.contains(&run.task),
         Row::Lapse(lapse) => ignored_tasks.contains(&lapse.task),
         Row::TaskDeleted(task) => ignored_tasks.contains(task),
+        Row::Detail(sim::Detail::Stored(family, ..)) => *family == campanile_store::schema::JOURNALS.name,
         Row::Node(_) | Row::Detail(_) => false,
     };
     recorder.record(Event::Entry { index, term: applied.term, time: applied.entry.time });
@@ -280,6 +282,7 @@ fn writes_unrecorded_rows(command: &Command) -> bool {
             | Command::UseTokens { .. }
             | Command::Claim(_)
             | Command::Beat(_)
+            | Command::StoreSteps(_)
             | Command::Complete(_)
             | Command::PutQueue { .. }
             | Command::HearWorkers { .. }

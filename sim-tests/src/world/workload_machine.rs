@@ -58,6 +58,11 @@ impl WorkloadMachine {
         Some(Self::start("recovery", "10.0.8.8", |stop| recovery::run(nodes, rng, recorder.clone(), stop)))
     }
 
+    pub fn functions(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
+        let (rng, nodes) = (generate::function_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
+        Some(Self::start("functions", "10.0.8.20", |stop| recovery::functions::run(nodes, rng, recorder.clone(), stop)))
+    }
+
     /// Starts the restore workload, if the seed has it. Its nodes have the settings of those of `cluster`.
     pub fn restore(scenario: &Scenario, seed: u64, cluster: &Cluster, recorder: &Recorder) -> Option<Self> {
         let (rng, site) = (generate::restore_rng(scenario, seed)?, RestoreSite::new(cluster.config(NodeId(1))));

@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 126] = [
+const UNPLANNED_ROUTES: [(&str, &str); 127] = [
     ("get /v1/namespaces/{ns}/plugins", "the simulated build has no sandbox"),
     ("get /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
     ("put /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
@@ -117,6 +117,7 @@ const UNPLANNED_ROUTES: [(&str, &str); 126] = [
     ("get /v1/namespaces/{ns}/approvals", "the integrity check compares its table with the steps"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "workflow workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/steps/{step}/signal", "workflow workload"),
+    ("post /v1/namespaces/{ns}/steps", "function workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/settle", "recovery workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/retry-plan", "compared with every history of the receiver's books"),
     ("post /v1/namespaces/{ns}/runs/{id}/steps/{step}/reject", "workflow workload"),
@@ -589,8 +590,8 @@ fn plans_cover_every_route_parameter_and_field() {
     for name in ["format", "body", "templates", "oauth2", "capture_text"] {
         all.retain(|field| !field.starts_with(&format!("target.http.{name}")));
     }
-    // The machine workload sets these.
-    all.retain(|field| !["coalesce", "absent_workers"].iter().any(|prefix| field.starts_with(prefix)));
+    // The machine and function workloads set these.
+    all.retain(|field| !["coalesce", "absent_workers", "durable"].iter().any(|prefix| field.starts_with(prefix)));
     // Another test covers the fields of workflows.
     all.retain(|field| !field.starts_with("target.workflow"));
     for (field, why) in [

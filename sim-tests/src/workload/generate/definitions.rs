@@ -63,6 +63,7 @@ fn fields(start: Timestamp) -> Map<String, Value> {
         "broadcast": [{"labels": {"disk": "ssd"}}],
         "absent_workers": ["wait", "fail"],
         "coalesce": [true],
+        "durable": [{}],
         "success_ratio": [0.5],
         "keep_versions": [2],
     }) else {

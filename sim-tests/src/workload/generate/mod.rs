@@ -181,6 +181,13 @@ pub fn recovery_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     is_selected.then(|| faults::variant_stream(seed, *b"recovery"))
 }
 
+/// Returns the random stream of the function workload, for the share of the seeds that the scenario asks for.
+pub fn function_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
+    // This factor spreads the seeds evenly.
+    let is_selected = (world_seed(seed) * 37 + 60) % 100 < u64::from(scenario.workload.random_functions);
+    is_selected.then(|| faults::variant_stream(seed, *b"function"))
+}
+
 /// Returns the random stream of the restore workload, for the share of the seeds that the scenario asks for.
 pub fn restore_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     // This factor spreads the seeds evenly.

@@ -5,7 +5,9 @@
 //! The history has only what the client and the receiver saw, as [`OrderEvent`]s.
 
 mod definitions;
+pub mod functions;
 mod receiver;
+mod shop;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +16,7 @@ use std::time::Duration;
 
 use campanile_client::{Client, Condition, Error, SubmitOptions};
 use campanile_model::api::{JobRequest, PutNamespace, RetryFrom, RetryRequest, RunView, SettleRequest};
-use campanile_model::{Json, Millis, NodeId, Quota, Rule, RunId, RunState, StepState, limits};
+use campanile_model::{Json, Millis, NodeId, Quota, Rule, RunId, RunState, StepState, TaskSpec, limits};
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
@@ -52,17 +54,7 @@ impl Driver {
         if !self.nodes.wait_for(Rule::RetryChains, stop).await? {
             return Ok(());
         }
-        let quota = Some(Quota { live_runs: self.rng.random_bool(0.5).then_some(3), ..Quota::default() });
-        let put = &PutNamespace { quota, networks: None };
-        self.nodes.call_with_retry(|client| async move { client.put_namespace(NAMESPACE, put).await }).await?;
-        for (name, spec) in &definitions::all() {
-            let put = |client: Client| async move { client.put_task(name, spec, Condition::None).await };
-            self.nodes.call_with_retry(put).await?;
-        }
-        let (rng, recorder) = (SmallRng::from_rng(&mut self.rng), self.recorder.clone());
-        campanile_seam::spawn(
-            Receiver { rng, recorder, books: self.books.clone(), unanswered: BTreeSet::new() }.run(self.nodes.clone()),
-        );
+        self.set_up(NAMESPACE, &definitions::all()).await?;
         for order in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
             // Retention may remove a run, and the runs of the last order may still fill a quota.
             match self.follow(order, stop).await {
@@ -76,17 +68,36 @@ impl Driver {
         unless("namespace_not_found", self.nodes.call_with_retry(delete).await).map(drop)
     }
 
+    /// Creates the namespace and its tasks, and starts the receiver.
+    async fn set_up(&mut self, namespace: &str, tasks: &[(&str, TaskSpec)]) -> Result<(), Error> {
+        let quota = Some(Quota { live_runs: self.rng.random_bool(0.5).then_some(3), ..Quota::default() });
+        let put = &PutNamespace { quota, networks: None };
+        self.nodes.call_with_retry(|client| async move { client.put_namespace(namespace, put).await }).await?;
+        for (name, spec) in tasks {
+            let put = |client: Client| async move { client.put_task(name, spec, Condition::None).await };
+            self.nodes.call_with_retry(put).await?;
+        }
+        let (rng, recorder) = (SmallRng::from_rng(&mut self.rng), self.recorder.clone());
+        campanile_seam::spawn(
+            Receiver { rng, recorder, books: self.books.clone(), unanswered: BTreeSet::new() }.run(self.nodes.clone()),
+        );
+        Ok(())
+    }
+
+    async fn submit(&mut self, task: &str, order: u64, payload: Option<Json>) -> Result<RunId, Error> {
+        let (mut job, mut options) = (JobRequest::default(), SubmitOptions::default());
+        (job.payload, job.key, options.idempotency_ttl) =
+            (payload, Some(order.to_string()), Some(limits::IDEMPOTENCY_TTL_MAX));
+        let (job, options) = (&job, &options);
+        Ok(self.nodes.call_with_retry(|client| async move { client.submit_job(task, job, options).await }).await?.run)
+    }
+
     /// Places an order, and retries its runs.
     async fn follow(&mut self, order: u64, stop: &AtomicBool) -> Result<(), Error> {
         let (mut seats, task) = (vec![1, 2, 3], definitions::ORDERS[usize::from(self.rng.random_bool(0.3))]);
         let payload = |seats: &[u32]| Some(Json::from_value(&json!({"order": order, "seats": seats})));
-        let (mut job, mut options) = (JobRequest::default(), SubmitOptions::default());
-        (job.payload, job.key, options.idempotency_ttl) =
-            (payload(&seats), Some(order.to_string()), Some(limits::IDEMPOTENCY_TTL_MAX));
-        let (job, options) = (&job, &options);
         let is_exact = self.nodes.has(Rule::WorkRecords).await?;
-        let first = self.nodes.call_with_retry(|client| async move { client.submit_job(task, job, options).await });
-        let (mut chain, mut done) = (vec![first.await?.run], None);
+        let (mut chain, mut done) = (vec![self.submit(task, order, payload(&seats)).await?], None);
         loop {
             let run = self.finish(chain[chain.len() - 1]).await?;
             let (undoable, others) = definitions::pieces(&seats);

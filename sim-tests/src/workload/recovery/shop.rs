@@ -1,0 +1,107 @@
+//! The durable function of the function workload, and the payment provider behind its steps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use campanile_client::{Client, Error, Job, JobError, Step, StepFailed, Wait, Worker};
+use campanile_model::{TaskSpec, Token};
+use rand::RngExt;
+use rand::rngs::SmallRng;
+use serde_json::{Value, json};
+
+use crate::history::{Event, OrderEvent};
+use crate::workload::generate::QUEUE;
+use crate::workload::recorder::Recorder;
+
+pub const FUNCTION: &str = "fulfil";
+pub const APPROVAL: &str = "approve";
+/// The error of a run that has taken its charge back.
+pub const REFUNDED: &str = "the order was refunded";
+/// The share of a step's tries that get no answer, half of them after their effect.
+const LOST_ANSWERS: f64 = 0.3;
+
+/// The receiver of the recovery workload does the calls.
+pub fn definitions() -> Vec<(&'static str, TaskSpec)> {
+    let (retry, limit) = (json!({"max_attempts": 2, "initial": "50ms"}), json!({"key": "shop", "limit": 1}));
+    let retention = json!({"runs": 1, "age": "0s"});
+    let specs = [
+        (
+            "ship",
+            json!({"target": {"queue": {"name": QUEUE}}, "retry": retry, "concurrency": limit, "retention": retention}),
+        ),
+        (
+            FUNCTION,
+            json!({
+                "target": {"queue": {"name": FUNCTION}}, "durable": {"calls": ["ship"]}, "timeout": "4s", "deadline": "20s",
+                "retry": retry, "concurrency": limit, "retention": retention,
+            }),
+        ),
+    ];
+    specs.map(|(name, spec)| (name, serde_json::from_str(&spec.to_string()).expect("the definition is valid"))).into()
+}
+
+struct Provider {
+    rng: SmallRng,
+    recorder: Recorder,
+    /// The keys that it has seen.
+    made: BTreeSet<String>,
+    /// The first attempt that was told that a key's result is stored.
+    stored: BTreeMap<String, Token>,
+}
+
+#[derive(Clone)]
+struct Shop(Arc<Mutex<Provider>>);
+
+pub fn worker(client: Client, rng: SmallRng, recorder: Recorder) -> Result<Worker, Error> {
+    let shop = Shop(Arc::new(Mutex::new(Provider { rng, recorder, made: BTreeSet::new(), stored: BTreeMap::new() })));
+    let builder = Worker::builder(client, "shop").queues([FUNCTION]).capacity(4).lease(Duration::from_secs(3));
+    builder.on_durable_task(FUNCTION, &[], move |job| shop.clone().fulfil(job)).build()
+}
+
+impl Shop {
+    fn provider(&self) -> MutexGuard<'_, Provider> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn fulfil(self, job: Job) -> Result<(), JobError> {
+        // The client's other payload is a list with the same order.
+        let payload: Value = job.payload()?;
+        let (order, steps) = (payload.as_u64().or(payload[0].as_u64()).unwrap_or_default(), job.steps());
+        let work = |piece: &str| json!({"order": order, "pieces": [piece]});
+        self.book(&job, "charge", (order, &payload)).await?;
+        steps.sleep("rest", Duration::from_millis(200)).await;
+        let approved = steps.wait::<Value>(APPROVAL, Wait::new().timeout(Duration::from_secs(2))).await;
+        if approved.is_err() || steps.call::<Value>("parcel", "ship", work("ship")).await.is_err() {
+            self.book(&job, "refund", (order, &payload)).await?;
+            return Err(JobError::new(REFUNDED).never());
+        }
+        steps.all::<Value>(["mail", "sms", "label"].map(|piece| Step::call(piece, "ship", work(piece)))).await?;
+        Ok(())
+    }
+
+    async fn book(&self, job: &Job, name: &str, (order, payload): (u64, &Value)) -> Result<(), StepFailed> {
+        let body = |_, key: String| async move {
+            let (is_answered, delay) = self.provider().receive(job, &key, order, name == "refund");
+            tokio::time::sleep(delay).await;
+            if is_answered { Ok(key) } else { Err(JobError::new("no answer")) }
+        };
+        let key = job.steps().run(name, payload.clone(), body).await?;
+        self.provider().stored.entry(key).or_insert(job.token());
+        Ok(())
+    }
+}
+
+impl Provider {
+    /// Returns whether it answers, and after how long. Once a result is stored, it has forgotten the key.
+    fn receive(&mut self, job: &Job, key: &str, order: u64, is_undo: bool) -> (bool, Duration) {
+        let is_answered = !self.rng.random_bool(LOST_ANSWERS);
+        let is_forgotten = self.stored.get(key).is_some_and(|token| *token < job.token());
+        if (is_answered || self.rng.random_bool(0.5)) && (self.made.insert(key.to_owned()) || is_forgotten) {
+            let pieces = vec!["charge".to_owned()];
+            self.recorder.record(Event::Order(OrderEvent::Applied { order, pieces, is_undo, run: job.run() }));
+        }
+        let is_past_timeout = self.rng.random_bool(0.05);
+        (is_answered, Duration::from_millis(if is_past_timeout { 6000 } else { self.rng.random_range(0..300) }))
+    }
+}
