@@ -222,7 +222,8 @@ func (j *journal) acceptChange(step *checkedStep, row stepRow) bool {
 func (j *journal) hasReachedAll(action string) bool {
 	missed := j.firstUnreached(func(row stepRow) bool { return !slices.Contains(j.changed, row.Step) })
 	return missed == "" || j.halt(fmt.Errorf("the code %s without reaching the stored step %q: restore the code, "+
-		"or name the inserted or removed step as changed in HandleDurable", action, missed))
+		"or name the inserted or removed step as changed in HandleDurable. "+
+		"Never rename a step: it would run again, under a new key", action, missed))
 }
 
 func (j *journal) mayStart(step *checkedStep) bool {

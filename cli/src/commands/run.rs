@@ -314,7 +314,7 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         (if run.delayed { "accepted at" } else { "fired at" }, clock.show(run.fired_at)),
         ("started at", optional(run.starts.first().map(|start| start.at))),
         ("waited", steps::waited(run).map(steps::format_duration).unwrap_or_default()),
-        ("retry at", optional(run.retry_at)),
+        ("retry at", optional(run.retry_at.filter(|_| !run.durable || run.state == RunState::Retrying))),
         ("finished at", optional(run.finished_at)),
         ("ends by", optional(run.cancelled_by)),
         ("queue", run.queue.clone().unwrap_or_default()),

@@ -108,6 +108,8 @@ pub fn detail(step: &StepView) -> String {
     let is_rejected = step.why.as_ref().is_some_and(|why| why.starts_with("it was rejected"));
     let parts = [
         step.kept.then(|| "kept".to_owned()),
+        step.handled.then(|| "handled, so a retry keeps the failure".to_owned()),
+        step.key.as_ref().filter(|_| step.outcome_unknown).map(|key| format!("in doubt under the key {key}")),
         (step.optional && step.state == StepState::Failed).then(|| "optional".to_owned()),
         step.rounds.map(|rounds| format!("rounds: {rounds}")),
         step.items.map(|items| format!("items: {}", describe_counts(items))),

@@ -305,7 +305,8 @@ impl Runs {
             Self::Show { id, step, follow } => {
                 // An unreachable cluster is an error here. Only once it has answered does `--follow` wait for it.
                 let progress = steps::Progress::read(client, id, step.as_deref()).await?;
-                if progress.run.steps.is_none() && !progress.run.durable {
+                // A durable function may have stored no step yet.
+                if progress.run.steps.is_none() && !progress.run.durable && client.all_steps(id, None).await.is_err() {
                     return Err(Failure::rejected(Code::NotAWorkflow, format!("run {id} is not a workflow run")));
                 }
                 if follow.follow {
@@ -319,10 +320,12 @@ impl Runs {
                 let request = SignalRequest::new(value.transpose()?).comment(comment.unwrap_or_default());
                 let signalled = client.signal_step_with(id, &step, &request).await?;
                 output.print(&signalled, |step| {
+                    let is_early = step.kind.is_some() && !step.state.has_ended();
+                    let note = if is_early { ". The function has not reached a wait of that name" } else { "" };
                     // The same signal from someone else may have come first.
                     let by = step.signalled_by.as_ref().map(|caller| format!(", and it has the signal of {caller}"));
                     format!(
-                        "signalled step {} of run {id}; its state is {}{}",
+                        "signalled step {} of run {id}; its state is {}{}{note}",
                         step.step,
                         step.state.as_str(),
                         by.unwrap_or_default()

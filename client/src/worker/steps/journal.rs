@@ -146,7 +146,8 @@ impl Journal {
     /// Rule 5.
     fn check_reached(&self, action: impl Display) -> Result<(), JobError> {
         let Some(name) = self.unreached.iter().find(|name| !self.changed.contains(name)) else { return Ok(()) };
-        let advice = "Restore the code, or name the inserted or removed step in `changed`";
+        let advice = "Restore the code, or name the inserted or removed step in `changed`. \
+                      Never rename a step: it would run again, under a new key";
         Err(JobError::new(format!("the code {action} without reaching the stored step {name:?}. {advice}")))
     }
 

@@ -171,6 +171,7 @@ class Journal:
         for name in self._unreached:
             if name not in self._changed:
                 advice = "Restore the code, or name the inserted or removed step in `changed`"
+                advice += ". Never rename a step: it would run again, under a new key"
                 self._halt(StepError(f"the code {action} without reaching the stored {_label(name)}. {advice}"))
 
     def _check_may_start(self, step: CheckedStep) -> None:

@@ -118,7 +118,9 @@ export class Journal {
   #checkReached(action: string): void {
     for (const name of this.#unreached.keys()) {
       if (this.#changed.includes(name)) continue;
-      const advice = 'Restore the code, or name the inserted or removed step in `changed`';
+      const advice =
+        'Restore the code, or name the inserted or removed step in `changed`. ' +
+        'Never rename a step: it would run again, under a new key';
       this.#halt(new Error(`the code ${action} without reaching the stored ${labelOf(name)}. ${advice}`));
     }
   }

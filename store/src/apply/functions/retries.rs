@@ -12,6 +12,8 @@ use crate::chains::Chains;
 use crate::error::StoreResult;
 use crate::schema;
 
+const SETTLED: &str = "it was settled as made";
+
 impl Apply<'_> {
     /// Returns whether a run may have sent steps under keys that derive from its work id.
     pub fn may_have_steps(&self, run: &Run) -> StoreResult<bool> {
@@ -41,7 +43,7 @@ impl Apply<'_> {
         let problem = if EventKey::of(payload) != EventKey::of(Chains(&self.read()).payload(earlier)?.as_ref()) {
             "the payload has changed"
         } else if spec.durable.is_none() {
-            "its task is no longer durable"
+            "its task is no longer durable, so restore `durable` first"
         } else if journal.is_none() && earlier.details.journal.is_some() {
             "retention has removed its steps"
         } else if let Some(journal) = &journal
@@ -75,7 +77,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Rejects settling a run as a whole if that would leave a step of a journal in doubt.
+    /// Rejects settling a run as a whole where a step of a journal is more likely meant.
     pub fn check_settles_no_step(&self, run: &Run, request: &SettleRequest) -> ApplyResult<()> {
         let id = run.id;
         if let Some(link) = &run.details.called_by
@@ -86,6 +88,10 @@ impl Apply<'_> {
                 Code::InvalidField,
                 format!("run {id} is a call; settle step {:?} of run {}", link.step, journal.run),
             );
+        }
+        if request.made && request.output.is_none() && self.may_have_steps(run)? {
+            let advice = "settle one step, retry it, or give the output of the whole function";
+            return reject(Code::InvalidField, format!("this would skip the remaining steps of run {id}; {advice}"));
         }
         if !request.made && self.journal_of(run)?.is_some_and(|journal| journal.in_doubt > 0) {
             return reject(Code::InvalidField, format!("run {id} has steps in doubt; name the step to settle"));
@@ -107,13 +113,17 @@ impl Apply<'_> {
             return reject(Code::RunLive, format!("the steps of run {} have not ended", journal.run));
         }
         let Some(old) = schema::find_journal_row(&self.read(), journal.id, name)? else {
-            return reject(Code::StepNotFound, format!("run {id} has stored no step {name:?}"));
+            let advice = "if its worker was stopped in that step, a retry sends it again under the same key";
+            return reject(Code::StepNotFound, format!("run {id} has stored no step {name:?}; {advice}"));
         };
+        // A person can correct a settlement until a retry has built on it.
+        let last = schema::journal_row(&self.read(), journal.id, journal.rows - 1)?;
+        let may_correct = old.error == SETTLED && request.made && last.run <= old.run;
         if request.item.is_some() || request.undo || request.work_id.is_some() {
             return invalid("has no items, undo or work id");
         } else if matches!(old.kind, JournalKind::Sleep | JournalKind::Wait) {
             return invalid("only waits, so it cannot be settled");
-        } else if old.state == StepState::Succeeded {
+        } else if old.state == StepState::Succeeded && !may_correct {
             let is_repeat = request.made && EventKey::of(request.output.as_ref()) == EventKey::of(old.output.as_ref());
             return if is_repeat { Ok(()) } else { invalid("has succeeded, so there is nothing to settle") };
         } else if old.is_handled && request.made {
@@ -137,10 +147,7 @@ impl Apply<'_> {
             None => row.child = None,
         }
         if request.made {
-            row = JournalRow {
-                output: request.output.clone(),
-                ..row.ended(StepState::Succeeded, "it was settled as made", self.time)
-            };
+            row = JournalRow { output: request.output.clone(), ..row.ended(StepState::Succeeded, SETTLED, self.time) };
         }
         self.replace_row(&mut journal, Some(&old), &row);
         schema::put_journal(self.overlay, &journal);

@@ -222,6 +222,24 @@ fn a_settled_step_ends_the_doubt_and_is_kept() {
 }
 
 #[test]
+fn a_settlement_skips_no_step_and_can_be_corrected_until_it_is_used() {
+    let (mut m, mut held) = start(function(), queue_task());
+    store(&mut m, held, "a", StepChange::Doubt("lost".into())).unwrap();
+    for (number, expected) in [(1, None), (2, None), (3, Some(Code::InvalidField))] {
+        if number == 3 {
+            store(&mut m, held, "b", output(0)).unwrap();
+        }
+        fail(&mut m, held, Outcome::Failed);
+        let mut request = SettleRequest::new(true);
+        assert_eq!(act(&mut m, held.0, WorkflowAction::Settle(request.clone())), Some(Code::InvalidField));
+        (request.step, request.output) = (Some("a".into()), Some(Json::from_value(&number.into())));
+        assert_eq!(act(&mut m, held.0, WorkflowAction::Settle(request)), expected);
+        retry(&mut m, held.0, None);
+        held = claim(&mut m).unwrap();
+    }
+}
+
+#[test]
 fn a_call_shares_an_ordered_key_and_one_exceeds_the_quota() {
     let concurrency = Some(Concurrency { key: "k".into(), limit: 0 });
     let (mut m, held) =

@@ -33,6 +33,9 @@ impl Apply<'_> {
         if !retry.force || retry.only_undoes {
             self.check_not_retried(&run)?;
         }
+        if self.is_function(&run)? {
+            return invalid("from", format!("run {id} is a durable function; `campanile run retry {id}` continues it"));
+        }
         let earlier = self.existing_workflow(&run)?;
         self.check_results_stand(&run, &earlier)?;
         self.check_retry_state(&run, &earlier, retry)?;

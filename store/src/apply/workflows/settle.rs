@@ -29,7 +29,7 @@ impl Apply<'_> {
             }
         }
         match &request.step {
-            Some(step) if run.details.journal.is_some() => self.settle_function_step(run, namespace, step, request)?,
+            Some(step) if self.is_function(&run)? => self.settle_function_step(run, namespace, step, request)?,
             Some(step) => self.settle_step(&self.existing_workflow(&run)?, step, request)?,
             None if run.is_workflow() => {
                 return reject(Code::InvalidField, format!("run {id} is a workflow run; name the step to settle"));
