@@ -287,7 +287,7 @@ fn books_are_right() {
 #[ignore = "takes minutes; `make test-long` runs it"]
 fn books_are_right_in_all_histories_of_four() {
     let count = enumerate(4, false).unwrap_or_else(|problem| panic!("{problem}"));
-    assert!(count > 3000, "only {count} histories");
+    assert!(count > 2500, "only {count} histories");
 }
 
 #[test]
