@@ -1,4 +1,4 @@
-//! Retries of durable functions, whoever starts them, and a person's word on their steps.
+//! Retries of durable functions, and the settlement of their steps.
 
 use campanile_model::api::SettleRequest;
 use campanile_model::{
