@@ -14,10 +14,10 @@ from harness import DEADLINE_SECONDS, HOST, environment, free_ports, wait_for
 QUEUE = {"queue": {"name": "q"}}
 WORKER = """
 import os
-from campanile import App
+from campanile import App, Job
 app = App(queue="q")
 @app.task()
-def t(n: int) -> None:
+def t(n: int, job: Job) -> None:
     {}
 app.worker().run()
 """
@@ -81,6 +81,24 @@ def test_a_handler_that_fails_on_a_second_delivery_is_caught(tmp_path):
     arguments += ["--reset=rm -rf done", "--check=true", "--faults=lost"]
     text = chaos(tmp_path, *arguments, "--", "python", "worker.py", status=1)
     assert "more runs failed than without faults" in text and "File exists" in text
+
+
+def test_a_fault_waits_for_the_attempt_that_does_the_work(tmp_path):
+    handler = """assert job.attempt > 1
+    open(f"attempt-{job.attempt}", "w").close()"""
+    arguments = files(tmp_path, handler=handler)
+    arguments += ["--reset=rm -f attempt-*", "--check=test $(ls attempt-* | wc -l) = 1", "--faults=stale"]
+    assert "FAILED: a stale attempt of t" in chaos(tmp_path, *arguments, "--", "python", "worker.py", status=1)
+
+
+def test_a_service_that_is_not_the_command_passes_no_kill(tmp_path):
+    [port] = free_ports(1)
+    (tmp_path / "service.py").write_text(SERVICE)
+    arguments = files(tmp_path, target={"http": {"url": f"http://{HOST}:{port}/pay"}})
+    wait = f"until curl -s -o /dev/null {HOST}:{port}; do sleep 0.1; done"
+    arguments += [f"--reset=mkdir -p data; python service.py {port} webhook-id & {wait}", "--check=true"]
+    text = chaos(tmp_path, *arguments, "--trial=kill:t", "--", "sleep", "600", status=1)
+    assert "this never took place" in text and "was listening before your command started" in text
 
 
 def test_a_fault_that_never_takes_place_is_no_pass(tmp_path):

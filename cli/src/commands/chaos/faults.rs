@@ -96,12 +96,16 @@ pub struct Seen {
     pub attempted: BTreeSet<String>,
     /// How long the first success took at each place.
     pub durations: BTreeMap<String, Duration>,
+    /// The earliest attempt that has succeeded at each place. A fault before it would miss the work.
+    pub succeeds_at: BTreeMap<String, u32>,
     pub gaps: BTreeSet<String>,
 }
 
 pub struct Planned {
     /// The faults, each with how long after the start of the work a kill comes. The clean trial has none.
     pub faults: Vec<(Fault, Duration)>,
+    /// See [`Seen::succeeds_at`].
+    pub succeeds_at: BTreeMap<String, u32>,
     pub seed: Option<u16>,
 }
 
@@ -114,6 +118,7 @@ pub struct Plan {
     seeds: std::ops::RangeInclusive<u16>,
     /// How long the work at each place takes.
     durations: BTreeMap<String, Duration>,
+    succeeds_at: BTreeMap<String, u32>,
     /// The places that are reached without faults, and with each step that fails.
     reached: Vec<(Vec<Fault>, Vec<String>)>,
 }
@@ -127,7 +132,15 @@ impl Plan {
         let mut queue = vec![Vec::new(), failures, only.to_vec()];
         queue.dedup();
         let seeds = 1..=if is_fixed { 0 } else { seeds };
-        Self { kinds, queue: queue.into(), is_fixed, seeds, durations: BTreeMap::new(), reached: Vec::new() }
+        Self {
+            kinds,
+            queue: queue.into(),
+            is_fixed,
+            seeds,
+            durations: BTreeMap::new(),
+            succeeds_at: BTreeMap::new(),
+            reached: Vec::new(),
+        }
     }
 
     pub fn remaining(&self) -> usize {
@@ -141,7 +154,7 @@ impl Plan {
             let delay = self.durations.get(&fault.place).copied().unwrap_or_default() * u32::from(fault.percent) / 100;
             (fault, delay)
         };
-        Some(Planned { faults: faults.into_iter().map(timed).collect(), seed })
+        Some(Planned { faults: faults.into_iter().map(timed).collect(), succeeds_at: self.succeeds_at.clone(), seed })
     }
 
     fn draw(&self, seed: u16) -> Option<Vec<Fault>> {
@@ -170,6 +183,7 @@ impl Plan {
                 continue;
             }
             self.durations.insert(place.clone(), *took);
+            self.succeeds_at.extend(seen.succeeds_at.get(place).map(|attempt| (place.clone(), *attempt)));
             let may_fail = base.is_empty() && seen.may_fail.contains(place);
             let applies = |kind: &&Kind| match kind {
                 Kind::Fail => may_fail,

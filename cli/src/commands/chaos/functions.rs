@@ -94,6 +94,7 @@ fn note(state: &mut State, lease: Lease, place: &str) -> bool {
 /// Chooses the fault of a body. Returns one that begins when the announcement is stored.
 fn begin_body(state: &mut State, lease: Lease, place: String, step: &mut StepReport, is_free: bool) -> Option<Chosen> {
     note(state, lease, &place).then_some(())?;
+    state.count_attempt(lease.0, &place);
     let workers = &state.workers;
     let attempt = workers.attempts.get(&lease)?;
     let is_free = is_free && attempt.chosen.is_none();

@@ -16,6 +16,8 @@ pub const OTHERS: &str = "@others";
 pub struct Armed {
     pub fault: Fault,
     pub delay: Duration,
+    /// The first attempt of a run that it may hit.
+    pub attempt: u32,
     /// The runs that were chosen for it.
     pub chosen: Vec<RunId>,
     /// The runs for which it took place.
@@ -47,6 +49,8 @@ pub struct State {
     pub refusal: Option<String>,
     /// The place of each run that had an attempt.
     pub runs: BTreeMap<RunId, String>,
+    /// How many attempts each run has begun at a place. Those of a function count only at its steps.
+    pub attempts: BTreeMap<(RunId, String), u32>,
     /// The runs whose back-off a fault has caused.
     pub to_hurry: BTreeSet<RunId>,
     pub workers: Workers,
@@ -58,8 +62,19 @@ impl State {
         step.unwrap_or_else(|| if self.tasks.contains_key(task) { task } else { OTHERS }.to_owned())
     }
 
+    pub fn count_attempt(&mut self, run: RunId, place: &str) {
+        *self.attempts.entry((run, place.to_owned())).or_default() += 1;
+    }
+
+    fn attempt(&self, run: RunId, place: &str) -> u32 {
+        self.attempts.get(&(run, place.to_owned())).copied().unwrap_or_default()
+    }
+
     pub fn choose(&mut self, run: RunId, place: &str, fits: impl Fn(Kind) -> bool) -> Option<Chosen> {
-        let index = self.faults.iter().position(|armed| armed.wants(run, place) && fits(armed.fault.kind))?;
+        let attempt = self.attempt(run, place);
+        let is_due = |armed: &Armed| matches!(armed.fault.kind, Kind::Lost | Kind::Fail) || attempt >= armed.attempt;
+        let index =
+            self.faults.iter().position(|armed| armed.wants(run, place) && is_due(armed) && fits(armed.fault.kind))?;
         let armed = &mut self.faults[index];
         armed.chosen.push(run);
         Some(Chosen { index, kind: armed.fault.kind, delay: armed.delay })
@@ -75,6 +90,14 @@ impl State {
     /// Notes a success, and returns whether it is to be lost.
     pub fn succeed(&mut self, run: RunId, place: &str, took: Duration) -> bool {
         self.seen.durations.entry(place.to_owned()).or_insert(took);
+        let attempt = self.attempt(run, place);
+        let earliest = self.seen.succeeds_at.entry(place.to_owned()).or_insert(attempt);
+        if *earliest != attempt && self.faults.is_empty() {
+            self.seen
+                .gaps
+                .insert(format!("kills and stale attempts in the runs of {place} that need more attempts than others"));
+        }
+        *earliest = attempt.min(*earliest);
         self.choose(run, place, |kind| kind == Kind::Lost).map(|chosen| self.hit(chosen.index, run)).is_some()
     }
 
@@ -140,6 +163,8 @@ impl Workers {
 pub struct Webhooks {
     /// The address of each receiver, by that of its port.
     pub receivers: BTreeMap<String, String>,
+    /// The receivers that were listening before the command started, so that no kill reaches them.
+    pub foreign: BTreeSet<String>,
     /// The stale requests that wait for their successors.
     pub stale: BTreeMap<RunId, oneshot::Sender<()>>,
     /// The runs whose latest attempt got the receiver's own answer.

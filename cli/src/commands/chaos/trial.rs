@@ -17,7 +17,7 @@ use super::faults::{Fault, Kind, Planned, Seen, step_place};
 use super::programs::Program;
 use super::proxy::{Proxy, Victim, Victims};
 use super::state::Armed;
-use super::{CLUSTER_TIMEOUT, Chaos, Inputs, POLL_INTERVAL, api, workers};
+use super::{CLUSTER_TIMEOUT, Chaos, Inputs, POLL_INTERVAL, api, webhooks, workers};
 use crate::commands::apply::apply_definitions;
 use crate::commands::dev::to_failure;
 use crate::commands::failure::Failure;
@@ -76,7 +76,10 @@ impl<'t> Trial<'t> {
         planned: &Planned,
         cluster: &ProcessCluster,
     ) -> Result<Self, Failure> {
-        let arm = |(fault, delay)| Armed { fault, delay, chosen: Vec::new(), hit: Vec::new() };
+        let arm = |(fault, delay): (Fault, _)| {
+            let attempt = planned.succeeds_at.get(&fault.place).copied().unwrap_or_default();
+            Armed { fault, delay, attempt, chosen: Vec::new(), hit: Vec::new() }
+        };
         let faults = planned.faults.iter().cloned().map(arm).collect();
         let client = cluster.client().map_err(to_failure)?;
         let (proxy, victims) =
@@ -113,6 +116,8 @@ impl<'t> Trial<'t> {
             let all = proxy.guard.definitions(all, &proxy.namespace, &mut |name, spec| proxy.admit(name, spec))?;
             apply_definitions(&proxy.client, all).await?;
         }
+        let foreign = webhooks::listening(proxy).await;
+        proxy.state().webhooks.foreign = foreign;
         let mut command = self.start(&options.command)?;
         self.wait_until_ready(&mut command, false).await?;
         let is_worker = proxy.state().workers.connected.contains(&address_of(&command));
@@ -187,10 +192,7 @@ impl<'t> Trial<'t> {
 
     async fn missing(&self, command: &Program, must_claim: bool) -> Option<String> {
         let receivers: Vec<String> = self.proxy.state().webhooks.receivers.values().cloned().collect();
-        let mut listens = false;
-        for receiver in &receivers {
-            listens |= tokio::net::TcpStream::connect(receiver).await.is_ok();
-        }
+        let listens = !webhooks::listening(&self.proxy).await.is_empty();
         if !self.proxy.state().workers.connected.contains(&address_of(command)) {
             if must_claim || receivers.is_empty() || self.needs_worker() {
                 let advice = "it must take its endpoint from CAMPANILE_ENDPOINT, and may have reached another cluster";

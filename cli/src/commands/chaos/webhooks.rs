@@ -1,5 +1,6 @@
 //! The faults of webhooks. Each receiver has a port of the proxy in front of it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,16 @@ pub fn route(proxy: &Arc<Proxy>, receiver: &str) -> Result<String, String> {
     Ok(port)
 }
 
+/// Returns the receivers that accept connections.
+pub async fn listening(proxy: &Proxy) -> BTreeSet<String> {
+    let receivers: Vec<String> = proxy.state().webhooks.receivers.values().cloned().collect();
+    let mut listening = BTreeSet::new();
+    for receiver in receivers {
+        listening.extend(tokio::net::TcpStream::connect(&receiver).await.is_ok().then_some(receiver));
+    }
+    listening
+}
+
 struct Webhook {
     proxy: Arc<Proxy>,
     receiver: String,
@@ -45,8 +56,15 @@ async fn handle(proxy: Arc<Proxy>, port: String, head: Parts, body: Bytes) -> Re
     let step = text("workflow").zip(text("step")).map(|(task, step)| step_place(task, step, text("undo").is_some()));
     let task = text("task").unwrap_or_default();
     let place = proxy.state().place_of(task, step);
-    let chosen = proxy.state().begin(run, task, &place, |_| true);
     let receiver = proxy.state().webhooks.receivers[&port].clone();
+    let is_foreign = proxy.state().webhooks.foreign.contains(&receiver);
+    if is_foreign {
+        let seen = &mut proxy.state().seen;
+        seen.ruled_out.insert((place.clone(), Kind::Kill));
+        seen.gaps.insert(format!("a kill inside {place}: {receiver} was listening before your command started"));
+    }
+    proxy.state().count_attempt(run, &place);
+    let chosen = proxy.state().begin(run, task, &place, |kind| kind != Kind::Kill || !is_foreign);
     let _in_flight = proxy.state().webhooks.in_flight.clone();
     let webhook = Webhook { proxy: proxy.clone(), receiver, head, body, run, _in_flight };
     proxy.spawn(webhook.deliver(place, chosen)).await?

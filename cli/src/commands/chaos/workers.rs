@@ -212,6 +212,9 @@ fn take(proxy: &Proxy, program: &str, worker: &str, run: &Object) -> bool {
     {
         return false;
     }
+    if !is_function {
+        state.count_attempt(lease.0, &place);
+    }
     let chosen = state.begin(lease.0, &task, &place, |kind| !is_spare && (has_spare || kind != Kind::Stale));
     let (program, worker) = (program.to_owned(), worker.to_owned());
     let (queue, bodies) = (get(run, "queue").unwrap_or_default(), Default::default());
