@@ -213,6 +213,12 @@ class Directory(BackupCase):
         self.put("backup")
         self.assertEqual(self.send_as(token, "POST", f"{DEFAULT}/tasks/backup/trigger")[0], 202)
 
+        early = {"target": QUEUE, "durable": {"calls": ["later"]}}
+        self.assertEqual(self.send_as(token, "PUT", f"{DEFAULT}/tasks/early", early)[0], 201)
+        written = self.node.call("PUT", f"{DEFAULT}/tasks/later", {"target": {"backup": {"to": self.location}}})
+        [warning] = [warning for warning in written["warnings"] if warning["code"] == "backup_triggered"]
+        self.assertIn('"early"', warning["message"])
+
     def test_keep_for_keeps_young_backups_beyond_the_count(self):
         young = {self.backup("--keep", "1", "--keep-for", "1h")["id"] for _ in range(3)}
         self.assertEqual(set(self.verified()), young)

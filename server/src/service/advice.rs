@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use campanile_model::api::Warning;
+use campanile_model::api::{Change, TaskWritten, Warning};
 use campanile_model::{
     AlertRule, DELETED_KEPT, FanOut, Need, Overlap, Rule, RunId, RunPolicy, TaskChange, TaskMatches, TaskName,
     TaskReply, TaskSpec, TaskState, TaskStatus, limits, templates,
@@ -98,6 +98,23 @@ impl Service {
             advice.warnings.insert(0, Warning::new("runs_cancelled", message));
         }
         advice
+    }
+
+    /// Warns that other tasks trigger a backup task. Their authors needed no `cluster` permission while it did not exist.
+    pub(super) fn backup_callers(&self, written: &TaskWritten) -> Option<Warning> {
+        if !self.auth.is_enabled() || written.change == Change::Unchanged {
+            return None;
+        }
+        let view = self.view();
+        let task = view.task(written.id).ok()??;
+        let is_wanted =
+            |need: Need<'_>| matches!(need, Need::Step(name) | Need::Successor(name) if is_named(&task, name));
+        let users = users_among(&view, &task.namespace, |_| true, is_wanted).ok()??;
+        let message = format!(
+            "{users} can trigger it, and each backup may delete an older one; a task that named it earlier needed no \
+             `cluster` permission, so check who wrote those tasks"
+        );
+        Some(Warning::new("backup_triggered", message))
     }
 }
 
@@ -204,16 +221,26 @@ fn old_runs(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>> {
     Ok((old > 0).then(|| Warning::new("runs_keep_old_version", message)))
 }
 
-/// Names the tasks whose definitions have a need that `is_wanted`. There is no index of references, so only the first
-/// [`limits::SCAN_ROWS`] tasks with names are searched; the findings of the namespace cover all.
+/// Names the workflows and the tasks with successors that have a need that `is_wanted`.
 fn users(view: &View, namespace: &str, is_wanted: impl Fn(Need<'_>) -> bool) -> ServiceResult<Option<String>> {
+    let may_trigger =
+        |flow: &RunPolicy| (flow.is_followed || flow.is_workflow) && !matches!(flow.fan, Some(FanOut::Part(_)));
+    users_among(view, namespace, |task| task.flow.as_deref().is_some_and(may_trigger), is_wanted)
+}
+
+/// Names the candidates whose definitions have a need that `is_wanted`. There is no index of references, so only the
+/// first [`limits::SCAN_ROWS`] tasks with names are searched; the findings of the namespace cover all.
+fn users_among(
+    view: &View,
+    namespace: &str,
+    is_candidate: impl Fn(&TaskState) -> bool,
+    is_wanted: impl Fn(Need<'_>) -> bool,
+) -> ServiceResult<Option<String>> {
     let query = TaskQuery { namespace: namespace.to_owned(), max: limits::SCAN_ROWS, ..TaskQuery::default() };
     let mut names = Vec::new();
     for task in view.list_tasks(&query)?.items {
-        let may_trigger =
-            |flow: &RunPolicy| (flow.is_followed || flow.is_workflow) && !matches!(flow.fan, Some(FanOut::Part(_)));
         if names.len() <= MAX_LISTED
-            && task.flow.as_deref().is_some_and(may_trigger)
+            && is_candidate(&task)
             && let Some(spec) = view.spec(task.id, task.version)?
             && spec.references().iter().any(|reference| is_wanted(reference.need))
         {

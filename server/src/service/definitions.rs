@@ -99,6 +99,9 @@ impl Service {
         result.warnings.extend(warnings);
         result.warnings.extend(unmatched.into_iter().flatten());
         result.warnings.extend(self.reference_warnings(&task.namespace, &[&spec], &BTreeSet::new()).await.concat());
+        if spec.backs_up() {
+            result.warnings.extend(self.backup_callers(&result));
+        }
         if result.change != Change::Unchanged {
             result.warnings.extend(past);
         }
@@ -216,21 +219,23 @@ impl Service {
         let uses_calendars = specs.iter().any(|spec| !spec.calendars().is_empty());
         let mut commands = Vec::with_capacity(chunk.len());
         let mut take_command = |Put { command, warnings, past }| {
-            let task = command.task.clone();
+            let (task, backs_up) = (command.task.clone(), command.spec.backs_up());
             commands.push(Command::PutTask(Box::new(command)));
-            (task, warnings, past)
+            (task, warnings, past, backs_up)
         };
         let items: Vec<_> = chunk.into_iter().map(|item| item.map(&mut take_command)).collect();
         let replies = if commands.is_empty() { Ok(Vec::new()) } else { self.write_all(by, commands).await };
         let mut replies = replies.map(Vec::into_iter);
-        let mut respond = |(task, mut warnings, past): (TaskName, Vec<Warning>, PastInstants)| {
+        let mut respond = |(task, mut warnings, past, backs_up): (TaskName, Vec<Warning>, PastInstants, bool)| {
             let reply = replies.as_mut().map_err(|error| error.0.clone())?.next();
             warnings.extend(unmatched.next().flatten());
             warnings.extend(unmet.next().unwrap_or_default());
             let reply = reply.ok_or_else(|| Rejection::new(Code::Internal, "the log returned too few replies"))?;
             let reply = expect_task(reply).map_err(|error| error.0)?;
             warnings.extend(past.warnings(&reply));
-            Ok(TaskWritten { warnings, ..write_response(&task, reply) })
+            let written = write_response(&task, reply);
+            warnings.extend(backs_up.then(|| self.backup_callers(&written)).flatten());
+            Ok(TaskWritten { warnings, ..written })
         };
         let mut results: Vec<_> = items.into_iter().map(|item| item.and_then(&mut respond)).collect();
         if uses_calendars {
