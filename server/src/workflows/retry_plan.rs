@@ -354,7 +354,8 @@ impl Planner<'_> {
             row.work.is_in_doubt() && !is_asked_for && view.chains().is_at_most_once(run, &step.1.action)?;
         let facts = |hash| WorkFacts { waits_for_person, ..WorkFacts::of(run, step, &row, hash) };
         let work = facts((!matches!(place, Place::Dropped)).then_some(hash));
-        let moved = view.chains().plan_moved(run, &step.1.action, &row)?.filter(|_| !matches!(place, Place::Dropped));
+        let moved =
+            view.chains().plan_moved(run, (step.0, &step.1.action), &row)?.filter(|_| !matches!(place, Place::Dropped));
         let planned = if row.history.undoes_first { Plan::UndoFirst } else { moved.unwrap_or_else(|| plan(work)) };
         let mut line = describe(&name, planned, work.state);
         match planned {

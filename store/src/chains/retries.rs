@@ -91,13 +91,30 @@ impl Chains<'_> {
     }
 
     /// Returns what must happen instead of running an action whose task cannot continue the work in this row.
-    pub fn plan_moved(self, run: &WorkflowRun, action: &Action, row: &StepRow) -> StoreResult<Option<Plan>> {
-        if row.stands() || !(row.work.is_in_doubt() || row.record.holds_latest) {
+    pub fn plan_moved(
+        self,
+        run: &WorkflowRun,
+        (step, action): (u32, &Action),
+        row: &StepRow,
+    ) -> StoreResult<Option<Plan>> {
+        let is_begun = row.work.is_in_doubt() || row.record.holds_latest;
+        let has_failed_run = row.record.latest.is_some() && row.work.state == WorkState::NotMade;
+        if row.stands() || !(is_begun || has_failed_run) {
             return Ok(None);
         }
         let task = self.task_of(run.version(), &run.context.namespace, action)?;
         let earlier = row.record.latest.map(|id| self.newest(id)).transpose()?.and_then(|(_, run)| run);
-        if (task.is_none() && action.spec().is_none()) || self.can_continue(earlier.as_ref(), task.as_ref())? {
+        if self.loses_journal(row, earlier.as_ref(), task.as_ref())? {
+            return Ok(Some(match run.retry.as_ref().is_some_and(|source| source.from.contains(step)) {
+                _ if row.work.is_in_doubt() => Plan::Stop(StopReason::DoubtMoved),
+                true => Plan::Run,
+                false => Plan::Stop(StopReason::ChildReplaced),
+            }));
+        }
+        if !is_begun
+            || (task.is_none() && action.spec().is_none())
+            || self.can_continue(earlier.as_ref(), task.as_ref())?
+        {
             return Ok(None);
         }
         Ok(match earlier.map(|earlier| self.workflow(earlier.id)).transpose()?.flatten() {
@@ -107,6 +124,19 @@ impl Chains<'_> {
                 Some(Plan::Stop(StopReason::ChildReplaced))
             }
             _ => None,
+        })
+    }
+
+    /// Returns whether a step's work was that of a durable function, whose journal a run of `task` cannot continue.
+    fn loses_journal(self, row: &StepRow, earlier: Option<&Run>, task: Option<&TaskState>) -> StoreResult<bool> {
+        let is_other = |id| task.is_none_or(|task| task.id != id);
+        Ok(match (earlier, task) {
+            (Some(earlier), _) => is_other(earlier.task) && earlier.details.journal.is_some(),
+            // Retention has removed the runs of a deleted task, so only its successor tells what they were.
+            (None, Some(task)) if row.record.latest.is_some() && row.work.id.is_some_and(|id| is_other(id.task)) => {
+                schema::required_spec(self.0, task.id, task.version)?.durable.is_some()
+            }
+            (None, _) => false,
         })
     }
 

@@ -33,7 +33,7 @@ impl Driver<'_, '_> {
         let run = if row.rounds > 0 { row.work.run } else { Some(self.run.input_run((key.step, step), row)) };
         let work = self.describe_work((key, row), step, input)?;
         let is_child = work.kind == WorkKind::Child;
-        let moved = Chains(&self.apply.read()).plan_moved(&self.run, step.action(key.is_undo()), row)?;
+        let moved = Chains(&self.apply.read()).plan_moved(&self.run, (key.step, step.action(key.is_undo())), row)?;
         let planned = moved.unwrap_or_else(|| if is_child && row.rounds > 0 { Plan::Run } else { plan(work) });
         match planned {
             Plan::Keep if !is_child => row.history.is_stale = false,

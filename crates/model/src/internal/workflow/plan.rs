@@ -119,7 +119,7 @@ impl StopReason {
                 format!("it has work in doubt that this retry would leave out; {settle}, or retry as it was{undo}")
             }
             Self::DoubtMoved => format!("it is in doubt, and its task has been replaced or is of another kind now; {settle}"),
-            Self::ChildReplaced => format!("its child workflow has results, and another task has taken its place; name {name:?} in `from` to do all of its work again"),
+            Self::ChildReplaced => format!("its child workflow or function has results, and another task has taken its place; name {name:?} in `from` to do all of its work again"),
             Self::PassesApproval => "it has an approval, and would be skipped while a result from another input is used; name the stale step in `from`, or retry with the earlier payload".to_owned(),
             Self::AtMostOnce => {
                 format!("it is in doubt, and is at_most_once; {settle}, or send it again with `{resend}`")
