@@ -19,6 +19,12 @@ import (
 
 const parallelBodies = 16
 
+// The cluster looks for these texts in an attempt's error.
+const (
+	unstoredNote = "a step's result was not stored"
+	forGoodNote  = "the function cannot go on"
+)
+
 type claimedJournal struct {
 	Seed         string
 	Rows         int
@@ -45,6 +51,7 @@ type journal struct {
 	claimedJournal
 	rows                map[string]stepRow
 	isFull, isCancelled bool
+	hasUnstored         bool // A body has run, and the cluster has not confirmed its outcome (rule 7).
 
 	mu        sync.Mutex
 	stop      error  // How the attempt ends, whatever the handler does (rule 4).
@@ -120,6 +127,20 @@ func (j *journal) close(hasSucceeded bool) {
 	j.operating.Wait()
 	if hasSucceeded && j.stopped() == nil && j.hasReachedAll("returned") {
 		j.storeRaised()
+	}
+	j.explainStop()
+}
+
+// explainStop keeps rule 7.
+func (j *journal) explainStop() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	switch {
+	case j.stop == nil || severity(j.stop) == releasesRun:
+	case j.hasUnstored:
+		j.stop = fmt.Errorf("%s: %w", unstoredNote, j.stop)
+	case severity(j.stop) == failsRun:
+		j.stop = fmt.Errorf("%s: %w", forGoodNote, j.stop)
 	}
 }
 
@@ -299,7 +320,10 @@ func (j *journal) runBody(ctx context.Context, step *checkedStep) {
 	startedAt := time.Now()
 	store := func(report stepReport) {
 		report.Took = duration(time.Since(startedAt)).String()
-		j.store(step.report(report))
+		isStored := j.store(step.report(report))
+		j.mu.Lock()
+		defer j.mu.Unlock()
+		j.hasUnstored = j.hasUnstored || !isStored
 	}
 	doubt := func(err error) {
 		why := whyOf(err)

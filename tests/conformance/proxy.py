@@ -42,6 +42,8 @@ class Proxy(ThreadingHTTPServer):
         """The call whose response was dropped."""
         self.failures = []
         """The proxy answers the next calls itself with these statuses. `None` cuts the connection."""
+        self.refuse = None
+        """A function of a call. The proxy answers with the status that it returns, if any."""
         self.unknown_field = None
         """The proxy refuses a request with this field, as an old node does."""
         self.edit = None
@@ -99,6 +101,11 @@ class Handler(BaseHTTPRequestHandler):
             if status := proxy.failures.pop(0):
                 self.respond(status, [], b"the proxy has no answer")
             return bool(status)
+        if (refuse := proxy.refuse) and (status := refuse(call)):
+            problem = dict.fromkeys(("type", "title", "code", "detail"), "refused")
+            problem |= {"status": status, "retryable": False}
+            self.respond(status, [("content-type", "application/problem+json")], json.dumps(problem).encode())
+            return True
         if call.kind in proxy.drop_requests:
             return False
         if proxy.unknown_field in (call.request or ()):

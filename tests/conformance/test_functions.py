@@ -54,7 +54,7 @@ class Rules(FunctionCase):
             error.add_note(s.workers[0].log())
             raise
         finally:
-            s.proxy.edit = None
+            s.proxy.edit = s.proxy.refuse = None
 
     @everywhere
     def test_each_kind_of_step_has_its_result_and_its_key(self, s):
@@ -288,7 +288,7 @@ class Rules(FunctionCase):
             ([wait("culprit", prompt="x" * 4097)], []),
         ):
             function = s.start(ignore(*script), run("after"))
-            self.assert_fails(function, "culprit")
+            self.assert_fails(function, "culprit", "the function cannot go on")
             self.assertEqual(function.bodies(), bodies, script)
 
     @everywhere
@@ -297,6 +297,20 @@ class Rules(FunctionCase):
             function = s.start(attempt(run("culprit", **fields), catch=[run("refund")]))
             self.assert_fails(function, "culprit")
             self.assertEqual((function.bodies(), function.steps()["culprit"]["outcome_unknown"]), (["culprit"], True))
+
+    @through_the_proxy
+    def test_rule_7_a_result_that_a_proxy_refuses_leaves_the_run_in_doubt(self, s):
+        for status in (403, 413):
+            s.proxy.refuse = lambda call, status=status: call.kind == "steps" and status
+            ended = s.start(run("culprit")).ended("failed")
+            self.assertEqual(ended.get("in_doubt"), 1, ended)
+            self.assertIn("culprit", ended["attempts"][0]["error"])
+
+    @everywhere
+    def test_rule_7_a_failure_of_the_code_is_no_stop(self, s):
+        ended = self.assert_fails(s.start(run("reserve"), run("charge", do="fatal")), "charge")
+        self.assertNotIn("cannot go on", ended["attempts"][-1]["error"])
+        self.assertNotIn("in_doubt", ended)
 
     @everywhere
     def test_an_endless_loop_ends_at_the_limit_and_its_retry_reads_all_pages(self, s):

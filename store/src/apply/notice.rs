@@ -7,6 +7,7 @@ use campanile_model::{
     StepKey, StepState, Timestamp, Token, WorkState,
 };
 
+use crate::chains::Chains;
 use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob};
@@ -88,6 +89,7 @@ pub(crate) struct RunResult {
     pub is_unknown: bool,
     pub work_id: OccurrenceId,
     pub work_state: WorkState,
+    /// Some parts of a fan-out have succeeded, or some steps of a function that was interrupted.
     pub has_made_parts: bool,
     /// The status of the last attempt.
     pub status: Option<i32>,
@@ -104,7 +106,8 @@ impl RunResult {
             is_unknown: false,
             work_id: run.work_id(),
             work_state: run.work_state(),
-            has_made_parts: run.parts().is_some_and(|parts| parts.succeeded > 0),
+            has_made_parts: run.parts().is_some_and(|parts| parts.succeeded > 0)
+                || Chains(read).was_interrupted(run)?,
             status: run.attempts.last().and_then(|last| last.status),
         };
         if run.state == RunState::Succeeded {

@@ -35,6 +35,12 @@ impl<'a> Chains<'a> {
         Ok(self.journal(run)?.is_some_and(|journal| journal.run == run.id && !journal.open.is_empty()))
     }
 
+    /// Returns whether a function has ended halfway: steps have had their effects, and its code could not take them back.
+    pub(crate) fn was_interrupted(self, run: &Run) -> StoreResult<bool> {
+        let may_be = run.work_state() != WorkState::Made && !run.has_given_up();
+        Ok(may_be && self.journal(run)?.is_some_and(|journal| journal.effects > 0))
+    }
+
     /// Returns the step with which a run waits for a signal.
     pub fn open_wait(self, run: &Run) -> StoreResult<Option<JournalRow>> {
         let open = self.journal(run)?.map(|journal| self.first_open(&journal)).transpose()?.flatten();

@@ -9,11 +9,12 @@ mod transport;
 use std::fmt;
 use std::mem::take;
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use campanile_model::api::{ClaimedJournal, Held, RetryAsked, RunSteps, StepReport};
-use campanile_model::{limits, text};
+use campanile_model::{limits, stopped, text};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use serde::Serialize;
@@ -47,6 +48,8 @@ struct Shared {
     /// How the attempt ends, whatever the handler does.
     stop: OnceLock<JobError>,
     stopped: Notify,
+    /// A body has run, and the cluster has not confirmed its outcome.
+    has_unstored: AtomicBool,
 }
 
 impl fmt::Debug for Steps {
@@ -120,7 +123,14 @@ impl Steps {
     ) -> Result<Self, JobError> {
         let problem = "the handler is durable, but its task is not durable: sync the app, or add `durable` to the task";
         let journal = Mutex::new(Journal::new(claimed.ok_or_else(|| JobError::new(problem))?, changed));
-        Ok(Self(Arc::new(Shared { held, transport, journal, stop: OnceLock::new(), stopped: Notify::new() })))
+        Ok(Self(Arc::new(Shared {
+            held,
+            transport,
+            journal,
+            stop: OnceLock::new(),
+            stopped: Notify::new(),
+            has_unstored: AtomicBool::new(false),
+        })))
     }
 
     /// Reads the journal, and then runs the handler until it ends or must stop.
@@ -156,8 +166,12 @@ impl Steps {
         self.0.journal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Keeps the first reason to stop, with the note that the cluster looks for (rule 7).
     fn note_stop(&self, stop: JobError) -> JobError {
-        self.0.stop.get_or_init(|| stop).clone()
+        let is_unstored = self.0.has_unstored.load(Ordering::Relaxed);
+        let note = is_unstored.then_some(stopped::UNSTORED).or(stop.is_permanent().then_some(stopped::FOR_GOOD));
+        let message = note.map_or_else(|| stop.message.clone(), |note| format!("{note}: {}", stop.message));
+        self.0.stop.get_or_init(|| JobError { message, ..stop }).clone()
     }
 
     async fn halt<T>(&self, stop: JobError) -> T {
@@ -250,6 +264,7 @@ impl Steps {
             }
         };
         let stored = self.store(vec![report]).await;
+        self.0.has_unstored.fetch_or(stored.is_err(), Ordering::Relaxed);
         stop.map_or(stored, Err)
     }
 

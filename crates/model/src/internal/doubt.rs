@@ -13,6 +13,18 @@ pub mod unanswered {
     pub const LARGE_OUTPUT: &str = "the output has";
 
     pub(super) const ALL: [&str; 6] = [CLOSED, BROKEN, UNREADABLE, SHUT_DOWN, LARGE_CAPTURE, LARGE_OUTPUT];
+
+    /// What the SDKs, also the released ones, report when a handler has succeeded and its output cannot be stored.
+    pub(super) const UNUSABLE_OUTPUT: [&str; 4] =
+        ["invalid output: ", "the cluster rejected the output: ", "the output is ", "the output was rejected: "];
+}
+
+/// What the error of a durable function's attempt contains if its SDK has stopped it. `apply` reads these texts too.
+pub mod stopped {
+    /// A body has run, and the journal has no row for that.
+    pub const UNSTORED: &str = "a step's result was not stored";
+    /// The run has failed for good, and its code could not react.
+    pub const FOR_GOOD: &str = "the function cannot go on";
 }
 
 impl Run {
@@ -69,10 +81,19 @@ impl Run {
                 self.flow.as_ref().is_none_or(|flow| flow.cancelled_by <= Some(attempt.ended_at))
             }
             AttemptResult::Failed => {
+                let mut texts = unanswered::ALL.iter().chain(&unanswered::UNUSABLE_OUTPUT);
                 matches!(attempt.status, Some(200..300 | 502 | 504))
-                    || unanswered::ALL.iter().any(|text| attempt.error.starts_with(text))
+                    || texts.any(|text| attempt.error.starts_with(text))
+                    || attempt.error.contains(stopped::UNSTORED)
             }
         }
+    }
+
+    /// Returns whether a durable function's own code has failed the run for good, and so could take its steps back.
+    pub fn has_given_up(&self) -> bool {
+        self.state == RunState::Failed
+            && self.details.work_state == Some(WorkState::Refused)
+            && self.attempts.last().is_some_and(|last| !last.error.contains(stopped::FOR_GOOD))
     }
 
     /// Returns how many pieces of a finished run's work are in doubt. A retry takes them over.

@@ -41,6 +41,8 @@ pub struct Journal {
     pub open: BTreeSet<u32>,
     /// The positions of the calls that a retry must continue. See [`JournalRow::is_partial`].
     pub partial: BTreeSet<u32>,
+    /// How many steps have had an effect. See [`JournalRow::has_effect`].
+    pub effects: u32,
     pub in_doubt: u32,
     pub early_signals: u32,
     /// What is left to do after its run has ended, and when.
@@ -156,6 +158,11 @@ impl JournalRow {
     /// Returns whether every later attempt and retry gets this result.
     pub fn is_final(&self) -> bool {
         self.state == StepState::Succeeded || self.is_handled
+    }
+
+    /// Returns whether it is a body or a call that has succeeded.
+    pub fn has_effect(&self) -> bool {
+        self.state == StepState::Succeeded && matches!(self.kind, JournalKind::Run | JournalKind::Call)
     }
 
     pub fn is_open(&self) -> bool {

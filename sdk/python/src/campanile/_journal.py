@@ -25,6 +25,9 @@ T = TypeVar("T")
 RETRY_DELAY = 0.25
 OVERLOADED_DELAY = 1.0
 _ANNOUNCEMENT = b'"doubt":"an attempt was lost, and may have sent it"'
+# The cluster looks for these texts in an attempt's error.
+_UNSTORED = "a step's result was not stored"
+_FOR_GOOD = "the function cannot go on"
 
 
 class Send(NamedTuple):
@@ -82,6 +85,8 @@ class Journal:
         """The stored steps that the code has yet to reach (rule 5)."""
         self._raised: list[tuple[CheckedStep, bytes]] = []
         """The failures that the code has seen, and that are not stored as handled (rule 3)."""
+        self._unstored: set[str] = set()
+        """The bodies that have run, and whose outcomes the cluster has not confirmed (rule 7)."""
         self._lock = threading.RLock()
         self._current: str | None = None
         """Names the operation that has begun and not ended."""
@@ -120,8 +125,14 @@ class Journal:
     def close(self) -> None:
         """Raises why the function has stopped, if it has. No thread or task that it has left can start a step."""
         stop, self.stop = self.stop, Parked()
-        if stop is not None:
-            raise stop from stop.__cause__
+        if stop is None:
+            return
+        note = _UNSTORED if self._unstored else _FOR_GOOD if isinstance(stop, PermanentError) else None
+        if note and isinstance(stop, RetryLater):
+            stop.message = f"{note}: {stop}"
+        elif note and isinstance(stop, PermanentError | StepError):
+            stop.args = (f"{note}: {stop}",)
+        raise stop from stop.__cause__
 
     def _operate(self, asked: Sequence[Step[Any]], label: str, is_single: bool) -> Work[Any]:
         try:
@@ -206,7 +217,9 @@ class Journal:
             self._check_may_start(step)
             started_at = time.monotonic()
             if fields := (yield from self._invoke(step)):
+                self._unstored.add(step.name)
                 yield from self._store([(step, b'%b,"took":"%dms"' % (fields, (time.monotonic() - started_at) * 1000))])
+                self._unstored.remove(step.name)
         except Stopped:
             pass
         except GeneratorExit:

@@ -72,7 +72,7 @@ export class Execution {
       // An error between making the members of `all` and awaiting them is no misuse.
       this.#end(this.#current ? this.#open : []);
       await this.#current;
-      throw journal.stop ?? error;
+      throw journal.explainStop() ?? error;
     }
   }
 

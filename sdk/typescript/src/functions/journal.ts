@@ -16,6 +16,9 @@ const OVERLOADED_DELAY = 1;
 /** Any text of this length fits in 4 KiB. The cluster would shorten a longer one, and a replay would see another reason. */
 const MAX_WHY_LENGTH = 1360;
 const ANNOUNCEMENT = { doubt: 'an attempt was lost, and may have sent it' };
+/** The cluster looks for these texts in an attempt's error. */
+const UNSTORED = "a step's result was not stored";
+const FOR_GOOD = 'the function cannot go on';
 
 /** What a journal needs of its attempt. */
 export interface JournalHost {
@@ -45,6 +48,8 @@ export class Journal {
   readonly #thrown: StepReport[] = [];
   /** Each ends the wait for a running body. */
   readonly #running = new Set<(error: Error) => void>();
+  /** Counts the bodies that have run, and whose outcomes the cluster has not confirmed (rule 7). */
+  #unstored = 0;
   #announces: boolean;
   #isFull = false;
   #mayStart = true;
@@ -81,6 +86,12 @@ export class Journal {
     this.#checkStop();
     this.#checkReached('returned');
     await this.#store(this.#thrown.splice(0));
+  }
+
+  /** Returns what ends the attempt, if the function has stopped (rule 7). */
+  explainStop(): Error | undefined {
+    if (this.stop && this.#unstored > 0) return within(UNSTORED, this.stop);
+    return this.stop instanceof PermanentError ? within(FOR_GOOD, this.stop) : this.stop;
   }
 
   /** Stops the function in the middle of an operation. The bodies that are running still store their results. */
@@ -171,7 +182,10 @@ export class Journal {
       (error) => this.#onThrow(step, error),
     );
     const took = `${Math.round(performance.now() - startedAt)}ms`;
-    if (fields) await this.#request({ steps: [reportOf(step, { ...fields, took })] });
+    if (!fields) return;
+    this.#unstored++;
+    await this.#request({ steps: [reportOf(step, { ...fields, took })] });
+    this.#unstored--;
   }
 
   #invoke({ body, key }: CheckedStep): Promise<unknown> {
@@ -293,13 +307,17 @@ function severityOf(stop: Error): number {
   return stop instanceof PermanentError ? 2 : stop instanceof Release ? 0 : 1;
 }
 
-/** Returns an error with the step's name, and with the meaning and the stack of this one. */
 function named({ name }: CheckedStep, cause: unknown): Error {
+  return within(labelOf(name), cause);
+}
+
+/** Returns an error that begins with the context, and has the meaning and the stack of this one. */
+function within(context: string, cause: unknown): Error {
   const requested = requestedResult(cause);
   if (requested?.result === 'release') return new Release(requested.delay);
-  if (requested?.result !== 'fail') return new Error(labelOf(name), { cause });
-  if (requested.retry === 'never') return new PermanentError(labelOf(name), { cause });
-  return new RetryLater(labelOf(name), requested.retry, { cause });
+  if (requested?.result !== 'fail') return new Error(context, { cause });
+  if (requested.retry === 'never') return new PermanentError(context, { cause });
+  return new RetryLater(context, requested.retry, { cause });
 }
 
 function refusalOf({ steps = [] }: StepsItem, answer: StepsAnswer): Error {

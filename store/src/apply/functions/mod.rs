@@ -54,10 +54,12 @@ impl Apply<'_> {
     fn replace_row(&mut self, journal: &mut Journal, old: Option<&JournalRow>, row: &JournalRow) {
         journal.rows += u32::from(old.is_none());
         journal.bytes += row.bytes();
+        journal.effects += u32::from(row.has_effect());
         journal.in_doubt += u32::from(row.is_in_doubt);
         journal.early_signals += u32::from(row.is_early_signal());
         if let Some(old) = old {
             journal.bytes -= old.bytes();
+            journal.effects -= u32::from(old.has_effect());
             journal.in_doubt -= u32::from(old.is_in_doubt);
             journal.early_signals -= u32::from(old.is_early_signal());
             journal.open.remove(&old.position);

@@ -140,7 +140,7 @@ impl Apply<'_> {
             Some(child) if child.state == RunState::Succeeded => row.child = None,
             Some(child) if child.is_workflow() || child.details.journal.is_some() => {
                 if child.in_doubt() > 0 {
-                    return invalid(&format!("has steps of its own; settle those of run {}", child.id));
+                    return invalid(&format!("has steps of its own; settle those of run {} first", child.id));
                 }
             }
             Some(child) => self.settle_run(child, namespace, request)?,

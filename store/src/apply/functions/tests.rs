@@ -13,6 +13,10 @@ fn function() -> TaskSpec {
     TaskSpec { durable: Some(Durable::calling(["child"])), ..queue_task() }
 }
 
+fn function_without_calls() -> TaskSpec {
+    TaskSpec { durable: Some(Durable::default()), ..queue_task() }
+}
+
 /// Creates a function and its child, and claims a run of the function.
 fn start(spec: TaskSpec, child: TaskSpec) -> (Machine, Held) {
     let mut m = Machine::new();
@@ -76,6 +80,11 @@ fn fail(m: &mut Machine, held: Held, outcome: Outcome) {
         held,
         Completion::Failed { error: "why".into(), retry: Default::default(), prepared: Some(outcome) },
     );
+}
+
+fn give_up(m: &mut Machine, held: Held, error: &str) {
+    let (error, retry) = (error.into(), api::RetryAsked::Never);
+    m.complete("w", held, Completion::Failed { error, retry, prepared: Some(Outcome::Failed) });
 }
 
 fn cancel(m: &mut Machine, run: RunId) {
@@ -252,15 +261,9 @@ fn a_call_shares_an_ordered_key_and_one_exceeds_the_quota() {
 
 #[test]
 fn a_workflow_continues_the_function_of_its_step() {
-    let (mut m, alone) = start(function(), queue_task());
-    m.complete("w", alone, SUCCEEDED);
-    m.create("w", serde_json::from_str(r#"{"target": {"workflow": {"steps": {"a": {"task": "f"}}}}}"#).unwrap(), None);
-    let workflow = m.trigger("w");
-    let held = claim(&mut m).unwrap();
+    let (mut m, workflow, held) = start_in_workflow(r#"{"task": "f"}"#);
     let stored = store(&mut m, held, "a", output(1));
-    let refusal =
-        Completion::Failed { error: "no".into(), retry: api::RetryAsked::Never, prepared: Some(Outcome::Failed) };
-    m.complete("w", held, refusal);
+    give_up(&mut m, held, "no");
     assert_eq!(retry(&mut m, workflow, None), None);
     let next = claim(&mut m).unwrap();
     assert_eq!(
@@ -292,7 +295,7 @@ fn a_full_journal_takes_only_results_and_goes_with_its_last_run_in_steps() {
 
 #[test]
 fn a_called_function_that_is_made_in_part_is_continued_or_stops_the_retry() {
-    let child = TaskSpec { durable: Some(Durable::default()), ..queue_task() };
+    let child = function_without_calls();
     let (mut m, held) = start(function(), child.clone());
     park(&mut m, held, "a", call());
     let called = claim(&mut m).unwrap();
@@ -305,6 +308,107 @@ fn a_called_function_that_is_made_in_part_is_continued_or_stops_the_retry() {
     m.delete("child", false);
     m.create("child", child, None);
     assert_eq!(store(&mut m, held, "a", call()), Err(Code::RetryRefused));
+}
+
+#[test]
+fn a_called_function_that_is_interrupted_after_an_effect_is_in_doubt() {
+    type End = fn(&mut Machine, Held);
+    let ends: [(End, bool); 4] = [
+        (|m, held| give_up(m, held, "no stock"), false),
+        (|m, held| give_up(m, held, "the function cannot go on: the name is used twice"), true),
+        (|m, held| fail(m, held, Outcome::Failed), true),
+        (|m, held| cancel(m, held.0), true),
+    ];
+    for (number, (end, is_interrupted)) in ends.into_iter().enumerate() {
+        for has_effect in [true, false] {
+            let (mut m, held) = start(function(), function_without_calls());
+            park(&mut m, held, "a", call());
+            let called = claim(&mut m).unwrap();
+            store(&mut m, called, "post", if has_effect { output(1) } else { StepChange::Error("no".into()) }).unwrap();
+            // A cancel in the middle of an attempt is a doubt by itself.
+            if number == 3 {
+                park(&mut m, called, "pickup", wait(60));
+            }
+            end(&mut m, called);
+            let held = claim(&mut m).unwrap();
+            let row = store(&mut m, held, "a", call()).unwrap();
+            assert_eq!(row.is_in_doubt, is_interrupted && has_effect, "{number}, {has_effect}");
+        }
+    }
+}
+
+#[test]
+fn a_call_whose_output_is_unusable_is_in_doubt() {
+    for error in ["invalid output: too large", "the cluster rejected the output: why", "the output is not JSON: why"] {
+        let (mut m, held) = start(function(), queue_task());
+        park(&mut m, held, "a", call());
+        let called = claim(&mut m).unwrap();
+        give_up(&mut m, called, error);
+        let held = claim(&mut m).unwrap();
+        assert!(store(&mut m, held, "a", call()).unwrap().is_in_doubt, "{error}");
+    }
+}
+
+#[test]
+fn a_call_in_doubt_can_be_settled_after_its_task_is_deleted() {
+    let (mut m, held) = start(function(), function_without_calls());
+    park(&mut m, held, "a", call());
+    let called = claim(&mut m).unwrap();
+    store(&mut m, called, "post", StepChange::Doubt("lost".into())).unwrap();
+    fail(&mut m, called, Outcome::Failed);
+    cancel(&mut m, held.0);
+    m.delete("child", false);
+    for (run, step) in [(called.0, "post"), (held.0, "a")] {
+        let mut request = SettleRequest::new(true);
+        request.step = Some(step.into());
+        assert_eq!(act(&mut m, run, WorkflowAction::Settle(request)), None);
+    }
+    retry(&mut m, held.0, None);
+    let held = claim(&mut m).unwrap();
+    assert_eq!(store(&mut m, held, "a", call()).unwrap().state, StepState::Succeeded);
+}
+
+/// Creates a workflow with one step for the function `f`, and claims that step's run.
+fn start_in_workflow(step: &str) -> (Machine, RunId, Held) {
+    let (mut m, alone) = start(function(), queue_task());
+    m.complete("w", alone, SUCCEEDED);
+    let spec = format!(r#"{{"target": {{"workflow": {{"steps": {{"a": {step}}}}}}}}}"#);
+    m.create("w", serde_json::from_str(&spec).unwrap(), None);
+    let workflow = m.trigger("w");
+    let held = claim(&mut m).unwrap();
+    (m, workflow, held)
+}
+
+#[test]
+fn a_step_with_an_undo_is_in_doubt_if_its_function_is_interrupted() {
+    let (mut m, workflow, held) = start_in_workflow(r#"{"task": "f", "undo": {"task": "child"}}"#);
+    store(&mut m, held, "post", output(1)).unwrap();
+    fail(&mut m, held, Outcome::Failed);
+    assert_eq!(m.get_run(workflow).in_doubt(), 1);
+}
+
+#[test]
+fn a_workflow_does_not_begin_a_replaced_function_again_unless_asked_to() {
+    for is_removed in [false, true] {
+        let (mut m, workflow, held) = start_in_workflow(r#"{"task": "f"}"#);
+        let (task, id) = (m.get_run(held.0).task, m.get_run(held.0).work_id());
+        store(&mut m, held, "refund", output(1)).unwrap();
+        give_up(&mut m, held, "no");
+        m.delete("f", false);
+        for _ in 0..if is_removed { 3 } else { 0 } {
+            m.now = m.now.saturating_add(Millis::from_days(30));
+            m.run(Command::ExpireTask { task, max_lines: 10 });
+        }
+        assert_eq!(m.view().task(task).unwrap().is_none(), is_removed);
+        m.create("f", function(), None);
+        assert_eq!(retry(&mut m, workflow, None), None);
+        assert_eq!(claim(&mut m), None);
+        let stopped = m.get_run(workflow).details.retried_as.unwrap();
+        let again = RetrySteps { from: vec!["a".into()], ..RetrySteps::default() };
+        assert_eq!(act(&mut m, stopped, WorkflowAction::Retry(again)), None);
+        let next = claim(&mut m).unwrap();
+        assert_ne!(m.get_run(next.0).work_id(), id);
+    }
 }
 
 #[test]
@@ -321,7 +425,7 @@ fn a_caller_waits_until_the_calls_of_its_call_have_stopped() {
     let held = claim(&mut m).unwrap();
     assert_eq!(
         store(&mut m, held, "a", call()).map(|row| (row.state, row.is_in_doubt)),
-        Ok((StepState::Cancelled, false))
+        Ok((StepState::Cancelled, true))
     );
 }
 

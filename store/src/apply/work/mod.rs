@@ -397,7 +397,8 @@ impl Apply<'_> {
                     (store(RunBlob::Stack, &item.stack), store(RunBlob::OutputTail, &item.output_tail));
                 run.details.has_stack |= has_stack;
                 run.details.has_output_tail |= has_output_tail;
-                if matches!(retry, RetryAsked::Never | RetryAsked::Unreadable) {
+                // A function that cannot read its payload has not reached its stored steps.
+                if *retry == RetryAsked::Never || (*retry == RetryAsked::Unreadable && run.details.journal.is_none()) {
                     self.set_work_state(&mut run, WorkState::Refused);
                 }
                 let not_reassigned =

@@ -147,7 +147,7 @@ impl Apply<'_> {
         if let Some(link) = &run.details.called_by {
             let result = RunResult::of(&self.read(), run)?;
             let has_failed = run.state != RunState::Succeeded;
-            let is_in_doubt = has_failed && run.in_doubt() > 0;
+            let is_in_doubt = has_failed && (run.in_doubt() > 0 || Chains(&self.read()).was_interrupted(run)?);
             let is_partial = has_failed && (run.is_parent() || run.details.journal.is_some());
             self.notify(link.journal, Notice::CallEnded { position: link.position, result, is_in_doubt, is_partial });
         }

@@ -34,6 +34,7 @@ impl View {
                 runs: runs.len() as u32,
                 bytes: steps.iter().map(JournalRow::bytes).sum(),
                 open: open().map(|row| row.position).collect(),
+                effects: steps.iter().filter(|row| row.has_effect()).count() as u32,
                 in_doubt: steps.iter().filter(|row| row.is_in_doubt).count() as u32,
                 early_signals: steps.iter().filter(|row| row.is_early_signal()).count() as u32,
                 ..journal.clone()
