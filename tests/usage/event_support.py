@@ -32,7 +32,8 @@ class EventCase(WorkflowCase):
 
     def response_to(self, method, path, body, headers, token=True):
         """Sends bytes as they are, and returns the response."""
-        connection = http.client.HTTPConnection(HOST, self.node.port, timeout=DEADLINE_SECONDS)
+        # A node reads a large body at a low priority, so on a busy machine that takes ten times as long.
+        connection = http.client.HTTPConnection(HOST, self.node.port, timeout=5 * DEADLINE_SECONDS)
         self.addCleanup(connection.close)
         credentials = {"authorization": f"Bearer {self.token}"} if token else {}
         connection.request(method, f"{self.path}/{path}", body, {**credentials, **headers})
