@@ -76,6 +76,7 @@ impl Harness {
                 spread: 7,
                 calendars: Default::default(),
                 covered: Default::default(),
+                spares_backups: false,
                 dropped: None,
             }),
             author: None,

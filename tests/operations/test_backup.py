@@ -213,11 +213,25 @@ class Directory(BackupCase):
         self.put("backup")
         self.assertEqual(self.send_as(token, "POST", f"{DEFAULT}/tasks/backup/trigger")[0], 202)
 
-        early = {"target": QUEUE, "durable": {"calls": ["later"]}}
+    def test_a_task_that_named_a_backup_task_in_advance_cannot_trigger_it(self):
+        self.node.call("PUT", "/v1/roles/author", {"rights": ["read", "write", "run"]})
+        token = self.node.call("POST", "/v1/tokens", {"name": "author", "grants": [{"role": "author"}]})["secret"]
+        early = {"target": {"workflow": {"steps": {"a": {"task": "later"}}}}, "on_end": "later"}
         self.assertEqual(self.send_as(token, "PUT", f"{DEFAULT}/tasks/early", early)[0], 201)
-        written = self.node.call("PUT", f"{DEFAULT}/tasks/later", {"target": {"backup": {"to": self.location}}})
+        later = {"target": {"backup": {"to": self.location}}, "pause_on_failure": 1}
+        written = self.node.call("PUT", f"{DEFAULT}/tasks/later", later)
         [warning] = [warning for warning in written["warnings"] if warning["code"] == "backup_triggered"]
         self.assertIn('"early"', warning["message"])
+
+        run_id = self.send_as(token, "POST", f"{DEFAULT}/tasks/early/trigger")[1]["run"]
+        [refused] = wait_for("the successor", lambda: self.runs("later"))
+        [step] = self.node.call("GET", f"{DEFAULT}/runs/{run_id}/steps")["items"]
+        self.assertEqual((step["state"], refused["state"], len(self.runs("later"))), ("failed", "failed", 1))
+        self.assertIn("without the permission `cluster`", step["why"])
+        self.assertEqual(self.node.call("GET", f"{DEFAULT}/tasks/later")["state"], "active")
+
+        self.node.call("PUT", f"{DEFAULT}/tasks/early", early)
+        self.ended("early", "succeeded")
 
     def test_keep_for_keeps_young_backups_beyond_the_count(self):
         young = {self.backup("--keep", "1", "--keep-for", "1h")["id"] for _ in range(3)}

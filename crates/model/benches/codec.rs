@@ -52,6 +52,7 @@ fn puts() -> Entry {
                 spread: n,
                 calendars: Default::default(),
                 covered: Default::default(),
+                spares_backups: false,
                 dropped: None,
             }),
             author: None,

@@ -36,6 +36,7 @@ impl Prepare for PrepareManual {
                     spread: 0,
                     calendars: Default::default(),
                     covered: Default::default(),
+                    spares_backups: false,
                     dropped: None,
                 });
             }

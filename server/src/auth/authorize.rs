@@ -42,15 +42,25 @@ impl Auth {
         check_command(view, &rights, command)
     }
 
-    /// Exempts backups from an order to a node's worker, unless its actor may stop them.
-    pub fn limit_order(&self, view: &View, now: Timestamp, command: &mut Command) {
-        if let (Some(state), Command::By(acting)) = (&self.0, command)
-            && let Authenticated { by, command: Command::OrderWorker { worker, spares_backups, order } } = &mut **acting
-        {
-            let allowed =
-                state.rights(view, now, by).and_then(|rights| principal::check(&rights, Right::Cluster, None));
-            spares_backups.0 =
-                allowed.is_err() && stops_a_node(worker, *order) && view.level().has(Rule::OrdersSpareBackups);
+    /// Keeps a prepared command from starting or stopping backups later, unless its actor may do that.
+    pub fn spare_backups(&self, view: &View, now: Timestamp, command: &mut Command) {
+        let (Some(state), Command::By(acting)) = (&self.0, command) else { return };
+        let Authenticated { by, command } = &mut **acting;
+        let is_limited = |rule| {
+            let check = |rights| principal::check(&rights, Right::Cluster, None);
+            view.level().has(rule) && state.rights(view, now, by).and_then(check).is_err()
+        };
+        match command {
+            Command::OrderWorker { worker, spares_backups, order } => {
+                spares_backups.0 = stops_a_node(worker, *order) && is_limited(Rule::OrdersSpareBackups);
+            }
+            Command::PutTask(put) => {
+                let names_tasks = put.spec.references().into_iter().any(|reference| reference.task().is_some());
+                if let Some(prepared) = &mut put.prepared {
+                    prepared.spares_backups = names_tasks && is_limited(Rule::TasksSpareBackups);
+                }
+            }
+            _ => {}
         }
     }
 

@@ -331,8 +331,8 @@ impl Prepare for Preparer {
         let (mut ready, mut rejected) = (Vec::with_capacity(commands.len() + 1), Vec::new());
         for (index, mut command) in commands.into_iter().enumerate() {
             let allowed = self.access.authorize(view, time, &command);
-            self.access.limit_order(view, time, &mut command);
             let prepared = allowed.and_then(|()| self.prepare_command(&mut proposal, &mut command));
+            self.access.spare_backups(view, time, &mut command);
             match prepared {
                 Ok(()) => ready.push(command),
                 Err(rejection) if is_single => return Err(rejection),

@@ -133,6 +133,7 @@ fn cancelling_delete_is_rejected_for_an_oversized_ledger() {
         spread,
         calendars: Default::default(),
         covered: Default::default(),
+        spares_backups: false,
         dropped: None,
     });
     let task = TaskName { namespace: "default".into(), name: "a".into() };
@@ -306,6 +307,7 @@ fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
         spread,
         calendars: Default::default(),
         covered: Default::default(),
+        spares_backups: false,
         dropped: None,
     });
     let time = now.saturating_sub(Millis(1000));

@@ -111,8 +111,8 @@ impl Service {
             |need: Need<'_>| matches!(need, Need::Step(name) | Need::Successor(name) if is_named(&task, name));
         let users = users_among(&view, &task.namespace, |_| true, is_wanted).ok()??;
         let message = format!(
-            "{users} can trigger it, and each backup may delete an older one; a task that named it earlier needed no \
-             `cluster` permission, so check who wrote those tasks"
+            "it is named by {users}, and each backup may delete an older one; a task that was written without the \
+             permission `cluster` fails to trigger it, unless that was below feature level 18"
         );
         Some(Warning::new("backup_triggered", message))
     }

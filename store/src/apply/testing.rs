@@ -181,6 +181,7 @@ impl Machine {
             spread: 7,
             calendars: Default::default(),
             covered: Default::default(),
+            spares_backups: false,
             dropped: None,
         };
         let begins = TaskStatus::Active;

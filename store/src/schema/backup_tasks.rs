@@ -1,6 +1,6 @@
 //! The `backup_tasks` family (level 17): the ids of the tasks that write backups. The values are empty.
 
-use campanile_model::TaskId;
+use campanile_model::{TaskId, TaskState};
 
 use super::rows::bad_key;
 use super::tasks::task_key;
@@ -19,6 +19,11 @@ pub(crate) fn backup_tasks(read: &dyn Read) -> StoreResult<Vec<TaskId>> {
 
 pub(crate) fn is_backup_task(read: &dyn Read, task: TaskId) -> StoreResult<bool> {
     Ok(read.get(BACKUP_TASKS, &task_key(task))?.is_some())
+}
+
+/// Like [`is_backup_task`], but also knows a `backup` target that is not listed yet.
+pub(crate) fn writes_backups(read: &dyn Read, task: &TaskState) -> StoreResult<bool> {
+    Ok(task.may_back_up() && (task.route.is_some() || is_backup_task(read, task.id)?))
 }
 
 pub(crate) fn set_backup_task(overlay: &mut Overlay, task: TaskId, is_listed: bool) {

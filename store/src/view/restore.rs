@@ -14,7 +14,7 @@ impl View {
     }
 
     pub fn is_backup_task(&self, task: &TaskState) -> StoreResult<bool> {
-        Ok(task.may_back_up() && (task.route.is_some() || schema::is_backup_task(self.read(), task.id)?))
+        schema::writes_backups(self.read(), task)
     }
 
     /// Visits a namespace's delayed matches that are stored as due by `until`, each with its task and that time.

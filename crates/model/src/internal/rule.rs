@@ -142,6 +142,8 @@ rules! {
         OverdueMatchesListen,
         /// A node's worker goes on writing backups if the caller who paused it may not stop them.
         OrdersSpareBackups,
+        /// A task triggers no backup task if its author may not, also one that is created later.
+        TasksSpareBackups,
         /// An entry creates fewer parts of a run if their definition and payload are large.
         PartsBoundedByBytes,
         /// Nodes report their labels, a full disk and their problems.

@@ -97,9 +97,13 @@ pub struct TaskDetails {
     /// See [`crate::TaskSpec::coalesce`]. Such a task remembers the last run that its schedule has fired.
     pub coalesces: bool,
     pub last_fired: Option<RunId>,
+    /// The versions up to this one trigger no backup task. See [`crate::PreparedPut::spares_backups`].
+    pub spares_backups_until: u32,
 }
 
-codec::extended_layout! { TaskDetails, [occurrence, recent, covered, matches], [fired_early, work, coalesces, last_fired] }
+codec::extended_layout! {
+    TaskDetails, [occurrence, recent, covered, matches], [fired_early, work, coalesces, last_fired], [spares_backups_until]
+}
 
 /// The value of [`TaskState::route`] for a version 1 row, which lacks it.
 const NO_ROUTE: Option<QueueBinding> = None;

@@ -532,6 +532,11 @@ impl Apply<'_> {
         if run.version != task.version || (run.is_backfill() && self.level().has(Rule::SeparateBackfills)) {
             return Ok(());
         }
+        // A task that may not trigger backups must not pause them by trying.
+        if run.never_began() && self.level().has(Rule::TasksSpareBackups) && schema::writes_backups(&self.read(), task)?
+        {
+            return Ok(());
+        }
         match run.state {
             RunState::Succeeded => task.failures = 0,
             RunState::Failed | RunState::TimedOut => task.failures = task.failures.saturating_add(1),

@@ -97,7 +97,8 @@ impl Apply<'_> {
         let mut input = RunInput { payload: Some(outcome), caused_by: Some(run.id), ..RunInput::default() };
         input.details.starters.clone_from(&run.details.starters);
         input.details.occurrence = self.derived_id(id, WorkCause::Successor { of: run.occurrence(), state: run.state });
-        let started = self.resolve_run_keys(&task, input.payload.as_ref()).and_then(|context| {
+        let allowed = self.check_may_trigger((run.task, run.version), &task);
+        let started = allowed.and_then(|()| self.resolve_run_keys(&task, input.payload.as_ref())).and_then(|context| {
             let RunContext { trace, cause, .. } = run.passed_on();
             input.carried = Some(RunContext { trace, cause, ..context });
             self.start_manual_run(task, &input)

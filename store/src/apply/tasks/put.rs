@@ -52,7 +52,13 @@ impl Apply<'_> {
         let workflow = self.check_workflow(put, current.as_ref().map(|task| task.id))?;
         let old_policy = current.as_ref().and_then(|task| task.flow.as_deref().cloned()).unwrap_or_default();
         let (mut task, change, cancelled) = match current {
-            Some(task) if prepared.unchanged => (task, TaskChange::Unchanged, 0),
+            Some(mut task) if prepared.unchanged => {
+                if !prepared.spares_backups && task.details.spares_backups_until == task.version {
+                    task.details.spares_backups_until -= 1;
+                    self.save_task(&task);
+                }
+                (task, TaskChange::Unchanged, 0)
+            }
             Some(mut task) => {
                 let cancelled = self.update_task(&mut task, put, prepared)?;
                 (task, TaskChange::Updated, cancelled)
@@ -198,6 +204,9 @@ impl Apply<'_> {
         task.since = prepared.since;
         task.remaining = remaining;
         task.details.covered.clone_from(&prepared.covered);
+        if prepared.spares_backups {
+            task.details.spares_backups_until = task.version;
+        }
         task.failures = 0;
         task.one_shot = spec.is_one_shot();
         task.period = prepared.period;

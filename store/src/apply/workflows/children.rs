@@ -29,6 +29,7 @@ impl Driver<'_, '_> {
         let name = TaskName { namespace: self.run.context.namespace.clone(), name: name.to_owned() };
         self.apply.check_namespace_open(&name.namespace)?;
         let task = self.apply.existing_task(&name)?;
+        self.apply.check_may_trigger(self.run.version(), &task)?;
         let payload = self.or_workflow_payload(payload)?;
         self.apply.check_payload(&name.namespace, payload.as_ref())?;
         let earlier = match row.record.latest {

@@ -74,9 +74,13 @@ pub struct PreparedPut {
     pub dropped: Option<(Timestamp, u64)>,
     /// See [`crate::TaskDetails::covered`].
     pub covered: crate::Covered,
+    /// The definition names other tasks, and its author may not trigger backups.
+    pub spares_backups: bool,
 }
 
-extended_layout! { PreparedPut, [expected, unchanged, since, next, period, spread], [calendars], [dropped, covered] }
+extended_layout! {
+    PreparedPut, [expected, unchanged, since, next, period, spread], [calendars], [dropped, covered], [spares_backups]
+}
 
 impl PreparedPut {
     /// Returns the placeholder that passes a restored task's watermark to the leader. If the put creates the task,
