@@ -217,8 +217,8 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 		case run.Journal == nil:
 		case isDurable:
 			l.journal = newJournal(l, *run.Journal)
-		case run.Journal.Rows > 0:
-			handler = nil // It would do the stored steps again.
+		default:
+			handler = nil // It would do the steps again, under other keys.
 			runs += " that is durable"
 		}
 		l.handler = handler

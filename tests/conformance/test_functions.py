@@ -439,6 +439,12 @@ class Workers(FunctionCase):
         self.assert_declines(s, begun)
 
     @through_the_proxy
+    def test_a_plain_handler_leaves_a_function_without_stored_steps_alone(self, s):
+        s.define(s.plain, durable={})
+        s.work()
+        self.assert_declines(s, s.node.trigger(DEFAULT, s.plain, {"do": "echo"}))
+
+    @through_the_proxy
     def test_with_an_old_node_a_worker_does_only_its_plain_jobs(self, s):
         s.proxy.unknown_field = "durable"
         s.define(s.plain)

@@ -193,8 +193,7 @@ impl Worker {
     }
 
     fn handler(&self, run: &ClaimedAttempt, is_durable_claim: bool) -> Option<Handler> {
-        let has_steps = run.journal.as_ref().is_some_and(|journal| journal.rows > 0);
-        let is_unfit = if self.durable.contains_key(&run.task) { !is_durable_claim } else { has_steps };
+        let is_unfit = if self.durable.contains_key(&run.task) { !is_durable_claim } else { run.journal.is_some() };
         let is_filtered = self.filter.as_ref().is_some_and(|(filter, _)| !(filter.takes)(run));
         if is_unfit || is_filtered || (self.app.is_some() && run.app.is_some() && self.app != run.app) {
             return None;

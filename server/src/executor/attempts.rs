@@ -197,7 +197,7 @@ impl Backends {
         deadline: watch::Receiver<AttemptDeadline>,
     ) -> Option<Completion> {
         let Some(handler) = self.handlers.get(&target.name) else { return Some(Completion::Released) };
-        if handler.durable.is_none() && service.has_stored_steps(&claimed.run) {
+        if handler.durable.is_none() && claimed.run.details.journal.is_some() {
             return Some(Completion::Unhandled);
         }
         let steps = handler.durable.clone().map(|changed| {

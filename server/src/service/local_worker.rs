@@ -81,12 +81,6 @@ impl Service {
         is_function.then(|| self.claimed_journal(&view, run, spec.retry.max_attempts)).transpose()
     }
 
-    /// Returns whether only a durable handler may take a run. A journal that cannot be read counts.
-    pub fn has_stored_steps(&self, run: &Run) -> bool {
-        run.details.journal.is_some()
-            && !self.view().chains().journal(run).is_ok_and(|journal| journal.is_none_or(|journal| journal.rows == 0))
-    }
-
     /// Reports the outcomes of this node's runs.
     pub async fn complete_local(
         &self,

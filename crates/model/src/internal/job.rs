@@ -105,9 +105,11 @@ pub struct RunDetails {
     pub refusals: Option<Box<crate::Refusals>>,
     /// Oldest first, at most [`crate::limits::START_HISTORY`].
     pub starts: Vec<crate::AttemptStart>,
-    /// For a durable function that has stored a step, or has got a signal.
+    /// For a durable function that has stored a step, may have sent one, or has got a signal.
     pub journal: Option<crate::JournalLink>,
     pub called_by: Option<Box<crate::CallLink>>,
+    /// Whether the last claim let a durable handler send steps.
+    pub may_send_steps: bool,
 }
 
 super::codec::extended_layout! {
@@ -120,6 +122,7 @@ super::codec::extended_layout! {
     [work_id, work_state, for_step, is_detached, in_doubt, owes_undo, parts],
     [refusals],
     [journal, called_by],
+    [may_send_steps],
 }
 
 /// What a fan-out records about its parts for a retry.

@@ -66,8 +66,8 @@ class Handlers:
             key = _DEFAULT
         if self.durable and key in self.durable:
             return self._handlers.get(key) if self.gets_journals else None
-        # A plain handler would do the stored steps again.
-        return None if (journal := run.get("journal")) and journal["rows"] else self._handlers.get(key)
+        # A plain handler would do the steps again, under other keys.
+        return None if run.get("journal") else self._handlers.get(key)
 
     def check_step(self, run: ClaimedRun) -> None:
         """Warns once if a step that triggers one task goes to the handler of another, which has the step's name."""

@@ -193,8 +193,8 @@ export class Dispatcher {
       return { result: 'release', delay: earlier.isAbandoned ? ABANDONED_DELAY : STOPPING_DELAY };
     }
     const found = this.#handlers.find(claimed);
-    // A plain handler would do the stored steps again.
-    if (found && (found.durable ? fields.durable : !claimed.journal?.rows)) return undefined;
+    // A plain handler would do the steps again, under other keys.
+    if (found && (found.durable ? fields.durable : !claimed.journal)) return undefined;
     const lack = !found ? 'has no handler' : found.durable ? 'gets no journal from its node' : 'has no durable handler';
     this.#report(
       new Error(

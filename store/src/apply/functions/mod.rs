@@ -25,6 +25,25 @@ fn require_durable_worker(run: &mut Run) {
     }
 }
 
+/// Returns a new journal, and links the run to it. The caller writes both.
+fn new_journal(run: &mut Run, namespace: &str) -> Journal {
+    run.details.journal = Some(JournalLink { id: run.id, earlier_attempts: 0 });
+    Journal { id: run.id, namespace: namespace.to_owned(), run: run.id, runs: 1, ..Journal::default() }
+}
+
+/// Rejects steps after a job that is in doubt. They would do its work again under other keys.
+fn check_no_job_in_doubt(run: &Run) -> ApplyResult<()> {
+    if !run.is_in_doubt_as_job() {
+        return Ok(());
+    }
+    let message = format!(
+        "run {} may have had its effect in a handler that is not durable, and steps have other keys; settle it, or retry it \
+         with force",
+        run.id
+    );
+    reject(Code::RetryRefused, message)
+}
+
 impl Apply<'_> {
     pub fn journal_of(&self, run: &Run) -> StoreResult<Option<Journal>> {
         Chains(&self.read()).journal(run)
@@ -34,17 +53,21 @@ impl Apply<'_> {
         Chains(&self.read()).is_function(run, self.level())
     }
 
+    /// Keeps a run for durable handlers after an attempt that may have sent a step and not stored it. The caller writes
+    /// the run.
+    pub fn keep_for_durable_handlers(&mut self, run: &mut Run) {
+        let Some(work) = run.work.as_ref().filter(|_| run.details.may_send_steps) else { return };
+        if run.details.journal.is_none() {
+            let namespace = work.route.namespace.clone();
+            schema::put_journal(self.overlay, &new_journal(run, &namespace));
+        }
+        require_durable_worker(run);
+    }
+
     /// Returns a run's journal, or links the run to a new one. The caller writes both.
     fn open_journal(&self, run: &mut Run, namespace: &str) -> ApplyResult<Journal> {
         if run.details.journal.is_none() {
-            run.details.journal = Some(JournalLink { id: run.id, earlier_attempts: 0 });
-            return Ok(Journal {
-                id: run.id,
-                namespace: namespace.to_owned(),
-                run: run.id,
-                runs: 1,
-                ..Journal::default()
-            });
+            return Ok(new_journal(run, namespace));
         }
         let removed = || reject(Code::RunNotFound, format!("retention has removed the steps of run {}", run.id));
         self.journal_of(run)?.map_or_else(removed, Ok)

@@ -5,7 +5,7 @@ use campanile_model::{
     Code, EventKey, Journal, JournalKind, JournalLink, JournalRow, Rule, Run, RunState, StepState, TaskState, WorkState,
 };
 
-use super::require_durable_worker;
+use super::{check_no_job_in_doubt, require_durable_worker};
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::apply::runs::RunInput;
 use crate::chains::Chains;
@@ -51,6 +51,7 @@ impl Apply<'_> {
         {
             return reject(Code::RunLive, format!("run {} continues run {id}", journal.run));
         } else {
+            check_no_job_in_doubt(earlier)?;
             // The journal keeps the doubts of its steps, and the run only that of a lost attempt.
             let mut attempts = earlier.clone();
             attempts.details.in_doubt = 0;

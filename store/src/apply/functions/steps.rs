@@ -5,7 +5,7 @@ use campanile_model::{
     StoreSteps, limits,
 };
 
-use super::require_durable_worker;
+use super::{check_no_job_in_doubt, require_durable_worker};
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::chains::Chains;
 use crate::schema;
@@ -29,6 +29,7 @@ impl Apply<'_> {
         if !self.is_function(&before)? {
             return reject(Code::InvalidField, "the run's task is not `durable`");
         }
+        check_no_job_in_doubt(&before)?;
         let mut run = before.clone();
         let mut journal = self.open_journal(&mut run, &store.worker.namespace)?;
         let (mut rows, mut refusal, mut is_changed) = (Vec::new(), None, false);

@@ -482,3 +482,86 @@ fn calls_cannot_form_a_cycle() {
     let back = TaskSpec { durable: Some(Durable::calling(["f"])), ..queue_task() };
     assert_eq!(code(&m.put("child", back, None)), Some(Code::InvalidField));
 }
+
+/// Ends the lease of a run whose worker sends no more heartbeats.
+fn lose(m: &mut Machine, held: Held, action: AttemptAction) {
+    m.now = m.get_run(held.0).lease().unwrap().until;
+    assert!(m.attempt(held.0, held.1, action));
+}
+
+fn claim_as_old_worker(m: &mut Machine) -> Option<Held> {
+    let held = m.claim(claim_of("w", None, 1)).pop().map(|it| (it.run, it.token))?;
+    m.heartbeat("w", held, None);
+    Some(held)
+}
+
+#[test]
+fn a_run_that_may_have_sent_its_first_step_stays_a_function() {
+    let ends: [fn(&mut Machine, Held); 4] = [
+        |m, held| lose(m, held, AttemptAction::Repeat),
+        |m, held| _ = m.complete("w", held, Completion::Released),
+        |m, held| {
+            lose(m, held, AttemptAction::GiveUp);
+            assert_eq!(retry(m, held.0, None), None);
+        },
+        |m, held| {
+            cancel(m, held.0);
+            assert_eq!(retry(m, held.0, None), None);
+        },
+    ];
+    for (number, end) in ends.into_iter().enumerate() {
+        let (mut m, held) = start(function(), queue_task());
+        let seed = m.get_run(held.0).work_id();
+        end(&mut m, held);
+        m.put("f", queue_task(), None);
+        assert_eq!(claim_as_old_worker(&mut m), None, "{number}");
+        let held = claim(&mut m).unwrap();
+        assert_eq!(m.get_run(held.0).work_id(), seed, "{number}");
+        store(&mut m, held, "charge", output(1)).unwrap();
+    }
+}
+
+#[test]
+fn a_run_that_no_handler_has_begun_can_become_a_job_again() {
+    let (mut m, held) = start(function(), queue_task());
+    m.complete("w", held, Completion::Declined);
+    m.put("f", queue_task(), None);
+    assert_eq!(claim_as_old_worker(&mut m).map(|(run, _)| run), Some(held.0));
+}
+
+#[test]
+fn a_job_in_doubt_sends_no_step_until_it_is_settled() {
+    let mut m = Machine::new();
+    m.create("f", queue_task(), None);
+    let run = m.trigger("f");
+    let held = claim(&mut m).unwrap();
+    m.put("f", function_without_calls(), None);
+    lose(&mut m, held, AttemptAction::Repeat);
+    // The refusal also outlasts the loss of a worker that has not got it yet.
+    let held = claim(&mut m).unwrap();
+    lose(&mut m, held, AttemptAction::Repeat);
+    let held = claim(&mut m).unwrap();
+    let write = StepWrite { name: "a".into(), key: "k".into(), took: Millis(0), change: StepChange::Doubt("".into()) };
+    let steps = StoreSteps { worker: worker("w"), run, token: held.1, steps: vec![write] };
+    assert_eq!(code(&m.run(Command::StoreSteps(Box::new(steps)))), Some(Code::RetryRefused));
+    give_up(&mut m, held, "refused");
+    assert_eq!((m.get_run(run).in_doubt(), retry(&mut m, run, None)), (1, Some(Code::RetryRefused)));
+    assert_eq!(act(&mut m, run, WorkflowAction::Settle(SettleRequest::new(false))), None);
+    assert_eq!(retry(&mut m, run, None), None);
+    let held = claim(&mut m).unwrap();
+    store(&mut m, held, "a", output(1)).unwrap();
+}
+
+#[test]
+fn a_function_calls_a_backup_task_only_if_its_author_may() {
+    let backup = serde_json::from_str(r#"{"target": {"backup": {"to": "/backups"}}}"#).unwrap();
+    let (mut m, held) = start(function_without_calls(), backup);
+    for (unchanged, spares_backups, refusal) in
+        [(false, true, Some(Code::Forbidden)), (true, true, Some(Code::Forbidden)), (true, false, None)]
+    {
+        let mut put = m.prepared_put("f", function(), PutMode::Upsert, None);
+        put.prepared = put.prepared.map(|prepared| PreparedPut { unchanged, spares_backups, ..prepared });
+        assert_eq!(code(&m.run(Command::PutTask(Box::new(put)))), None);
+        assert_eq!(store(&mut m, held, "a", call()).err(), refusal);
+    }
+}

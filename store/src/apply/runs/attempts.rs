@@ -116,7 +116,7 @@ impl Apply<'_> {
         Ok(true)
     }
 
-    fn record_lost_attempt(&self, run: &mut Run) {
+    fn record_lost_attempt(&mut self, run: &mut Run) {
         let lease = run.lease().filter(|_| self.level().has(Rule::WorkerDetails));
         let error = lease.map(|lease| format!("worker lost: {:?} sent no more heartbeats", lease.worker));
         self.record_attempt(run, AttemptResult::OutcomeUnknown, None, error.unwrap_or_default());

@@ -363,7 +363,7 @@ impl Apply<'_> {
 
     /// Appends the result of the current attempt to the run's history, dropping the oldest record if the history is
     /// full.
-    pub fn record_attempt(&self, run: &mut Run, result: AttemptResult, status: Option<i32>, error: String) {
+    pub fn record_attempt(&mut self, run: &mut Run, result: AttemptResult, status: Option<i32>, error: String) {
         assert!(run.state == RunState::Running, "run {} has no attempt to record: it is {:?}", run.id, run.state);
         if run.attempts.len() >= knob!(AttemptHistory, limits::ATTEMPT_HISTORY) {
             sometimes!(AttemptForgotten);
@@ -373,15 +373,12 @@ impl Apply<'_> {
             }
         }
         let node = run.node().unwrap_or_default();
-        run.attempts.push(AttemptRecord {
-            number: run.attempt,
-            token: run.token,
-            node,
-            ended_at: self.time,
-            result,
-            status,
-            error,
-        });
+        let attempt =
+            AttemptRecord { number: run.attempt, token: run.token, node, ended_at: self.time, result, status, error };
+        if run.details.may_send_steps && run.is_unanswered(&attempt) {
+            self.keep_for_durable_handlers(run);
+        }
+        run.attempts.push(attempt);
     }
 
     /// Moves a run to a final state. The caller must then update the task: see [`Self::on_run_ended`].

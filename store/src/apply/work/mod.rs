@@ -5,14 +5,15 @@
 //! they are. After it, they are rejected.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use campanile_model::api::RetryAsked;
 use campanile_model::codec::Trailing;
 use campanile_model::{
     AttemptStart, Beat, Claim, ClaimReply, ClaimRow, Code, Complete, CompleteItem, CompleteReply, Completion,
-    DefinitionKey, Delivery, HeartbeatItem, HeartbeatReply, Json, Lease, LeasedRun, Millis, NodeId, Outcome,
-    QueueBinding, QueueStage, Reply, Rule, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp,
-    Token, WorkState, WorkerName, limits, parse_private_queue,
+    DURABLE_LABEL, DefinitionKey, Delivery, HeartbeatItem, HeartbeatReply, Json, Lease, LeasedRun, Millis, NodeId,
+    Outcome, QueueBinding, QueueStage, Reply, Rule, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer,
+    Timestamp, Token, WorkState, WorkerName, limits, parse_private_queue,
 };
 use campanile_seam::{knob, planted, sometimes};
 
@@ -63,7 +64,7 @@ impl Apply<'_> {
         reply: &mut ClaimReply,
         expiries: &mut LeaseExpiries,
     ) -> StoreResult<()> {
-        let mut retried = BTreeMap::new();
+        let (mut retried, mut durable) = (BTreeMap::new(), BTreeMap::new());
         for queue in &claim.queues {
             let remaining = u64::from(max) - reply.runs.len() as u64;
             if remaining == 0 {
@@ -81,13 +82,26 @@ impl Apply<'_> {
                 let run = schema::overlaid_live_run(self.overlay, run, id)?;
                 // A run that was delayed is queued under its turn.
                 let run = run.map_or_else(|| schema::required_live_run(&self.read(), id), Ok)?;
-                if let Some(run) = self.admit_suspect(run, &claim.worker)? {
+                if let Some(mut run) = self.admit_suspect(run, &claim.worker)? {
+                    run.details.may_send_steps = self.may_send_steps(claim, &run, &mut durable)?;
                     let confirms = claim.confirm && self.can_spare_attempt(&run, &mut retried)?;
                     reply.runs.push(self.grant_lease(run, claim, confirms, expiries));
                 }
             }
         }
         Ok(())
+    }
+
+    /// Whether a claim gives the run to a durable handler that can store its steps. `durable` caches which tasks are.
+    fn may_send_steps(&self, claim: &Claim, run: &Run, durable: &mut BTreeMap<TaskId, bool>) -> StoreResult<bool> {
+        if !claim.about.labels.contains_key(DURABLE_LABEL) || run.is_in_doubt_as_job() {
+            return Ok(false);
+        }
+        Ok(match durable.entry(run.task) {
+            _ if run.details.journal.is_some() => true,
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(unknown) => *unknown.insert(self.is_function(run)?),
+        })
     }
 
     /// Whether the run's next attempt is its first and not its last, so that a lost response can cost it only that one.
@@ -369,6 +383,9 @@ impl Apply<'_> {
                     is_from_handler || (!is_declined && (self.has_worker_started(&run) || has_stored_steps));
                 run.work.iter_mut().for_each(|work| work.begun |= has_started);
                 run.details.starts.last_mut().into_iter().for_each(|start| start.released = has_started);
+                if has_started {
+                    self.keep_for_durable_handlers(&mut run);
+                }
                 if has_started && self.level().has(Rule::CrashLoopGuard) {
                     let restarts = run.details.restarts_of(run.attempt).saturating_add(1);
                     run.details.restarts = Some((run.attempt, restarts));
