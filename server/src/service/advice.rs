@@ -109,7 +109,7 @@ impl Service {
         let task = view.task(written.id).ok()??;
         let is_wanted =
             |need: Need<'_>| matches!(need, Need::Step(name) | Need::Successor(name) if is_named(&task, name));
-        let users = users_among(&view, &task.namespace, |_| true, is_wanted).ok()??;
+        let users = users(&view, &task.namespace, |_| true, is_wanted).ok()??;
         let message = format!(
             "it is named by {users}, and each backup may delete an older one; a task that was written without the \
              permission `cluster` fails to trigger it, unless that was below feature level 18"
@@ -221,16 +221,9 @@ fn old_runs(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>> {
     Ok((old > 0).then(|| Warning::new("runs_keep_old_version", message)))
 }
 
-/// Names the workflows and the tasks with successors that have a need that `is_wanted`.
-fn users(view: &View, namespace: &str, is_wanted: impl Fn(Need<'_>) -> bool) -> ServiceResult<Option<String>> {
-    let may_trigger =
-        |flow: &RunPolicy| (flow.is_followed || flow.is_workflow) && !matches!(flow.fan, Some(FanOut::Part(_)));
-    users_among(view, namespace, |task| task.flow.as_deref().is_some_and(may_trigger), is_wanted)
-}
-
 /// Names the candidates whose definitions have a need that `is_wanted`. There is no index of references, so only the
 /// first [`limits::SCAN_ROWS`] tasks with names are searched; the findings of the namespace cover all.
-fn users_among(
+fn users(
     view: &View,
     namespace: &str,
     is_candidate: impl Fn(&TaskState) -> bool,
@@ -253,7 +246,9 @@ fn users_among(
 }
 
 fn predecessors(view: &View, task: &TaskState) -> ServiceResult<Option<String>> {
-    users(view, &task.namespace, |need| matches!(need, Need::Successor(name) if is_named(task, name)))
+    let is_followed = |flow: &RunPolicy| flow.is_followed && !matches!(flow.fan, Some(FanOut::Part(_)));
+    let may_precede = |task: &TaskState| task.flow.as_deref().is_some_and(is_followed);
+    users(view, &task.namespace, may_precede, |need| matches!(need, Need::Successor(name) if is_named(task, name)))
 }
 
 fn is_named(task: &TaskState, name: &str) -> bool {
@@ -273,12 +268,16 @@ fn still_needed(view: &View, deleted: &TaskState) -> ServiceResult<Vec<Warning>>
         return Ok(Vec::new());
     }
     let namespace = &deleted.namespace;
-    let steps = users(view, namespace, |need| matches!(need, Need::Step(name) if is_named(deleted, name)))?;
+    // Any task with a queue may be a durable function.
+    let may_call = |task: &TaskState| task.route.is_some() || task.flow.as_ref().is_some_and(|flow| flow.is_workflow);
+    let steps = users(view, namespace, may_call, |need| matches!(need, Need::Step(name) if is_named(deleted, name)))?;
     let predecessors = predecessors(view, deleted)?;
     let mut rules = view.all_named::<AlertRule>(Some(namespace))?.into_iter();
     let rule = rules.find(|(_, _, rule)| rule.spec.selector.task.as_ref() == Some(&deleted.name));
     let warnings = [
-        steps.map(|users| ("task_still_called", format!("a step or an undo of {users} triggers it, and will fail"))),
+        steps.map(|users| {
+            ("task_still_called", format!("a step, an undo or a call of {users} triggers it, and will fail"))
+        }),
         predecessors
             .map(|users| ("task_still_follows", format!("it is a successor of {users}, whose chain now stops"))),
         rule.map(|(_, name, _)| {

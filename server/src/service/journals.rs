@@ -92,7 +92,7 @@ pub(super) fn plan(view: &View, run: &Run, is_forced: bool) -> StoreResult<Retry
         };
         plan.steps.push(planned_step(row.name, action, why));
     }
-    if is_forced && run.work_state() != WorkState::Made && (run.has_begun() || run.retry_of.is_some()) {
+    if starts_afresh && (run.has_begun() || run.retry_of.is_some()) {
         let message = "every step runs again under a new key, also those that have succeeded or are in doubt";
         plan.warnings.push(Warning::new("steps_repeated", message));
     }

@@ -34,7 +34,8 @@ impl Service {
         self.authorize(&op::RETRY_RUN, by, Some(&namespace)).await?;
         check_request(&request)?;
         let (mut run, mut plan) = (self.view().run(id)?, RetryPlan::default());
-        let has_pieces = |run: &Run| run.is_workflow() || run.shards().is_some() || request.force;
+        let has_pieces =
+            |run: &Run| run.is_workflow() || run.shards().is_some() || run.details.journal.is_some() || request.force;
         if self.view().level().has(Rule::WorkRecords) && run.as_ref().is_none_or(has_pieces) {
             self.barrier(Consistency::Linearizable).await?;
             run = find_run(&self.view(), &namespace, id).ok().map(|(run, _)| run);
@@ -195,7 +196,8 @@ fn retry_command(
 fn needs_plan(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<bool> {
     let is_open = run.details.retried_as.is_none() && request.from != Some(RetryFrom::Undo);
     let Some(state) = view.chains().workflow(run.id)?.filter(|it| it.phase == Phase::Done && is_open) else {
-        return Ok(repeats_parts(run, request) || (request.force && view.chains().is_function(run, view.level())?));
+        let starts_afresh = request.force || run.state == RunState::Succeeded;
+        return Ok(repeats_parts(run, request) || (starts_afresh && view.chains().is_function(run, view.level())?));
     };
     let is_changed = request.payload.is_some() || view.task(run.task)?.is_some_and(|task| task.version != run.version);
     Ok(is_changed
