@@ -26,6 +26,8 @@ Start = Callable[[int, int], list[Any]]
 """Runs a number of functions at once, each with a number of steps, and returns their results."""
 SLEEP_BATCH = 1000
 SLOTS = 200
+REST_SECONDS = 25
+"""Long enough for an idle node to flush its write buffers."""
 
 
 def add(total: int, key: str = "") -> int:
@@ -123,7 +125,7 @@ def resident_mib(pid: int) -> float:
 
 
 def measure_sleepers(directory: Path, count: int) -> None:
-    """The first figure includes the filling of the node's write buffers and caches, which are bounded."""
+    """The first figures include the filling of the node's caches, which are bounded."""
     with cluster(directory / "sleepers", 1, {}) as (endpoint, [node]):
         app = App(endpoint, name="bench", queue="functions")
         started = 0
@@ -142,7 +144,9 @@ def measure_sleepers(directory: Path, count: int) -> None:
             last = app.client.list_runs("sleeper", limit=1)["items"][0]["id"]
             harness.expect(app.client.list_steps(last)["items"][0]["state"] == "running", "a function is not asleep")
             harness.expect(started == goal, "a function has woken")
-            return [resident_mib(node), resident_mib(os.getpid())]
+            at_once = resident_mib(node)
+            time.sleep(REST_SECONDS)
+            return [resident_mib(node), resident_mib(os.getpid()), at_once]
 
         def add_batch(goal: int) -> None:
             sleeper.enqueue_many([None] * (goal - started))
@@ -152,8 +156,9 @@ def measure_sleepers(directory: Path, count: int) -> None:
             before = put_to_sleep(min(count, SLEEP_BATCH))
             for which in ("first", "next"):
                 after = put_to_sleep(count)
-                added = f"{after[0] - before[0]:.1f} MiB to the node and {after[1] - before[1]:.1f} MiB to the worker"
-                print(f"the {which} {count:,} sleeping functions add {added}, and hold no slot", flush=True)
+                to_node = f"{after[0] - before[0]:.1f} MiB to the node ({after[2] - before[0]:.1f} before it rests)"
+                to_worker = f"{after[1] - before[1]:.1f} MiB to the worker"
+                print(f"the {which} {count:,} sleeping functions add {to_node} and {to_worker}, and hold no slot")
                 before = after
 
 
