@@ -27,7 +27,7 @@ macro_rules! regressions {
 pub const ALL: &[Regression] = regressions! {
     "change_left_half_made": 10,
     "clock_not_compared": 10,
-    "commands_outlive": 10,
+    "commands_outlive": 30,
     "decision_outlives_reign": 10,
     "decision_repeated": 10,
     "forget_the_fence": 10,
