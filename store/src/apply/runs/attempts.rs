@@ -99,8 +99,10 @@ impl Apply<'_> {
             }
             AttemptAction::Cancel if lost && (leased_until.is_some() || run.is_stopping_webhook()) => {
                 let task = schema::required_task(&self.read(), run.task)?;
-                let run = if leased_until.is_some() {
+                let run = if has_started {
                     self.end_run_as_cancelled(run, &task.namespace)?
+                } else if leased_until.is_some() {
+                    self.end_stopped_run(run, &task.namespace)?
                 } else {
                     self.record_lost_attempt(&mut run);
                     self.end_run(run, RunState::Cancelled, &task.namespace)?

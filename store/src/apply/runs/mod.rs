@@ -434,8 +434,18 @@ impl Apply<'_> {
         is_notified
     }
 
-    /// Ends a run as cancelled, and notifies the worker that holds its lease. The caller must then update the task.
+    /// Ends a run as cancelled without the answer of its target. That cuts a grace period short, so an attempt is in doubt.
+    /// The caller must then update the task.
     pub fn end_run_as_cancelled(&mut self, mut run: Run, namespace: &str) -> StoreResult<Run> {
+        if let Some(flow) = run.flow.as_mut().filter(|_| self.level().has(Rule::WorkRecords)) {
+            flow.cancelled_by = flow.cancelled_by.min(Some(self.time));
+        }
+        self.end_stopped_run(run, namespace)
+    }
+
+    /// Ends a run as cancelled, and notifies the worker that holds its lease. Within a grace period, its attempt counts as
+    /// stopped. The caller must then update the task.
+    pub fn end_stopped_run(&mut self, mut run: Run, namespace: &str) -> StoreResult<Run> {
         if let Some(lease) = run.lease() {
             let worker = WorkerName { namespace: namespace.to_owned(), name: lease.worker.clone() };
             self.emit(Effect::WorkCancelled { worker, run: run.id, token: run.token });

@@ -341,8 +341,35 @@ fn a_worker_may_end_a_cancelled_run_by_itself() {
         assert_eq!(m.complete("w", (run, token), result.clone()), CompleteReply::Taken(state), "{result:?}");
         assert_eq!((m.get_run(run).state, queue(&m).waiting, queue(&m).leased), (state, 0, 0));
         if result == Completion::Released {
+            assert_eq!(m.get_run(run).in_doubt(), 0);
             assert_eq!(m.complete("w", (run, token), result), CompleteReply::Taken(state), "repeated request");
         }
+    }
+}
+
+#[test]
+fn a_run_that_ends_unanswered_within_its_grace_period_is_in_doubt() {
+    fn lose_worker(m: &mut Machine, (run, token): (RunId, Token)) {
+        m.now = m.get_run(run).lease().unwrap().until;
+        assert!(m.attempt(run, token, AttemptAction::Cancel));
+    }
+    type End = fn(&mut Machine, (RunId, Token));
+    let cases: [(bool, End, u32); 4] = [
+        (true, lose_worker, 1),
+        (true, |m, (run, _)| _ = m.run(Command::CancelRun { namespace: "default".into(), run }), 1),
+        (true, |m, _| _ = m.delete("a", true), 1),
+        (false, lose_worker, 0),
+    ];
+    for (number, (has_started, end, in_doubt)) in cases.into_iter().enumerate() {
+        let (mut m, runs) = machine_with_runs(1);
+        let held = lease_of(&m.claim(claim_of("w", None, 1))[0]);
+        if has_started {
+            m.heartbeat("w", held, None);
+        }
+        m.run(stop(runs[0], 3600));
+        end(&mut m, held);
+        let run = m.get_run(runs[0]);
+        assert_eq!((run.state, run.in_doubt()), (RunState::Cancelled, in_doubt), "{number}");
     }
 }
 

@@ -365,7 +365,7 @@ impl Apply<'_> {
                 if run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some()) =>
             {
                 let task = schema::required_task(&self.read(), run.task)?;
-                let run = self.end_run_as_cancelled(run, &task.namespace)?;
+                let run = self.end_stopped_run(run, &task.namespace)?;
                 self.on_run_ended(task, &run, false)?;
                 run.state
             }
