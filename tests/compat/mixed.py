@@ -11,6 +11,7 @@ import sys
 import tempfile
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import pairwise
@@ -243,8 +244,10 @@ class Cluster:
         seen: defaultdict[int, dict[int, str]] = defaultdict(dict)
 
         def at_one_index() -> dict[int, str] | None:
-            for number, node in self.nodes.items():
-                answer = node.get("/v1/cluster/digest")
+            # A busy machine can take longer for one digest than the schedules take to write again.
+            with ThreadPoolExecutor() as pool:
+                answers = pool.map(lambda node: node.get("/v1/cluster/digest"), self.nodes.values())
+            for number, answer in zip(self.nodes, answers, strict=True):
                 seen[answer["index"]][number] = answer["digest"]
             return next((digests for digests in seen.values() if len(digests) == len(self.nodes)), None)
 
