@@ -91,9 +91,7 @@ impl Run {
 
     /// Returns whether a handler that is not durable may have had its effect, which no key of a step would find.
     pub fn is_in_doubt_as_job(&self) -> bool {
-        self.details.journal.is_none()
-            && self.work_state() == WorkState::InDoubt
-            && self.attempts.iter().any(|attempt| self.is_unanswered(attempt))
+        self.work_state() == WorkState::InDoubt && (self.details.has_job_doubt || self.details.journal.is_none())
     }
 
     /// Returns whether a durable function's own code has failed the run for good, and so could take its steps back.

@@ -110,6 +110,8 @@ pub struct RunDetails {
     pub called_by: Option<Box<crate::CallLink>>,
     /// Whether the last claim let a durable handler send steps.
     pub may_send_steps: bool,
+    /// The run's doubt is from a target that has no steps, also in an earlier run. See [`Run::is_in_doubt_as_job`].
+    pub has_job_doubt: bool,
 }
 
 super::codec::extended_layout! {
@@ -122,7 +124,7 @@ super::codec::extended_layout! {
     [work_id, work_state, for_step, is_detached, in_doubt, owes_undo, parts],
     [refusals],
     [journal, called_by],
-    [may_send_steps],
+    [may_send_steps, has_job_doubt],
 }
 
 /// What a fan-out records about its parts for a retry.
@@ -141,6 +143,7 @@ impl RunDetails {
     /// Makes a new run send a piece of work again, if that has an id. Any doubt about it stays.
     pub fn resend(&mut self, work: &crate::WorkRecord) {
         (self.work_id, self.work_state) = (work.id, work.is_in_doubt().then_some(work.state));
+        self.has_job_doubt = work.is_in_doubt();
     }
 
     /// Returns how often this attempt was started and released.

@@ -67,6 +67,7 @@ impl Apply<'_> {
     /// Returns a run's journal, or links the run to a new one. The caller writes both.
     fn open_journal(&self, run: &mut Run, namespace: &str) -> ApplyResult<Journal> {
         if run.details.journal.is_none() {
+            run.details.has_job_doubt = run.is_in_doubt_as_job();
             return Ok(new_journal(run, namespace));
         }
         let removed = || reject(Code::RunNotFound, format!("retention has removed the steps of run {}", run.id));

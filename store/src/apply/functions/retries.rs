@@ -2,7 +2,8 @@
 
 use campanile_model::api::SettleRequest;
 use campanile_model::{
-    Code, EventKey, Journal, JournalKind, JournalLink, JournalRow, Rule, Run, RunState, StepState, TaskState, WorkState,
+    Code, EventKey, Journal, JournalKind, JournalLink, JournalRow, Rule, Run, RunState, StepState, TaskState,
+    WorkRecord, WorkState,
 };
 
 use super::{check_no_job_in_doubt, require_durable_worker};
@@ -31,7 +32,7 @@ impl Apply<'_> {
         is_forced: bool,
     ) -> ApplyResult<()> {
         let (id, journal) = (earlier.id, self.journal_of(earlier)?);
-        (input.details.work_id, input.details.work_state) = (None, None);
+        input.details.resend(&WorkRecord::default());
         if journal.as_ref().is_some_and(|journal| (journal.run == id || !is_forced) && !journal.open.is_empty()) {
             return reject(Code::RunLive, format!("the steps of run {id} are still being cancelled"));
         }
@@ -56,6 +57,7 @@ impl Apply<'_> {
             let mut attempts = earlier.clone();
             attempts.details.in_doubt = 0;
             input.details.resend(&attempts.work_record());
+            input.details.has_job_doubt = false;
             input.details.journal = journal.map(|journal| JournalLink { id: journal.id, earlier_attempts: 0 });
             return Ok(());
         };

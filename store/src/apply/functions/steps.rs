@@ -55,6 +55,8 @@ impl Apply<'_> {
         }
         if is_changed {
             schema::put_journal(self.overlay, &journal);
+            // The task may have become durable since the claim.
+            run.details.may_send_steps = true;
             require_durable_worker(&mut run);
             run.work.iter_mut().for_each(|work| work.begun = true);
             if run != before {

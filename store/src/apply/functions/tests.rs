@@ -408,6 +408,7 @@ fn a_workflow_does_not_begin_a_replaced_function_again_unless_asked_to() {
         assert_eq!(act(&mut m, stopped, WorkflowAction::Retry(again)), None);
         let next = claim(&mut m).unwrap();
         assert_ne!(m.get_run(next.0).work_id(), id);
+        store(&mut m, next, "refund", output(1)).unwrap();
     }
 }
 
@@ -531,23 +532,63 @@ fn a_run_that_no_handler_has_begun_can_become_a_job_again() {
 
 #[test]
 fn a_job_in_doubt_sends_no_step_until_it_is_settled() {
-    let mut m = Machine::new();
-    m.create("f", queue_task(), None);
-    let run = m.trigger("f");
-    let held = claim(&mut m).unwrap();
-    m.put("f", function_without_calls(), None);
-    lose(&mut m, held, AttemptAction::Repeat);
-    // The refusal also outlasts the loss of a worker that has not got it yet.
-    let held = claim(&mut m).unwrap();
-    lose(&mut m, held, AttemptAction::Repeat);
-    let held = claim(&mut m).unwrap();
-    let write = StepWrite { name: "a".into(), key: "k".into(), took: Millis(0), change: StepChange::Doubt("".into()) };
-    let steps = StoreSteps { worker: worker("w"), run, token: held.1, steps: vec![write] };
-    assert_eq!(code(&m.run(Command::StoreSteps(Box::new(steps)))), Some(Code::RetryRefused));
-    give_up(&mut m, held, "refused");
-    assert_eq!((m.get_run(run).in_doubt(), retry(&mut m, run, None)), (1, Some(Code::RetryRefused)));
-    assert_eq!(act(&mut m, run, WorkflowAction::Settle(SettleRequest::new(false))), None);
-    assert_eq!(retry(&mut m, run, None), None);
+    fn make_durable(m: &mut Machine) {
+        m.put("f", function_without_calls(), None);
+    }
+    let histories: [fn(&mut Machine, RunId); 4] = [
+        |m, _| {
+            let held = claim(m).unwrap();
+            make_durable(m);
+            lose(m, held, AttemptAction::Repeat);
+        },
+        |m, run| {
+            make_durable(m);
+            assert_eq!(signal(m, run, "early"), None);
+            let held = claim_as_old_worker(m).unwrap();
+            lose(m, held, AttemptAction::Repeat);
+        },
+        |m, run| {
+            let held = claim(m).unwrap();
+            lose(m, held, AttemptAction::Repeat);
+            make_durable(m);
+            assert_eq!(signal(m, run, "early"), None);
+        },
+        |m, run| {
+            let held = claim(m).unwrap();
+            lose(m, held, AttemptAction::GiveUp);
+            assert_eq!(retry(m, run, None), None);
+            make_durable(m);
+        },
+    ];
+    for (number, history) in histories.into_iter().enumerate() {
+        let mut m = Machine::new();
+        m.create("f", queue_task(), None);
+        let first = m.trigger("f");
+        history(&mut m, first);
+        // The refusal also outlasts the loss of a worker that has not got it yet.
+        let held = claim(&mut m).unwrap();
+        lose(&mut m, held, AttemptAction::Repeat);
+        let (run, token) = claim(&mut m).unwrap();
+        let change = StepChange::Doubt("".into());
+        let write = StepWrite { name: "a".into(), key: "k".into(), took: Millis(0), change };
+        let steps = StoreSteps { worker: worker("w"), run, token, steps: vec![write] };
+        assert_eq!(code(&m.run(Command::StoreSteps(Box::new(steps)))), Some(Code::RetryRefused), "{number}");
+        give_up(&mut m, (run, token), "refused");
+        assert_eq!((m.get_run(run).in_doubt(), retry(&mut m, run, None)), (1, Some(Code::RetryRefused)), "{number}");
+        assert_eq!(act(&mut m, run, WorkflowAction::Settle(SettleRequest::new(false))), None);
+        assert_eq!(retry(&mut m, run, None), None);
+        let held = claim(&mut m).unwrap();
+        store(&mut m, held, "a", output(1)).unwrap();
+    }
+}
+
+#[test]
+fn a_function_in_doubt_goes_on_in_its_retry() {
+    let (mut m, held) = start(function(), queue_task());
+    m.run(Command::StopRun { namespace: "default".into(), run: held.0, within: Millis::from_secs(3600) });
+    lose(&mut m, held, AttemptAction::Cancel);
+    assert_eq!((m.get_run(held.0).in_doubt(), retry(&mut m, held.0, None)), (1, None));
+    assert_eq!(claim_as_old_worker(&mut m), None);
     let held = claim(&mut m).unwrap();
     store(&mut m, held, "a", output(1)).unwrap();
 }

@@ -379,6 +379,10 @@ impl Apply<'_> {
             self.keep_for_durable_handlers(run);
         }
         run.attempts.push(attempt);
+        // An early signal opens the journal, and leaves the run to any worker.
+        if run.details.journal.is_some() && !run.details.may_send_steps {
+            run.details.has_job_doubt = run.work_state() == WorkState::InDoubt;
+        }
     }
 
     /// Moves a run to a final state. The caller must then update the task: see [`Self::on_run_ended`].
