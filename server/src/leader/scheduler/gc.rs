@@ -46,6 +46,8 @@ const MAX_UNUSABLE: usize = 1000;
 pub(crate) struct GarbageCollector {
     /// Tasks whose ledgers need trimming.
     tasks: BTreeSet<TaskId>,
+    /// The task whose turn is next.
+    next_task: Option<TaskId>,
     scanned_at: Option<Timestamp>,
     /// The job that is running holds the lock.
     trims: Arc<Mutex<Trims>>,
@@ -79,6 +81,16 @@ impl GarbageCollector {
         !self.tasks.is_empty()
     }
 
+    /// Takes the tasks of one job in turns, so that busy tasks with low ids cannot keep the others waiting.
+    fn take_batch(&mut self) -> BTreeSet<TaskId> {
+        let from = self.next_task.unwrap_or(TaskId(0));
+        let mut in_turn = self.tasks.range(from..).chain(self.tasks.range(..from)).copied();
+        let batch: BTreeSet<TaskId> = in_turn.by_ref().take(knob!(TrimBatch, TRIM_BATCH)).collect();
+        self.next_task = in_turn.next();
+        self.tasks.retain(|task| !batch.contains(task));
+        batch
+    }
+
     /// Starts a job if one is due. `undecided_since` is the earliest instant that may still have undecided timers.
     pub fn tick(&mut self, context: &Arc<Context>, undecided_since: Timestamp) {
         let now = context.clock.now();
@@ -100,10 +112,7 @@ impl GarbageCollector {
         trims.cursors.retain(|_, (cursor, since)| {
             *since <= now && now.since(*since).0 < every.0 * (1 + cursor.passed() / passes_per_interval)
         });
-        let mut tasks = std::mem::take(&mut self.tasks);
-        if let Some(&first_left) = tasks.iter().nth(knob!(TrimBatch, TRIM_BATCH)) {
-            self.tasks = tasks.split_off(&first_left);
-        }
+        let tasks = self.take_batch();
         if due {
             self.scanned_at = Some(now);
         }
@@ -288,6 +297,17 @@ mod tests {
     use super::super::testing::leader_context;
     use super::*;
     use crate::testing::{OneNode, at, named, webhook};
+
+    #[test]
+    fn every_task_gets_its_turn_although_all_stay_busy() {
+        let all: BTreeSet<TaskId> = (1..=3 * TRIM_BATCH as u64).map(TaskId).collect();
+        let (mut collector, mut trimmed) = (GarbageCollector::default(), BTreeSet::new());
+        for _ in 0..3 {
+            all.iter().for_each(|task| collector.queue_trim(*task));
+            trimmed.extend(collector.take_batch());
+        }
+        assert_eq!(trimmed, all);
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn job_removes_more_than_one_entry_can() {
