@@ -286,8 +286,9 @@ impl View {
         violations.require((run.attempt == 0) == (run.token == Token::default()), || {
             format!("run {id} has attempt {} but token {}", run.attempt, run.token)
         });
-        let in_ledger = rows.ledger.get(&run.task).into_iter().flatten().any(|(in_ledger, row)| {
-            row.run() == Some(id) && (in_ledger.scheduled_at, in_ledger.origin) == (run.scheduled_at, run.origin)
+        let key = LedgerKey { task: run.task, scheduled_at: run.scheduled_at, origin: run.origin };
+        let in_ledger = rows.ledger.get(&run.task).is_some_and(|entries| {
+            entries.binary_search_by_key(&key, |(key, _)| *key).is_ok_and(|found| entries[found].1.run() == Some(id))
         });
         let task = rows.tasks.get(&run.task);
         let in_task_row = task.is_some_and(|task| task.one_shot_run == Some((run.scheduled_at, id)));

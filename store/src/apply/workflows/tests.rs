@@ -160,6 +160,31 @@ fn forced_cancel_ends_the_run_first_and_its_steps_in_later_entries() {
 }
 
 #[test]
+fn an_item_in_doubt_is_sent_again_and_then_undone() {
+    for max_failures in [0, 1] {
+        let mut workflow = map_reduce();
+        workflow["steps"]["map"]["for_each"]["max_failures"] = max_failures.into();
+        workflow["steps"]["map"]["undo"] = json!({"target": work(&[])["target"], "per_item": true});
+        let (mut m, _, run) = start(workflow);
+        m.evaluate_list(run, 1);
+        let (_, item) = m.claim_steps().remove(0);
+        let lost =
+            Completion::Failed { error: "".into(), retry: Default::default(), prepared: Some(Outcome::TimedOut) };
+        m.complete("w", (item.run, item.token), lost);
+        m.finish_steps(&["reduce"]);
+        assert_eq!(m.get_run(run).in_doubt(), 1);
+        let undo = RetrySteps { only_undoes: true, resend: true, ..RetrySteps::default() };
+        let Reply::Run(retry) = m.command(run, WorkflowAction::Retry(undo)) else { panic!("no retry") };
+        for expected in [&["map"][..], &["map"], &[]] {
+            m.drain(retry.run);
+            assert_eq!(m.finish_steps(&[]), expected, "{max_failures}");
+        }
+        let retry = m.get_run(retry.run);
+        assert_eq!((retry.state, retry.in_doubt(), retry.owes_undo()), (RunState::Cancelled, 0, false));
+    }
+}
+
+#[test]
 fn sleep_needs_no_entry_until_it_ends() {
     let (mut m, _, run) = start(json!({"steps": {"rest": {"sleep": "1h"}}}));
     assert_eq!(m.workflow(run).wake_at, Some(at(3600)));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use campanile_model::{
-    Phase, Rule, RunId, StepCounts, StepKey, StepRow, StepSet, StepStage, StepState, Timer, WorkflowRun,
+    Phase, Rule, RunId, StepCounts, StepKey, StepPart, StepRow, StepSet, StepStage, StepState, Timer, WorkflowRun,
 };
 
 use super::{Rows, Violations};
@@ -113,8 +113,9 @@ impl View {
         let (id, mut counts) = (run.id, StepCounts::waiting(run.graph.steps));
         let (mut active, mut permits) = (StepSet::default(), 0);
         for step in 0..run.graph.all_steps {
-            let undo = Some(run.active_key(step)).filter(|key| key.is_undo() && key.step == step);
-            let undo = self.step_row(id, undo.unwrap_or(StepKey::undo(step)))?;
+            // Among the undos, an item in doubt may be sent again. It is not one of the step's running items.
+            let undo_key = Some(run.active_key(step)).filter(|key| key.part != StepPart::Whole && key.step == step);
+            let undo = self.step_row(id, undo_key.unwrap_or(StepKey::undo(step)))?;
             let row = self.step_row(id, StepKey::whole(step))?;
             counts.shift(u32::from(step < run.graph.steps), StepState::Waiting, row.stage.state());
             let is_active = |row: &StepRow| !matches!(row.stage, StepStage::Waiting | StepStage::Ended(_));
@@ -123,7 +124,9 @@ impl View {
                 permits += row.items.map_or(1, |items| items.counts.running.max(1));
             }
             let items = (0..row.items.map_or(0, |items| items.started))
-                .map(|item| self.step_row(id, StepKey::item(step, item)));
+                .map(|item| StepKey::item(step, item))
+                .filter(|key| Some(*key) != undo_key)
+                .map(|key| self.step_row(id, key));
             let items = items.collect::<StoreResult<Vec<_>>>()?;
             let running = items.iter().filter(|item| is_active(item)).count() as u32;
             violations.require(running == row.items.map_or(0, |items| items.counts.running), || {
