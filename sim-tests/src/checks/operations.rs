@@ -107,7 +107,7 @@ pub fn same_response(a: &Outcome, b: &Outcome) -> bool {
     }
 }
 
-fn is_known(outcome: &Outcome) -> bool {
+pub fn is_known(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Unknown { .. } => false,
         Outcome::Refused { code, .. } => !INDETERMINATE_CODES.contains(&code.as_str()),

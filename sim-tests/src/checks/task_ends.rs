@@ -361,13 +361,23 @@ mod tests {
 
     #[test]
     fn only_a_restored_task_may_start_finished() {
-        let begun = |begins| {
+        let invoked = |begins| {
             let mut action = put();
             if let Action::Put { initial_state: to, .. } = &mut action {
                 *to = begins;
             }
-            with_task_row(Script::new().invoke(1, action).entry(3), 3, Finished, None).wrote(1, Change::Created, 1)
+            Script::new().invoke(1, action)
         };
+        let created = |script: Script| with_task_row(script.entry(3), 3, Finished, None);
+        let begun = |begins| created(invoked(begins)).wrote(1, Change::Created, 1);
+        let after = |code: &str| {
+            let refused = crate::history::Outcome::Refused { status: 503, code: code.into() };
+            created(invoked(Some(Finished)).returned(1, refused).at(1000))
+                .invoke(2, Action::Get { name: "a".into() })
+                .read(2, |_| {})
+        };
+        accepts(NAME, after("outcome_unknown"));
+        refuses(NAME, after("no_leader"));
         accepts(NAME, begun(Some(Finished)));
         refuses(NAME, begun(None));
         refuses(NAME, begun(Some(Paused)));

@@ -127,7 +127,7 @@ impl<'h> Operation<'h> {
 
     /// Returns whether the request may have had an effect.
     pub fn may_have_happened(&self) -> bool {
-        !matches!(self.returned, Some((_, Outcome::Refused { .. })))
+        !matches!(self.returned, Some((_, outcome @ Outcome::Refused { .. })) if operations::is_known(outcome))
     }
 
     /// Returns the time, status and error code, if the request was refused.
@@ -145,10 +145,7 @@ impl<'h> Operation<'h> {
 
     /// Returns the latest time at which the request may take effect: `u64::MAX` if its outcome is unknown.
     pub fn latest_effect(&self) -> u64 {
-        match self.returned {
-            Some((_, Outcome::Unknown { .. })) | None => u64::MAX,
-            Some((t, _)) => t,
-        }
+        self.returned.filter(|(_, outcome)| operations::is_known(outcome)).map_or(u64::MAX, |(t, _)| t)
     }
 
     /// Returns the name of the task that the request is about, if any.

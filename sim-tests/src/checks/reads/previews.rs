@@ -1,13 +1,14 @@
 //! Checks previews against the schedule oracle: consecutive occurrences, each with the due time that its jitter gives.
 //!
-//! A node computes a preview from its own clock, which the checker knows only to within the request's duration and the
-//! clock error. A preview passes if it is correct for any such clock reading.
+//! A node computes a preview from its own clock or its leader's, which the checker knows only to within the request's
+//! duration and the clock error. A preview passes if it is correct for any such clock reading.
 
 use campanile_model::api::NextView;
 use campanile_model::{Millis, Schedule, TaskSpec, TaskStatus, Timestamp};
 
 use super::{CheckResult, CompletedRead, check_any_state};
 use crate::checks::support::task_timeline::{TaskTimeline, Version};
+use crate::history::{Event, NodeEvent};
 use crate::oracle::{self, Anchors};
 
 /// How far the oracle looks ahead for occurrences that a short preview may have omitted.
@@ -41,9 +42,23 @@ pub fn check_spec_preview(
 /// Returns the range of times that the responding node's clock may have shown during the request.
 fn clock_range(read: &CompletedRead) -> (Timestamp, Timestamp) {
     let facts = read.tables.facts;
-    let error = Millis(facts.clock_skew_ms(read.operation.node, read.operation.invoked, read.t));
+    let own = facts.clock_skew_ms(read.operation.node, read.operation.invoked, read.t);
+    let error = Millis(own.max(leaders_skew_ms(read)));
     let at = |t: u64| Timestamp::from_millis(facts.history.wall_ms(t));
     (at(read.operation.invoked).saturating_sub(error), at(read.t).saturating_add(error))
+}
+
+/// Returns the largest error of a leader's clock that the responding node may have taken in place of its own.
+fn leaders_skew_ms(read: &CompletedRead) -> u64 {
+    let (facts, mut error) = (read.tables.facts, 0);
+    // A node keeps a leader's time until it hears from the next.
+    let from = read.operation.invoked.saturating_sub(facts.lateness_bound());
+    for timed in facts.history.events.iter().take_while(|timed| timed.t <= read.t) {
+        if let Event::Node { node, what: NodeEvent::Leads { .. } } = timed.event {
+            error = facts.clock_skew_ms(node, from.max(timed.t), read.t).max(if timed.t > from { error } else { 0 });
+        }
+    }
+    error
 }
 
 /// Returns the clock readings in `from..=to` at which the preview can change: both ends, each listed time and the

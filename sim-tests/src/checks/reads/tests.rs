@@ -490,20 +490,23 @@ fn preview_must_match_a_clock_reading_during_the_request() {
 }
 
 #[test]
-fn preview_uses_the_clock_of_the_responding_node() {
+fn preview_uses_the_clock_of_the_responding_node_or_its_leader() {
     let jump = || crate::plan::Fault::ClockJump {
         node: crate::plan::NodeSelector::Node(campanile_model::NodeId(1)),
         by_ms: -900,
     };
     let with = |node, at: i64| {
         let action = Action::PreviewSpec { spec: Box::new(spec()), count: 1, after: None };
-        let script = Script::new().entry(2).begin_at(node, 0, jump()).at(1000).invoke(1, action).at(1005);
+        let script = Script::new().node(3, crate::history::NodeEvent::Leads { term: 1 }).entry(2);
+        let script = script.begin_at(node, 0, jump()).at(1000).invoke(1, action).at(1005);
         script.returned(1, Outcome::Preview { items: occurrences(&[(at, at)]) })
     };
     accepts(NAME, with(1, 10_100));
     accepts(NAME, with(1, 11_000));
     refuses(NAME, with(1, 10_099));
     refuses(NAME, with(2, 10_100));
+    accepts(NAME, with(3, 10_100));
+    refuses(NAME, with(3, 10_099));
 }
 
 #[test]
