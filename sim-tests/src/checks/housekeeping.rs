@@ -336,7 +336,7 @@ impl<'f> Expectations<'f> {
         let quiet =
             self.facts.disruptions.quiet_since(t).is_some_and(|quiet| quiet + REMOVED_WITHIN.0 * 1000 <= requested_at);
         let in_final_phase = self.facts.final_phase.is_some_and(|closing| closing <= requested_at);
-        if !(quiet || in_final_phase) || latest.saturating_add(REMOVED_WITHIN.0 * 1000) > t {
+        if !(quiet || in_final_phase) || latest.saturating_add(REMOVED_WITHIN.0 * 1000 + self.facts.commits(20)) > t {
             return None;
         }
         // Failed work neither goes nor counts.

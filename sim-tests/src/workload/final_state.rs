@@ -15,7 +15,7 @@ use crate::history::{Event, FinalRead, NamespaceDeletion};
 /// How many times a namespace deletion is retried after it got no response.
 const MAX_UNANSWERED: u32 = 3;
 
-/// Reads all tasks, ledgers and runs from one node, `limit` items to a page.
+/// Reads all tasks, ledgers and runs from one node, `limit` items to the first page of each list.
 pub async fn read(client: &Client, limit: Option<usize>) -> Result<Vec<Event>, Error> {
     let mut events = Vec::new();
     let mut query = TaskQuery { limit, ..TaskQuery::default() };
@@ -101,12 +101,14 @@ async fn read_runs(client: &Client, task: &str, limit: Option<usize>, events: &m
         let fired = page.items.into_iter().filter(|run| !is_unfired(run));
         events.extend(fired.map(|run| Event::FinalRun { run: Box::new(run) }));
         let Some(token) = page.next_page_token else { return Ok(()) };
-        query.page_token = Some(token);
+        (query.page_token, query.limit) = (Some(token), grown(query.limit));
     }
 }
 
-/// The largest page of a ledger.
-const LEDGER_PAGE: usize = campanile_model::limits::PAGE_ITEMS;
+/// Returns the size of the next page. In a slow world, a busy task adds runs faster than small pages are read.
+fn grown(limit: Option<usize>) -> Option<usize> {
+    limit.map(|limit| (limit * 4).min(campanile_model::limits::PAGE_ITEMS))
+}
 
 async fn read_ledger(client: &Client, task: &str, limit: Option<usize>) -> Result<LedgerView, Error> {
     // A ledger that changes between pages may not add up. Read it again with larger pages, a limited number of times.
@@ -115,10 +117,10 @@ async fn read_ledger(client: &Client, task: &str, limit: Option<usize>) -> Resul
     loop {
         tries -= 1;
         let mut query = LedgerQuery { limit, ..LedgerQuery::default() };
-        limit = limit.map(|limit| (limit * 4).min(LEDGER_PAGE));
+        limit = grown(limit);
         let mut ledger = retry_rate_limited(|| client.ledger(task, &query)).await?;
         while let Some(token) = ledger.next_page_token.take() {
-            query.page_token = Some(token);
+            (query.page_token, query.limit) = (Some(token), grown(query.limit));
             let page = retry_rate_limited(|| client.ledger(task, &query)).await?;
             // Entries added meanwhile are usually on the last pages, whose counts include them.
             let mut items = std::mem::take(&mut ledger.items);

@@ -52,6 +52,8 @@ pub fn scale(bound: Bound, world: &World) -> u64 {
         | Bound::EntryBytes
         | Bound::LogBatch
         | Bound::LogRead => 1 + world.commits(1).0 / DEFAULT_COMMIT_MS,
+        // A node's lease must outlast its claim and its first heartbeat.
+        Bound::NodeLease => 1 + world.commits(2).0 / 1000,
         _ => 1,
     }
 }
