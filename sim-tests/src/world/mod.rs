@@ -308,6 +308,10 @@ impl Simulation {
         load.abort();
         final_phase.inspect(JoinHandle::abort);
         if converged {
+            if !scenario.world.is_default() {
+                // Each page takes a round trip, in which a busy task adds more entries than a short scan reads.
+                sim::set_bound(Bound::ScanRows, campanile_model::limits::SCAN_ROWS as u64);
+            }
             read_final_state(&mut nemesis, &reader, namespace, &recorder).await;
         }
         gauges.record(&recorder);
