@@ -1,49 +1,38 @@
-//! The lifecycle of a run within its task: the overlap policy is applied, the run starts or is buffered, it ends, and
-//! the next buffered run starts.
-//!
-//! A task that tracks its runs lists the live ones in log order. Buffered runs (`overlap: buffer_*`) are always at the
-//! end of that list, because a run starts at once only if none is buffered.
+//! The start of a run and of its attempts. The modules below hold the rest of its lifecycle.
 
 pub(crate) mod attempts;
 pub(crate) mod counts;
 mod dead_letters;
 mod delayed;
+mod ending;
 mod failures;
 mod index;
 pub(crate) mod manual;
 mod on_end;
 mod outcomes;
+mod overlap;
 mod part_records;
 pub(crate) mod parts;
 mod retries;
 
 use super::notice::{Notice, WorkflowStart};
 pub use on_end::CALLBACK_LABEL;
+pub(super) use overlap::OverlapDecision;
+use overlap::can_track_run;
 pub(crate) use retries::RetryKind;
 
 use campanile_model::codec::{Marked, Trailing};
 use campanile_model::{
-    AttemptRecord, AttemptResult, Author, BACKUP_QUEUE, FINISHED_KEPT, FairnessBucket, FanOut, Json, Millis, NodeId,
-    OnEndState, OnFinish, Origin, Overlap, Parts, QueueBinding, QueueStage, QueuedRun, Reason, Rule, Run, RunContext,
+    BACKUP_QUEUE, FairnessBucket, FanOut, Json, NodeId, Origin, Parts, QueueBinding, QueuedRun, Rule, Run, RunContext,
     RunDetails, RunId, RunPolicy, RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskName, TaskState,
-    TaskStatus, Timestamp, Token, WorkState, WorkerName, limits,
+    TaskStatus, Timestamp, Token,
 };
-use campanile_seam::{knob, sometimes};
+use campanile_seam::sometimes;
 
-use super::context::{Apply, ApplyResult};
+use super::context::Apply;
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::schema::RunBlob;
-use crate::{lookups, schema};
-
-/// What the overlap policy decides for a new occurrence.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OverlapDecision {
-    StartNow,
-    /// Wait until the live runs have ended.
-    Buffer,
-    Skip(Reason),
-}
+use crate::schema::{self, RunBlob};
 
 /// Extra input of a run that no schedule fired: a manual run, a retry, a successor or the run of an event.
 #[derive(Clone, Debug, Default)]
@@ -96,78 +85,7 @@ impl RunInput {
 
 const MAX_STARTERS: usize = 16;
 
-/// The reason of a pause that a receiver has caused. Like the other reason, it is stored.
-const GONE: &str = "the receiver answered 410 Gone";
-
-/// Whether another run may be added to the task's list of live runs. Only `allow` and `skip` need a cap: the other
-/// overlap policies need the complete list, and bound it themselves.
-fn can_track_run(task: &TaskState) -> bool {
-    let needs_full_list = !matches!(task.overlap, Overlap::Allow | Overlap::Skip);
-    needs_full_list || task.live.len() < knob!(TrackedRuns, limits::TRACKED_RUNS)
-}
-
 impl Apply<'_> {
-    /// Applies the overlap policy before a new run is created. The policy may cancel live runs.
-    pub fn apply_overlap(&mut self, task: &mut TaskState, origin: Origin) -> StoreResult<OverlapDecision> {
-        if task.live.is_empty() {
-            return Ok(OverlapDecision::StartNow);
-        }
-        let starts_beside = task.overlap == Overlap::Skip && matches!(origin, Origin::Manual(_));
-        if self.backfill_delay(task)? > 0 && !starts_beside {
-            return Ok(OverlapDecision::Buffer);
-        }
-        Ok(match task.overlap {
-            Overlap::Allow => OverlapDecision::StartNow,
-            Overlap::Skip if !starts_beside => OverlapDecision::Skip(Reason::Overlap),
-            Overlap::Skip if self.has_runs_behind_backfill(task)? => OverlapDecision::Buffer,
-            Overlap::Skip => OverlapDecision::StartNow,
-            Overlap::BufferOne => {
-                self.cancel_buffered_runs(task)?;
-                OverlapDecision::Buffer
-            }
-            Overlap::BufferAll if self.buffer_is_full(task)? => {
-                sometimes!(BufferFull);
-                OverlapDecision::Skip(Reason::BufferFull)
-            }
-            Overlap::BufferAll => OverlapDecision::Buffer,
-            Overlap::CancelOther => {
-                // A workflow run stays live for its undos and `finally` steps, unless too many already do.
-                let has_room = task.live.len() < knob!(TrackedRuns, limits::TRACKED_RUNS);
-                for id in std::mem::take(&mut task.live) {
-                    let run = schema::required_live_run(&self.read(), id)?;
-                    if has_room && self.cancel_workflow(&run, None) {
-                        task.live.push(id);
-                    } else {
-                        self.end_run_as_cancelled(run, &task.namespace)?;
-                    }
-                }
-                let awaits_cleanup = !task.live.is_empty() && self.level().has(Rule::OverlapAwaitsCleanup);
-                if awaits_cleanup { OverlapDecision::Buffer } else { OverlapDecision::StartNow }
-            }
-        })
-    }
-
-    /// Returns whether runs of a task with `overlap: skip` are buffered, and the list has room for another.
-    fn has_runs_behind_backfill(&self, task: &TaskState) -> StoreResult<bool> {
-        let last = task.live.last().filter(|_| task.history.backfills > 0 && can_track_run(task));
-        last.map_or(Ok(false), |last| Ok(schema::required_live_run(&self.read(), *last)?.is_buffered()))
-    }
-
-    /// Whether the task has the maximum number of buffered runs. They are at the end of the list, so one lookup is
-    /// enough.
-    pub fn buffer_is_full(&self, task: &TaskState) -> StoreResult<bool> {
-        let Some(index) = task.live.len().checked_sub(knob!(BufferedRuns, limits::BUFFERED_RUNS)) else {
-            return Ok(false);
-        };
-        let run = schema::required_live_run(&self.read(), task.live[index])?;
-        Ok(run.is_buffered())
-    }
-
-    /// See [`lookups::live_runs_of`].
-    pub fn find_live_runs(&self, task: &TaskState, max: usize) -> StoreResult<Vec<RunId>> {
-        lookups::live_runs_of(&self.read(), task, max)
-    }
-
     /// Creates the run and the ledger entry of an occurrence. Starts the first attempt unless the run is buffered.
     pub fn start_run(
         &mut self,
@@ -360,239 +278,6 @@ impl Apply<'_> {
         }
         Ok(())
     }
-
-    /// Appends the result of the current attempt to the run's history, dropping the oldest record if the history is
-    /// full.
-    pub fn record_attempt(&mut self, run: &mut Run, result: AttemptResult, status: Option<i32>, error: String) {
-        assert!(run.state == RunState::Running, "run {} has no attempt to record: it is {:?}", run.id, run.state);
-        if run.attempts.len() >= knob!(AttemptHistory, limits::ATTEMPT_HISTORY) {
-            sometimes!(AttemptForgotten);
-            let forgotten = run.attempts.remove(0);
-            if run.is_unanswered(&forgotten) {
-                self.set_work_state(run, WorkState::InDoubt);
-            }
-        }
-        let node = run.node().unwrap_or_default();
-        let attempt =
-            AttemptRecord { number: run.attempt, token: run.token, node, ended_at: self.time, result, status, error };
-        if run.details.may_send_steps && run.is_unanswered(&attempt) {
-            self.keep_for_durable_handlers(run);
-        }
-        run.attempts.push(attempt);
-        // An early signal opens the journal, and leaves the run to any worker.
-        if run.details.journal.is_some() && !run.details.may_send_steps {
-            run.details.has_job_doubt = run.work_state() == WorkState::InDoubt;
-        }
-    }
-
-    /// Moves a run to a final state. The caller must then update the task: see [`Self::on_run_ended`].
-    pub fn end_run(&mut self, mut run: Run, state: RunState, namespace: &str) -> StoreResult<Run> {
-        assert!(!run.state.is_finished(), "run {} has already ended", run.id);
-        assert!(state.is_finished(), "run {} cannot end as {state:?}, which is not a final state", run.id);
-        self.leave_queue(&run)?;
-        self.release_limits(&mut run)?;
-        let has_parts = |flow: &RunPolicyState| flow.parts.as_ref().is_some_and(|parts| !parts.tasks.is_empty());
-        if let Some(flow) = run.flow.as_mut().filter(|flow| flow.flow.is_followed || has_parts(flow)) {
-            flow.followed = OnEndState::Due;
-        }
-        if let Some(work) = &mut run.work {
-            if std::mem::take(&mut work.checkpoint) {
-                schema::delete_run_blob(self.overlay, run.id, RunBlob::Checkpoint);
-            }
-            if matches!(work.stage, QueueStage::Waiting { .. }) {
-                work.stage = QueueStage::Outside;
-            }
-        }
-        run.state = state;
-        run.retry_at = None;
-        run.finished_at = Some(self.time);
-        self.end_function(&mut run)?;
-        self.add_dead_letter(&run, namespace)?;
-        if run.counts_while_live() {
-            self.update_task_counts(run.task, |counts| counts.live -= 1)?;
-        }
-        run.details.turn.into_iter().for_each(|turn| schema::delete_turn(self.overlay, turn));
-        if run.never_began() && self.level().has(Rule::DedupFollowsRuns) {
-            self.free_dedup_key(&run)?;
-            self.restore_dead_letter(&run, namespace)?;
-        }
-        schema::move_finished_run(self.overlay, &run);
-        self.index_ended_run(&run, namespace)?;
-        self.update_counts(namespace, |counts| counts.live_runs -= 1);
-        self.emit_run_changed(&run);
-        self.emit(Effect::RunEnded { run: run.id, token: run.token, owner: run.owner });
-        self.arm_follow_up(&run);
-        self.notify_run_ended(&run)?;
-        self.announce_run(&run, namespace)?;
-        Ok(run)
-    }
-
-    /// Tells a running workflow run to stop its steps. It ends after its undos and `finally` steps. Returns false and
-    /// does nothing for any other run, and in a namespace that is being deleted.
-    pub fn cancel_workflow(&mut self, run: &Run, stop_by: Option<Timestamp>) -> bool {
-        let flow = run.flow.as_ref().filter(|_| run.is_workflow() && run.state == RunState::Running);
-        let is_notified = flow.is_some_and(|flow| self.check_namespace_open(&flow.namespace).is_ok());
-        if is_notified {
-            self.notify(run.id, Notice::Cancel { stop_by });
-        }
-        is_notified
-    }
-
-    /// Ends a run as cancelled without the answer of its target. That cuts a grace period short, so an attempt is in doubt.
-    /// The caller must then update the task.
-    pub fn end_run_as_cancelled(&mut self, mut run: Run, namespace: &str) -> StoreResult<Run> {
-        if let Some(flow) = run.flow.as_mut().filter(|_| self.level().has(Rule::WorkRecords)) {
-            flow.cancelled_by = flow.cancelled_by.min(Some(self.time));
-        }
-        self.end_stopped_run(run, namespace)
-    }
-
-    /// Ends a run as cancelled, and notifies the worker that holds its lease. Within a grace period, its attempt counts as
-    /// stopped. The caller must then update the task.
-    pub fn end_stopped_run(&mut self, mut run: Run, namespace: &str) -> StoreResult<Run> {
-        if let Some(lease) = run.lease() {
-            let worker = WorkerName { namespace: namespace.to_owned(), name: lease.worker.clone() };
-            self.emit(Effect::WorkCancelled { worker, run: run.id, token: run.token });
-        }
-        if run.state == RunState::Running {
-            self.record_attempt(&mut run, AttemptResult::Cancelled, None, String::new());
-        }
-        self.end_run(run, RunState::Cancelled, namespace)
-    }
-
-    /// Cancels the task's buffered runs, and returns their number.
-    pub fn cancel_buffered_runs(&mut self, task: &mut TaskState) -> StoreResult<u32> {
-        let mut cancelled = 0;
-        while let Some(id) = task.live.last() {
-            let run = schema::required_live_run(&self.read(), *id)?;
-            if !run.is_buffered() {
-                break;
-            }
-            task.live.pop();
-            self.end_run_as_cancelled(run, &task.namespace)?;
-            cancelled += 1;
-        }
-        Ok(cancelled)
-    }
-
-    /// Cancels the buffered runs that a schedule has fired, because their task is changed, paused or deleted. Returns
-    /// their number. Jobs and the runs of events stay, because nothing would repeat them.
-    pub fn cancel_buffered_occurrences(&mut self, task: &mut TaskState) -> StoreResult<u32> {
-        if !self.level().has(Rule::Jobs) {
-            return self.cancel_buffered_runs(task);
-        }
-        let mut cancelled = 0;
-        for run in self.buffered_runs(task)?.into_iter().filter(|run| run.origin == Origin::Schedule) {
-            task.live.retain(|id| *id != run.id);
-            self.end_run_as_cancelled(run, &task.namespace)?;
-            cancelled += 1;
-        }
-        Ok(cancelled)
-    }
-
-    /// Lets all buffered runs start, because the task no longer buffers. Timers start them, which bounds this entry.
-    pub fn release_buffered_runs(&mut self, task: &mut TaskState) -> StoreResult<()> {
-        let runs = self.buffered_runs(task)?;
-        if !runs.is_empty() {
-            task.live.truncate(knob!(TrackedRuns, limits::TRACKED_RUNS));
-        }
-        runs.into_iter().try_for_each(|run| self.wait_for_attempt(run, RunState::Pending, Millis(0)))
-    }
-
-    /// Returns the task's buffered runs, newest first.
-    fn buffered_runs(&self, task: &TaskState) -> StoreResult<Vec<Run>> {
-        let runs = task.live.iter().rev().map(|id| schema::required_live_run(&self.read(), *id));
-        runs.take_while(|run| run.as_ref().map_or(true, Run::is_buffered)).collect()
-    }
-
-    /// Updates a task after one of its runs ended: counts the result, and starts the next buffered run. `gone` means
-    /// that the receiver answered 410, which pauses the task.
-    pub fn on_run_ended(&mut self, mut task: TaskState, run: &Run, gone: bool) -> ApplyResult<()> {
-        // A step's result concerns its workflow run, not the task.
-        if run.owned_step().is_some() {
-            return Ok(());
-        }
-        if run.state == RunState::Missed {
-            sometimes!(RunMissed);
-            task.tally.add(Reason::NotStarted, 1);
-        }
-        let is_recorded = self.record_result(&mut task, run);
-        if gone {
-            self.pause_parent_task(run)?;
-        }
-        if !task.tracks_runs() && !gone {
-            if is_recorded || run.state == RunState::Missed {
-                self.save_task(&task);
-            }
-            return Ok(());
-        }
-        task.live.retain(|id| *id != run.id);
-        task.last_ended = self.time;
-        self.count_failure(&mut task, run, gone)?;
-        self.start_next_buffered_run(&mut task)?;
-        if task.status == TaskStatus::Finished && self.may_expire(&task) && !task.one_shot {
-            self.arm_expiry(task.id, knob!(FinishedKept, FINISHED_KEPT));
-        }
-        self.save_task(&task);
-        Ok(())
-    }
-
-    /// Updates the count of consecutive failures, and pauses the task at its limit or on a 410. Ignores runs of older
-    /// versions, which may have had another target, and those of backfills.
-    fn count_failure(&mut self, task: &mut TaskState, run: &Run, gone: bool) -> ApplyResult<()> {
-        if run.version != task.version || (run.is_backfill() && self.level().has(Rule::SeparateBackfills)) {
-            return Ok(());
-        }
-        // A task that may not trigger backups must not pause them by trying.
-        if run.never_began() && self.level().has(Rule::TasksSpareBackups) && schema::writes_backups(&self.read(), task)?
-        {
-            return Ok(());
-        }
-        match run.state {
-            RunState::Succeeded => task.failures = 0,
-            RunState::Failed | RunState::TimedOut => task.failures = task.failures.saturating_add(1),
-            _ => {}
-        }
-        let limit_met = task.pause_on_failure.is_some_and(|limit| task.failures >= limit);
-        if task.status == TaskStatus::Active && (gone || limit_met) {
-            let reason = if gone { GONE.into() } else { format!("{} runs in a row have failed", task.failures) };
-            self.set_paused(task, Some(&Author::cluster(reason)))?;
-        }
-        Ok(())
-    }
-
-    /// Starts the first buffered run if no other run is live.
-    pub fn start_next_buffered_run(&mut self, task: &mut TaskState) -> StoreResult<()> {
-        let Some(first) = task.live.first() else { return Ok(()) };
-        let run = schema::required_live_run(&self.read(), *first)?;
-        if run.is_buffered() {
-            let token = Token::at(self.next_log_position());
-            self.start_attempt(run, token)?;
-        }
-        Ok(())
-    }
-
-    /// Marks a task that has no occurrence left as finished.
-    pub fn finish_task(&mut self, task: &mut TaskState) {
-        assert!(task.next.is_none(), "task {} cannot finish: it has an occurrence left", task.id);
-        task.status = TaskStatus::Finished;
-        // The clocks may be ahead, and a repair can reopen the occurrences only while the task exists.
-        let is_late = task.open_line.take().is_some_and(|unfired| self.time.since(unfired.first) > FINISHED_KEPT)
-            && self.level().has(Rule::ClockRepair);
-        self.emit(Effect::TaskDisarmed { task: task.id });
-        if self.may_expire(task) {
-            self.arm_expiry(
-                task.id,
-                if is_late { limits::DEAD_LETTER_AGE } else { knob!(FinishedKept, FINISHED_KEPT) },
-            );
-        }
-    }
-
-    /// Whether a finished task is removed automatically. A one-shot is removed with its run a day after it was decided,
-    /// once the run has ended. Any other task is removed only with `on_finish: delete`, a day after its last run ended.
-    pub fn may_expire(&self, task: &TaskState) -> bool {
-        task.one_shot || (task.on_finish == OnFinish::Delete && task.live.is_empty())
-    }
 }
 
 #[cfg(test)]
@@ -658,57 +343,5 @@ mod tests {
         let buckets =
             [started.run, m.trigger("a")].map(|run| m.get_run(run).work.expect("the run is for workers").route.share);
         assert_eq!(buckets, [FairnessBucket::of("b"), FairnessBucket::of("")]);
-    }
-
-    #[test]
-    fn cancelled_run_leaves_its_queue() {
-        let mut m = Machine::new();
-        m.create("a", queue_task(), None);
-        let run = m.trigger("a");
-        assert!(m.get_run(run).is_in_queue());
-        m.run(Command::CancelRun { namespace: "default".into(), run });
-        assert!(!m.get_run(run).is_in_queue());
-    }
-
-    #[test]
-    fn task_stays_active_however_its_run_is_aborted() {
-        let dedup = Some(Dedup { key: "k".into(), ttl: Millis::from_secs(60), mode: DedupMode::Replace });
-        let (start_by, pause_on_failure) = (Some(Millis::from_secs(5)), Some(9));
-        let spec = TaskSpec { dedup, start_by, pause_on_failure, ..queue_task() };
-        let claim_and_stop = |m: &mut Machine, run: RunId| {
-            let token = m.claim(claim_of("w", None, 1))[0].token;
-            m.heartbeat("w", (run, token), None);
-            m.run(Command::StopRun { namespace: "default".into(), run, within: Millis::from_secs(9) });
-            token
-        };
-        type End<'a> = &'a dyn Fn(&mut Machine, RunId);
-        let ends: [End<'_>; 5] = [
-            &|m, run| assert_eq!(code(&m.run(Command::CancelRun { namespace: "default".into(), run })), None),
-            &|m, run| assert_ne!(m.trigger("a"), run, "the new run replaces the old one"),
-            &|m, run| {
-                m.now = at(6);
-                assert!(m.attempt(run, Token::default(), AttemptAction::Expire));
-            },
-            &|m, run| {
-                let token = claim_and_stop(m, run);
-                assert_eq!(
-                    m.complete("w", (run, token), Completion::Released),
-                    CompleteReply::Taken(RunState::Cancelled)
-                );
-            },
-            &|m, run| {
-                let token = claim_and_stop(m, run);
-                m.now = at(11);
-                assert!(m.attempt(run, token, AttemptAction::Cancel));
-            },
-        ];
-        for (number, end) in ends.iter().enumerate() {
-            let mut m = Machine::new();
-            let id = m.create("a", spec.clone(), None);
-            let run = m.trigger("a");
-            end(&mut m, run);
-            assert_eq!((m.get_run(run).state.is_finished(), m.task(id).status), (true, TaskStatus::Active), "{number}");
-            assert!(!m.task(id).live.contains(&run), "{number}: the task no longer lists the run as live");
-        }
     }
 }

@@ -194,7 +194,7 @@ impl Apply<'_> {
         if id != part.task
             && let Some(mut task) = schema::task(&self.read(), id)?.filter(is_current)
         {
-            self.set_paused(&mut task, Some(&campanile_model::Author::cluster(super::GONE.into())))?;
+            self.set_paused(&mut task, Some(&campanile_model::Author::cluster(super::ending::GONE.into())))?;
             self.save_task(&task);
         }
         Ok(())
