@@ -9,9 +9,10 @@ TARGET := $(if $(CARGO_TARGET_DIR),$(CARGO_TARGET_DIR),target)
 SIM_CRATES := campanile-model campanile-seam campanile-timer campanile-client campanile-store campanile-raft campanile-runner campanile-server \
 	campanile-sim-tests
 SIM_PACKAGES := $(addprefix -p ,$(SIM_CRATES))
-sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" CARGO_PROFILE_RELEASE_CODEGEN_UNITS=256 \
-	CARGO_PROFILE_RELEASE_INCREMENTAL=true CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false \
-	cargo --config profile.release.package.campanile-server.codegen-units=256
+# The simulator compiles incrementally in many small units, unless CARGO_INCREMENTAL is 0.
+SIM_INCREMENTAL := incremental=true codegen-units=256 package.campanile-server.codegen-units=256
+sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false \
+	cargo $(if $(filter 0,$(CARGO_INCREMENTAL)),,$(SIM_INCREMENTAL:%=--config profile.release.%))
 # Whether a switch such as FULL=1 is on.
 on = $(filter-out 0 no false,$1)
 # Many tests wait for nodes, so more of them run at once than there are cores.
