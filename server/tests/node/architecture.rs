@@ -70,7 +70,7 @@ fn crate_dependencies_match_the_docs_and_have_no_cycle() {
     for folder in &members {
         assert!(page.contains(&format!("### `{folder}/`")), "the page has no section on {folder}");
         let found = dependencies(&manifest(&root.join(folder).join("Cargo.toml")));
-        assert_eq!(found, allowed[folder.trim_start_matches("crates/")], "the dependencies of {folder}");
+        assert_eq!(found, allowed[folder.rsplit('/').next().unwrap()], "the dependencies of {folder}");
     }
     // Sort topologically, which fails if there is a cycle.
     while sorted.len() < members.len() {

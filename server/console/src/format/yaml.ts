@@ -1,5 +1,5 @@
 // Definitions as YAML. The library only finds the structure. What a value means, and what is refused, must be the same as
-// in `campanile apply` (crates/definitions/src/documents/from_yaml.rs).
+// in `campanile apply` (tools/definitions/src/documents/from_yaml.rs).
 // Import this module dynamically: most visits do not need the library.
 import { isAlias, isMap, isScalar, isSeq, parseAllDocuments, parseDocument, type ParsedNode } from 'yaml';
 
