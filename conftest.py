@@ -27,9 +27,9 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Starts the long tests first, so that the workers finish together."""
-    long = {item.parent for item in items if item.get_closest_marker("long")}
-    items.sort(key=lambda item: item.parent not in long)
+    """Starts the slow tests first, so that the workers finish together."""
+    slow = {item.parent for item in items if item.get_closest_marker("slow")}
+    items.sort(key=lambda item: item.parent not in slow)
 
 
 @functools.cache

@@ -13,7 +13,7 @@ import pytest
 from accounting import ROWS, Play, Stage
 from harness import Failure, Unavailable, wait_for
 
-pytestmark = [pytest.mark.long, pytest.mark.requires("openssl")]
+pytestmark = [pytest.mark.slow, pytest.mark.requires("openssl")]
 
 for module in ("setups_positions", "setups_messages"):
     pytest.register_assert_rewrite(module)

@@ -17,7 +17,7 @@ from servers import PASSWORD, Kafka, KafkaMock, Message, Mosquitto, Nats, Rabbit
 STRUCTURED = "application/cloudevents+json"
 WRONG_PASSWORD = f"wrong-{unique()}"
 cluster = support.Case()
-pytestmark = [pytest.mark.long, pytest.mark.requires("openssl")]
+pytestmark = [pytest.mark.slow, pytest.mark.requires("openssl")]
 
 
 @pytest.fixture(scope="module", autouse=True)

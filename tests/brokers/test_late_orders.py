@@ -13,7 +13,7 @@ from servers import PASSWORD, Message, Nats
 from shifted_clock import shifted_clock
 from workflow_support import workflow
 
-pytestmark = [pytest.mark.long, pytest.mark.requires("openssl", "nats-server")]
+pytestmark = [pytest.mark.slow, pytest.mark.requires("openssl", "nats-server")]
 SECRET = "whsec_test"
 
 

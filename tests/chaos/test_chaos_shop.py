@@ -10,7 +10,7 @@ import pytest
 from chaos_support import PYTHON_PATH, chaos, shop_arguments
 from harness import ROOT
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 CHARGE = 'sql("INSERT OR IGNORE INTO payments VALUES (?, ?, ?)", job.occurrence, sale.order, sale.cents)'
 CHECK_THEN_WRITE = """if not sql("SELECT 1 FROM payments WHERE order_id = ?", sale.order):

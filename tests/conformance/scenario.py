@@ -35,7 +35,7 @@ LONG_LEASE = 30
 EMBEDDED_IDS = itertools.count(4)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 class ClusterCase(unittest.TestCase):
     """Its tests share a cluster."""
 

@@ -43,7 +43,7 @@ def run(file: Path) -> FileRun:
         return FileRun(file, process, list(results(json.loads(Path(report.name).read_text() or "{}"))))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @each_test(ROOT.glob("server/console/tests/*.spec.ts"))
 def test_console(file: Path, title: str) -> None:
     run(file).check(title)

@@ -12,7 +12,7 @@ import pytest
 from harness import BINARY, HOST, ROOT, Node, environment, free_ports
 from programs import go_environment
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SDK = ROOT / "sdk/go"
 GUIDE = (ROOT / "docs/guide/go.md").read_text()

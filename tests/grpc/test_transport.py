@@ -58,7 +58,7 @@ def without_additions(encoded):
     return file
 
 
-@pytest.mark.long
+@pytest.mark.slow
 class Messages(SharedNodeCase):
     def send(self, path, *messages):
         """Sends encoded messages, and returns the call."""

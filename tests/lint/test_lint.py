@@ -8,7 +8,7 @@ import pytest
 from harness import ROOT
 from programs import CACHE, go_environment, npm_project
 
-pytestmark = [pytest.mark.lint, pytest.mark.long]
+pytestmark = [pytest.mark.lint, pytest.mark.slow]
 
 
 def check(directory: Path, *command: str | Path, advice: str = "", env: dict[str, str] | None = None) -> None:

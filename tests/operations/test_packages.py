@@ -70,7 +70,7 @@ def path_with_binary(directory):
     return f"{directory / 'bin'}{os.pathsep}{os.environ['PATH']}"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.requires("strip", "mdbook")
 class Packages(Case):
     @classmethod

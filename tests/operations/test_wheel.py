@@ -19,7 +19,7 @@ from harness import BINARY, DEADLINE_SECONDS, HOST, ROOT, environment, free_port
 from sdk_support import GUIDE_ENDPOINT, guide_example
 from test_packages import check_notices, output
 
-pytestmark = [pytest.mark.long, pytest.mark.requires("strip", "readelf")]
+pytestmark = [pytest.mark.slow, pytest.mark.requires("strip", "readelf")]
 
 WHEELS = ROOT / "scripts/wheels.py"
 

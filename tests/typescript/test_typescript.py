@@ -26,7 +26,7 @@ def run(file: Path) -> FileRun:
         return FileRun(file, process, [tuple(json.loads(line)) for line in report])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @each_test(ROOT.glob("sdk/typescript/test/*.test.mjs"))
 def test_sdk(file: Path, title: str) -> None:
     run(file).check(title)
