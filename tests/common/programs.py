@@ -138,6 +138,7 @@ SOURCES: dict[str, Callable[[], Path]] = {
     "beanstalkd": lambda: debian("beanstalkd"),
     "buf": lambda: conda_forge("buf=1.66"),
     "cargo-deny": lambda: conda_forge("cargo-deny=0.19"),
+    "cargo-nextest": lambda: conda_forge("cargo-nextest=0.9.132"),
     "chromium": lambda: install("chromium", unpack_chromium),
     "etcd": lambda: conda_forge("etcd"),
     "go": lambda: conda_forge(GO),
