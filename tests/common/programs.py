@@ -135,6 +135,7 @@ def wasi_clang() -> Path:
 
 
 SOURCES: dict[str, Callable[[], Path]] = {
+    "actionlint": lambda: conda_forge("actionlint=1.7"),
     "beanstalkd": lambda: debian("beanstalkd"),
     "buf": lambda: conda_forge("buf=1.66"),
     "cargo-deny": lambda: conda_forge("cargo-deny=0.19"),
@@ -160,6 +161,7 @@ SOURCES: dict[str, Callable[[], Path]] = {
     "prometheus-alertmanager": lambda: install("prometheus-alertmanager", unpack_alertmanager),
     "promtool": lambda: debian("prometheus"),
     "rabbitmq-server": lambda: conda_forge("rabbitmq-server=4.2"),
+    "shellcheck": lambda: conda_forge("shellcheck"),
     "tinyproxy": lambda: debian("tinyproxy-bin"),
     "wasi-clang": wasi_clang,
     "wat2wasm": lambda: debian("wabt"),

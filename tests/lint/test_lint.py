@@ -57,6 +57,12 @@ def test_buf() -> None:
     check(ROOT / "proto", "buf", "lint")
 
 
+@pytest.mark.requires("actionlint", "shellcheck")
+def test_actionlint() -> None:
+    """Without ShellCheck in PATH, actionlint would silently skip the workflows' scripts."""
+    check(ROOT, "actionlint")
+
+
 @pytest.mark.parametrize(
     ("project", "command"),
     [
