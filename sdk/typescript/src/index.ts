@@ -3,10 +3,11 @@ export * from './portable.js';
 export { App, type AppOptions, type AppTaskOptions } from './app/app.js';
 export { RunFailedError, type Run } from './app/run.js';
 export type { StandardSchema } from './app/schema.js';
-export type { SyncOptions } from './app/sync.js';
+export type { SyncOptions } from './app/sync-state.js';
 export type { EnqueueCall, EnqueueManyOptions, EnqueueMiddleware, Task } from './app/task.js';
 export { callHandler } from './app/testing.js';
-export { StepFailed, type DurableOptions, type Step, type Steps, type StepWaitOptions } from './functions/steps.js';
+export { StepFailed } from './functions/step-failed.js';
+export type { DurableOptions, Step, Steps, StepWaitOptions } from './functions/steps.js';
 export {
   PermanentError,
   Release,

@@ -20,7 +20,8 @@ import {
   type OutputOf,
   type StandardSchema,
 } from './schema.js';
-import { syncTask, type Declared, type SyncOptions, type SyncResult } from './sync.js';
+import type { SyncOptions } from './sync-state.js';
+import { syncTask, type Declared, type SyncResult } from './sync.js';
 import { Task, type EnqueueMiddleware, type Producer, type TaskHandler } from './task.js';
 
 export interface AppOptions extends ClientOptions {

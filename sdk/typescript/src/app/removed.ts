@@ -12,7 +12,7 @@ import {
   RENAMED_LABEL,
   withTask,
 } from './ownership.js';
-import type { Sync } from './sync.js';
+import type { Sync } from './sync-state.js';
 
 const LIVE_STATES = ['pending', 'running', 'retrying'] as const;
 const PAGE_SIZE = 1000;

@@ -2,11 +2,10 @@
 import { createHash } from 'node:crypto';
 
 import { parse, throughJson } from '../app/schema.js';
-import type { Task } from '../app/task.js';
 import { rejectUnknown } from '../checks.js';
 import type { StepReport } from '../generated/types.js';
 import { formatDuration, type Duration } from '../time.js';
-import type { StepWaitOptions } from './steps.js';
+import type { CallableTask, StepWaitOptions } from './steps.js';
 
 const MAX_NAME_BYTES = 128;
 
@@ -15,7 +14,7 @@ export type AskedStep = { name: string } & (
   | { kind: 'run'; body: (...args: unknown[]) => unknown; args: unknown[] }
   | { kind: 'sleep'; length: Duration }
   | { kind: 'wait'; options: StepWaitOptions | undefined }
-  | { kind: 'call'; task: Task | string; payload: unknown }
+  | { kind: 'call'; task: CallableTask | string; payload: unknown }
 );
 
 export type StepFields = Omit<StepReport, 'step' | 'key'>;

@@ -6,10 +6,12 @@ import { describe } from '../errors.js';
 import type { ClaimedJournal, RunStepsResult, StepReport, StepView } from '../generated/types.js';
 import { toStoredJson } from '../json.js';
 import { PermanentError, Release, RetryLater } from '../worker/job.js';
+import type { StepsAnswer, StepsItem } from '../worker/messages.js';
 import { requestedResult, shorten } from '../worker/results.js';
-import { takeBatch, type StepsAnswer, type StepsItem } from '../worker/step-sender.js';
+import { takeBatch } from '../worker/step-sender.js';
 import { checkStep, type AskedStep, type CheckedStep, type StepFields } from './input.js';
-import { labelOf, StepFailed } from './steps.js';
+import { StepFailed } from './step-failed.js';
+import { labelOf } from './steps.js';
 
 const PARALLEL_BODIES = 16;
 const OVERLOADED_DELAY = 1;

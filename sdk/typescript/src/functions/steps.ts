@@ -1,10 +1,7 @@
-// The public side of durable functions: the type of `job.steps`, its error, and the options of a handler.
-import type { Exactly, Output } from '../app/schema.js';
-import type { Task } from '../app/task.js';
+// The public side of durable functions: the type of `job.steps`, and the options of a handler.
+import type { Exactly, Output, StandardSchema } from '../app/schema.js';
 import { rejectUnknown } from '../checks.js';
-import { shareClass } from '../copies.js';
 import type { Duration } from '../time.js';
-import { PermanentError } from '../worker/job.js';
 
 /** A body or a call. It starts when it is awaited, by itself or in `steps.all`. */
 export interface Step<Result = unknown> extends Promise<Result> {
@@ -17,6 +14,15 @@ export interface StepWaitOptions {
   prompt?: string;
   /** What the approver sees. Default: the run's payload. */
   data?: unknown;
+}
+
+/** What `steps.call` needs of an app's `Task`. */
+export interface CallableTask<Input = unknown, Result = unknown> {
+  readonly name: string;
+  readonly values: { resultSchema?: StandardSchema };
+  checkPayload(input: Input): Promise<unknown>;
+  /** A step does not call this. It gives the type of the step's result. */
+  run(id: string): { result(): Promise<Result> };
 }
 
 /**
@@ -47,29 +53,13 @@ export interface Steps {
   call<Result = unknown>(name: string, task: string, payload?: unknown): Step<Result>;
   call<Input, Result>(
     name: string,
-    task: Task<Input, Result>,
+    task: CallableTask<Input, Result>,
     ...payload: undefined extends Input ? [payload?: Exactly<Input>] : [payload: Exactly<Input>]
   ): Step<Result>;
   /** Runs calls, and 16 bodies at a time. When all have ended, it returns their results or throws the first failure. */
   all<Members extends readonly Step[] | []>(
     steps: Members,
   ): Promise<{ -readonly [Index in keyof Members]: Awaited<Members[Index]> }>;
-}
-
-/** A step has failed for good. If the function goes on, that failure is final. Otherwise it fails the run. */
-export class StepFailed extends PermanentError {
-  static {
-    shareClass(this, 'StepFailed');
-  }
-  override name = 'StepFailed';
-  readonly step: string;
-  readonly why: string;
-
-  constructor(step: string, why: string) {
-    super(`${labelOf(step)} failed: ${why}`);
-    this.step = step;
-    this.why = why;
-  }
 }
 
 export function labelOf(name: unknown): string {

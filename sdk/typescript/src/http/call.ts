@@ -3,8 +3,9 @@ import { checkRange } from '../checks.js';
 import { toJson } from '../json.js';
 import { randomKey } from '../keys.js';
 import { parseDuration } from '../time.js';
+import { formatTimes } from './format-times.js';
 import { MAX_TIMEOUT, type Settings } from './settings.js';
-import { formatTimes, type TimeShape } from './times.js';
+import type { TimeShape } from './times.js';
 import { traces } from './trace.js';
 
 /** The options that every call takes. */

@@ -4,9 +4,9 @@ import { BatchError, CampanileError, describe, errorOf, isUnsupported } from '..
 import type { TriggerRequest } from '../generated/inputs.js';
 import type { JobLine, Triggered } from '../generated/types.js';
 import { DEFAULT_BACK_OFFS } from '../http/call.js';
+import { formatTimes } from '../http/format-times.js';
 import { failureKind } from '../http/response.js';
 import { backOffMs } from '../http/sender.js';
-import { formatTimes } from '../http/times.js';
 import { byteLength, toJson } from '../json.js';
 import { randomKey } from '../keys.js';
 import { pause } from '../time.js';

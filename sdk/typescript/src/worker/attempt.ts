@@ -14,10 +14,9 @@ import type { Registered } from './handlers.js';
 import { Release, SHUTTING_DOWN, taskHandlers, type JobHandler, type JobMiddleware, type RunningJob } from './job.js';
 import { formatLine, LogWriter } from './log-writer.js';
 import { withLog } from './loggers.js';
-import { now, type Result, type ToThread } from './messages.js';
+import { now, type Result, type StepsAnswer, type StepsItem, type ToThread } from './messages.js';
 import { abortObserved } from './observed-abort.js';
 import { encodeOutput, failure, requestedResult } from './results.js';
-import type { StepsAnswer, StepsItem } from './step-sender.js';
 
 const traceStorage = (traces.storage ??= new AsyncLocalStorage<TraceContext | undefined>());
 

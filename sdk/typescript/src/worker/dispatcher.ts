@@ -20,12 +20,12 @@ import {
   type HandlerFields,
   type Offer,
   type Result,
+  type StepsAnswer,
   type ThreadData,
   type ToThread,
 } from './messages.js';
 import type { WorkerSettings } from './options.js';
 import { Poller } from './poller.js';
-import type { StepsAnswer } from './step-sender.js';
 import { THREAD_SOURCE } from './thread-source.js';
 
 /** The same error is reported again only after this time. */

@@ -1,9 +1,8 @@
 // What the worker's main thread and its lease thread share. An attempt is identified by its key.
 import type { ClaimRequest } from '../generated/inputs.js';
-import type { Claimed, ClaimedRun, LogLine } from '../generated/types.js';
+import type { Claimed, ClaimedRun, LogLine, RunSteps, RunStepsResult } from '../generated/types.js';
 import type { Settings } from '../http/settings.js';
 import type { Weights } from './rotation.js';
-import type { StepsAnswer, StepsItem } from './step-sender.js';
 
 export interface ThreadData {
   /** Without `token` if that is a function, which only the main thread can call. */
@@ -80,6 +79,11 @@ export interface Permit {
   /** Whether the program mocks, redirects or traces its requests, which it cannot do in the lease thread. */
   isIntercepted: boolean;
 }
+
+/** The steps to store for a run, or the page to read. */
+export type StepsItem = Pick<RunSteps, 'steps' | 'after'>;
+/** With `isInvalid`, the same item would always fail. */
+export type StepsAnswer = RunStepsResult | { error: string; isInvalid?: boolean };
 
 export type ToThread =
   | Lines

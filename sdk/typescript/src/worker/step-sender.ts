@@ -4,21 +4,16 @@
 // A lone run must never wait for company, and no run's item may fail another run.
 import { CampanileError, describe } from '../errors.js';
 import type { Operations } from '../generated/operations.js';
-import type { RunSteps, RunStepsResult, StepReport } from '../generated/types.js';
+import type { StepReport } from '../generated/types.js';
 import { pause } from '../time.js';
 import type { Lease } from './lease.js';
-import { now, type FromThread, type ThreadData } from './messages.js';
+import { now, type FromThread, type StepsAnswer, type StepsItem, type ThreadData } from './messages.js';
 import { isRejectedBody } from './support.js';
 
 const RETRY_DELAY_MS = 250;
 const MAX_STEPS = 250;
 /** Of the steps in one request. The rest of the body limit is for other fields. */
 const MAX_BYTES = 768 << 10;
-
-/** The steps to store for a run, or the page to read. */
-export type StepsItem = Pick<RunSteps, 'steps' | 'after'>;
-/** With `isInvalid`, the same item would always fail. */
-export type StepsAnswer = RunStepsResult | { error: string; isInvalid?: boolean };
 
 interface Entry {
   id: number;
