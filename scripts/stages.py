@@ -1,5 +1,6 @@
-"""Runs make targets as the stages of a test run, and ends with each stage's time and the number of tests.
+"""Runs make targets as the stages of a test run, and ends with each stage's times and the number of tests.
 
+Processor time is user and system time, of the stage and of all the processes that it waited for.
 A stage that fails does not stop the others, unless they need what it builds.
 """
 
@@ -26,6 +27,9 @@ SIMULATED = re.compile(r"(\d+) (played, |seeds in )")
 """The number of scenarios or seeds that the simulator ran."""
 SIMULATED_FAILURES = re.compile(r"(?:\d+ played, )?(\d+) failed$")
 HUNTED = re.compile(r"(\d+) of (\d+) caught")
+TIMED = re.compile(r" *(?:PASS|FAIL|TIMEOUT) \[ *([\d.]+)s\](?: \( *\d+/\d+\))? (.+)")
+"""A test's time, as nextest prints it. pytest lists its slowest tests itself."""
+SLOWEST = 20
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
 OUTPUT = threading.Lock()
 INTERRUPTED = threading.Event()
@@ -35,6 +39,7 @@ INTERRUPTED = threading.Event()
 class Result:
     stage: str
     seconds: float
+    processor_seconds: float
     succeeded: bool
     counts: Counter[str]
 
@@ -52,6 +57,14 @@ def count_tests(lines: list[str]) -> Counter[str]:
         if hunted := HUNTED.match(line):
             counts.update(passed=int(hunted[1]), failed=int(hunted[2]) - int(hunted[1]))
     return counts
+
+
+def slowest_tests(lines: list[str]) -> list[str]:
+    """Returns the lines that list the slowest tests, if any took a second or more."""
+    timings = filter(None, (TIMED.match(COLOUR.sub("", line)) for line in lines))
+    # nextest repeats its failures at the end.
+    slowest = sorted({(float(timing[1]), timing[2]) for timing in timings}, reverse=True)[:SLOWEST]
+    return [f"{seconds:7.2f}s {test}\n" for seconds, test in slowest if seconds >= 1]
 
 
 def run_stage(stage: str, built: list[str], beside: bool) -> Result:
@@ -79,15 +92,21 @@ def run_stage(stage: str, built: list[str], beside: bool) -> Result:
                 if not beside:
                     with OUTPUT:
                         print(line, end="", flush=True)
+            # `getrusage` would include the stages that run beside this one.
+            _, status, usage = os.wait4(process.pid, 0)
+            process.returncode = os.waitstatus_to_exitcode(status)
         skipped = skips.read_text().splitlines()
+    report = [f"SKIPPED {line}\n" for line in skipped]
+    if slowest := slowest_tests(lines):
+        report += [f"\nThe slowest tests of {stage}:\n", *slowest]
     with OUTPUT:
-        print(*(lines if beside else ()), *(f"SKIPPED {line}\n" for line in skipped), sep="", end="", flush=True)
+        print(*(lines if beside else ()), *report, sep="", end="", flush=True)
     succeeded = process.returncode == 0
     counts = count_tests(lines)
     counts.update(passed=-len(skipped), skipped=len(skipped))
     if not succeeded:
         counts["failed"] = max(counts["failed"], 1)
-    return Result(stage, time.monotonic() - started, succeeded, counts)
+    return Result(stage, time.monotonic() - started, usage.ru_utime + usage.ru_stime, succeeded, counts)
 
 
 def run_stages(stages: list[str], beside: bool) -> list[Result]:
@@ -104,8 +123,8 @@ def describe(counts: Counter[str]) -> str:
     return f"{counts['passed']} passed, {counts['failed']} failed, {counts['skipped']} skipped"
 
 
-def clock(seconds: float) -> str:
-    return f"{int(seconds) // 60:3}:{int(seconds) % 60:02}"
+def times(elapsed: float, processor: float) -> str:
+    return "".join(f"{int(seconds) // 60:6}:{int(seconds) % 60:02}  " for seconds in (elapsed, processor))
 
 
 def main() -> int:
@@ -121,15 +140,16 @@ def main() -> int:
         beside = pool.submit(run_stages, arguments.beside, True)
         results = run_stages(arguments.stages, False) + beside.result()
 
-    print("\nMinutes  Stage")
+    print("\n  Minutes  Processor  Stage")
     by_stage = {result.stage: result for result in results}
     for stage in arguments.stages + arguments.beside:
         if result := by_stage.get(stage):
             counts = f"({describe(result.counts)})" if any(result.counts.values()) else ""
-            print(f"{clock(result.seconds)}   {stage:16} {'ok' if result.succeeded else 'FAILED':7}{counts}".rstrip())
+            verdict = "ok" if result.succeeded else "FAILED"
+            print(f"{times(result.seconds, result.processor_seconds)}{stage:16} {verdict:7}{counts}".rstrip())
         else:
-            print(f"{'':6}   {stage:16} not run")
-    print(f"{clock(time.monotonic() - started)}   in all\n")
+            print(f"{'':22}{stage:16} not run")
+    print(f"{times(time.monotonic() - started, sum(result.processor_seconds for result in results))}in all\n")
     total: Counter[str] = Counter()
     for result in results:
         total.update(result.counts)
