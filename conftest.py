@@ -1,4 +1,4 @@
-"""What all tests share: the number of workers, the order of the tests, the marker `requires` and the binary."""
+"""What all tests share: the number of workers, collection, the order of the tests, `requires` and the binary."""
 
 import functools
 import os
@@ -24,6 +24,14 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     if len(config.args) == 1 and Path(config.args[0].split("::")[0]).is_file():
         return 0
     return min(2 * len(os.sched_getaffinity(0)), 8)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """`-m short` imports only the files that have the marker, because some of the others generate code."""
+    if config.getoption("markexpr") != "short":
+        return None
+    files = collection_path.rglob("test_*.py") if collection_path.is_dir() else [collection_path]
+    return None if any(b"mark.short" in file.read_bytes() for file in files) else True
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

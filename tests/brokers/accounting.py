@@ -1,7 +1,6 @@
 """What the set-ups of test_accounting.py play with, and the count of what became of their messages."""
 
 import json
-import os
 from collections import Counter
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -15,19 +14,18 @@ from servers import PASSWORD, KafkaMock, Message, Mosquitto, Nats, RabbitMq
 
 PROGRAMS = {Nats: "nats-server", Mosquitto: "mosquitto", RabbitMq: "rabbitmq-server", KafkaMock: "openssl"}
 ON_SHOP_EVENTS = {"triggers": [{"event": {"type": "shop.*"}}], "target": support.QUEUE}
-WITH_SLOW_ROWS = os.environ.get("CAMPANILE_TEST_LONG") == "1"
 ROWS = []
 
 
-def row(*kinds, slow=False, **variants):
+def row(*kinds, long=False, **variants):
     """Adds a set-up for each kind of server, and for each variant, which is its second argument."""
 
     def add(set_up):
         for kind in kinds:
             for name, values in ({name: [value] for name, value in variants.items()} or {"": []}).items():
-                if WITH_SLOW_ROWS or not (slow or kind is RabbitMq):
-                    title = "-".join(filter(None, [kind.kind, set_up.__name__, name]))
-                    ROWS.append(pytest.param(kind, set_up, values, id=title))
+                title = "-".join(filter(None, [kind.kind, set_up.__name__, name]))
+                marks = [pytest.mark.long] if long or kind is RabbitMq else []
+                ROWS.append(pytest.param(kind, set_up, values, id=title, marks=marks))
         return set_up
 
     return add

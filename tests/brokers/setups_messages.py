@@ -141,7 +141,7 @@ def the_events_of_a_pause_are_replayed_once(play):
     return Account(ran=10)
 
 
-@row(Nats, slow=True, the_node=False, the_node_and_the_server=True)
+@row(Nats, long=True, the_node=False, the_node_and_the_server=True)
 def a_payment_counts_after_an_outage_of(play, stops_server):
     play.use_own_node()
     play.use_own_server()
@@ -262,7 +262,7 @@ def the_type_changes_during_a_flow(play):
     return edit_during_a_flow(play, lambda number: play.put_source(type=f"shop.edit{number}"))
 
 
-@row(Nats, slow=True)
+@row(Nats, long=True)
 def a_changed_or_deleted_secret_takes_effect(play):
     play.begin()
     play.ran(play.send(1))
@@ -297,7 +297,7 @@ def edits_do_not_fill_the_limit_of_consumers(play):
     return Account(ran=6)
 
 
-@row(Nats, slow=True)
+@row(Nats, long=True)
 def the_consumer_of_a_killed_node_is_replaced(play):
     play.use_own_node()
     play.begin(max_consumers=1)
@@ -309,7 +309,7 @@ def the_consumer_of_a_killed_node_is_replaced(play):
     return Account(ran=5)
 
 
-@row(KafkaMock, slow=True, before_the_connection=True, while_the_source_reads=False)
+@row(KafkaMock, long=True, before_the_connection=True, while_the_source_reads=False)
 def a_leader_goes_down(play, is_paused):
     play.use_own_server()
     play.server.create_topic(play.name)
@@ -403,7 +403,7 @@ def publisher(play, **fields):
     return {"target": {"publish": {"broker": play.name, "topic": play.name}}, "retry": {"max_attempts": 1}, **fields}
 
 
-@row(Nats, slow=True)
+@row(Nats, long=True)
 def two_clusters_publish_the_same_occurrence(play):
     play.begin()
     nodes, at = [play.new_node(), play.new_node()], (now() + timedelta(seconds=3)).isoformat(timespec="seconds")

@@ -65,7 +65,7 @@ def restart(server):
     server.start()
 
 
-@row(Nats, slow=True)
+@row(Nats, long=True)
 def an_edited_stream_is_not_taken_for_a_new_one(play):
     play.use_own_server()
     play.server.create_topic(play.name)
@@ -202,7 +202,7 @@ def a_stream_queue_is_created_again(play, count):
     return Account(ran=play.sent)
 
 
-@row(Nats, Mosquitto, slow=True)
+@row(Nats, Mosquitto, long=True)
 def a_restore_keeps_the_position(play):
     play.use_own_node()
     play.begin()
@@ -215,7 +215,7 @@ def a_restore_keeps_the_position(play):
     return Account(ran=25)
 
 
-@row(Nats, Mosquitto, slow=True)
+@row(Nats, Mosquitto, long=True)
 def an_upgrade_keeps_the_position(play):
     release = subprocess.run([ROOT / "scripts/build-release.sh", "330acc1"], stdout=subprocess.PIPE, check=True)
     play.use_own_node(Path(release.stdout.decode().strip()))
@@ -253,7 +253,7 @@ def discarded_messages_are_a_counted_gap(play):
     return Account(ran=5, lost=15)
 
 
-@row(Nats, slow=True)
+@row(Nats, long=True)
 def a_gap_fires_an_alert_for_its_source(play):
     play.server.create_topic(healthy := f"{play.name}b")
     play.read("b", topic=healthy)
@@ -390,7 +390,7 @@ def a_position_whose_last_record_has_expired_is_kept(play):
     return Account(ran=8)
 
 
-@row(KafkaMock, slow=True)
+@row(KafkaMock, long=True)
 def a_position_without_fingerprints_is_kept(play):
     release = subprocess.run([ROOT / "scripts/build-release.sh", "2f2ea2f"], stdout=subprocess.PIPE, check=True)
     play.use_own_node(Path(release.stdout.decode().strip()))

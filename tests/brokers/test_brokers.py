@@ -184,6 +184,7 @@ class EveryBroker:
         self.node.call("PUT", self.path, {"quota": {"events": 1000}})
         self.assertEqual(self.expect_runs(range(50))["rejected"], 0)
 
+    @pytest.mark.long
     def test_a_paused_source_keeps_its_position(self):
         self.put_source()
         self.publish(range(10))
@@ -260,6 +261,7 @@ class EveryBroker:
         self.put_publisher(attempts=10, topic=out)
         self.publish_run("after")
 
+    @pytest.mark.long
     def test_a_wrong_password(self):
         self.put_broker(password={"secret": "wrong"})
         self.put_source("failing")
@@ -271,6 +273,7 @@ class EveryBroker:
         self.publish([0])
         self.expect_runs([0])
 
+    @pytest.mark.long
     def test_a_deleted_topic_that_is_created_again(self):
         self.put_source()
         self.publish(range(3))
@@ -297,6 +300,7 @@ class EveryBroker:
         self.assertEqual(second.content_type, STRUCTURED)
         self.assertEqual((event["specversion"], event["id"], event["data"]), ("1.0", second.id, payload))
 
+    @pytest.mark.long
     def test_a_value_fills_one_level_of_the_topic(self):
         self.put_publisher(topic="{{ payload.topic }}", templates=True)
         refused = self.publish_run({"topic": f"{self.name}.#"}, "failed")
@@ -342,6 +346,7 @@ class StoredPosition(EveryBroker):
         self.put_source(start="earliest")
         self.expect_runs(range(10))
 
+    @pytest.mark.long
     def test_start_latest_holds_from_the_first_connection(self):
         self.publish(range(10))
         self.put_source(start="latest")
@@ -350,6 +355,7 @@ class StoredPosition(EveryBroker):
         self.put_source(start="latest")
         self.expect_runs(range(10, 20))
 
+    @pytest.mark.long
     def test_a_topic_that_is_replaced_while_the_source_is_paused(self):
         self.put_source()
         self.publish(range(3))

@@ -75,6 +75,7 @@ def test_a_service_that_takes_webhooks(tmp_path, key, kinds, failures):
     assert "not exercised: the wait of t/rest" in text
 
 
+@pytest.mark.long
 def test_a_handler_that_fails_on_a_second_delivery_is_caught(tmp_path):
     arguments = files(tmp_path, handler='os.mkdir("done")')
     (tmp_path / "tasks.json").write_text(json.dumps({"name": "t", "target": QUEUE, "retry": {"max_attempts": 2}}))
@@ -83,6 +84,7 @@ def test_a_handler_that_fails_on_a_second_delivery_is_caught(tmp_path):
     assert "more runs failed than without faults" in text and "File exists" in text
 
 
+@pytest.mark.long
 def test_a_fault_waits_for_the_attempt_that_does_the_work(tmp_path):
     handler = """assert job.attempt > 1
     open(f"attempt-{job.attempt}", "w").close()"""
@@ -91,6 +93,7 @@ def test_a_fault_waits_for_the_attempt_that_does_the_work(tmp_path):
     assert "FAILED: a stale attempt of t" in chaos(tmp_path, *arguments, "--", "python", "worker.py", status=1)
 
 
+@pytest.mark.long
 def test_a_service_that_is_not_the_command_passes_no_kill(tmp_path):
     [port] = free_ports(1)
     (tmp_path / "service.py").write_text(SERVICE)
@@ -106,6 +109,7 @@ def test_a_fault_that_never_takes_place_is_no_pass(tmp_path):
     assert "this never took place: the result of u is lost" in text
 
 
+@pytest.mark.long
 def test_a_stale_attempt_without_a_successor_is_no_pass(tmp_path):
     arguments = files(tmp_path)
     (tmp_path / "tasks.json").write_text(json.dumps({"name": "t", "target": QUEUE, "delivery": "at_most_once"}))
@@ -113,12 +117,14 @@ def test_a_stale_attempt_without_a_successor_is_no_pass(tmp_path):
     assert "1 of 2 trials passed" in text and "a fault took the last attempt of t" in text
 
 
+@pytest.mark.long
 def test_a_doubled_delayed_job_is_caught(tmp_path):
     arguments = files(tmp_path, handler="t.enqueue(2, delay=3600)")
     text = chaos(tmp_path, *arguments, "--check=true", "--faults=lost", "--", "python", "worker.py", status=1)
     assert "2 delayed jobs of t wait, and 1 without faults" in text
 
 
+@pytest.mark.long
 def test_a_broadcast_gets_no_stale_attempt(tmp_path):
     arguments = files(tmp_path)
     (tmp_path / "tasks.json").write_text(json.dumps({"name": "t", "target": QUEUE, "broadcast": {}}))
@@ -126,6 +132,7 @@ def test_a_broadcast_gets_no_stale_attempt(tmp_path):
     assert "2 of 2 trials passed" in text and "not exercised: a stale attempt of t" in text
 
 
+@pytest.mark.long
 def test_an_allowed_command_runs(tmp_path):
     arguments = files(tmp_path, {"name": "u", "target": {"exec": {"argv": ["/bin/mkdir", str(tmp_path / "ran")]}}})
     (tmp_path / "jobs").write_text('{"task": "t", "payload": 1}\n{"task": "u"}\n')

@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from chaos_support import PYTHON_PATH, chaos
 
 APP = """
@@ -37,6 +39,7 @@ def trials(directory, *flags, status):
     return chaos(directory, *flags, f"--check={CHECK}", "--", *worker, status=status)
 
 
+@pytest.mark.long
 def test_a_refund_that_ignores_its_key_is_caught_behind_a_rejection(tmp_path):
     text = trials(tmp_path, "--env=BROKEN=refund", "--faults=lost,stale,fail", status=1)
     assert re.findall(r"--trial '?([^ ']+)", text) == [

@@ -30,6 +30,7 @@ def broken(shop, old, new, kinds):
     return chaos(shop, PYTHON_PATH, f"--faults={kinds}", "--junit=result.xml", *shop_arguments(shop), status=1)
 
 
+@pytest.mark.long
 def test_the_shop_passes(shop):
     text = chaos(shop, PYTHON_PATH, "--seeds=2", "--junit=result.xml", *shop_arguments(shop))
     # Four faults at each of four places, a failure of both steps, and the clean trial.
@@ -48,12 +49,14 @@ def test_a_charge_that_ignores_its_occurrence_is_caught(shop):
     assert "[1990, 1990]" in again and "1 of 2 trials passed" in again
 
 
+@pytest.mark.long
 def test_a_pause_between_a_check_and_a_write_is_caught(shop):
     text = broken(shop, CHARGE, CHECK_THEN_WRITE, "stale")
     assert re.findall("FAILED: (.*)", text) == ["a stale attempt of checkout/charge goes on beside its successor"]
     assert text.count("the attempt is stale") == 2
 
 
+@pytest.mark.long
 def test_a_second_refund_is_caught(shop):
     text = broken(shop, "job.occurrence, sale.order, -sale.cents", "None, sale.order, -sale.cents", "fail,lost")
     assert re.findall("--trial '?([^' ]*)", text) == ["fail:checkout/ship,lost:checkout/charge@undo"]

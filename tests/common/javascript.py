@@ -1,4 +1,7 @@
-"""Makes each test of a JavaScript file a pytest test. The file runs once, for the first of its tests."""
+"""Makes each test of a JavaScript file a pytest test.
+
+A title that ends in `@long` gets that marker. A file runs once for all its long tests, and once for all the others.
+"""
 
 import functools
 import re
@@ -28,15 +31,20 @@ def titles(file: Path) -> list[str]:
     return [title for _, title in re.findall(r"""^ *test\((['"])(.*?)\1,""", file.read_text(), re.MULTILINE)]
 
 
-def marks(file: Path) -> list[pytest.MarkDecorator]:
+def is_long(title: str) -> bool:
+    return title.endswith("@long")
+
+
+def marks(file: Path, title: str) -> list[pytest.MarkDecorator]:
     """A file that draws inputs imports the module that reads the seed."""
-    return [pytest.mark.property] if "/support/seed." in file.read_text() else []
+    found = [pytest.mark.property] if "/support/seed." in file.read_text() else []
+    return [*found, pytest.mark.long] if is_long(title) else found
 
 
 def each_test(files: Iterable[Path]) -> pytest.MarkDecorator:
     """Gives a test the parameters `file` and `title`."""
     tests = [
-        pytest.param(file, title, id=f"{file.name}: {title}", marks=marks(file))
+        pytest.param(file, title, id=f"{file.name}: {title}", marks=marks(file, title))
         for file in sorted(files)
         for title in titles(file)
     ]
@@ -54,9 +62,12 @@ class FileRun:
         """Fails if this test did not pass, or if something went wrong that no test would report."""
         __tracebackhide__ = True
         output = f"{self.process.stdout}{self.process.stderr}"
-        if different := {found for found, _ in self.results} ^ set(titles(self.file)):
+        # Node.js 20 reports the tests of the other size as skipped.
+        results = [(found, error) for found, error in self.results if is_long(found) == is_long(title)]
+        expected = {other for other in titles(self.file) if is_long(other) == is_long(title)}
+        if different := {found for found, _ in results} ^ expected:
             pytest.fail(f"these did not run, or have no literal title: {different}\n{output}", pytrace=False)
-        if self.process.returncode != 0 and not any(error for _, error in self.results):
+        if self.process.returncode != 0 and not any(error for _, error in results):
             pytest.fail(f"{self.file.name} failed outside its tests:\n{output}", pytrace=False)
-        if errors := [error for found, error in self.results if found == title and error]:
+        if errors := [error for found, error in results if found == title and error]:
             pytest.fail("\n".join(errors), pytrace=False)

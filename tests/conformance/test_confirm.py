@@ -1,5 +1,7 @@
 """A healthy worker's claims confirm their runs, which must not cost a run that never started its attempt."""
 
+import pytest
+
 from harness import wait_for
 from scenario import ClusterCase, only_in, results
 from worker import SDKS
@@ -70,6 +72,7 @@ class Confirm(ClusterCase):
     def test_the_run_of_a_lost_long_poll_is_recovered_by_the_claim_id(self, scenario):
         self.check_recovery(scenario, has_completions=False)
 
+    @pytest.mark.long
     @in_every_sdk
     def test_the_run_of_a_lost_claim_with_completions_is_recovered_by_the_claim_id(self, scenario):
         self.check_recovery(scenario, has_completions=True)
@@ -87,6 +90,7 @@ class Confirm(ClusterCase):
     def test_a_drain_gives_back_the_run_of_an_unanswered_long_poll(self, scenario):
         self.check_drain(scenario, has_completions=False)
 
+    @pytest.mark.long
     @in_every_sdk
     def test_a_drain_gives_back_the_run_of_an_unanswered_claim_with_completions(self, scenario):
         self.check_drain(scenario, has_completions=True)

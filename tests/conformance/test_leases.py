@@ -57,6 +57,7 @@ class Leases(ClusterCase):
         scenario.start_worker()
         self.assertEqual(results(scenario.ended(late)), ["succeeded"])
 
+    @pytest.mark.long
     @in_every_language
     def test_a_draining_worker_keeps_the_lease_of_a_blocked_handler(self, scenario):
         run, worker, proxy = self.start_held(scenario, "block")

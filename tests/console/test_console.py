@@ -12,7 +12,7 @@ from shutil import which
 import pytest
 
 from harness import BINARY, ROOT, Json, environment
-from javascript import FileRun, Result, each_test
+from javascript import FileRun, Result, each_test, is_long
 from programs import npm_project, require
 
 
@@ -31,14 +31,14 @@ def results(suite: Json) -> Iterator[Result]:
 
 
 @functools.cache
-def run(file: Path) -> FileRun:
+def run(file: Path, long: bool) -> FileRun:
     console = npm_project("server/console")
     variables = environment() | {"CAMPANILE_BINARY": str(BINARY), "CHROMIUM": chromium()}
     with tempfile.NamedTemporaryFile("r") as report:
         variables["PLAYWRIGHT_JSON_OUTPUT_FILE"] = report.name
         # Playwright empties its output directory, which has the screenshots of failed tests.
         command = ["node_modules/.bin/playwright", "test", "--reporter=list,json", f"--output=test-results/{file.stem}"]
-        command.append(f"tests/{file.name}")
+        command += ["--grep=@long" if long else "--grep-invert=@long", f"tests/{file.name}"]
         process = subprocess.run(command, cwd=console, env=variables, capture_output=True, text=True, check=False)
         return FileRun(file, process, list(results(json.loads(Path(report.name).read_text() or "{}"))))
 
@@ -46,4 +46,4 @@ def run(file: Path) -> FileRun:
 @pytest.mark.slow
 @each_test(ROOT.glob("server/console/tests/*.spec.ts"))
 def test_console(file: Path, title: str) -> None:
-    run(file).check(title)
+    run(file, is_long(title)).check(title)

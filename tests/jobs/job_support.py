@@ -1,25 +1,27 @@
-"""A test case for jobs: a node, a queue task `mail`, and a worker that the test drives."""
+"""A test case for jobs: a namespace with a queue task `mail`, and a worker that the test drives."""
 
 import http.client
 import json
 
-from harness import DEADLINE_SECONDS, DEFAULT, HOST, unique, wait_for
-from support import Case
+from harness import DEADLINE_SECONDS, HOST, unique, wait_for
+from support import SharedCase
 
-TRIGGER = f"{DEFAULT}/tasks/mail/trigger"
 SUCCEED = {"result": "succeed"}
 GIVE_UP = {"result": "fail", "error": "boom", "retry": "never"}
 
 
-class JobCase(Case):
+class JobCase(SharedCase):
     def setUp(self):
         super().setUp()
-        self.start()
+        self.trigger_path = f"{self.path}/tasks/mail/trigger"
         self.put("mail")
+
+    def cli(self, *arguments, **options):
+        return super().cli("--namespace", self.namespace, *arguments, **options)
 
     def submit(self, payload=None, headers=None, **fields):
         body = fields if payload is None else {"payload": payload, **fields}
-        return self.node.call("POST", TRIGGER, body, headers)
+        return self.node.call("POST", self.trigger_path, body, headers)
 
     def batch(self, lines, headers=None, task="mail"):
         """Submits lines, given as objects or as text. Returns the status, and the answer's lines."""
@@ -27,7 +29,7 @@ class JobCase(Case):
         sent = {"authorization": f"Bearer {self.token}", "content-type": "application/x-ndjson", **(headers or {})}
         connection = http.client.HTTPConnection(HOST, self.node.port, timeout=DEADLINE_SECONDS)
         self.addCleanup(connection.close)
-        connection.request("POST", f"{DEFAULT}/tasks/{task}/trigger:batch", body.encode(), sent)
+        connection.request("POST", f"{self.path}/tasks/{task}/trigger:batch", body.encode(), sent)
         response = connection.getresponse()
         return response.status, [json.loads(line) for line in response.read().splitlines()]
 
@@ -36,14 +38,14 @@ class JobCase(Case):
         return [answer["job"]["run"] for answer in answers]
 
     def run_of(self, run_id):
-        return self.node.get(f"{DEFAULT}/runs/{run_id}")
+        return self.node.get(f"{self.path}/runs/{run_id}")
 
     def find(self, query):
-        return [run["id"] for run in self.node.get(f"{DEFAULT}/runs?limit=1000&{query}")["items"]]
+        return [run["id"] for run in self.node.get(f"{self.path}/runs?limit=1000&{query}")["items"]]
 
     def claim(self, most=1, worker="w", **fields):
         claim = {"worker": worker, "claim_id": unique(), "queues": ["q"], "max": most, "lease": "5m", **fields}
-        return self.node.call("POST", f"{DEFAULT}/claims", claim)["runs"]
+        return self.node.call("POST", f"{self.path}/claims", claim)["runs"]
 
     def take(self, count=1, **fields):
         """Waits until the worker holds this many runs."""
@@ -57,7 +59,7 @@ class JobCase(Case):
     def finish(self, runs, result, worker="w"):
         for start in range(0, len(runs), 100):
             leases = [{"run": run["run"], "token": run["token"]} for run in runs[start : start + 100]]
-            self.node.complete(DEFAULT, worker, leases, result)
+            self.node.complete(self.path, worker, leases, result)
 
     def work(self, count, result):
         """Claims and ends this many runs, and returns their ids."""
@@ -69,10 +71,10 @@ class JobCase(Case):
         return ids
 
     def dead_letters(self):
-        return sorted(run["id"] for run in self.node.items(f"{DEFAULT}/queues/q/dead"))
+        return sorted(run["id"] for run in self.node.items(f"{self.path}/queues/q/dead"))
 
     def set_quota(self, **quota):
-        self.node.call("PUT", DEFAULT, {"quota": quota})
+        self.node.call("PUT", self.path, {"quota": quota})
 
     def refused(self, code, method, path, body=None, headers=None):
         _, problem = self.node.send(method, path, body, headers)

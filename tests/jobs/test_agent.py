@@ -4,6 +4,8 @@ import json
 import signal
 import tomllib
 
+import pytest
+
 from agent_support import ONCE, AgentCase, is_alive
 from harness import BINARY, DEADLINE_SECONDS, DEFAULT, wait_for
 
@@ -16,6 +18,7 @@ class AgentTest(AgentCase):
         self.start()
         self.put("job", retry=ONCE)
 
+    @pytest.mark.short
     def test_a_program_gets_its_payload_and_its_run_but_not_the_token(self):
         self.agent(
             "--capture", script='cat; echo "$CAMPANILE_RUN_ID $CAMPANILE_QUEUE $INHERITED $CAMPANILE_TOKEN." >&2'

@@ -2,8 +2,8 @@
 
 import json
 
-from harness import DEFAULT, wait_for
-from job_support import SUCCEED, TRIGGER, JobCase
+from harness import wait_for
+from job_support import SUCCEED, JobCase
 from support import warnings
 
 NEW_QUEUE = {"queue": {"name": "new"}}
@@ -55,7 +55,7 @@ class Deploys(JobCase):
 
     def test_an_app_cannot_enqueue_for_another_apps_task(self):
         self.put("mail", labels={"campanile/app-name": "shop"})
-        self.refused("invalid_field", "POST", TRIGGER, {}, {"campanile-app": "billing"})
+        self.refused("invalid_field", "POST", self.trigger_path, {}, {"campanile-app": "billing"})
         self.assertEqual([self.submit(headers={"campanile-app": "shop"})["run"]], self.find("task=mail"))
 
     def test_a_claim_has_the_labels_and_the_limits_of_its_attempt(self):
@@ -68,11 +68,11 @@ class Deploys(JobCase):
 
     def test_a_refusal_expires(self):
         self.claim(worker="busy")
-        wait_for("the other worker", lambda: self.node.get(f"{DEFAULT}/workers")["items"])
+        wait_for("the other worker", lambda: self.node.get(f"{self.path}/workers")["items"])
         run = self.submit()["run"]
         self.finish(self.take(), {"result": "fail", "error": "no sms", "unreadable": True})
-        self.assertIn("1 worker cannot read", self.node.get(f"{DEFAULT}/runs/{run}/why")["detail"])
-        self.node.call("POST", f"{DEFAULT}/workers/busy/drain")
+        self.assertIn("1 worker cannot read", self.node.get(f"{self.path}/runs/{run}/why")["detail"])
+        self.node.call("POST", f"{self.path}/workers/busy/drain")
         self.finish(self.take(), {"result": "fail", "error": "no sms", "unreadable": True})
         self.assertEqual([attempt["error"] for attempt in self.run_of(run)["attempts"]], ["no sms"])
 
@@ -81,14 +81,14 @@ class Deploys(JobCase):
         self.take(2)
         cases = [({}, 10), ({"paused": True}, 2), ({"concurrency": 5}, 5), ({"concurrency": 1}, 2)]
         for settings, demand in [*cases, ({"rate": "4/s"}, 6), ({"rate": "1/h"}, 3)]:
-            self.assertEqual(self.node.call("PUT", f"{DEFAULT}/queues/q", settings)["demand"], demand, settings)
+            self.assertEqual(self.node.call("PUT", f"{self.path}/queues/q", settings)["demand"], demand, settings)
 
     def test_a_successor_that_cannot_start_warns_and_becomes_a_dead_letter(self):
         keyed = {"concurrency": {"key": "c-{{ payload.customer }}", "limit": 1}}
         self.put("mail", on_success="next")
         self.assertIn("successor_key", warnings(self.put("next", **keyed)))
         self.assertIn("successor_key", warnings(self.put("mail", on_success="next")))
-        self.assertIn("payload.payload.customer", json.dumps(self.node.get(f"{DEFAULT}/findings")))
+        self.assertIn("payload.payload.customer", json.dumps(self.node.get(f"{self.path}/findings")))
         file = self.directory / "tasks.yaml"
         tasks = [{"name": "a", "on_success": "b"}, {"name": "b", **keyed}]
         file.write_text("\n---\n".join(json.dumps({**task, "target": NEW_QUEUE}) for task in tasks))

@@ -2,10 +2,8 @@
 
 import http.client
 
-from harness import DEADLINE_SECONDS, DEFAULT, HOST, wait_for
-from job_support import SUCCEED, TRIGGER, JobCase
-
-CLAIMS = f"{DEFAULT}/claims"
+from harness import DEADLINE_SECONDS, HOST, wait_for
+from job_support import SUCCEED, JobCase
 
 
 def lease(run, **fields):
@@ -21,7 +19,7 @@ class CombinedClaims(JobCase):
         done, held = self.take(2)
         request = self.request(completions=[lease(done, **SUCCEED, output=7)], heartbeats=[lease(held)])
         for _ in range(2):
-            answer = self.node.call("POST", CLAIMS, request)
+            answer = self.call("POST", "claims", request)
             self.assertEqual([run["run"] for run in answer["runs"]], [runs[2]])
             self.assertEqual([(item["run"], item["status"]) for item in answer["completions"]], [(runs[0], 200)])
             self.assertEqual([(item["run"], item["state"]) for item in answer["heartbeats"]], [(runs[1], "ok")])
@@ -32,18 +30,18 @@ class CombinedClaims(JobCase):
         runs = self.submit_all([{}] * 3)
         stale, done = self.take(2)
         completions = [lease(stale, **SUCCEED) | {"token": 1}, lease(done, **SUCCEED)]
-        answer = self.node.call("POST", CLAIMS, self.request(completions=completions))
+        answer = self.call("POST", "claims", self.request(completions=completions))
         self.assertEqual([item.get("code") for item in answer["completions"]], ["lease_lost", None])
         self.assertEqual([run["run"] for run in answer["runs"]], [runs[2]])
 
     def test_a_result_is_stored_although_the_claim_is_refused(self):
         run = self.submit()["run"]
         request = self.request(queues=["missing"], completions=[lease(self.take()[0], **SUCCEED)])
-        self.refused("queue_not_found", "POST", CLAIMS, request)
+        self.refused("queue_not_found", "POST", f"{self.path}/claims", request)
         self.assertEqual(self.run_of(run)["state"], "succeeded")
 
     def test_an_ordinary_claim_has_no_new_fields(self):
-        self.assertEqual(set(self.node.call("POST", CLAIMS, self.request(wait="0s"))), {"runs", "beat_within"})
+        self.assertEqual(set(self.call("POST", "claims", self.request(wait="0s"))), {"runs", "beat_within"})
 
 
 class ShortBatches(JobCase):
@@ -51,7 +49,7 @@ class ShortBatches(JobCase):
         """Begins a long batch whose body never comes."""
         connection = http.client.HTTPConnection(HOST, self.node.port, timeout=DEADLINE_SECONDS)
         self.addCleanup(connection.close)
-        connection.putrequest("POST", f"{TRIGGER}:batch")
+        connection.putrequest("POST", f"{self.trigger_path}:batch")
         connection.putheader("authorization", f"Bearer {self.token}")
         connection.putheader("content-length", str((1 << 20) + 1))
         connection.endheaders()

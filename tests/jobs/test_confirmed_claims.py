@@ -2,7 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import BINARY, DEFAULT, wait_for
+from harness import BINARY, wait_for
 from job_support import SUCCEED, JobCase
 
 
@@ -47,8 +47,8 @@ class ConfirmedClaims(JobCase):
         completions = [{"run": done, "token": self.take(confirm=True)[0]["token"], **SUCCEED}]
         request = {"worker": "w", "queues": ["q"], "wait": "30s", "confirm": True, "completions": completions}
         with ThreadPoolExecutor() as pool:
-            waiting = pool.submit(self.node.call, "POST", f"{DEFAULT}/claims", request)
-            self.node.wait_for_run(DEFAULT, done, "succeeded")
+            waiting = pool.submit(self.node.call, "POST", f"{self.path}/claims", request)
+            self.node.wait_for_run(self.path, done, "succeeded")
             run = self.submit()["run"]
             answer = waiting.result()
         self.assertEqual(attempts(answer["runs"]), [(run, 1, True)])
@@ -61,13 +61,14 @@ class ConfirmedClaims(JobCase):
         completions = [{"run": first["run"], "token": first["token"], **SUCCEED}]
         request = {"worker": "w", "queues": ["q"], "wait": "30s", "confirm": True, "completions": completions}
         with ThreadPoolExecutor() as pool:
-            waiting = pool.submit(self.node.call, "POST", f"{DEFAULT}/claims", request)
-            self.node.wait_for_run(DEFAULT, first["run"], "succeeded")
+            waiting = pool.submit(self.node.call, "POST", f"{self.path}/claims", request)
+            self.node.wait_for_run(self.path, first["run"], "succeeded")
             self.assertEqual([self.submit(key="same")["run"] for _ in range(3)], [first["run"]] * 3)
             run = self.submit()["run"]
             self.assertEqual(attempts(waiting.result()["runs"]), [(run, 1, True)])
 
     def test_level_17_confirms_nothing(self):
+        self.use_own_node()
         node = self.node
         node.kill()
         node.arguments[node.arguments.index("--data") + 1] = "old"
@@ -75,4 +76,5 @@ class ConfirmedClaims(JobCase):
         node.start(BINARY)
         node.wait_until_ready()
         wait_for("level 17", lambda: node.get("/v1/cluster")["level"] == 17)
+        self.setUp()
         self.assertIsNone(self.confirmed())

@@ -2,13 +2,15 @@
 
 from datetime import UTC, datetime, timedelta
 
-from harness import BINARY, DEFAULT, HOST, wait_for
-from job_support import SUCCEED, TRIGGER, JobCase
+import pytest
+
+from harness import BINARY, HOST, wait_for
+from job_support import SUCCEED, JobCase
 
 
 class Delayed(JobCase):
     def make_due(self, run):
-        self.node.call("POST", f"{DEFAULT}/runs/{run}/reschedule", {"delay": "0s"})
+        self.node.call("POST", f"{self.path}/runs/{run}/reschedule", {"delay": "0s"})
 
     def stay_down_past(self, job):
         self.node.kill()
@@ -16,6 +18,7 @@ class Delayed(JobCase):
         wait_for("the outage", lambda: datetime.now(UTC) > late)
         self.node.start(BINARY)
 
+    @pytest.mark.short
     def test_it_is_pending_listed_and_explained(self):
         at = (datetime.now(UTC) + timedelta(days=300)).isoformat()
         first, second = (self.submit(number, at=at) for number in range(2))
@@ -35,13 +38,14 @@ class Delayed(JobCase):
         run = self.run_of(job["run"])
         self.assertEqual((claimed["run"], claimed["payload"]), (job["run"], {"to": "a"}))
         self.assertEqual((run["occurrence_id"], run["version"]), (job["occurrence_id"], 2))
-        self.refused("run_live", "POST", f"{DEFAULT}/runs/{job['run']}/reschedule", {"delay": "1h"})
+        self.refused("run_live", "POST", f"{self.path}/runs/{job['run']}/reschedule", {"delay": "1h"})
 
+    @pytest.mark.short
     def test_it_can_be_cancelled_and_a_retry_keeps_its_due_time(self):
         job = self.submit(1, delay="1h")
         run = job["run"]
         self.cli("run", "cancel", run)
-        self.assertEqual((self.run_of(run)["state"], self.node.get(DEFAULT).get("delayed_runs")), ("cancelled", None))
+        self.assertEqual((self.run_of(run)["state"], self.node.get(self.path).get("delayed_runs")), ("cancelled", None))
         for _ in range(2):
             self.cli("run", "retry", "--task", "mail", "--state", "cancelled", "--yes")
         (again,) = self.find("delayed=true")
@@ -63,6 +67,7 @@ class Delayed(JobCase):
         self.make_due(later)
         self.assertEqual([self.work(1, SUCCEED)[0] for _ in range(3)], [*now, later])
 
+    @pytest.mark.short
     def test_it_starts_after_an_outage_longer_than_the_catch_up_window(self):
         self.put("mail", catch_up={"window": "0s", "grace": "1s"})
         job = self.submit(1, delay="1s")
@@ -74,25 +79,32 @@ class Delayed(JobCase):
         self.put("mail", target={"http": {"url": live, "method": "GET"}}, delivery="at_most_once")
         job = self.submit(delay="1s")
         self.stay_down_past(job)
-        run = self.node.get(f"{DEFAULT}/runs/{job['run']}?wait=20s")
+        run = self.node.get(f"{self.path}/runs/{job['run']}?wait=20s")
         self.assertEqual((run["state"], run["attempt"]), ("succeeded", 1))
 
     def test_it_has_a_quota_of_its_own_and_starts_when_that_of_live_runs_is_full(self):
         self.set_quota(delayed_runs=1, live_runs=1)
         delayed = self.submit(1, delay="1h")["run"]
-        self.refused("quota_exceeded", "POST", TRIGGER, {"delay": "1h"})
+        self.refused("quota_exceeded", "POST", self.trigger_path, {"delay": "1h"})
         now = self.submit(2)["run"]
         self.make_due(delayed)
         self.assertEqual([self.work(1, SUCCEED)[0] for _ in range(2)], [now, delayed])
 
+    def test_several_with_one_due_time_all_run_once(self):
+        self.run_with_one_due_time(10)
+
+    @pytest.mark.long
     def test_many_with_one_due_time_all_run_once(self):
+        self.run_with_one_due_time(300)
+
+    def run_with_one_due_time(self, count):
         self.put("mail", overlap="buffer_all")
-        runs = self.submit_all([{"payload": number, "delay": "1s"} for number in range(300)])
+        runs = self.submit_all([{"payload": number, "delay": "1s"} for number in range(count)])
         self.assertEqual([self.work(1, SUCCEED)[0] for _ in runs], runs)
 
     def test_deleting_its_task_needs_a_decision(self):
         run = self.submit(1, delay="1h")["run"]
-        status, problem = self.node.send("DELETE", f"{DEFAULT}/tasks/mail")
+        status, problem = self.node.send("DELETE", f"{self.path}/tasks/mail")
         self.assertEqual(status, 409, problem)
-        self.node.call("DELETE", f"{DEFAULT}/tasks/mail?runs=cancel")
+        self.node.call("DELETE", f"{self.path}/tasks/mail?runs=cancel")
         self.assertEqual(self.run_of(run)["state"], "cancelled")

@@ -1,6 +1,8 @@
 """Jobs across a change of their task or their workers, and the order of a key."""
 
-from harness import DEFAULT, wait_for
+import pytest
+
+from harness import wait_for
 from job_support import GIVE_UP, SUCCEED, JobCase
 
 
@@ -28,6 +30,7 @@ class Deploys(JobCase):
         (claimed,) = self.take(worker="next", handlers="new")
         self.assertEqual((claimed["run"], claimed["attempt"]), (run, 1))
 
+    @pytest.mark.short
     def test_a_job_that_kills_its_worker_dies_alone(self):
         self.put("mail", retry={"initial": "1ms", "factor": 1})
         poison, *others = self.submit_all([{}] * 4)
@@ -40,7 +43,7 @@ class Deploys(JobCase):
             runs = self.claim(8, worker, lease="1s", wait="1s")
             leases = [{"run": run["run"], "token": run["token"]} for run in runs]
             if runs:
-                self.node.call("POST", f"{DEFAULT}/heartbeats", {"worker": worker, "runs": leases})
+                self.node.call("POST", f"{self.path}/heartbeats", {"worker": worker, "runs": leases})
             if poison not in [run["run"] for run in runs]:
                 self.finish(runs, SUCCEED, worker)
             return not self.find("state=pending,running,retrying")
@@ -59,13 +62,14 @@ class Order(JobCase):
     def job(self, key, **fields):
         return self.submit({"key": key}, **fields)["run"]
 
+    @pytest.mark.short
     def test_a_retry_holds_up_only_its_key(self):
         first, second = self.job("a"), self.job("a", priority=50)
         self.assertEqual(self.work(1, {"result": "fail", "error": "later"}), [first])
         other = self.job("b")
         self.assertEqual([run["run"] for run in self.claim(10)], [other])
         self.assertIn(first, self.cli("run", "why", second))
-        self.node.call("POST", f"{DEFAULT}/runs/{first}/retry-now")
+        self.node.call("POST", f"{self.path}/runs/{first}/retry-now")
         self.assertEqual([self.work(1, SUCCEED)[0] for _ in range(2)], [first, second])
 
     def test_a_dead_letter_a_cancelled_and_a_delayed_job_free_the_key(self):

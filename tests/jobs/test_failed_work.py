@@ -2,7 +2,9 @@
 
 from datetime import UTC, datetime, timedelta
 
-from harness import BINARY, DEFAULT, wait_for
+import pytest
+
+from harness import BINARY, wait_for
 from job_support import GIVE_UP, SUCCEED, JobCase
 from support import warnings
 
@@ -11,16 +13,17 @@ class Bounds(JobCase):
     def test_deleting_a_task_warns_of_its_dead_letters(self):
         self.submit(1)
         self.work(1, GIVE_UP)
-        self.assertEqual(warnings(self.node.call("DELETE", f"{DEFAULT}/tasks/mail")), ["dead_letters_discarded"])
+        self.assertEqual(warnings(self.node.call("DELETE", f"{self.path}/tasks/mail")), ["dead_letters_discarded"])
 
     def test_an_eviction_is_counted_and_shown(self):
+        self.use_own_node()
         self.set_quota(dead_letters=3)
         self.submit_all([{}] * 5)
         failed = [self.work(1, GIVE_UP)[0] for _ in range(5)]
         self.assertEqual(self.dead_letters(), sorted(failed[2:]))
-        namespace = self.node.get(DEFAULT)
+        namespace = self.node.get(self.path)
         self.assertEqual((namespace["dead_letters"], namespace["dead_letters_evicted"]), (3, 2))
-        self.assertIn("evicted", self.cli("namespace", "get", "default"))
+        self.assertIn("evicted", self.cli("namespace", "get", self.namespace))
         self.assertIn("evicted", self.cli("doctor"))
         self.assertRegex(self.node.get("/metrics"), r"dead_letters_evicted_total\S* 2")
 
@@ -35,17 +38,18 @@ class Bounds(JobCase):
         self.put("mail", {"workflow": workflow}, retention={"runs": 0, "age": "0s"})
         failed = self.submit({"fails": True})["run"]
         self.work(1, GIVE_UP)
-        self.node.wait_for_run(DEFAULT, failed, "failed")
+        self.node.wait_for_run(self.path, failed, "failed")
         succeeded = self.submit({"fails": False})["run"]
 
         def is_removed():
             self.submit_all([{"payload": {"fails": False}}] * 32)
-            return self.node.send("GET", f"{DEFAULT}/runs/{succeeded}")[0] == 404
+            return self.node.send("GET", f"{self.path}/runs/{succeeded}")[0] == 404
 
         wait_for("retention", is_removed)
-        self.assertEqual((self.run_of(failed)["state"], self.node.get(DEFAULT)["dead_letters"]), ("failed", 1))
+        self.assertEqual((self.run_of(failed)["state"], self.node.get(self.path)["dead_letters"]), ("failed", 1))
 
     def test_a_missed_one_time_task_is_a_dead_letter(self):
+        self.use_own_node()
         fields = {"schedules": [{"delay": "1s"}], "catch_up": {"window": "0s", "grace": "1s"}, "payload": {"to": "a"}}
         due = datetime.fromisoformat(self.put("once", **fields)["next"]["due_at"])
         self.node.kill()
@@ -60,12 +64,13 @@ class Bounds(JobCase):
 
 class ByFilter(JobCase):
     def select(self, action, **selection):
-        return self.node.call("POST", f"{DEFAULT}/runs:{action}", selection)
+        return self.node.call("POST", f"{self.path}/runs:{action}", selection)
 
+    @pytest.mark.short
     def test_cancel(self):
         kept = self.submit(0, labels={"shop": "b"})["run"]
         runs = self.submit_all([{"labels": {"shop": "a"}}, {"labels": {"shop": "a"}, "delay": "1h"}])
-        self.refused("invalid_field", "POST", f"{DEFAULT}/runs:cancel", {})
+        self.refused("invalid_field", "POST", f"{self.path}/runs:cancel", {})
         preview = self.select("cancel", run_labels={"shop": "a"}, dry_run=True)
         self.assertEqual((sorted(one["run"] for one in preview["runs"]), self.find("state=cancelled")), (runs, []))
         self.cli("run", "cancel", "--run-label", "shop=a", status=2)
@@ -86,6 +91,7 @@ class ByFilter(JobCase):
                 self.finish(runs, result)
         self.assertEqual((payloads, selection["page_token"]), ([0, 1, 2, 3, 4], None))
 
+    @pytest.mark.short
     def test_a_retry_that_is_done_twice_repeats_nothing(self):
         self.submit_all([{"payload": number} for number in range(5)])
         self.work(5, GIVE_UP)

@@ -1,20 +1,20 @@
 """What the cluster knows of machines: who is lost, whom a broadcast left out, and who started a run."""
 
-from harness import DEFAULT, wait_for
+from harness import wait_for
 from job_support import SUCCEED, JobCase
 
 
 class MachineCase(JobCase):
     def report(self, name, instance="1", **fields):
         body = {"instance": instance, "queues": ["q"], **fields}
-        return self.node.call("PUT", f"{DEFAULT}/workers/{name}/machine", body)
+        return self.node.call("PUT", f"{self.path}/workers/{name}/machine", body)
 
     def workers(self):
-        return {worker["name"]: worker for worker in self.node.items(f"{DEFAULT}/workers")}
+        return {worker["name"]: worker for worker in self.node.items(f"{self.path}/workers")}
 
     def lose(self, name):
         """Adds a machine that also serves a queue with a short patience, and waits until it is lost."""
-        self.node.call("PUT", f"{DEFAULT}/queues/short", {"lost_after": "3s"})
+        self.node.call("PUT", f"{self.path}/queues/short", {"lost_after": "3s"})
         self.report(name)
         self.claim(worker=name, queues=["q", "short"])
         wait_for("the loss", lambda: self.workers()[name]["state"] == "lost")
@@ -26,14 +26,14 @@ class MachineCase(JobCase):
     def begin(self, worker, **fields):
         runs = self.take(worker=worker, **fields)
         leases = [{"run": run["run"], "token": run["token"]} for run in runs]
-        self.node.call("POST", f"{DEFAULT}/heartbeats", {"worker": worker, "runs": leases})
+        self.node.call("POST", f"{self.path}/heartbeats", {"worker": worker, "runs": leases})
         return runs
 
     def do(self, worker):
         self.finish(self.take(worker=worker), SUCCEED, worker)
 
     def ended(self, run, state):
-        self.node.wait_for_run(DEFAULT, run, state)
+        self.node.wait_for_run(self.path, run, state)
         return self.run_of(run)
 
 
@@ -49,9 +49,9 @@ class Names(MachineCase):
     def test_a_duplicate_name_is_reported_and_a_restart_is_none(self):
         self.report("a")
         self.assertEqual(self.report("a", "2"), {"order": "work", "replaced": True})
-        self.assertNotIn("several agents", self.cli("doctor"))
+        self.assertNotIn(f"{self.namespace}: several agents", self.cli("doctor"))
         self.assertTrue(self.report("a")["duplicate"])
-        self.assertIn("worker a of namespace default: several agents", self.cli("doctor"))
+        self.assertIn(f"worker a of namespace {self.namespace}: several agents", self.cli("doctor"))
 
     def test_a_derived_name_keeps_its_pause_and_loses_its_drain(self):
         self.report("a", place="here")
@@ -67,12 +67,12 @@ class Names(MachineCase):
         self.lose("dead")
 
         def alerts():
-            return [alert["worker"] for alert in self.node.get(f"{DEFAULT}/alerts/lost").get("alerts", [])]
+            return [alert["worker"] for alert in self.node.get(f"{self.path}/alerts/lost").get("alerts", [])]
 
         wait_for("the alert", alerts)
         self.assertEqual(alerts(), ["dead"])
-        self.assertIn("worker dead of namespace default: it is lost", self.cli("doctor"))
-        self.refused("invalid_field", "DELETE", f"{DEFAULT}/workers/alive")
+        self.assertIn(f"worker dead of namespace {self.namespace}: it is lost", self.cli("doctor"))
+        self.refused("invalid_field", "DELETE", f"{self.path}/workers/alive")
         self.cli("worker", "forget", "off")
         self.cli("worker", "forget", "dead")
         wait_for("the alert's end", lambda: not alerts())
@@ -80,10 +80,10 @@ class Names(MachineCase):
 
     def test_a_token_cannot_sign_off_a_machine_of_another_queue(self):
         self.report("a")
-        grant = {"role": "worker", "namespace": "default", "queues": ["other"]}
+        grant = {"role": "worker", "namespace": self.namespace, "queues": ["other"]}
         token = self.node.call("POST", "/v1/tokens", {"name": "other", "grants": [grant]})["secret"]
         body = {"instance": "1", "queues": ["other"], "signs_off": True}
-        self.refused("forbidden", "PUT", f"{DEFAULT}/workers/a/machine", body, {"authorization": f"Bearer {token}"})
+        self.refused("forbidden", "PUT", f"{self.path}/workers/a/machine", body, {"authorization": f"Bearer {token}"})
 
 
 class Broadcasts(MachineCase):
@@ -112,10 +112,10 @@ class Broadcasts(MachineCase):
     def test_it_can_fail_and_be_completed_later(self):
         run = self.broadcast(absent_workers="fail")
         self.ended(run, "failed")
-        parts = self.node.items(f"{DEFAULT}/runs/{run}/parts")
+        parts = self.node.items(f"{self.path}/runs/{run}/parts")
         self.assertEqual([(part["worker"], part["state"]) for part in parts], [("a", "succeeded"), ("b", "missed")])
         self.report("b", "2")
-        retry = self.node.call("POST", f"{DEFAULT}/runs/{run}/retry", {"from": "failed"})["run"]
+        retry = self.node.call("POST", f"{self.path}/runs/{run}/retry", {"from": "failed"})["run"]
         self.do("b")
         self.ended(retry, "succeeded")
         self.assertEqual(self.claim(worker="a"), [])
@@ -137,7 +137,7 @@ class Runs(MachineCase):
     def test_occurrences_do_not_pile_up_and_jobs_stay(self):
         self.put("mail", schedules=[{"every": "1s"}], coalesce=True)
         self.submit_all([{}] * 2)
-        wait_for("missed occurrences", lambda: self.node.get(f"{DEFAULT}/tasks/mail")["tally"]["coalesced"] >= 2)
+        wait_for("missed occurrences", lambda: self.node.get(f"{self.path}/tasks/mail")["tally"]["coalesced"] >= 2)
         self.assertEqual(len(self.find("state=pending")), 3)
         for worker in "abcd":
             self.begin(worker)
@@ -150,14 +150,14 @@ class Runs(MachineCase):
         self.assertTrue(leases[0][0]["may_outlast"])
         for run in (made, failed):
             self.assertEqual(self.ended(run, "failed")["in_doubt"], 1)
-            self.refused("retry_refused", "POST", f"{DEFAULT}/runs/{run}/retry", {})
+            self.refused("retry_refused", "POST", f"{self.path}/runs/{run}/retry", {})
         for _ in ("sent", "repeated"):
             self.finish(leases[0], {**SUCCEED, "output": 7, "outlasts": True}, "a")
             self.finish(leases[1], {"result": "fail", "error": "exit 3", "outlasts": True}, "a")
         self.assertEqual((self.run_of(made)["settled_as_made"], self.run_of(made)["output"]), (True, 7))
         self.assertEqual((self.run_of(failed)["error"], self.dead_letters()), ("reported later: exit 3", [failed]))
-        self.refused("retry_refused", "POST", f"{DEFAULT}/runs/{made}/retry", {})
-        self.node.call("POST", f"{DEFAULT}/runs/{failed}/retry", {})
+        self.refused("retry_refused", "POST", f"{self.path}/runs/{made}/retry", {})
+        self.node.call("POST", f"{self.path}/runs/{failed}/retry", {})
 
     def test_a_run_that_must_not_overlap_may_not_outlast_its_lease(self):
         self.put("mail", delivery="at_most_once", overlap="skip")

@@ -1,7 +1,7 @@
 """A batch with the jobs of several tasks treats each job like its single trigger."""
 
-from harness import DEFAULT, wait_for
-from job_support import TRIGGER, JobCase
+from harness import wait_for
+from job_support import JobCase
 
 
 class MixedBatches(JobCase):
@@ -34,19 +34,20 @@ class MixedBatches(JobCase):
         _, (problem,) = self.batch([{"task": f"job-{n}"} for n in range(129)], task="-")
         self.assertEqual(problem["code"], "limit_exceeded")
         # One task's path never starts another task.
-        self.refused("unknown_field", "POST", TRIGGER, {"task": "ship"})
+        self.refused("unknown_field", "POST", self.trigger_path, {"task": "ship"})
         self.assertEqual(self.batch([{"task": "ship"}])[1][0]["error"]["code"], "unknown_field")
         self.assertEqual(self.find(""), [run])
 
     def test_each_job_is_authorised_and_audited(self):
+        self.use_own_node()
         self.put("ship")
         self.put("backup", {"backup": {"to": str(self.directory / "backups")}})
-        grants = [{"role": "admin", "namespace": "default"}]
+        grants = [{"role": "admin", "namespace": self.namespace}]
         token = self.node.call("POST", "/v1/tokens", {"name": "shop", "grants": grants})["secret"]
         lines = [{"task": task} for task in ("mail", "backup", "ship")]
         answers = self.mixed(lines, {"authorization": f"Bearer {token}"})
         self.assertEqual(answers, [*self.find("task=mail"), "forbidden", *self.find("task=ship")])
-        self.assertEqual(self.node.items(f"{DEFAULT}/tasks/backup/runs"), [])
+        self.assertEqual(self.node.items(f"{self.path}/tasks/backup/runs"), [])
         wait_for("the denial's record", lambda: self.node.get("/v1/audit?refused=true")["items"])
         rows = [(row["to"], row.get("refused")) for row in self.node.items("/v1/audit") if "shop" in row["by"]]
         self.assertCountEqual(rows, [("mail", None), ("backup", "forbidden"), ("ship", None)])

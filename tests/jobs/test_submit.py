@@ -2,11 +2,14 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import DEFAULT, wait_for
-from job_support import GIVE_UP, SUCCEED, TRIGGER, JobCase
+import pytest
+
+from harness import wait_for
+from job_support import GIVE_UP, SUCCEED, JobCase
 
 
 class Options(JobCase):
+    @pytest.mark.short
     def test_priority_and_labels(self):
         low = self.submit(1, labels={"order": "1"})["run"]
         high = self.submit(2, priority=10, labels={"order": "2", "shop": "a=b"})["run"]
@@ -14,9 +17,10 @@ class Options(JobCase):
         self.assertEqual(self.find("run_label=order=2&run_label=shop=a%3Db&task=mail"), [high])
         self.assertEqual(self.find("run_label=order=1&run_label=shop=a%3Db"), [])
         self.assertEqual(self.work(1, GIVE_UP), [high])
-        retry = self.run_of(self.node.call("POST", f"{DEFAULT}/runs/{high}/retry")["run"])
+        retry = self.run_of(self.node.call("POST", f"{self.path}/runs/{high}/retry")["run"])
         self.assertEqual((retry["priority"], retry["labels"]["order"]), (10, "2"))
 
+    @pytest.mark.short
     def test_bad_options_store_nothing(self):
         cases = [
             ({"delay": "1m", "at": "2030-01-01T00:00:00Z"}, "invalid_field"),
@@ -26,9 +30,11 @@ class Options(JobCase):
             ({"dleay": "1m"}, "unknown_field"),
         ]
         for body, code in cases:
-            self.refused(code, "POST", TRIGGER, body)
-        self.refused("limit_exceeded", "POST", f"{TRIGGER}?wait=61s", {})
-        self.refused("limit_exceeded", "POST", TRIGGER, {}, {"idempotency-key": "k", "idempotency-ttl": "31d"})
+            self.refused(code, "POST", self.trigger_path, body)
+        self.refused("limit_exceeded", "POST", f"{self.trigger_path}?wait=61s", {})
+        self.refused(
+            "limit_exceeded", "POST", self.trigger_path, {}, {"idempotency-key": "k", "idempotency-ttl": "31d"}
+        )
         self.assertEqual(self.find(""), [])
 
     def test_a_long_key_outlives_its_run_and_has_a_quota_of_its_own(self):
@@ -37,12 +43,12 @@ class Options(JobCase):
         headers = {"idempotency-key": "order-1", "idempotency-ttl": "30d"}
         first = self.submit(1, headers)["run"]
         self.work(1, SUCCEED)
-        self.refused("quota_exceeded", "POST", TRIGGER, {}, {**headers, "idempotency-key": "order-2"})
+        self.refused("quota_exceeded", "POST", self.trigger_path, {}, {**headers, "idempotency-key": "order-2"})
         self.submit_all([{"key": str(number)} for number in range(70)])
         self.work(70, SUCCEED)
-        wait_for("retention", lambda: self.node.send("GET", f"{DEFAULT}/runs/{first}")[0] == 404)
+        wait_for("retention", lambda: self.node.send("GET", f"{self.path}/runs/{first}")[0] == 404)
         self.assertEqual(self.submit(1, headers)["run"], first)
-        self.assertEqual(self.node.call("POST", f"{TRIGGER}?wait=30s", {"payload": 1}, headers)["run"], first)
+        self.assertEqual(self.node.call("POST", f"{self.trigger_path}?wait=30s", {"payload": 1}, headers)["run"], first)
         self.assertEqual(self.claim(), [])
 
     def test_a_stack_trace_is_kept(self):
@@ -51,6 +57,7 @@ class Options(JobCase):
         self.assertEqual(self.run_of(run)["stack"], "Traceback\n  line 3")
         self.assertIn("line 3", self.cli("run", "get", run))
 
+    @pytest.mark.short
     def test_the_command_line(self):
         self.cli("task", "update", "mail", "--description", "Sends a receipt")
         self.assertIn("Sends a receipt", self.cli("task", "get", "mail"))
@@ -67,6 +74,7 @@ class Options(JobCase):
 
 
 class Batches(JobCase):
+    @pytest.mark.short
     def test_a_bad_line_fails_alone(self):
         status, answers = self.batch(
             [{"payload": 1}, "{not json", "", {"delay": "1h"}, {"priority": 999}, {"payload": 2}]
@@ -79,6 +87,7 @@ class Batches(JobCase):
         self.assertEqual([run["payload"] for run in self.claim(10)], [1, 2])
         self.assertEqual(self.find("delayed=true"), [answers[2]["job"]["run"]])
 
+    @pytest.mark.short
     def test_a_repeated_batch_adds_nothing(self):
         lines, headers = [{"payload": 1, "key": "a"}, {"payload": 2}, {"payload": 2}], {"idempotency-key": "batch"}
         _, first = self.batch(lines, headers)
@@ -86,9 +95,14 @@ class Batches(JobCase):
         self.assertEqual(self.submit(1, {"idempotency-key": "a"}), first[0]["job"])
         self.assertEqual(len(self.find("")), 3)
 
-    def test_the_largest_batch_keeps_its_order(self):
+    def test_a_batch_has_a_limit_and_keeps_its_order(self):
         self.assertGreaterEqual(self.batch([{}] * 10_001)[0], 400)
         self.assertEqual(self.find(""), [])
+        runs = self.submit_all([{"payload": number} for number in range(150)])
+        self.assertEqual(self.work(150, SUCCEED), runs)
+
+    @pytest.mark.long
+    def test_the_largest_batch_keeps_its_order(self):
         runs = self.submit_all([{"payload": number} for number in range(10_000)])
         self.assertEqual(len(set(runs)), 10_000)
         self.assertEqual(self.work(600, SUCCEED), runs[:600])
@@ -98,34 +112,36 @@ class Waiting(JobCase):
     def in_background(self, *request):
         return self.enterContext(ThreadPoolExecutor(1)).submit(self.node.send, *request)
 
+    @pytest.mark.short
     def test_a_repeated_key_waits_on_the_same_run(self):
-        request = ("POST", f"{TRIGGER}?wait=60s", {"payload": 1}, {"idempotency-key": "k"})
+        request = ("POST", f"{self.trigger_path}?wait=60s", {"payload": 1}, {"idempotency-key": "k"})
         waits = [self.in_background(*request) for _ in range(2)]
         (run,) = self.take()
-        waits.append(self.in_background("GET", f"{DEFAULT}/runs/{run['run']}?wait=60s"))
+        waits.append(self.in_background("GET", f"{self.path}/runs/{run['run']}?wait=60s"))
         self.finish([run], {**SUCCEED, "output": {"id": 7}})
         answers = [wait.result()[1] for wait in waits]
         self.assertEqual([(one["state"], one["output"]) for one in answers], [("succeeded", {"id": 7})] * 3)
         self.assertEqual(self.find(""), [run["run"]])
 
     def test_a_wait_ends_with_the_current_state_or_the_error(self):
-        self.assertEqual(self.node.call("POST", f"{TRIGGER}?wait=50ms", {"delay": "1h"})["state"], "pending")
-        wait = self.in_background("POST", f"{TRIGGER}?wait=60s", {})
+        self.assertEqual(self.node.call("POST", f"{self.trigger_path}?wait=50ms", {"delay": "1h"})["state"], "pending")
+        wait = self.in_background("POST", f"{self.trigger_path}?wait=60s", {})
         self.work(1, GIVE_UP)
         status, answer = wait.result()
         self.assertEqual((status, answer["state"], answer["error"]), (202, "failed", "boom"))
 
     def test_the_output_needs_the_read_permission(self):
         self.node.call("PUT", "/v1/roles/runner", {"rights": ["run"]})
-        grants = [{"role": "runner", "namespace": "default"}]
+        grants = [{"role": "runner", "namespace": self.namespace}]
         token = self.node.call("POST", "/v1/tokens", {"name": "shop", "grants": grants})["secret"]
-        wait = self.in_background("POST", f"{TRIGGER}?wait=60s", {}, {"authorization": f"Bearer {token}"})
+        wait = self.in_background("POST", f"{self.trigger_path}?wait=60s", {}, {"authorization": f"Bearer {token}"})
         self.work(1, {**SUCCEED, "output": "private"})
         _, answer = wait.result()
         self.assertEqual((answer["state"], answer.get("output")), ("succeeded", None))
 
     def test_a_shutdown_answers_with_the_id(self):
-        wait = self.in_background("POST", f"{TRIGGER}?wait=60s", {})
+        self.use_own_node()
+        wait = self.in_background("POST", f"{self.trigger_path}?wait=60s", {})
         (run,) = wait_for("the job", lambda: self.find(""))
         self.node.stop()
         status, answer = wait.result()

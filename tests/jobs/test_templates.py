@@ -2,6 +2,8 @@
 
 from urllib.parse import parse_qs, unquote
 
+import pytest
+
 from api_support import ApiCase
 from harness import DEFAULT, wait_for
 from support import warnings
@@ -15,6 +17,7 @@ class Webhooks(ApiCase):
         self.start()
         self.url, self.requests = self.api()
 
+    @pytest.mark.short
     def test_form_and_text_bodies(self):
         self.cli("task", "create", "call", "--url", self.url, "--body", "form")
         self.job({"To": "+49 1", "Body": HOSTILE})

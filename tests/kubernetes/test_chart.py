@@ -9,7 +9,7 @@ from harness import unique, wait_for
 from test_helm import EVERYTHING
 from test_packages import CHART
 
-pytestmark = pytest.mark.requires("helm")
+pytestmark = [pytest.mark.long, pytest.mark.requires("helm")]
 
 
 class Release:

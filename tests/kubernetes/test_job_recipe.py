@@ -15,7 +15,7 @@ import programs
 from harness import DEFAULT, HOST, unique, wait_for
 from recipe_support import RECIPES, RETRY, RecipeCase
 
-pytestmark = pytest.mark.requires("jq")
+pytestmark = [pytest.mark.long, pytest.mark.requires("jq")]
 
 CRONJOB = """
 apiVersion: batch/v1

@@ -6,9 +6,13 @@ import urllib.request
 from collections import Counter
 from datetime import timedelta
 
+import pytest
+
 from harness import BINARY, DEFAULT, HOST, wait_for
 from shifted_clock import shifted_clock
 from support import QUEUE, Case
+
+pytestmark = pytest.mark.long
 
 JOBS = 20
 RETENTION = {"runs": 5, "age": "2d"}

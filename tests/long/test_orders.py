@@ -8,9 +8,13 @@ import random
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor, as_completed
 
+import pytest
+
 from books_support import Books, BooksCase
 from harness import BINARY, ENDED, Unavailable, unique, wait_for
 from workflow_support import SIGNAL, step, workflow
+
+pytestmark = pytest.mark.long
 
 ORDERS = int(os.environ.get("ORDERS", "1000"))
 SEED = os.environ.get("SEED", "1")

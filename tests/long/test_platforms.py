@@ -13,7 +13,7 @@ from harness import ROOT, environment
 from programs import InstallError, call, install, missing, unpack_debian, write_launcher
 
 # They need no binary for this machine.
-pytestmark = pytest.mark.lint
+pytestmark = [pytest.mark.long, pytest.mark.lint]
 
 ARM64 = "aarch64-unknown-linux-gnu"
 MACOS = "aarch64-apple-darwin"

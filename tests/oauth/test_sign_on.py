@@ -194,6 +194,7 @@ class SignOn(Case):
             self.tell_provider(answers=refusal)
             self.assertEqual((self.browser.renew(), self.browser.cookies()), (401, {}), refusal)
 
+    @pytest.mark.long
     def test_large_tokens_pass_the_proxy_before_and_after_the_level_rises(self):
         self.start_provider(**LARGE_TOKENS)
         self.start_node(level=17)

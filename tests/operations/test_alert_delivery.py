@@ -4,6 +4,8 @@ import json
 import time
 from datetime import UTC, datetime
 
+import pytest
+
 from alert_support import BOTH, AlertCase
 from harness import HOST, free_ports, wait_for
 from support import warnings
@@ -70,6 +72,7 @@ class Pacing(AlertCase):
         self.rule(notify={"url": self.sink.url, "group": "1ms"})
         self.assertEqual([alert["status"] for alert in self.sink.bodies(1)[0]["alerts"]], BOTH)
 
+    @pytest.mark.long
     def test_a_flood_of_chat_messages_is_merged(self):
         self.fail_tasks(120)
         for form, text in [("slack", lambda body: body["text"]), ("dingtalk", lambda body: body["text"]["content"])]:
@@ -80,6 +83,7 @@ class Pacing(AlertCase):
             for n in range(120):
                 self.assertIn(f"task job-{n}: ", "".join(map(text, receiver.accepted)))
 
+    @pytest.mark.long
     def test_rules_that_share_a_chat_share_its_pace(self):
         self.execute(FAIL)
         started = time.monotonic()
@@ -111,12 +115,14 @@ class Pacing(AlertCase):
         self.execute(FAIL)
         self.sink.bodies(1)
 
+    @pytest.mark.long
     def test_the_rate_of_a_rule_does_not_hold_back_another_rule(self):
         self.use_up_rate(self.sink.url)
         self.rule(name="urgent", notify={"url": self.sink.url, "format": "slack"})
         self.execute(FAIL)
         self.assertIn("/urgent", self.sink.bodies(2)[1]["text"])
 
+    @pytest.mark.long
     def test_the_rate_of_a_rule_can_be_corrected(self):
         self.use_up_rate(self.sink.url)
         self.rule(notify={"url": self.sink.url, "format": "slack", "rate": "1/s"})

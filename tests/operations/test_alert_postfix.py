@@ -10,6 +10,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
+import pytest
+
 from alert_support import AlertCase
 from harness import HOST, free_ports, wait_for
 from programs import require
@@ -48,6 +50,7 @@ postlog unix-dgram n - n - 1 postlogd
 DEV, OPS, GONE = "dev@example.test", "ops@example.test", "gone@example.test"
 
 
+@pytest.mark.long
 @unittest.skipUnless(os.geteuid() == 0, "only root can start Postfix")
 class Postfix(AlertCase):
     def setUp(self):

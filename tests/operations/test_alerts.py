@@ -119,6 +119,7 @@ class Evidence(AlertCase):
         self.rule_with(unsent=None)
         self.assertEqual((self.firing(), self.sink.statuses(1)), (["t"], ["firing"]))
 
+    @pytest.mark.long
     def test_failure_rate_looks_past_runs_that_wait_for_a_retry(self):
         self.put("t", overlap="allow", retry={"initial": "1h", "max": "1h"})
         self.execute(*[FAIL] * 4)
@@ -130,6 +131,7 @@ class Evidence(AlertCase):
         self.execute(*[succeed()] * 3)
         self.assert_resolves()
 
+    @pytest.mark.long
     def test_a_hung_run_is_found_behind_a_backlog_and_newer_runs(self):
         self.node.call("PUT", (own := self.path) + "-busy", {})
         self.path = f"{own}-busy"
@@ -166,6 +168,7 @@ class Evidence(AlertCase):
         self.lease()
         self.assert_resolves()
 
+    @pytest.mark.long
     def test_no_success_for_goes_on_while_the_cluster_has_paused_the_task(self):
         receiver, target = self.failing_webhook()
         self.put("t", target, schedules=[{"every": "200ms"}], retry={"max_attempts": 1}, pause_on_failure=2)
@@ -179,6 +182,7 @@ class Evidence(AlertCase):
         self.call("POST", "tasks/t/resume")
         self.assert_resolves()
 
+    @pytest.mark.long
     def test_no_success_for_ends_when_a_person_pauses_the_task(self):
         self.put("t", schedules=[{"every": "1h"}])
         self.rule({"no_success_for": "200ms"})
@@ -186,6 +190,7 @@ class Evidence(AlertCase):
         self.call("POST", "tasks/t/pause")
         self.assert_resolves()
 
+    @pytest.mark.long
     def test_no_success_for_counts_from_the_first_schedule(self):
         self.put("twin", schedules=[{"every": "1h"}])
         self.rule({"no_success_for": "3s"})
@@ -195,6 +200,7 @@ class Evidence(AlertCase):
         since = datetime.fromisoformat(self.sink.bodies(2)[1]["since"])
         self.assertGreater(since, scheduled + timedelta(seconds=2.9))
 
+    @pytest.mark.long
     def test_no_success_for_counts_from_the_resume(self):
         self.put("t", schedules=[{"every": "1h"}])
         self.call("POST", "tasks/t/pause")
@@ -207,6 +213,7 @@ class Evidence(AlertCase):
         self.assertEqual(alert["task"], "t")
         self.assertGreater(datetime.fromisoformat(alert["since"]), resumed + timedelta(seconds=2.9))
 
+    @pytest.mark.long
     def test_no_success_for_leaves_out_tasks_that_are_not_expected_to_run(self):
         tomorrow = (datetime.now(UTC) + timedelta(days=1)).isoformat(timespec="seconds")
         self.put("later", schedules=[{"every": "1s"}], start_at=tomorrow)
@@ -254,6 +261,7 @@ class Evidence(AlertCase):
         self.execute(succeed())
         self.assert_resolves()
 
+    @pytest.mark.long
     def test_for_starts_again_after_a_recovery(self):
         self.rule(**{"for": "1h"})
         self.execute(FAIL)
@@ -267,6 +275,7 @@ class Evidence(AlertCase):
         since = datetime.fromisoformat(self.assert_fires("boom")["since"])
         self.assertGreater(since, failed + timedelta(seconds=1.9))
 
+    @pytest.mark.long
     def test_for_applies_to_runs_and_queues(self):
         for name in ("not_started_within", "queue_age"):
             self.rule({name: "1ms"}, name, **{"for": "2s"})
@@ -279,6 +288,7 @@ class Evidence(AlertCase):
 
 
 class Overflow(AlertCase):
+    @pytest.mark.long
     def test_one_time_tasks_leave_room_for_others(self):
         self.rule()
         self.fail_tasks(130, prefix=None)

@@ -12,6 +12,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from unittest import mock
 
+import pytest
+
 from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, environment, free_ports, run, unique, wait_for
 from programs import require
 from support import BINARY, QUEUE, Case
@@ -213,6 +215,7 @@ class Directory(BackupCase):
         self.put("backup")
         self.assertEqual(self.send_as(token, "POST", f"{DEFAULT}/tasks/backup/trigger")[0], 202)
 
+    @pytest.mark.long
     def test_a_task_that_named_a_backup_task_in_advance_cannot_trigger_it(self):
         self.node.call("PUT", "/v1/roles/author", {"rights": ["read", "write", "run"]})
         token = self.node.call("POST", "/v1/tokens", {"name": "author", "grants": [{"role": "author"}]})["secret"]

@@ -4,6 +4,8 @@ import os
 import shutil
 from contextlib import suppress
 
+import pytest
+
 from harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, Unavailable, wait_for
 from rough import RoughCase
 
@@ -120,6 +122,7 @@ class Damage(RoughCase):
         self.cli("task", "purge", "t", "--yes")
         self.wait_for_doctor(status=0)
 
+    @pytest.mark.long
     def test_a_salvage_deletes_the_one_time_tasks_that_it_cannot_read(self):
         self.start_apart(0)
         names = {f"once-{number}" for number in range(20)}
@@ -133,6 +136,7 @@ class Damage(RoughCase):
         self.assertEqual({task["name"] for task in self.node.items(f"{DEFAULT}/tasks")}, names - lost)
         wait_for("their runs", lambda: self.node.get("/v1/cluster")["live_runs"] == len(names - lost))
 
+    @pytest.mark.long
     def test_a_wiped_directory_takes_a_new_id_after_a_start_under_the_old_one(self):
         self.start_apart(0)
         wiped = self.nodes[2]

@@ -2,6 +2,8 @@
 
 import copy
 
+import pytest
+
 from harness import BINARY, DEFAULT, HOST, run, wait_for
 from rough import Link, RoughCase, slow_disk
 
@@ -57,6 +59,7 @@ class Distance(RoughCase):
         self.assertFalse(link.losses.acquire(blocking=False), "an answer was lost")
         self.assertCountEqual([one["id"] for one in self.runs("t")], [first, second])
 
+    @pytest.mark.long
     def test_new_addresses_are_not_ignored_in_silence(self):
         self.start_apart(0)
         links = [self.new_link(0) for _ in self.nodes]

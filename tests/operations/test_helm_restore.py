@@ -132,6 +132,7 @@ class Restore(BackupCase):
         self.assertEqual(self.names(), {"kept", "later"})
         self.assertIn("was restored before", self.pods[0].log.read_text())
 
+    @pytest.mark.long
     def test_a_lost_volume_is_never_restored_and_its_node_can_be_replaced(self):
         self.backup()
         objects, (*survivors, lost) = self.chart(), self.pods
@@ -160,6 +161,7 @@ class Restore(BackupCase):
         self.run_cluster([lost])
         self.assertEqual(self.names(), {"kept"})
 
+    @pytest.mark.long
     def test_a_node_with_tls_is_recognised_as_running(self):
         self.backup()
         objects, (first, lost) = self.chart(replicas=2, values={"keysSecret": "keys"}), self.pods[:2]
@@ -175,6 +177,7 @@ class Restore(BackupCase):
         lost.create(objects)
         lost.expect_failure("never restored into a running cluster")
 
+    @pytest.mark.long
     def test_no_node_starts_until_a_failed_restore_has_succeeded(self):
         self.backup()
         objects, (*others, last) = self.chart(), self.pods
@@ -199,6 +202,7 @@ class Restore(BackupCase):
         self.run_cluster(self.pods)
         self.assertEqual(self.names(), {"kept"})
 
+    @pytest.mark.long
     def test_pods_that_find_different_newest_backups_wait_for_one_to_be_named(self):
         self.backup()
         (older,) = self.verified()
@@ -226,6 +230,7 @@ class Restore(BackupCase):
         identities = (first.volume / "data/node.json", self.directory / "data1/node.json")
         self.assertEqual(*(json.loads(path.read_text()) for path in identities))
 
+    @pytest.mark.long
     def test_the_nodes_own_id_and_directory_are_used_and_an_interrupted_move_is_finished(self):
         self.backup()
         objects, first = self.chart(replicas=1, own={0: {"node": 7, "data": "/var/lib/campanile"}}), self.pods[0]

@@ -217,6 +217,7 @@ class Cluster(WorkflowCase):
         self.assertEqual([name for name in NEEDS_MORE_SETUP if f"| `{name}{{" not in guide], [])
 
 
+@pytest.mark.long
 class ManyQueues(WorkflowCase):
     def test_the_fullest_queue_is_among_the_1000_that_are_reported(self):
         self.node.call("PUT", "/v1/namespaces/a", {})

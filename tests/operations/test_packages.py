@@ -70,6 +70,20 @@ def path_with_binary(directory):
     return f"{directory / 'bin'}{os.pathsep}{os.environ['PATH']}"
 
 
+class Units(Case):
+    @pytest.mark.requires("systemd-analyze")
+    def test_systemd_accepts_the_units(self):
+        for name in ("campanile.service", "campanile-agent@.service"):
+            unit = self.directory / name
+            text = (REPOSITORY / "deploy/systemd" / name).read_text()
+            unit.write_text(text.replace("/usr/bin/campanile", str(BINARY)))
+            result = run(Path("systemd-analyze"), ["verify", "--man=no", str(unit)])
+            # An unknown key is only a warning.
+            self.assertNotIn(unit.stem, result.stderr)
+            self.assertEqual(result.returncode, 0, result.stderr)
+
+
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.requires("strip", "mdbook")
 class Packages(Case):
@@ -99,17 +113,6 @@ class Packages(Case):
         self.assertEqual((root / "DEBIAN/conffiles").read_text(), "/etc/campanile/campanile.toml\n")
         self.check_files(root / "usr", "/usr")
         self.check_node(root / "usr/bin/campanile", root / "etc/campanile/campanile.toml")
-
-    @pytest.mark.requires("systemd-analyze")
-    def test_systemd_accepts_the_units(self):
-        for name in ("campanile.service", "campanile-agent@.service"):
-            unit = self.directory / name
-            text = (REPOSITORY / "deploy/systemd" / name).read_text()
-            unit.write_text(text.replace("/usr/bin/campanile", str(BINARY)))
-            result = run(Path("systemd-analyze"), ["verify", "--man=no", str(unit)])
-            # An unknown key is only a warning.
-            self.assertNotIn(unit.stem, result.stderr)
-            self.assertEqual(result.returncode, 0, result.stderr)
 
     def check_files(self, root, prefix):
         unit = (root / "lib/systemd/system/campanile.service").read_text()
@@ -235,6 +238,7 @@ class Compose(Containers):
     def test_secure_by_default(self):
         self.check(None)
 
+    @pytest.mark.long
     def test_insecure(self):
         self.check("--insecure")
 
@@ -298,6 +302,7 @@ class Helm(Containers):
             for name in (host, service):
                 tls.wrap_socket(socket.create_connection((HOST, port)), server_hostname=name).close()
 
+    @pytest.mark.long
     def test_insecure(self):
         self.check_cluster(self.pods(insecure=True), self.HOSTS, None)
 

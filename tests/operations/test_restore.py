@@ -9,6 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from event_support import BATCH, event
 from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, run, unique, wait_for
 from support import BINARY
@@ -91,10 +93,12 @@ class Restore(BackupCase):
         self.expect_equal_digests()
         self.expect_healthy()
 
+    @pytest.mark.short
     def test_a_backup_in_a_directory_becomes_a_cluster_that_adds_a_node(self):
         self.check_recovery()
         self.add_node()
 
+    @pytest.mark.long
     def test_a_backup_in_a_bucket_becomes_a_cluster_that_survives_its_leader(self):
         self.use_minio()
         self.check_recovery()
@@ -148,6 +152,7 @@ class Restore(BackupCase):
         self.restore(source)
         self.assertEqual(self.names(), {"first", "second"})
 
+    @pytest.mark.long
     def test_the_fingerprint_tells_restores_apart(self):
         self.start()
         self.backup()
@@ -179,6 +184,7 @@ class Restore(BackupCase):
         self.assertIn("volume/data", node.log.read_text())
         self.assertFalse((self.directory / "volume/data").exists())
 
+    @pytest.mark.long
     def test_the_ids_of_the_old_nodes_can_be_added_once(self):
         self.start(count=3)
         self.backup()
@@ -215,6 +221,7 @@ class Restore(BackupCase):
         self.assertNotIn("nightly", self.doctor())
         self.ended("nightly", "succeeded")
 
+    @pytest.mark.long
     def test_a_reader_of_events_misses_none_that_arrive_after_a_restore(self):
         def send(*ids):
             self.node.call("POST", f"{DEFAULT}/cloudevents", [event(id=one) for one in ids], BATCH)

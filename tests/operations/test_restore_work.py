@@ -7,6 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import pytest
+
 from event_support import BATCH, event, on
 from harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, create_keys, unique, wait_for
 from test_backup import BackupCase
@@ -335,6 +337,7 @@ class Hold(WorkCase):
         self.restore(self.location, "--catch-up", "fire_once")
         self.drain(["fires", "skips", "once", "job", "event /shop", "worker once-job", "worker once-job"])
 
+    @pytest.mark.long
     def test_the_dry_run_lists_a_task_that_was_changed_during_the_hold(self):
         self.start()
         fields = {"schedules": [{"every": "200ms"}], "catch_up": {"policy": "fire_all"}}
@@ -346,6 +349,7 @@ class Hold(WorkCase):
         self.put("tick", **fields, labels={"team": "billing"})
         self.assertGreaterEqual(sum(count for _, action, count in self.preview() if action == "fire"), before)
 
+    @pytest.mark.long
     def test_a_worker_that_waits_gets_its_run_at_the_resume(self):
         self.start_held()
         self.put("job")
@@ -357,6 +361,7 @@ class Hold(WorkCase):
             self.node.call("POST", "/v1/cluster/resume")
             self.assertEqual([lease["run"] for lease in claim.result()["runs"]], [run])
 
+    @pytest.mark.long
     def test_a_resume_reaches_more_runs_than_one_of_its_steps_visits(self):
         self.start_held()
         self.put("job", overlap="allow", **AT_MOST_ONCE)
@@ -368,6 +373,7 @@ class Hold(WorkCase):
         self.cli("cluster", "resume")
         self.drain([])
 
+    @pytest.mark.long
     def test_the_dry_run_names_a_workflow_that_is_being_undone(self):
         self.start()
         self.put("flow", workflow({"a": step(undo={"target": {"queue": {"name": "q"}}}), "b": step("a", signal={})}))
@@ -379,6 +385,7 @@ class Hold(WorkCase):
         self.call("POST", f"runs/{run}/cancel")
         self.assertIn(("flow", "undo", 1), self.preview())
 
+    @pytest.mark.long
     def test_changes_during_a_hold_lose_no_overdue_job(self):
         self.start_held()
         soon = {"schedules": [{"delay": "100ms"}], "catch_up": {"grace": "1h"}}
@@ -402,6 +409,7 @@ class Hold(WorkCase):
         self.drain(["paused"])
         self.assertEqual(self.call("GET", "tasks/moved")["state"], "active")
 
+    @pytest.mark.long
     def test_catch_up_skip_spares_the_jobs_that_are_submitted_during_the_hold(self):
         self.start_held()
         self.put("old", self.hook("old"), schedules=[{"delay": "100ms"}])

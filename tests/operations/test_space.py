@@ -5,6 +5,8 @@ import os
 from collections import Counter
 from contextlib import suppress
 
+import pytest
+
 from harness import DEFAULT, wait_for
 from rough import RoughCase
 
@@ -75,6 +77,7 @@ class Space(RoughCase):
         self.assertCountEqual([run["state"] for run in self.runs("t")], ["failed", "pending"])
         wait_for("the space", lambda: self.state_bytes() < MIB)
 
+    @pytest.mark.long
     def test_retries_of_large_jobs_take_several_entries_and_pages(self):
         self.start()
         self.put("t", retry={"max_attempts": 1})
@@ -90,6 +93,7 @@ class Space(RoughCase):
         old, new = (self.node.get(f"{DEFAULT}/runs/{items[-1][key]}")["payload"] for key in ("run", "retried_as"))
         self.assertEqual(old, new)
 
+    @pytest.mark.long
     def test_a_quiet_task_is_trimmed_by_a_new_retention_by_time_and_after_a_restart(self):
         self.start()
         self.put("t")

@@ -7,6 +7,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 from unittest import mock
 
+import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from harness import DEADLINE_SECONDS, DEFAULT, HOST, unique, wait_for
@@ -142,6 +143,7 @@ class Traces(Case):
         self.assertEqual(headers["tracestate"], "shop=1")
         self.assertEqual(seen.read_text(), self.attempts(self.span("step shell"))[0].traceparent)
 
+    @pytest.mark.long
     def test_a_new_leader_completes_the_trace(self):
         self.start_tracing(count=3)
         wait_for("a leader", lambda: any(node.metric("campanile_conducting") for node in self.nodes))
@@ -169,6 +171,7 @@ class Traces(Case):
         self.assertEqual(attempts, [(received.get_nowait()["traceparent"], 503) for _ in range(3)])
         self.assertIn(run.trace, self.node.log.read_text())
 
+    @pytest.mark.long
     def test_the_parts_of_a_fan_out_are_in_its_trace_under_its_task(self):
         self.start_tracing()
         self.put("a", {"http": self.receiver()[0]}, shards=2)
@@ -189,6 +192,7 @@ class Traces(Case):
         steps = [("step charge",), ("step parcel", ("attempt",), ("fire",))]
         self.assertEqual(self.tree(self.span("run f")), [("attempt",), ("attempt",), ("fire",), *steps])
 
+    @pytest.mark.long
     def test_each_run_of_a_recurring_task_begins_a_trace_with_a_link(self):
         self.start_tracing()
         caller = new_caller()
@@ -210,6 +214,7 @@ class Traces(Case):
         self.node.stop()
         self.assertEqual({span.trace for span in self.spans}, {caller.trace})
 
+    @pytest.mark.long
     def test_the_trace_of_an_unsampled_caller_is_not_exported(self):
         self.start_tracing()
         unsampled, sampled = new_caller("00"), new_caller()
@@ -236,6 +241,7 @@ class Traces(Case):
         self.assertEqual({name: headers[name] for name in caller.headers}, caller.headers)
         self.assertNotIn("traceparent", self.deliver({}))
 
+    @pytest.mark.long
     def test_a_collector_that_never_answers_stops_neither_runs_nor_shutdown(self):
         silent = self.enterContext(socket.create_server((HOST, 0)))
         silent.settimeout(DEADLINE_SECONDS)
@@ -254,6 +260,7 @@ class Traces(Case):
         self.assertRegex(self.node.log.read_text(), "no traces are exported.*http/protobuf.*grpc")
         self.assertEqual(self.requests, [])
 
+    @pytest.mark.long
     def test_names_have_any_case_and_a_timeout_of_zero_is_no_limit(self):
         self.start_tracing(TRACES_EXPORTER="OTLP", EXPORTER_OTLP_PROTOCOL="HTTP/Protobuf", EXPORTER_OTLP_TIMEOUT="0")
         self.deliver({})

@@ -98,6 +98,7 @@ def run_pytest(venv, directory, **variables):
             process.kill()
 
 
+@pytest.mark.long
 def test_the_wheels_have_the_licences_of_what_they_contain(wheels):
     def licences(wheel):
         with ZipFile(wheel) as archive:
@@ -108,6 +109,7 @@ def test_the_wheels_have_the_licences_of_what_they_contain(wheels):
     assert pure == with_binary == {"LICENSE": (ROOT / "LICENSE").read_text()}
 
 
+@pytest.mark.long
 def test_campanile_dev(venv, tmp_path):
     (port,) = free_ports(1, offsets=(0, 100))
     binary = venv / "bin/campanile"
@@ -120,6 +122,7 @@ def test_campanile_dev(venv, tmp_path):
             process.terminate()
 
 
+@pytest.mark.long
 def test_the_fixture_ignores_the_projects_cluster_and_leaves_nothing_behind(venv, tmp_path):
     elsewhere = f"http://{HOST}:{free_ports(1)[0]}"
     (tmp_path / "shop.py").write_text(guide_example("class Receipt").replace(GUIDE_ENDPOINT, elsewhere))
@@ -131,6 +134,7 @@ def test_the_fixture_ignores_the_projects_cluster_and_leaves_nothing_behind(venv
     assert list((tmp_path / "temporary").iterdir()) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kill", [os.kill, os.killpg])
 def test_the_node_stops_when_pytest_is_killed(venv, tmp_path, kill):
     (tmp_path / "test_hanging.py").write_text(HANGING)
@@ -150,6 +154,7 @@ def test_the_node_stops_when_pytest_is_killed(venv, tmp_path, kill):
     wait_for("the node's end", lambda: not is_listening())
 
 
+@pytest.mark.long
 def test_the_pure_wheel_needs_a_binary_from_elsewhere(wheels, tmp_path):
     venv = install(tmp_path / "venv", wheels[0])
     (tmp_path / "test_node.py").write_text("def test(campanile_node): assert campanile_node.client.get_cluster()")

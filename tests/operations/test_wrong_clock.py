@@ -3,6 +3,8 @@
 import time
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from event_support import BATCH, event
 from harness import BINARY, DEADLINE_SECONDS, DEFAULT, wait_for
 from rough import RoughCase
@@ -111,6 +113,7 @@ class WrongClock(RoughCase):
         self.assertEqual(len(self.runs("twice")), 2)
         self.assertEqual(wait_for("the job", lambda: self.node.claim(DEFAULT, "q", "w"))[0]["run"], unclaimed)
 
+    @pytest.mark.long
     def test_a_huge_step_deletes_only_what_was_old_before_it(self):
         self.start()
         target = {"http": self.receiver()[0]}

@@ -2,6 +2,8 @@
 
 import http.client
 
+import pytest
+
 from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, run, wait_for
 from support import BINARY, Case
 
@@ -40,6 +42,7 @@ class Zones(Case):
         self.assertNotIn("zone west", printed)
         self.assertRegex(self.cli("cluster", "status"), r"ZONE\n.*east\n.*east\n.*west\n.*learner.*west")
 
+    @pytest.mark.long
     def test_doctor_warns_of_a_voter_without_a_zone_and_of_an_empty_preferred_zone(self):
         self.start_in("east", "west", None, flags=["--preferred-zone", "north"])
         printed = self.doctor()

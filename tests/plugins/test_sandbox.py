@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from harness import wait_for
 from plugin_support import LOOP, ONCE, PRINT, SLEEP, PluginCase, assemble, module, plugin, wasi
 
@@ -47,6 +49,7 @@ class Calls(PluginCase):
         self.add("grows", module(at_once + by_pages + PRINT, text="grown"), memory_mib=256)
         self.assertEqual(self.output("grows"), "grown")
 
+    @pytest.mark.long
     def test_the_default_fuel_lasts_for_billions_of_instructions(self):
         dead_weight = "(if (i32.load (i32.const 0)) (then (br $done)))" + "(drop (i32.const 0))" * 2000
         count = "(i32.store (i32.const 8) (i32.add (i32.load (i32.const 8)) (i32.const 1)))"
@@ -54,6 +57,7 @@ class Calls(PluginCase):
         self.add("busy", module(f"(block $done (loop $again {dead_weight} {count} {again})) {PRINT}", text="done"))
         self.assertEqual(self.output("busy"), "done")
 
+    @pytest.mark.long
     def test_a_module_as_large_as_one_of_go(self):
         padding = "x" * (6 << 20)
         self.add("large", module(text="large", fields=f'(data "{padding}")'))

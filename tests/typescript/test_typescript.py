@@ -10,16 +10,18 @@ from pathlib import Path
 import pytest
 
 from harness import BINARY, ROOT, environment
-from javascript import FileRun, each_test, typescript_sdk
+from javascript import FileRun, each_test, is_long, typescript_sdk
 
 
 @functools.cache
-def run(file: Path) -> FileRun:
+def run(file: Path, long: bool) -> FileRun:
     sdk = typescript_sdk()
     variables = environment() | {"CAMPANILE_BINARY": str(BINARY)}
     variables |= {name: value for name, value in os.environ.items() if name.startswith("CAMPANILE_TEST_")}
     with tempfile.NamedTemporaryFile("r") as report:
-        command = ["node", "--test", "--test-timeout=600000"]
+        # A test also runs if its parent matches, whose name is `<root>` or empty.
+        pattern = "@long$" if long else "^(?!<root>|.*@long$)."
+        command = ["node", "--test", "--test-timeout=600000", f"--test-name-pattern={pattern}"]
         command += ["--test-reporter=spec", "--test-reporter-destination=stdout"]
         command += ["--test-reporter=./test/support/results.mjs", f"--test-reporter-destination={report.name}"]
         process = subprocess.run([*command, file], cwd=sdk, env=variables, capture_output=True, text=True, check=False)
@@ -29,4 +31,4 @@ def run(file: Path) -> FileRun:
 @pytest.mark.slow
 @each_test(ROOT.glob("sdk/typescript/test/*.test.mjs"))
 def test_sdk(file: Path, title: str) -> None:
-    run(file).check(title)
+    run(file, is_long(title)).check(title)

@@ -59,6 +59,7 @@ def test_the_shop(tmp_path: Path) -> None:
         assert [run["task"] for run in node.items(f"{DEFAULT}/queues/shop/dead")] == ["send-mail"]
 
 
+@pytest.mark.long
 def test_the_shop_under_faults(tmp_path: Path) -> None:
     shop = compiled(SHOP, tmp_path)
     assert chaos(shop, *shop_arguments(shop)).count("passed:") >= 19

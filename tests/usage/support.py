@@ -7,7 +7,19 @@ import unittest
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, Node, create_keys, free_ports, highest_level, run, wait_for
+from harness import (
+    BINARY,
+    DEFAULT,
+    HOST,
+    KEY_ARGUMENTS,
+    Node,
+    create_keys,
+    free_ports,
+    highest_level,
+    run,
+    unique,
+    wait_for,
+)
 
 QUEUE = {"queue": {"name": "q"}}
 
@@ -84,6 +96,44 @@ class Case(unittest.TestCase):
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         self.addCleanup(server.shutdown)
         return {"url": f"{'https' if tls else 'http'}://{HOST}:{server.server_port}/"}, received
+
+
+class SharedCase(Case):
+    """The tests of a class share nodes, and each test has a namespace."""
+
+    node_arguments = ()
+    node_count = 1
+
+    @classmethod
+    def setUpClass(cls):
+        owner = Case()
+        cls.addClassCleanup(owner.doCleanups)
+        owner.setUp()
+        owner.start(*cls.node_arguments, count=cls.node_count)
+        cls.directory, cls.token, cls.nodes, cls.node = owner.directory, owner.token, owner.nodes, owner.node
+
+    def setUp(self):
+        self.namespace = f"n{unique()}"
+        self.path = f"/v1/namespaces/{self.namespace}"
+        self.node.call("PUT", self.path, {})
+
+    def use_own_node(self):
+        """Starts the test again on a new node, which it may stop, and on which it sees nothing of other tests."""
+        super().setUp()
+        self.start()
+        self.setUp()
+
+    def call(self, method, path, body=None):
+        return self.node.call(method, f"{self.path}/{path}", body)
+
+    def get(self, path):
+        return self.call("GET", path)
+
+    def put(self, name, target=QUEUE, **fields):
+        return self.call("PUT", f"tasks/{name}", {"target": target, **fields})
+
+    def runs(self, task):
+        return self.node.items(f"{self.path}/tasks/{task}/runs")
 
 
 def warnings(answer):

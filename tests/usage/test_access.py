@@ -12,6 +12,7 @@ from support import QUEUE, Case
 
 
 class Access(Case):
+    @pytest.mark.short
     def test_a_replaced_first_token_works_on_no_node(self):
         self.start(count=3)
         keys = self.directory / "keys"
@@ -49,6 +50,7 @@ class Access(Case):
         self.cli("token", "revoke", "--made-by", "token:ci")
         self.assertEqual([token["name"] for token in self.node.get("/v1/tokens")["items"]], ["ci", "root"])
 
+    @pytest.mark.short
     def test_a_secret_goes_only_to_its_hosts(self):
         self.start("--exec-shell")
         target, received = self.receiver()

@@ -5,6 +5,8 @@ import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import pytest
+
 from harness import DEFAULT, HOST, free_ports, run, wait_for
 from support import BINARY, QUEUE, Case
 
@@ -58,6 +60,7 @@ class Validate(FilesCase):
         self.assertEqual(result.returncode, status, result.stdout + result.stderr)
         return result.stdout + result.stderr
 
+    @pytest.mark.short
     def test_the_examples_and_the_guide_are_valid(self):
         self.assertIn("3 tasks, 1 queue, 1 calendar", self.validate(ROOT / "examples/definitions"))
         guide = (ROOT / "docs/guide/definitions.md").read_text()
@@ -131,6 +134,7 @@ class Apply(FilesCase):
         super().setUp()
         self.start()
 
+    @pytest.mark.short
     def test_a_second_apply_changes_nothing(self):
         past = (datetime.now(UTC) - timedelta(minutes=1)).strftime("%FT%TZ")
         definitions = [

@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from harness import wait_for
 from support import QUEUE
 from workflow_support import FAIL, SIGNAL, WorkflowCase, step, workflow
@@ -87,6 +89,7 @@ class Rejections(ApprovalCase):
     def reject(self, run, name="approve"):
         self.call("POST", f"runs/{run}/steps/{name}/reject", {"reason": "fraud"})
 
+    @pytest.mark.short
     def test_a_rejection_fails_the_step_and_undoes_the_run(self):
         steps = {"a": step(undo={"target": QUEUE}), "approve": step("a", **SIGNAL), "send": step("approve")}
         run = self.begin(steps, last={"tell": step()})

@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from harness import wait_for
 from support import BINARY, warnings
 from workflow_support import FAIL, WorkflowCase, step, workflow
@@ -30,6 +32,7 @@ class Backfill(WorkflowCase):
     def times(self):
         return sorted(run["scheduled_at"] for run in self.runs("a"))
 
+    @pytest.mark.short
     def test_a_preview_lists_whole_days_in_the_zone_of_the_task(self):
         self.put("a", schedules=NIGHTLY)
         self.assertEqual(json.loads(self.backfill(*DAYS, "--preview", "--json"))["items"], TIMES)
@@ -182,6 +185,7 @@ class Backfill(WorkflowCase):
         self.put("a")
         self.assertIn("has no schedule", self.backfill(*DAYS, status=1))
 
+    @pytest.mark.short
     def test_a_backfill_survives_a_restart(self):
         self.put("a", schedules=NIGHTLY, overlap="skip")
         self.backfill(*DAYS)

@@ -3,6 +3,8 @@
 import json
 from datetime import UTC, datetime, timedelta, timezone
 
+import pytest
+
 from harness import DEFAULT, run, wait_for
 from support import BINARY, Case, warnings
 from workflow_support import WorkflowCase
@@ -28,6 +30,7 @@ class Calendars(Case):
         self.cli("calendar", "put", "c", flag, "-", *extra, stdin=ical(*events))
         return json.loads(self.cli("calendar", "get", "c", "--json"))
 
+    @pytest.mark.short
     def test_an_excluded_occurrence_is_in_the_ledger(self):
         self.cli("calendar", "put", "freeze", "--window", f"2000-01-01T00:00:00Z/{tomorrow()}T23:00:00Z")
         self.cli("task", "create", "a", "--every", "200ms", "--except-in", "freeze", "--queue", "q")
@@ -130,12 +133,12 @@ class Calendars(Case):
         self.assertEqual(self.node.items(f"{DEFAULT}/calendars"), [])
 
 
-class SharedCase(WorkflowCase):
+class CalendarCase(WorkflowCase):
     def cli(self, *arguments, **options):
         return super().cli("-n", self.namespace, *arguments, **options)
 
 
-class Shifts(SharedCase):
+class Shifts(CalendarCase):
     """The schedules are in a zone where it is about noon, so that no test crosses midnight."""
 
     def setUp(self):
@@ -172,6 +175,7 @@ class Shifts(SharedCase):
         self.assertGreater(second, fired + DAY)
         self.assertLess(second, self.midnight + 2 * DAY)
 
+    @pytest.mark.short
     def test_a_shift_keeps_the_time_of_the_schedule_across_a_clock_change(self):
         self.cli("calendar", "put", "workdays", "--weekdays", "mon-fri")
         self.cli("calendar", "put", "sundays", "--weekdays", "sun")
@@ -259,7 +263,7 @@ class Shifts(SharedCase):
         self.assertEqual(warnings(self.put("b", schedules=[{"repeat": f"R2/{interval}"}])), [])
 
 
-class Feeds(SharedCase):
+class Feeds(CalendarCase):
     FEED = ical(
         r"DTSTART:20900101|SUMMARY:New Year\, observed",
         "DTSTART:20900202|SUMMARY:Groundhog Day",

@@ -3,6 +3,8 @@
 import os
 import unittest
 
+import pytest
+
 from harness import DEFAULT, wait_for
 from support import Case
 
@@ -35,6 +37,7 @@ class Commands(Case):
         run = self.shell("sleep 600 &", "succeeded")
         self.assertRegex(str(run) + self.cli("run", "logs", run["id"]), "killed.*sleep|sleep.*killed")
 
+    @pytest.mark.short
     def test_every_attempt_has_its_log(self):
         run = self.shell("echo attempt $CAMPANILE_ATTEMPT > /dev/stderr; exit 1", "failed", attempts=2)
         self.assertIn("attempt 2", self.cli("run", "logs", run["id"]))

@@ -6,6 +6,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
+import pytest
+
 from harness import DEADLINE_SECONDS, environment, free_ports
 from support import BINARY
 
@@ -23,6 +25,7 @@ class Dev(unittest.TestCase):
         self.assertEqual(dev.wait(DEADLINE_SECONDS), 0)
         self.assertEqual(list(temporary.iterdir()), [])
 
+    @pytest.mark.short
     def test_ctrl_c_removes_the_temporary_directory(self):
         self.check_stop(signal.SIGINT)
 

@@ -6,12 +6,15 @@ import http.client
 import json
 import subprocess
 
+import pytest
+
 from event_support import BATCH, BINARY_MODE, STRUCTURED, EventCase, event, on
 from harness import DEADLINE_SECONDS, HOST, environment, free_ports, unique, wait_for
 from support import BINARY, warnings
 
 
 class Intake(EventCase):
+    @pytest.mark.short
     def test_each_mode_fires_a_run_with_the_data_and_the_attributes(self):
         self.listen("a")
         binary = {**BINARY_MODE, "ce-id": "e1", "ce-subject": "caf%C3%A9", "content-type": "application/json"}
@@ -30,6 +33,7 @@ class Intake(EventCase):
         self.post("cloudevents", b"\xff\x00", {**BINARY_MODE, "ce-id": "b", "content-type": "application/octet-stream"})
         self.assertCountEqual([run["payload"] for run in self.take("a", "a")], ["grüß", "/wA="])
 
+    @pytest.mark.short
     def test_source_and_id_identify_an_event_for_the_window(self):
         self.node.call("PUT", self.path, {"quota": {"event_window": "2s"}})
         self.listen("a")

@@ -6,6 +6,8 @@ import pty
 import subprocess
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from harness import DEADLINE_SECONDS, DEFAULT, HOST, environment, run, wait_for
 from support import BINARY, Case
 
@@ -172,6 +174,7 @@ class Why(FindCase):
         self.assertIn("the calendar freeze excludes", self.cli("task", "why", "a"))
         self.assertRegex(self.cli("task", "get", "a"), r"(?s)except in freeze.*excluded by a calendar")
 
+    @pytest.mark.short
     def test_a_failure_is_quoted(self):
         self.start()
         self.put("a", retry=ONCE)

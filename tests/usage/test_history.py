@@ -3,6 +3,8 @@
 import json
 import socket
 
+import pytest
+
 from harness import DEFAULT, HOST, free_ports, highest_level, wait_for
 from support import BINARY, QUEUE, Case
 
@@ -53,6 +55,7 @@ class History(Case):
         self.assertFalse(json.loads(self.cli("task", "diff", "a", "1", "--json"))["same"])
         self.assertIn("version_not_found", self.cli("task", "diff", "a", "1", "9", status=1))
 
+    @pytest.mark.short
     def test_a_rollback_makes_a_new_version(self):
         self.start()
         self.write_versions(3)

@@ -62,6 +62,7 @@ class StandardWebhooks(HookCase):
         headers = {f"{prefix}-id": name, f"{prefix}-timestamp": at, f"{prefix}-signature": f"v1,b2xk {signature}"}
         return self.deliver(sent, headers)
 
+    @pytest.mark.short
     def test_only_a_fresh_and_right_signature_makes_an_event(self):
         self.assertEqual(self.standard("early"), (404, "hook_not_found"))
         self.hook_by_flags()
@@ -169,6 +170,7 @@ class GitHub(HookCase):
             self.assertEqual(self.github(body, headers), NEW)
             self.assert_cut(push(3000))
 
+    @pytest.mark.long
     def test_a_push_of_20_megabytes_is_cut_to_fit(self):
         whole = push(81_000)
         body = json.dumps(whole)

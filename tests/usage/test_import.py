@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from harness import DEFAULT, run, wait_for
 from support import BINARY, Case
 
@@ -67,6 +69,7 @@ class Import(Case):
         self.cli("diff", "-f", str(self.directory / path))
         return {task["name"]: task for task in self.node.items(f"{DEFAULT}/tasks")}
 
+    @pytest.mark.short
     def test_a_crontab_becomes_files(self):
         result = self.translate("crontab", "-", "--output", "tasks", stdin=CRONTAB, status=1)
         self.assertIn("1 of 3 could not be translated\n  -:4: ", result.stderr)

@@ -4,6 +4,8 @@ import json
 import signal
 import subprocess
 
+import pytest
+
 from harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, wait_for
 from support import Case
 
@@ -37,6 +39,7 @@ class Ramp(Case):
         self.assertEqual(result["value"], int(steps[-2]["name"].removeprefix("ramp_")) if steps[1:] else 0)
         self.assert_nothing_else_changed()
 
+    @pytest.mark.long
     def test_an_interrupted_ramp_leaves_nothing_behind(self):
         for number in (signal.SIGINT, signal.SIGHUP):
             self.interrupt(number)

@@ -3,6 +3,8 @@
 import json
 from datetime import datetime, timedelta
 
+import pytest
+
 from event_support import PAYMENT, EventCase, event, on
 from harness import DEADLINE_SECONDS, wait_for
 from support import QUEUE
@@ -10,6 +12,7 @@ from workflow_support import FAIL, step, workflow
 
 
 class Triggers(EventCase):
+    @pytest.mark.short
     def test_type_source_and_filter_select_events(self):
         self.listen("big", on("shop.order", "event.data.total > 1000"))
         self.listen("any", on("shop.*"), on("shop.order"))
@@ -32,13 +35,20 @@ class Triggers(EventCase):
             self.assertIn(status, (400, 422), trigger)
             self.assertIn("triggers", problem["field"])
 
-    def test_one_event_fires_each_of_many_tasks_once(self):
-        documents = (json.dumps({"name": f"task-{n}", "triggers": [on()], "target": QUEUE}) for n in range(2500))
+    def test_one_event_fires_each_of_20_tasks_once(self):
+        self.fire_many_tasks(20)
+
+    @pytest.mark.long
+    def test_one_event_fires_each_of_2500_tasks_once(self):
+        self.fire_many_tasks(2500)
+
+    def fire_many_tasks(self, count):
+        documents = (json.dumps({"name": f"task-{n}", "triggers": [on()], "target": QUEUE}) for n in range(count))
         self.cli("apply", "-f", "-", stdin="\n".join(documents))
-        self.assertEqual(self.send(event())[0]["matched"], 2500)
+        self.assertEqual(self.send(event())[0]["matched"], count)
         self.settle()
         tasks = [run["task"] for _ in range(4) for run in self.claim()]
-        self.assertCountEqual(tasks, [f"task-{n}" for n in range(2500)])
+        self.assertCountEqual(tasks, [f"task-{n}" for n in range(count)])
 
     def test_an_event_meets_the_triggers_of_its_time(self):
         self.send(event(id="before"))
@@ -138,6 +148,7 @@ class Steps(EventCase):
         wait = {"needs": ["pack"], "event": {**PAYMENT, "key": "payload.id"}, **fields}
         return self.begin({"pack": step(), "paid": wait}, {"id": number})
 
+    @pytest.mark.short
     def test_a_step_takes_the_event_with_its_key(self):
         run = self.begin_order(1)
         self.complete(self.take("pack"))
@@ -257,6 +268,7 @@ class OwnEvents(EventCase):
         self.assertEqual(len(self.ledger("watch")), 1)
 
 
+@pytest.mark.short
 class Failover(EventCase):
     node_count = 3
 

@@ -1,5 +1,7 @@
 """Work whose answer was lost keeps its id, shows on its run, and can be resent or settled."""
 
+import pytest
+
 from books_support import ONCE, BooksCase
 from harness import BINARY, highest_level, unique, wait_for
 from support import warnings
@@ -9,6 +11,7 @@ THRICE = {"max_attempts": 3, "initial": "1ms"}
 
 
 class Steps(BooksCase):
+    @pytest.mark.short
     def test_a_charge_whose_answer_is_lost_is_made_once(self):
         for fault in ("silent", "closed", 502, 504, "large"):
             with self.subTest(fault):
@@ -30,6 +33,7 @@ class Steps(BooksCase):
         run = self.finished(self.trigger(), "failed")["id"]
         self.assertEqual(warnings(self.retry(run)), ["finally_repeated"])
 
+    @pytest.mark.long
     def test_a_retry_warns_that_it_repeats_parts_that_succeeded(self):
         self.put("charge", **self.hook("charge"), shards=2)
         faults = iter([400])
@@ -47,12 +51,14 @@ class Steps(BooksCase):
         self.retried(run, "succeeded", None, force=True)
         self.expect_one_id("charge", calls=3)
 
+    @pytest.mark.short
     def test_a_refund_that_timed_out_is_made_once(self):
         run = self.failed(self.order(undo=self.hook("refund", timeout="1s")), ship=500, refund="silent")
         self.put("w", workflow(self.order()))
         self.retried_by_cli(run, "cancelled", "--undo", "--latest")
         self.expect_one_id("refund", calls=2)
 
+    @pytest.mark.long
     def test_a_refund_in_doubt_is_finished_before_the_order_ships(self):
         for fault in ("closed", 504):
             self.setUp()
@@ -62,11 +68,13 @@ class Steps(BooksCase):
             self.retried(run, "succeeded")
             self.expect_effects("charge", "refund", "charge", "ship")
 
+    @pytest.mark.long
     def test_the_retry_of_a_task_step_keeps_the_id(self):
         self.put("charge", **self.hook("charge"))
         self.failed({"charge": step(task="charge", retry=THRICE)}, charge="closed")
         self.expect_one_id("charge", calls=3)
 
+    @pytest.mark.short
     def test_at_most_once_work_waits_for_a_person(self):
         self.put("charge", **self.hook("charge"), delivery="at_most_once")
         run = self.failed({"charge": step(task="charge", retry=THRICE)}, charge="closed")
@@ -75,6 +83,7 @@ class Steps(BooksCase):
         self.retried_by_cli(run, "succeeded", "--resend")
         self.expect_one_id("charge", calls=2)
 
+    @pytest.mark.short
     def test_a_cancelled_charge_is_resent_and_undone(self):
         self.books.faults = {"charge": "silent"}
         run = self.begin(self.order(), 5)
@@ -195,6 +204,7 @@ class Jobs(BooksCase):
             [lease] = wait_for("a part", lambda worker=worker: self.claim_as(worker))
             self.node.complete(self.path, worker, [fence(lease)], result)
 
+    @pytest.mark.long
     def test_the_retry_of_a_broadcast_settles_its_failed_parts(self):
         self.put("all", broadcast={}, retry=ONCE)
         for worker in "abc":

@@ -1,5 +1,7 @@
 """A retry loses no record, and passes no approval, when the graph or a task has changed around it."""
 
+import pytest
+
 from books_support import BooksCase
 from workflow_support import SIGNAL, step, workflow
 
@@ -22,6 +24,7 @@ class Approvals(BooksCase):
         self.call("POST", f"runs/{run}/{action}")
         self.finished(run, state)
 
+    @pytest.mark.long
     def test_a_stale_result_does_not_pass_a_child_that_approves(self):
         self.put("gate", workflow({"approve": SIGNAL}))
         run = self.drafted(ok=step("draft", task="gate", when=LARGE))
@@ -32,6 +35,7 @@ class Approvals(BooksCase):
         self.retried(run, "succeeded", ["draft"])
         self.expect_effects("draft", "draft", "pay")
 
+    @pytest.mark.long
     def test_a_join_does_not_skip_a_rejected_approval(self):
         steps = {"nap": step("draft", sleep="0s", when=LARGE), "ok": step("nap", **SIGNAL)}
         run = self.drafted(**steps, audit=self.hook("audit", "ok"))
@@ -61,6 +65,7 @@ class Tasks(BooksCase):
         self.retried(run, "succeeded", ["call"])
         self.expect_effects("charge", "charge", "ship")
 
+    @pytest.mark.long
     def test_the_undo_of_a_replaced_child_is_still_owed(self):
         run = self.with_new_child(self.order()["charge"], refund=500)
         self.retried(self.retried(run, "failed"), "succeeded")
@@ -92,6 +97,7 @@ class Tasks(BooksCase):
         run = self.failed({"charge": step(task="charge", undo=self.hook("refund"))}, charge=400)
         self.assertIn(run, self.refusal(self.steps(run)["charge"]["run"], {"payload": 1}))
 
+    @pytest.mark.long
     def test_a_settled_undo_frees_its_dedup_key(self):
         self.put("charge", **self.hook("charge"), dedup={"key": "order", "ttl": "1h"})
         steps = {**self.order(), "charge": step(task="charge", undo=self.hook("refund"))}
@@ -100,6 +106,7 @@ class Tasks(BooksCase):
         self.finished(waiting, "succeeded")
         self.expect_effects("charge", "refund", "charge", "ship")
 
+    @pytest.mark.long
     def test_a_fan_out_that_was_made_in_part_can_be_undone(self):
         self.put("charge", **self.hook("charge"), shards=2)
         faults = iter([400])
@@ -109,6 +116,7 @@ class Tasks(BooksCase):
         self.retried(run, "cancelled", "undo", resend=True)
         self.expect_effects("charge", "charge", "refund")
 
+    @pytest.mark.long
     def test_a_resume_reaches_a_child_below_runs_that_are_stopping(self):
         self.put("inner", workflow({"a": step(undo={"target": self.books.target("refund")})}))
         self.put("middle", workflow({"call": step(task="inner")}))

@@ -1,5 +1,7 @@
 """Signals, pause, cancel, timeouts, undo, and retrying a workflow run from steps."""
 
+import pytest
+
 from harness import unique, wait_for
 from support import QUEUE
 from workflow_support import FAIL, SIGNAL, WorkflowCase, diamond, echo, failing, fence, step, succeed, workflow
@@ -82,6 +84,7 @@ class WorkflowControl(WorkflowCase):
         self.assertEqual(self.runs("slow")[0]["state"], "cancelled")
         self.refused(409, "signal_refused", "POST", f"runs/{run}/steps/signal/signal")
 
+    @pytest.mark.short
     def test_a_deadline_stops_the_steps_and_fails_the_run(self):
         self.put("w", workflow({"wait": SIGNAL, "next": step("wait")}, last=REPORT), deadline="200ms")
         run = self.trigger()
@@ -178,6 +181,7 @@ class WorkflowControl(WorkflowCase):
         self.node.call("DELETE", f"{self.path}?force=true")
         self.assertEqual(self.node.send("GET", self.path)[0], 404)
 
+    @pytest.mark.short
     def test_undos_run_in_reverse_and_finally_last(self):
         undo_b = {**UNDO, "with": {"hold": "steps.b.output"}}
         run = self.begin({"a": step(undo=UNDO), "b": step("a", undo=undo_b), "c": step("b", undo=UNDO)}, last=REPORT)
@@ -202,6 +206,7 @@ class WorkflowControl(WorkflowCase):
         self.assertEqual(self.work(self.trigger("w", {"result": 1}), "failed", failing("report")), ["a", "report"])
         self.assertEqual(self.done[1]["payload"], "succeeded")
 
+    @pytest.mark.short
     def test_retry_from_a_step_repeats_it_and_its_descendants(self):
         run = self.begin(diamond(d=step("b", "c", given=["steps.b.output", "steps.c.output", "payload"])), 7)
         self.refused(409, "run_live", "POST", f"runs/{run}/retry", {"from": ["b"]})

@@ -8,6 +8,8 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+import pytest
+
 from harness import DEFAULT, HOST, environment
 from workflow_support import WorkflowCase
 
@@ -36,14 +38,17 @@ class WorkflowExamples(WorkflowCase):
         printed = self.cli("workflow", "run", "-f", str(EXAMPLES / f"{name}.yaml"), *arguments, status=status)
         return re.search(r"\br\d+\b", printed)[0]
 
+    @pytest.mark.short
     def test_etl(self):
         run = self.example("etl", "--follow")
         self.assertEqual(self.get(f"runs/{run}")["output"], {"loaded": {"north": 150, "south": 80}, "rejected": 1})
 
+    @pytest.mark.short
     def test_word_count(self):
         run = self.example("word-count", "--follow")
         self.assertEqual(self.get(f"runs/{run}")["output"], {"to": 4, "be": 3, "or": 2, "not": 2, "see": 2, "quick": 1})
 
+    @pytest.mark.short
     def test_a_large_order_is_rejected_and_then_approved(self):
         run = self.example("order")
         self.cli("workflow", "signal", run, "approve", '{"ok": false}')
@@ -54,6 +59,7 @@ class WorkflowExamples(WorkflowCase):
         self.cli("workflow", "show", again, "--follow")
         self.assertEqual(self.get(f"runs/{again}")["output"], {"parcel": "parcel-8812"})
 
+    @pytest.mark.short
     def test_an_order_that_cannot_be_shipped_is_undone(self):
         steps = self.steps(
             self.example("order", "--payload", '{"id": 2, "total": 40, "country": "XX"}', "--follow", status=1)

@@ -2,11 +2,14 @@
 
 from collections import defaultdict
 
+import pytest
+
 from harness import wait_for
 from support import BINARY, QUEUE
 from workflow_support import SIGNAL, WorkflowCase, diamond, echo, failing, label, step, workflow
 
 
+@pytest.mark.short
 class WorkflowRestart(WorkflowCase):
     def restart(self):
         self.node.kill()
@@ -46,6 +49,7 @@ class WorkflowFailover(WorkflowCase):
             node.start(BINARY)
             node.wait_until_ready()
 
+    @pytest.mark.short
     def test_a_run_keeps_its_version_across_a_leader_change(self):
         leader = self.use_a_follower()
         run = self.begin(diamond(d=step("b", "c", given="steps.a.output")))
@@ -57,10 +61,18 @@ class WorkflowFailover(WorkflowCase):
         self.assertEqual((list(self.steps(run)), self.done[-1]["payload"]), (list("abcd"), "a"))
         self.assertIn("added", self.work(self.trigger(), "succeeded"))
 
+    @pytest.mark.short
+    def test_the_leader_dies_during_a_list(self):
+        self.kill_the_leader_during_a_list(50)
+
+    @pytest.mark.long
     def test_the_leader_dies_while_6000_items_are_created(self):
+        self.kill_the_leader_during_a_list(6000)
+
+    def kill_the_leader_during_a_list(self, count):
         leader = self.use_a_follower()
         each = step(for_each={"items": "payload"}, given="item")
-        run = self.begin({"each": each, "join": step("each", given="steps.each.output")}, list(range(6000)))
+        run = self.begin({"each": each, "join": step("each", given="steps.each.output")}, list(range(count)))
         while "items" not in (created := self.steps(run)["each"]):
             self.assertIn(created["state"], ("waiting", "running"))
         leader.kill()
@@ -69,5 +81,5 @@ class WorkflowFailover(WorkflowCase):
         runs = defaultdict(set)
         for lease in items:
             runs[lease["payload"]].add(lease["run"])
-        self.assertEqual({item: len(ids) for item, ids in runs.items()}, dict.fromkeys(range(6000), 1))
-        self.assertEqual((label(join), join["payload"]), ("join", list(range(6000))))
+        self.assertEqual({item: len(ids) for item, ids in runs.items()}, dict.fromkeys(range(count), 1))
+        self.assertEqual((label(join), join["payload"]), ("join", list(range(count))))

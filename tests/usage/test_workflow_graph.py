@@ -1,5 +1,7 @@
 """Steps start in the order of their graph: joins, conditions, items, limits and child workflows."""
 
+import pytest
+
 from harness import wait_for
 from support import QUEUE, warnings
 from workflow_support import FAIL, SIGNAL, WorkflowCase, diamond, echo, failing, label, step, succeed, workflow
@@ -265,6 +267,7 @@ class WorkflowGraph(WorkflowCase):
         self.finished(run, "failed")
         self.assertIn("missing", self.steps(run)["a"]["why"])
 
+    @pytest.mark.long
     def test_ten_thousand_steps_in_more_than_a_mebibyte(self):
         names = [f"{'long-name-' * 5}{n}" for n in range(10_000)]
         steps = {name: step(names[(n - 1) // 2]) for n, name in enumerate(names)}
@@ -273,4 +276,7 @@ class WorkflowGraph(WorkflowCase):
         run = self.begin(steps)
         self.assertEqual(self.finished(run, "succeeded")["steps"], {"total": 10_000, "skipped": 10_000})
         self.assertEqual(list(self.steps(run)), names)
-        self.refused(400, "limit_exceeded", "PUT", "tasks/w", {"target": workflow({**steps, "extra": step()})})
+
+    def test_more_than_ten_thousand_steps_are_refused(self):
+        steps = {f"s{n}": step(sleep="0s") for n in range(10_001)}
+        self.refused(400, "limit_exceeded", "PUT", "tasks/w", {"target": workflow(steps)})

@@ -2,6 +2,8 @@
 
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from event_support import EventCase, event, on
 from harness import wait_for
 from support import warnings
@@ -62,6 +64,7 @@ class Loops(EventCase):
         run = self.begin({"a": step(), "b": step(), "use": step("a", "b", join="first")})
         self.assertCountEqual(self.work(run, "failed", FAIL), "ab")
 
+    @pytest.mark.long
     def test_ten_thousand_outputs_of_a_kilobyte_are_read(self):
         total = "steps.each.output.map(text, size(text)).sum()"
         run = self.begin({"each": step(for_each={"items": "lists.range(10000)"})}, output=total)

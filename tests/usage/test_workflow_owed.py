@@ -1,5 +1,7 @@
 """A chain remembers its owed undos and its cancel, and owns the runs of its steps."""
 
+import pytest
+
 from books_support import BooksCase
 from harness import wait_for
 from support import warnings
@@ -34,6 +36,7 @@ class Chains(BooksCase):
         self.put("ship", **self.hook("ship"))
         return self.failed({**self.order(), "ship": step("charge", task="ship")}, ship=400)
 
+    @pytest.mark.long
     def test_a_refunded_order_is_not_shipped_by_a_replay(self):
         self.expect_no_repeat("ship", self.refunded())
 
@@ -55,6 +58,7 @@ class Chains(BooksCase):
             self.expect_effects("charge", "refund", "charge", "ship")
             self.assertEqual((self.books.inputs("charge"), self.books.inputs("refund")), ([5, total], [5]))
 
+    @pytest.mark.long
     def test_an_item_that_leaves_the_list_is_undone(self):
         undo = self.hook("free", given="item", per_item=True)
         book = self.hook("book", given="item", for_each={"items": "payload"}, undo=undo)
@@ -83,6 +87,7 @@ class Chains(BooksCase):
         self.finished(run, "failed")
         self.expect_only_a_refund(run)
 
+    @pytest.mark.long
     def test_a_bulk_retry_after_a_failed_undo_only_undoes(self):
         run = self.failed(self.order(), ship=500, refund=503)
         self.books.faults = {"refund": 503}
@@ -91,6 +96,7 @@ class Chains(BooksCase):
     def call_and_ship(self, **faults):
         return self.failed({"call": step(task="child"), "ship": self.hook("ship", "call")}, ship=500, **faults)
 
+    @pytest.mark.long
     def test_an_undo_sees_the_run_and_the_outputs_that_made_its_result(self):
         given = ["run.id", "steps.price.output.id"]
         charge = self.hook("charge", "price", given=given, undo=self.hook("refund", given=given))
@@ -106,6 +112,7 @@ class Chains(BooksCase):
         self.retried_by_cli(run, "cancelled", "--undo", "--latest")
         self.expect_effects("charge", "refund")
 
+    @pytest.mark.long
     def test_an_undo_cancels_no_other_run(self):
         self.put("w", workflow({**self.order(), "wait": step("ship", **SIGNAL)}), overlap="cancel_other")
         self.books.faults = {"ship": 500, "refund": 500}

@@ -1,5 +1,7 @@
 """A run and its retries share their results: nothing is done or undone twice, and an approval holds for one payload."""
 
+import pytest
+
 from event_support import EventCase, event, on
 from harness import wait_for
 from support import QUEUE
@@ -59,6 +61,7 @@ class Chains(EventCase):
         self.cli("run", "retry", first, "--force")
         self.take("plain", "plain")
 
+    @pytest.mark.long
     def test_a_parent_takes_the_result_of_a_child_that_was_retried_by_hand(self):
         self.put("child", workflow({"x": step(), "pay": step("x")}, output="steps.pay.output"))
         run = self.begin({"call": step(task="child"), "next": step("call", given="steps.call.output")})
@@ -67,6 +70,7 @@ class Chains(EventCase):
         self.assertEqual(self.work(self.retry(run)["run"], "succeeded"), ["next"])
         self.assertEqual(self.payloads(), ["pay"])
 
+    @pytest.mark.long
     def test_results_survive_a_retry_that_is_cancelled(self):
         first = self.begin({"each": step(**each())}, [0, 1, 2, 3], output="steps.each.output")
         self.work(first, "failed", failing_on(0))
@@ -78,6 +82,7 @@ class Chains(EventCase):
         self.assertEqual(self.work(third, "succeeded", echo), ["each[0]"])
         self.assertEqual(self.get(f"runs/{third}")["output"], [0, 1, 2, 3])
 
+    @pytest.mark.long
     def test_the_results_of_a_child_outlive_its_retention(self):
         self.put("child", workflow({"x": step(), "y": step("x")}), retention={"runs": 1, "age": "0s"})
         run = self.begin({"call": step(task="child")})
@@ -92,6 +97,7 @@ class Chains(EventCase):
         wait_for("runs to expire", lambda: len(self.runs("child")) < 10)
         self.assertEqual(self.work(self.retry(run)["run"], "succeeded"), ["y"])
 
+    @pytest.mark.long
     def test_equal_items_are_kept_in_a_new_list(self):
         run = self.begin({"each": step(**each())}, ["x", "y", "x", "bad"], output="steps.each.output")
         self.work(run, "failed", failing_on("bad"))
@@ -99,6 +105,7 @@ class Chains(EventCase):
         self.work(again, "succeeded", echo)
         self.assertEqual((self.payloads(), self.get(f"runs/{again}")["output"]), (["z", "x"], list("zyxxx")))
 
+    @pytest.mark.long
     def test_the_undo_of_a_list_runs_once_over_the_items_that_succeeded(self):
         book = step("lock", **each(undo={**UNDO, "with": "steps.book.output"}))
         run = self.begin({"lock": step(undo=UNDO), "book": book}, ["a", "bad", "c"])
@@ -121,6 +128,7 @@ class Chains(EventCase):
             self.assertEqual(self.work(run, "failed", failing("ship"))[2:], ["ship", undone])
             self.assertCountEqual(self.work(self.retry(run)["run"], "succeeded"), ["charge", "ship", *redone])
 
+    @pytest.mark.long
     def test_the_children_of_items_are_undone(self):
         self.put("child", workflow({"charge": step(undo=UNDO), "pack": step("charge")}))
         run = self.begin({"each": step(task="child", **each())}, ["a", "bad", "c"])
@@ -135,6 +143,7 @@ class Chains(EventCase):
             self.assertEqual(self.work(run, "failed", FAIL), ["mail"])
         self.refused(400, "invalid_field", "POST", f"runs/{run}/retry", {"from": "undo"})
 
+    @pytest.mark.long
     def test_an_undo_frees_its_dedup_key_and_a_duplicate_undoes_nothing(self):
         self.put("charge", dedup={"key": "order", "ttl": "1h"})
         run = self.begin({"charge": step(task="charge", undo=UNDO), "ship": step("charge")})
@@ -142,6 +151,7 @@ class Chains(EventCase):
         self.assertEqual(self.work(self.retry(run)["run"], "succeeded"), ["charge", "ship"])
         self.assertEqual(self.work(self.trigger(), "failed", FAIL), ["ship"])
 
+    @pytest.mark.long
     def test_an_undo_is_no_duplicate_of_an_earlier_one(self):
         self.put("refund", dedup={"key": "order", "ttl": "1h"})
         run = self.begin({"charge": step(undo={"task": "refund"}), "ship": step("charge")})
@@ -149,6 +159,7 @@ class Chains(EventCase):
             self.assertEqual(self.work(run, "failed", failing("ship")), ["charge", "ship", "undo charge"])
             run = self.retry(run)["run"]
 
+    @pytest.mark.long
     def test_a_shared_result_is_undone_by_the_last_run_that_needs_it(self):
         self.put("charge", dedup={"key": "{{ payload.id }}", "ttl": "1h"})
         self.put("w", workflow({"charge": step(task="charge", undo=UNDO), "wait": step("charge", **SIGNAL)}))
@@ -161,6 +172,7 @@ class Chains(EventCase):
             self.call("POST", f"runs/{runs[1]}/{'cancel' if order else 'steps/wait/signal'}")
             self.assertEqual(self.work(runs[1], last), ["undo charge"] * order)
 
+    @pytest.mark.long
     def test_no_step_takes_a_result_that_is_being_undone(self):
         self.put("charge", dedup={"key": "order", "ttl": "1h"})
         self.begin({"charge": step(task="charge", undo=UNDO), "ship": step("charge")})
@@ -171,6 +183,7 @@ class Chains(EventCase):
         self.complete(undo)
         self.assertEqual(self.work(second, "succeeded"), ["charge", "ship"])
 
+    @pytest.mark.long
     def test_an_undo_sees_the_payload_of_its_result(self):
         steps = {"a": step(undo=UNDO), "b": step("a", undo={**UNDO, "with": "payload + 1"}), "c": step("b")}
         run = self.begin(steps, 10)
@@ -182,6 +195,7 @@ class Chains(EventCase):
         )
         self.assertEqual(self.payloads(), [11, 10, 30, 30, 30, 31, 30])
 
+    @pytest.mark.long
     def test_an_undo_that_was_half_done_is_finished_before_a_retry(self):
         self.put("refund", workflow({"x": step(), "y": step("x")}))
         run = self.begin({"charge": step(undo={"task": "refund"}), "ship": step("charge")})
@@ -210,6 +224,7 @@ class Chains(EventCase):
             run, self.refused(400, "invalid_field", "POST", f"runs/{child}/retry", {"from": ["wait"]})["detail"]
         )
 
+    @pytest.mark.long
     def test_tolerated_items_can_be_retried_alone(self):
         run = self.begin({"each": step(for_each={"items": [0, 1], "max_failures": 1})})
         self.work(run, "succeeded", failing("each[1]"))
@@ -220,6 +235,7 @@ class Chains(EventCase):
         run = self.begin({"call": step(task="child", retry={"max_attempts": 3, "initial": "1ms"})})
         self.assertEqual(self.work(run, "failed", failing("y")), ["x", "y", "y", "y"])
 
+    @pytest.mark.long
     def test_a_retry_and_a_child_see_earlier_events(self):
         self.put("child", workflow({"paid": PAYMENT}, output="steps.paid.output"))
         steps = {"a": step(), "one": {"needs": ["a"], **PAYMENT}, "two": {"needs": ["one"], **PAYMENT}}
@@ -249,6 +265,7 @@ class Approvals(EventCase):
             self.signal(run, "approve")
             self.assertEqual(self.work(run, "succeeded"), ["charge"])
 
+    @pytest.mark.long
     def test_a_new_version_is_approved_again(self):
         for before in (step(sleep="0s"), step(when="false", **SIGNAL), step(**SIGNAL)):
             run = self.begin({"a": step(), "approve": before, "pay": step("a", "approve")})
@@ -267,6 +284,7 @@ class Approvals(EventCase):
         self.send_as(other, "POST", f"{self.path}/tasks/w/trigger")
         self.refused(403, "forbidden", "POST", f"runs/{child}/steps/approve/signal", token=other)
 
+    @pytest.mark.long
     def test_a_child_with_a_new_payload_is_approved_again(self):
         self.put("child", workflow({"approve": step(when="payload > 1000", **SIGNAL)}))
         run = self.begin({"ask": step(task="child"), "charge": step("ask")}, 5)
@@ -274,6 +292,7 @@ class Approvals(EventCase):
         child = self.step_in(self.retry(run, payload=900_000)["run"], "ask", "running")["run"]
         self.assertTrue(self.step_in(child, "approve", "running")["awaits_signal"])
 
+    @pytest.mark.long
     def test_the_starter_is_carried_through_events_and_successors(self):
         self.listen("w", on(), target=workflow({"approve": step(signal={"not_by_starter": True})}))
         self.put("first", workflow({"nap": step(sleep="0s")}), on_success="w")

@@ -2,6 +2,8 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from books_support import BooksCase
 from event_support import PAYMENT, event, on
 from harness import wait_for
@@ -49,12 +51,14 @@ class Results(BooksCase):
             self.retried_by_cli(run, "succeeded", flag, "call/load")
             self.assertEqual(self.books.inputs("load")[-1], self.books.ids("create")[table])
 
+    @pytest.mark.long
     def test_a_poll_and_a_repeatable_step_run_again(self):
         for load in ({"repeat": POLL}, {"repeatable": True}, {"repeatable": True, "given": None}):
             self.setUp()
             self.retried(self.failed(self.table(**load), publish=500), "succeeded")
             self.expect_effects("create", "load", "drop", "create", "load", "publish")
 
+    @pytest.mark.long
     def test_a_merge_does_not_stand_for_more_items(self):
         get = step(for_each={"items": [1, 2, 3], "max_failures": 1})
         run = self.begin({"get": get, "merge": self.hook("merge", "get", given="size(steps.get.output)")})
@@ -62,6 +66,7 @@ class Results(BooksCase):
         self.work(self.retry(self.stopped(run, "merge"), ["merge"])["run"], "succeeded")
         self.assertEqual(self.books.inputs("merge"), [2, 3])
 
+    @pytest.mark.long
     def test_the_report_of_a_failure_does_not_stand_for_a_success(self):
         report = self.hook("report", "a", given="steps.a.state", join="always")
         run = self.failed({"a": self.hook("a"), "report": report}, a=500)
@@ -134,6 +139,7 @@ class Waits(BooksCase):
                 self.refused(403, "forbidden", "POST", f"runs/{run}/steps/approve/signal", token=starter)
                 self.expect_effects("draft")
 
+    @pytest.mark.long
     def test_the_approval_of_a_child_falls_with_the_result_before_it(self):
         self.put("child", workflow({"approve": SIGNAL}))
         plan = self.hook("plan", undo=self.hook("drop"))
@@ -188,6 +194,7 @@ class Waits(BooksCase):
         self.retry(run, keep=["paid"])
         self.assertEqual(self.take("ship")[0]["payload"], 3)
 
+    @pytest.mark.long
     def test_a_wait_that_is_repeated_needs_a_new_event(self):
         for name in ("a", "paid"):
             self.setUp()
@@ -204,6 +211,7 @@ class Waits(BooksCase):
         self.books.faults = {}
         self.finished(run, "succeeded")
 
+    @pytest.mark.long
     def test_a_wait_ignores_an_event_from_before_its_run(self):
         self.send(event("payment"))
         self.failed({"paid": {"event": {"type": "payment"}, "timeout": "100ms"}})

@@ -3,6 +3,8 @@
 import json
 import re
 
+import pytest
+
 from harness import HOST, wait_for
 from support import QUEUE
 from workflow_support import FAIL, WorkflowCase, echo, label, step, succeed, workflow
@@ -28,6 +30,7 @@ class WorkflowTargets(WorkflowCase):
         self.put("plain", target, retry={"initial": "1ms"})
         return self.finished(self.trigger("plain"), state)
 
+    @pytest.mark.short
     def test_an_order_from_reservation_to_report(self):
         self.put("pack-line")
         release = {"target": {"queue": {"name": "release"}}, "with": {"hold": "steps.reserve.output.hold"}}

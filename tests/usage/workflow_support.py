@@ -4,7 +4,7 @@ import time
 from urllib.parse import quote
 
 from harness import DEADLINE_SECONDS, ENDED, unique, wait_for
-from support import QUEUE, Case
+from support import QUEUE, SharedCase
 
 FAIL = {"result": "fail", "error": "boom", "retry": "never"}
 SIGNAL = {"signal": {}}
@@ -46,29 +46,10 @@ def echo(lease):
     return succeed(lease.get("payload"))
 
 
-class WorkflowCase(Case):
-    node_arguments = ()
-    node_count = 1
-
-    @classmethod
-    def setUpClass(cls):
-        owner = Case()
-        cls.addClassCleanup(owner.doCleanups)
-        owner.setUp()
-        owner.start(*cls.node_arguments, count=cls.node_count)
-        cls.directory, cls.token, cls.nodes, cls.node = owner.directory, owner.token, owner.nodes, owner.node
-
+class WorkflowCase(SharedCase):
     def setUp(self):
-        self.namespace = f"n{unique()}"
-        self.path = f"/v1/namespaces/{self.namespace}"
-        self.node.call("PUT", self.path, {})
+        super().setUp()
         self.call("PUT", "queues/q", {})
-
-    def call(self, method, path, body=None):
-        return self.node.call(method, f"{self.path}/{path}", body)
-
-    def get(self, path):
-        return self.call("GET", path)
 
     def refused(self, status, code, method, path, body=None, token=None):
         """Expects an error, and returns it."""
@@ -81,9 +62,6 @@ class WorkflowCase(Case):
         name = f"t{unique()}"
         return name, self.node.call("POST", "/v1/tokens", {"name": name, "grants": [{"role": role}]})["secret"]
 
-    def put(self, name, target=QUEUE, **fields):
-        return self.call("PUT", f"tasks/{name}", {"target": target, **fields})
-
     def trigger(self, task="w", payload=None):
         return self.node.trigger(self.path, task, payload)
 
@@ -91,9 +69,6 @@ class WorkflowCase(Case):
         """Writes the workflow `w`, and triggers it."""
         self.put("w", workflow(steps, **settings))
         return self.trigger("w", payload)
-
-    def runs(self, task):
-        return self.node.items(f"{self.path}/tasks/{task}/runs")
 
     def finished(self, run, state):
         self.node.wait_for_run(self.path, run, state)

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 from uuid import UUID, uuid4
 
+import pytest
+
 from campanile import ApiError, App, BatchError, Job, PermanentError, RunFailedError
 from campanile.testing import FakeJob, call, call_async
 from harness import BINARY, run
@@ -50,6 +52,7 @@ class Apps(Case):
         worker.terminate()
         self.output(worker)
 
+    @pytest.mark.short
     def test_sync_creates_and_updates_and_a_repeat_changes_nothing(self):
         app, _ = self.app(cron="0 6 * * *", time_zone="Europe/Berlin", labels={"team": "a"})
         self.assertEqual([app.sync(), asyncio.run(app.sync_async())], [{"move": "created"}, {"move": "unchanged"}])
@@ -85,6 +88,7 @@ class Apps(Case):
         self.assertEqual(app.sync(force=True), {"move": "skipped"})
         self.assertEqual(self.client.get_task("move")["target"]["queue"]["name"], "from-git")
 
+    @pytest.mark.short
     def test_a_job_can_be_awaited_rescheduled_and_cancelled(self):
         app, move = self.app()
         app.sync()
@@ -98,6 +102,7 @@ class Apps(Case):
         second.cancel()
         self.assertRaisesRegex(RunFailedError, "ended as cancelled", second.result)
 
+    @pytest.mark.short
     def test_a_failure_reaches_the_caller_with_its_stack(self):
         app, move = self.app()
         app.sync()

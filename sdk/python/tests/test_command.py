@@ -13,6 +13,8 @@ import threading
 from pathlib import Path
 from unittest import mock
 
+import pytest
+
 from campanile.__main__ import main
 from command_app import exists
 from harness import DEADLINE_SECONDS, HOST, wait_for
@@ -256,6 +258,7 @@ class ClaimingAhead(CommandCase):
     def test_an_outage_after_a_claim_repeats_no_job(self):
         self.check_outage_after("/claims", done=7)
 
+    @pytest.mark.long
     def test_an_outage_after_the_heartbeat_repeats_no_job(self):
         self.check_outage_after("/heartbeats", done=15)
 

@@ -1,8 +1,11 @@
 """The code of docs/guide/functions.md works as written."""
 
+import pytest
+
 from sdk_support import Case, guide_example
 
 
+@pytest.mark.short
 class Guide(Case):
     def test_the_function_passes_its_crash_test_and_ships_after_its_approval(self):
         (self.directory / "orders.py").write_text(guide_example("def fulfil", "functions.md"))

@@ -8,6 +8,8 @@ import threading
 from datetime import timedelta
 from unittest import mock
 
+import pytest
+
 from campanile import AsyncClient, PermanentError, Release, RetryLater, Worker, trace_context
 from harness import DEADLINE_SECONDS, wait_for
 from sdk_support import SDK, Case, guide_example, problem, wait
@@ -41,6 +43,7 @@ class Handlers(Case):
         self.assertEqual(self.ended(self.submit("async"))["output"], "async")
         self.assertEqual(self.ended(self.submit("wrapped"))["output"], "async")
 
+    @pytest.mark.short
     def test_steps_and_their_undos_have_their_own_handlers(self):
         worker, calls = self.worker(), []
         for name in ("order", "reserve", "notify", "mail"):
@@ -189,6 +192,7 @@ class Handlers(Case):
             self.assertRegex(stack, r"(?s)^Traceback.*in read_address.*KeyError: 'to'.* no address\s*$")
             self.assertNotIn("_executor.py", stack)
 
+    @pytest.mark.short
     def test_exceptions_fail_the_attempt(self):
         errors = {
             "ordinary": (KeyError("x"), 3, "KeyError: 'x'"),

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from harness import wait_for
 from sdk_support import GUIDE_ENDPOINT, SDK, Case, guide_example
 
@@ -113,6 +115,7 @@ class Processes(Case):
         self.start(worker)
         self.assertEqual(self.ended(run)["output"], "taken over in attempt 2")
 
+    @pytest.mark.short
     def test_sigterm_drains_even_if_it_is_repeated(self):
         run, process = self.start_blocked_run()
         process.terminate()
@@ -169,6 +172,7 @@ class Processes(Case):
         self.output(process)
         self.assertEqual(self.ended(spinning)["output"], 1)
 
+    @pytest.mark.long
     def test_the_wheel_runs_the_guides_first_example_outside_the_checkout(self):
         python = self.directory / "venv/bin/python"
         build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", self.directory]

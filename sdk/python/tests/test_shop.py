@@ -4,6 +4,8 @@ import re
 import sqlite3
 from contextlib import closing
 
+import pytest
+
 from harness import ROOT, wait_for
 from sdk_support import Case
 
@@ -11,6 +13,7 @@ SHOP = ROOT / "examples/shop/python"
 
 
 class Shop(Case):
+    @pytest.mark.short
     def test_a_day_in_the_shop(self):
         worker = self.spawn("-B", SHOP / "shop.py")
         [expected] = re.findall(r"```text\n(.*?)```", (SHOP / "README.md").read_text(), re.DOTALL)

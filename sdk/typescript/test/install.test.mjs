@@ -44,12 +44,12 @@ const printing = (name) => `import { Worker } from 'campanile';
   ${program(name)}
   double().then(console.log);`;
 
-test('the directory works as an ES module', async () => {
+test('the directory works as an ES module @long', async () => {
   write('module.mjs', printing('module'));
   assert.equal(await run(process.execPath, 'module.mjs'), '42\n');
 });
 
-test('it works under Jest without configuration', async () => {
+test('it works under Jest without configuration @long', async () => {
   const tests = `it('a job', async () => expect(await double()).toBe(42), 60000);
     it('values and errors of Node', async () => {
       await expect(new Client().trigger('jest', structuredClone(new Set()))).rejects.toThrow('a Set is not JSON');
@@ -61,7 +61,7 @@ test('it works under Jest without configuration', async () => {
   assert.equal(JSON.parse(report).numPassedTests, 2);
 });
 
-test('it compiles and works as CommonJS, with the old and the new module resolution', async () => {
+test('it compiles and works as CommonJS, with the old and the new module resolution @long', async () => {
   for (const module of ['commonjs', 'node16']) {
     write(`${module}.ts`, printing(module));
     await tool('tsc', '--strict', '--module', module, `${module}.ts`);
@@ -69,7 +69,7 @@ test('it compiles and works as CommonJS, with the old and the new module resolut
   }
 });
 
-test("it works in a bundle, without the package's files", async (t) => {
+test("it works in a bundle, without the package's files @long", async (t) => {
   const bundles = { cjs: 'bundle.cjs', esm: 'bundle.mjs' };
   for (const [format, outfile] of Object.entries(bundles)) {
     const stdin = { contents: printing(format), resolveDir: project };

@@ -86,22 +86,28 @@ test('many waiting callers use few connections, and do not hold up one whose run
   assert.ok(polls.most <= 4, `${polls.most} polls at a time`);
 });
 
-test('a batch of any length is stored once, although responses are lost', async (t) => {
+async function submitWithLostResponses(t, count, lostResponse) {
   const queue = await createQueue(t, node.endpoint);
   const lossy = await startProxy(node.endpoint, async (_, forward) => {
     const response = await forward();
-    // The first response loses its last lines, and the third is lost altogether.
+    // The first response loses its last lines, and a later one is lost altogether.
     if (lossy.requests.length === 1) response.body = response.body.slice(0, response.body.indexOf('\n') + 1);
-    return lossy.requests.length === 3 ? undefined : response;
+    return lossy.requests.length === lostResponse ? undefined : response;
   });
   function* jobs() {
-    for (let payload = 0; payload < 10_001; payload++) yield { payload };
+    for (let payload = 0; payload < count; payload++) yield { payload };
   }
   const runs = await new Client(lossy.endpoint).triggerMany(queue.name, jobs());
-  assert.deepEqual([new Set(runs.map(({ run }) => run)).size, await countWaiting(queue)], [10_001, 10_001]);
-  for (const index of [0, 5000, 10_000]) assert.equal((await queue.client.getRun(runs[index].run)).payload, index);
+  assert.deepEqual([new Set(runs.map(({ run }) => run)).size, await countWaiting(queue)], [count, count]);
+  for (const index of [0, Math.floor(count / 2), count - 1]) {
+    assert.equal((await queue.client.getRun(runs[index].run)).payload, index);
+  }
   assert.deepEqual(await queue.client.triggerMany(queue.name, []), []);
-});
+}
+
+test('a batch is stored once, although responses are lost', (t) => submitWithLostResponses(t, 5, 2));
+
+test('a batch that needs several requests is stored once @long', (t) => submitWithLostResponses(t, 10_001, 3));
 
 test('a bad job of a batch fails alone, and a repeat with the key adds only what was missing', async (t) => {
   const queue = await createQueue(t, node.endpoint);

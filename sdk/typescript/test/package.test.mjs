@@ -133,7 +133,7 @@ test("the guide's Express example accepts a node's webhook, and rejects stale an
   assert.equal((await fetch(url, { method: 'POST', headers, body: '{}' })).status, 409);
 });
 
-test('the benchmark finishes its jobs and prints a row for each cluster', async () => {
+test('the benchmark finishes its jobs and prints a row for each cluster @long', async () => {
   const flags = ['--without-peer', '--loads=busy', '--jobs=200', '--rounds=1'];
   const options = { env: { ...env, CAMPANILE_BINARY: BINARY } };
   const { stdout } = await promisify(execFile)(process.execPath, [join(SDK, 'bench.mjs'), ...flags], options);

@@ -42,7 +42,7 @@ test('machines show their load, runs and tasks, and one that signed off is forgo
   await expect(machines).toHaveText([/web-1/]);
 });
 
-test('the overview leads to the lost ones among 500 machines, and to a queue without workers', async ({
+test('the overview leads to the lost ones among 500 machines, and to a queue without workers @long', async ({
   page,
   open,
 }) => {

@@ -75,7 +75,7 @@ test('every page keeps hostile text as text, and is accessible in the light them
 test.describe('on a phone, in the dark theme', () => {
   test.use({ viewport: { width: 375, height: 700 }, colorScheme: 'dark' });
 
-  test('a viewer sees every page, and is offered no action', async ({ page, ns, open }) => {
+  test('a viewer sees every page, and is offered no action @long', async ({ page, ns, open }) => {
     test.slow();
     const pages = await fill(ns);
     await open('', { role: 'viewer' });

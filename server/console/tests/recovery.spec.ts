@@ -40,7 +40,7 @@ test('the plan refuses a changed input until it is kept, and the approver sees i
   await expect(card(page, 'Step draft')).toContainText('Stale');
 });
 
-test('a retry repeats a step of a child workflow', async ({ page, ns, open }) => {
+test('a retry repeats a step of a child workflow @long', async ({ page, ns, open }) => {
   await ns.putWorkflow('packing', { label: { target: QUEUE } });
   await ns.putWorkflow('order', { pack: { task: 'packing' }, ship: { needs: ['pack'], target: QUEUE } });
   const id = await ns.trigger('order');
@@ -100,7 +100,7 @@ test('a job in doubt is marked in lists, says why it is not replayed, and is set
   await expect(page.getByText('Settled as made')).toBeVisible();
 });
 
-test('a fan-out retries only its failed parts, unless the level is too low', async ({ page, ns, open }) => {
+test('a fan-out retries only its failed parts, unless the level is too low @long', async ({ page, ns, open }) => {
   await ns.put('sweep', { shards: 2 });
   const id = await ns.trigger('sweep');
   await ns.work();
@@ -124,7 +124,7 @@ test('a fan-out retries only its failed parts, unless the level is too low', asy
   expect((await ended(ns, (await ns.run(id)).retried_as ?? '')).state).toBe('succeeded');
 });
 
-test('a retry of all matches only finishes the undos of a cancelled order', async ({ page, ns, open }) => {
+test('a retry of all matches only finishes the undos of a cancelled order @long', async ({ page, ns, open }) => {
   await ns.putWorkflow('order', { ...ORDER, ship: { needs: ['charge'], signal: {} } });
   const id = await ns.trigger('order');
   await ns.work();
@@ -137,7 +137,7 @@ test('a retry of all matches only finishes the undos of a cancelled order', asyn
   expect((await ns.run(await ns.work())).workflow).toMatchObject({ step: 'charge', undo: true });
 });
 
-test('an approval shows that its run has failed elsewhere', async ({ page, ns, open }) => {
+test('an approval shows that its run has failed elsewhere @long', async ({ page, ns, open }) => {
   await ns.putWorkflow('order', { stock: { target: QUEUE }, approve: { signal: {} } });
   await ns.fail('order', HOSTILE);
   await open('approvals');

@@ -270,7 +270,7 @@ test('a retry that keeps no results runs every step again, and a step shows its 
   expect((await ns.run(await ns.work({ output: true }))).workflow?.step).toBe('poll');
 });
 
-test('any step of a workflow of 2,000 can be found', async ({ page, ns, open }) => {
+test('any step of a workflow of 2,000 can be found @long', async ({ page, ns, open }) => {
   const needs = (index: number): string[] =>
     index < 20 ? [] : [`s${index - 20}`, `s${index - (index % 20) - 20 + ((index + 1) % 20)}`];
   await ns.putWorkflow(

@@ -121,7 +121,7 @@ test('a session is renewed in two tabs, outlasts an outage, and ends with its ro
   expect(await cookieNames(page)).toEqual([]);
 });
 
-test('renewals back off while the provider is down', async ({ page, context, cluster, provider }) => {
+test('renewals back off while the provider is down @long', async ({ page, context, cluster, provider }) => {
   await signIn(page, `${cluster.url()}/console/`, 'ada');
   await expect(button(page, 'Sign out')).toBeVisible();
   // The page goes on polling, but its first back-off never ends.
@@ -139,7 +139,7 @@ test('renewals back off while the provider is down', async ({ page, context, clu
   expect(renewals).toBe(1);
 });
 
-test('a page that is reloaded during a renewal waits with the next', async ({ page, cluster, provider }) => {
+test('a page that is reloaded during a renewal waits with the next @long', async ({ page, cluster, provider }) => {
   provider.lifetimes.token = 1;
   await signIn(page, `${cluster.url()}/console/`, 'ada');
   await expect(button(page, 'Sign out')).toBeVisible();

@@ -113,7 +113,7 @@ test('runs are counted and filtered, and delayed jobs are rescheduled and cancel
 test.describe('where the clocks change', () => {
   test.use({ timezoneId: 'Europe/Berlin' });
 
-  test('a time that is not touched stays, and one that is skipped is refused', async ({ page, ns, open }) => {
+  test('a time that is not touched stays, and one that is skipped is refused @long', async ({ page, ns, open }) => {
     await ns.put('remind');
     const days = Array.from({ length: 365 }, (_, day) => new Date(Date.now() + (day + 1) * 86_400_000));
     const lastSunday = (month: number): string | undefined =>
@@ -168,7 +168,12 @@ test('a retry of all matches takes only those previewed, and names those refused
   expect(started.map(({ retry_of }) => retry_of).reverse()).toEqual([taken, a, b, alone, flow]);
 });
 
-test('dead letters are grouped and filtered, and a count of a part says so', async ({ page, cluster, ns, open }) => {
+test('dead letters are grouped and filtered, and a count of a part says so @long', async ({
+  page,
+  cluster,
+  ns,
+  open,
+}) => {
   await ns.put('mail');
   await ns.put('print');
   const hostile = await ns.fail('print', HOSTILE);
@@ -226,7 +231,7 @@ test('dead letters are grouped and filtered, and a count of a part says so', asy
   await expect(page.getByText(/Stopped\. Retried \d+ runs? of 1,000\./)).toBeVisible();
 });
 
-test('a preview that was cut short says so, and so does its result', async ({ page, ns, open }) => {
+test('a preview that was cut short says so, and so does its result @long', async ({ page, ns, open }) => {
   await ns.put('job');
   await ns.put('split', { shards: 2 });
   const ids = [await ns.fail('job', 'a'), await ns.fail('job', 'b')];
