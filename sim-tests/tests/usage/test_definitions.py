@@ -53,6 +53,7 @@ def test_healthy_tasks_of_every_kind_pass():
     assert all(line["arrived"] >= line["fired"] >= line["due"] > 15 for line in lines.values()), lines
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["every-field", "every-field-under-faults"])
 def test_generated_definitions_pass(name):
     swept = json.loads(sim("sweep", ROOT / f"sim-tests/scenarios/{name}.toml", "--seeds", 12, "--jobs", 1, "--json"))

@@ -120,7 +120,7 @@ class Replay:
         return not self.trials
 
 
-@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + 2))
+@pytest.mark.parametrize("seed", [FIRST_SEED, pytest.param(FIRST_SEED + 1, marks=pytest.mark.long)])
 def test_generated_workflows_end_in_the_same_states(seed):
     rng = random.Random(seed)
     tasks = [generate(f"w{number}", rng) for number in range(4)]
