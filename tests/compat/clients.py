@@ -2,6 +2,7 @@
 
 import subprocess
 import tarfile
+import zipfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -58,6 +59,15 @@ def wheel(release: Path) -> Path:
 def npm_tarball(release: Path) -> Path:
     [path] = release.glob("typescript/*.tgz")
     return path
+
+
+def install_python_package(package: Path, project: Path) -> Path:
+    """Unpacks a wheel into a project, or leaves a directory where it is. Returns the entry for `PYTHONPATH`."""
+    if package.is_dir():
+        return package
+    with zipfile.ZipFile(package) as files:
+        files.extractall(project / "site-packages")
+    return project / "site-packages"
 
 
 def install_npm_package(package: Path, project: Path) -> None:

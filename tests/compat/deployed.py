@@ -78,6 +78,48 @@ class Imported(Deployed):
         expect_equal(self.tasks(), tasks, "the tasks after a variable was added and removed")
 
 
+class ImportedMachines(Deployed):
+    """The same crontab on three machines, whose tasks are named by the rules of e1d1429."""
+
+    def run_imports(self, binary: Path) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            shutil.copy(COMPAT / "e1d1429/imports/web.cron", directory)
+            for machine, option in (("web-1", ""), ("web-2", ""), ("web-3", "--describe")):
+                line = f"import crontab web.cron --tz UTC --queue {machine} --programs {machine}.yaml {option}"
+                options = ["--start-at", "2100-01-01T00:00:00Z", "--prune"]
+                execute(binary, *line.split(), *options, cwd=Path(directory), **variables_for(self.node, self.name))
+
+    def start(self, binary: Path) -> None:
+        self.node.call("PUT", self.path)
+        self.run_imports(binary)
+
+    def finish(self, binary: Path) -> None:
+        tasks = self.tasks()
+        self.run_imports(binary)
+        expect_equal(self.tasks(), tasks, "the tasks after a second import")
+        fresh = ImportedMachines(self.node, f"{self.name}-fresh")
+        fresh.start(binary)
+        expect_equal(sorted(fresh.tasks()), sorted(tasks), "the names of a first import")
+
+
+class DjangoProject(Deployed):
+    """The tasks of e1d1429's Django project, and a job of each kind."""
+
+    def manage(self, package: Path, command: str) -> None:
+        program = COMPAT / "e1d1429/python/django/program.py"
+        execute(sys.executable, program, command, PYTHONPATH=str(package), **variables_for(self.node, self.name))
+
+    def start(self, package: Path) -> None:
+        self.node.call("PUT", self.path)
+        self.manage(package, "deploy")
+
+    def finish(self, package: Path) -> None:
+        tasks = self.tasks()
+        self.manage(package, "redeploy")
+        expect_equal(self.tasks(), tasks, "the tasks after a second sync")
+        self.expect_idle()
+
+
 def python_shop(package: Path, command: str, **variables: str) -> str:
     return execute(sys.executable, RELEASE / "python/shop.py", command, PYTHONPATH=str(package), **variables)
 

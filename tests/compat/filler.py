@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 from harness import DEFAULT, Json, Node, expect, wait_for
 from unfinished import CENTURY, Delayed, Namespace, Waiting, event, queue, step
 from unfinished_17 import DelayedJobs, DerivedIds, Jobs, ShortLived, Workflows
+from unfinished_18 import DelayedFunctions, FailedPart, Functions, Machines, Recovery, ShortLivedMachines, Worker
 
 BILLING = "/v1/namespaces/billing"
 EXPIRING = "/v1/namespaces/expiring"
@@ -16,7 +17,7 @@ FUTURE = "2100-01-01T00:00:00Z"
 SIGNING_SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 ELSEWHERE = "http://receiver.invalid/"
 """The URL of what is sent later. Unlike one on loopback, it goes through a proxy that a test sets up."""
-DELAY = "12s"
+DELAY = "20s"
 """Just longer than the rest of a recording takes. This work is overdue when the data is opened, but after a restore
 the tests wait for the time that `unless` and `debounce` had left.
 """
@@ -70,6 +71,7 @@ class Filler:
         self.brokers()
         self.alerts()
         self.options_of_level_17()
+        self.options_of_level_18()
         self.unfinished("flushed")
         DerivedIds(self.node, "ids").start()
 
@@ -78,6 +80,11 @@ class Filler:
         Jobs(self.node, f"{name}-jobs").start()
         Workflows(self.node, f"{name}-workflows").start()
         ShortLived(self.node, f"{name}-short-lived").start()
+        Functions(self.node, f"{name}-functions").start()
+        Recovery(self.node, f"{name}-recovery").start()
+        FailedPart(self.node, f"{name}-parts").start()
+        Machines(self.node, f"{name}-machines").start()
+        ShortLivedMachines(self.node, f"{name}-short-lived-machines").start()
 
     def tenants(self) -> None:
         call = self.node.call
@@ -321,6 +328,40 @@ class Filler:
             rule = {"match": {"labels": {"team": "none"}}, "when": {name: "1h"}, "for": "5m", "notify": notify}
             call("PUT", f"{BILLING}/alerts/{name}", rule)
 
+    def options_of_level_18(self) -> None:
+        """Only the rules `given-up` and `unsettled` fire."""
+        call = self.node.call
+        call("PUT", f"{DEFAULT}/queues/strict", {"strict_priority": True})
+        self.put(DEFAULT, "coalesce", queue("strict"), schedules=[{"every": "1h"}], start_at=FUTURE, coalesce=True)
+        poll = {
+            "target": self.webhook(404),
+            "repeat": {"until": "true", "every": "1m", "max": 5, "while_status": [404]},
+        }
+        self.put(DEFAULT, "while-status", {"workflow": {"steps": {"poll": poll}}})
+
+        self.put(DEFAULT, "moved", queue("former"))
+        self.node.trigger(DEFAULT, "moved")
+        self.put(DEFAULT, "moved", queue("strict"))
+        call("POST", f"{DEFAULT}/runs:move", {"task": "moved"})
+        self.put(DEFAULT, "purged", self.webhook(200))
+        self.run(DEFAULT, "purged", "succeeded")
+        call("POST", f"{DEFAULT}/tasks/purged/purge", {})
+
+        self.put(BILLING, "in-doubt", self.webhook(502), retry={"max_attempts": 1})
+        self.run(BILLING, "in-doubt", "failed")
+        rule = {"match": {"task": "in-doubt"}, "when": {"unsettled": True}}
+        call("PUT", f"{BILLING}/alerts/unsettled", rule)
+        call("PUT", f"{BILLING}/alerts/given-up", {**rule, "notify": {"url": f"{self.receiver_url}/400"}})
+        self.wait_for_alert(f"{BILLING}/alerts/unsettled", unsent=0)
+        wait_for("a notification to be given up", lambda: self.node.get(f"{BILLING}/alerts/given-up").get("given_up"))
+
+        oauth2 = {"token_url": ELSEWHERE, "client_id": "shop", "client_secret": "{{ secrets.api-key }}"}
+        mail = {"from": "a@example.org", "to": ["b@example.org"], "username": "a", "ehlo": "shop.example.org"}
+        notify = {"url": "smtp://mail.invalid", "mail": {**mail, "oauth2": oauth2}}
+        for name in ("approval_waiting", "worker_lost"):
+            rule = {"match": {"labels": {"team": "none"}}, "when": {name: "1h"}, "notify": notify}
+            call("PUT", f"{BILLING}/alerts/{name}", rule)
+
     def wait_for_alert(self, path: str, unsent: int) -> None:
         def is_firing() -> bool:
             rule = self.node.get(path)
@@ -375,6 +416,17 @@ class Filler:
         self.put(EXPIRING, "rate", queue("slow"), rate_limit={"key": "slow", "rate": "1/h"})
         for _ in range(2):
             self.node.trigger(EXPIRING, "rate")
+        self.node.call("PUT", f"{EXPIRING}/alerts/problems", {"when": {"problems": True}})
+        self.unreadable()
+
+    def unreadable(self) -> None:
+        """A run that one worker cannot read waits for another."""
+        expiring = Worker(self.node, "expiring")
+        expiring.put("unreadable", queue("unreadable"))
+        expiring.call("POST", "claims", {"worker": "new", "queues": ["unreadable"], "wait": "0s"})
+        expiring.submit("unreadable", 1)
+        refusal = {"result": "fail", "retry": "never", "error": "a newer format", "unreadable": True}
+        expiring.complete("old", expiring.claim_as("old", "unreadable"), **refusal)
 
     def overdue(self) -> None:
         """Work that goes on by itself as soon as the data is opened."""
@@ -391,3 +443,4 @@ class Filler:
         expiring.claim("abandoned")
         Delayed(self.node, "delayed").start(DELAY)
         DelayedJobs(self.node, "delayed-jobs").start(DELAY)
+        DelayedFunctions(self.node, "delayed-functions").start(DELAY)

@@ -199,18 +199,19 @@ class Node:
     def send(
         self, method: str, path: str, body: Json = None, headers: Mapping[str, str] | None = None
     ) -> tuple[int, Json]:
-        """Sends one request. Returns the status and the body, parsed if it is JSON."""
+        """Sends one request. A body of bytes goes as it is. Returns the status and the body, parsed if it is JSON."""
         sent = {"authorization": f"Bearer {self.token}", "content-type": "application/json", **(headers or {})}
         connection = http.client.HTTPConnection(HOST, self.port, timeout=DEADLINE_SECONDS)
         try:
-            connection.request(method, path, None if body is None else json.dumps(body), sent)
+            connection.request(method, path, body if isinstance(body, bytes | None) else json.dumps(body), sent)
             response = connection.getresponse()
             text = response.read().decode()
         except (OSError, http.client.HTTPException) as error:
             raise Unavailable(f"{method} {path}: {error}") from error
         finally:
             connection.close()
-        is_json = "json" in response.getheader("content-type", "")
+        content_type = response.getheader("content-type", "")
+        is_json = "json" in content_type and "ndjson" not in content_type
         return response.status, json.loads(text) if is_json else text
 
     def call(self, method: str, path: str, body: Json = None, headers: Mapping[str, str] | None = None) -> Json:

@@ -37,6 +37,7 @@ from harness import (
 from old_command_line import OldCommandLine
 from unfinished import Delayed, Waiting
 from unfinished_17 import DelayedJobs, Jobs, ShortLived, Workflows
+from unfinished_18 import DelayedFunctions, FailedPart, Functions, Machines, Recovery, ShortLivedMachines
 
 PERIOD = timedelta(seconds=1)
 SECRET = "open-sesame"
@@ -44,6 +45,8 @@ HISTORY_LEVEL = 16
 """The feature level of workflows, events, plug-ins, history, calendars, backfills and the run index."""
 JOBS_LEVEL = 17
 """The feature level of jobs, retry chains, approvals and unfired matches."""
+FUNCTIONS_LEVEL = 18
+"""The feature level of durable functions, work in doubt and machines."""
 PAST = {"from": "2020-01-01T00:00:00Z", "to": "2022-01-01T00:00:00Z"}
 YEARLY = {"schedules": [{"cron": "0 0 1 1 *"}], "target": {"queue": {"name": "yearly"}}}
 SETTINGS = (
@@ -207,6 +210,9 @@ class Cluster:
         kinds: list[tuple[type, list[str], int]] = [(Waiting, [], 3), (Delayed, ["3s"], 1)]
         if level >= JOBS_LEVEL:
             kinds += [(DelayedJobs, ["3s"], 3), (ShortLived, [], 1), (Jobs, [], 1), (Workflows, [], 3)]
+        if level >= FUNCTIONS_LEVEL:
+            kinds += [(DelayedFunctions, ["3s"], 1), (ShortLivedMachines, [], 3)]
+            kinds += [(Functions, [], 3), (Recovery, [], 1), (FailedPart, [], 3), (Machines, [], 1)]
         for kind, arguments, finisher in kinds:
             name = f"{kind.__name__.lower()}-{unique()}"
             kind(node, name).start(*arguments)
@@ -383,6 +389,8 @@ def upgrade_and_use(cluster: Cluster, report: Report) -> None:
             report.check("the old command line of level 16 ran to its end", commands.use_level_16)
         if highest_level(cluster.old) >= JOBS_LEVEL:
             report.check("the old command line of level 17 ran to its end", commands.use_level_17)
+        if highest_level(cluster.old) >= FUNCTIONS_LEVEL:
+            report.check("the old command line of level 18 ran to its end", commands.use_level_18)
         report.check("the last jobs, workflows, events and backfills end exactly once", cluster.finish_work)
         report.check("every webhook occurrence fired exactly once", cluster.check_webhooks)
         report.check("every queue occurrence fired and completed exactly once", cluster.check_queue)

@@ -7,11 +7,13 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from clients import COMPAT, agent, variables_for
-from deployed import Imported
+from clients import COMPAT, agent, execute, variables_for
+from deployed import Imported, ImportedMachines
 from harness import DEFAULT, HOST, Node, expect, run, wait_for
 from inbox import inbox
-from unfinished import Namespace, expect_equal, queue
+from unfinished import Namespace, expect_equal, queue, step
+from unfinished_17 import undoable
+from unfinished_18 import ONCE, Attempt, Recovery
 
 WORKFLOW = """
 name: release
@@ -53,6 +55,29 @@ def use_agent(binary: Path, namespace: Namespace) -> None:
     arguments = shlex.split("--queue programs --name careful --max-cpu 80 --max-memory 85 -- cat")
     with agent(binary, *arguments, **variables_for(namespace.node, namespace.name)):
         wait_for("the agent to be listed", lambda: "careful" in str(namespace.get("workers")))
+
+
+def use_machine(binary: Path, namespace: Namespace) -> None:
+    """Runs an agent with the keys and flags that e1d1429 added."""
+    programs = COMPAT / "e1d1429/agent/programs.yaml"
+    execute(binary, "validate", "--strict", "-f", programs)
+    outputs = {"inherit": "inherit kept unset", "daemon": None}
+    runs = {}
+    for task in outputs:
+        namespace.put(task, queue("machine"), delivery="at_most_once")
+        runs[task] = namespace.submit(task, None)
+    steps = {"dump": undoable("machine", "dump"), "upload": step("machine", 1, "dump", retry=ONCE)}
+    nightly = namespace.launch("nightly", steps)
+    flags = ["--queue", "machine", "--name", "web-1", "--outlast-outages", "--wait-for-resume"]
+    variables = {"KEPT": "kept", "DROPPED": "dropped", **variables_for(namespace.node, namespace.name)}
+    with agent(binary, "--programs", programs, *flags, **variables):
+        for task, output in outputs.items():
+            namespace.expect_end(runs[task], output)
+        namespace.expect_end(nightly, None, "failed")
+    [dump] = (one for one in namespace.get(f"runs/{nightly}/steps")["items"] if one["step"] == "dump")
+    expect_equal((dump["output"], dump["undo"]["state"]), ("dumped", "succeeded"), "the step and its undo")
+    [machine] = (one["machine"] for one in namespace.get("workers")["items"] if one["name"] == "web-1")
+    expect(machine.get("signed_off_at"), f"the machine has not signed off: {machine}")
 
 
 class OldCommandLine:
@@ -337,3 +362,79 @@ class OldCommandLine:
         cli("cluster resume --dry-run")
         with tempfile.TemporaryDirectory() as name:
             cli(f"backup create {shlex.quote(name)}/backups --keep 2 --keep-for 30d")
+
+    def use_level_18(self) -> None:
+        """The commands and flags that e1d1429 added. `chaos`, `data` and `restore` use no running cluster."""
+        default = Recovery(self.node, "default")
+        self.use_recovery(default)
+        self.use_function(default)
+        self.use_operations(default)
+        use_machine(self.binary, default)
+        self.cli("worker list", "web-1")
+        self.cli("worker forget web-1", "web-1")
+        machines = ImportedMachines(self.node, "machines")
+        machines.start(self.binary)
+        machines.finish(self.binary)
+
+    def use_recovery(self, default: Recovery) -> None:
+        cli = self.cli
+        steps = {
+            "label": step("sale", "payload"),
+            "charge": step("sale", "'charge'", "label", delivery="at_most_once", retry=ONCE),
+            "ship": step("sale", "'ship'", "charge"),
+        }
+        first = default.launch("sale", steps, 1)
+        default.work("sale", 1)
+        default.time_out("sale")
+        default.expect_end(first, None, "failed")
+        cli(f"run get {first}", "doubt")
+        cli(f"workflow retry {first}", "retry_refused", status=1)
+        cli(f"workflow retry {first} --resend --dry-run", "keep", "resend")
+        cli(f"workflow retry {first} --resend --keep label")
+        default.time_out("sale")
+        second = self.newest_run("sale", "failed")
+        [charge] = default.get(f"runs/{second}")["unsettled"]
+        cli(f"run settle {second} charge --made --result 7 --work-id {charge['work_id']}")
+        cli(f"run retry {second} --keep label")
+        default.work("sale", "ship")
+        self.newest_run("sale", "succeeded")
+
+    def use_function(self, default: Recovery) -> None:
+        cli = self.cli
+        default.put("fulfil", queue("fulfil"), durable={}, retry=ONCE)
+        first = default.submit("fulfil", None)
+        attempt = Attempt(default, "fulfil")
+        attempt.store("approve", signal={"prompt": "Ship it?"})
+        attempt.end("release")
+        cli("workflow approvals --task fulfil", first, "Ship it?")
+        cli(f"workflow signal {first} approve", "approve")
+        attempt = Attempt(default, "fulfil")
+        attempt.store("charge", doubt="connection reset")
+        attempt.end("fail", error="connection reset")
+        cli(f"workflow show {first}", "approve", "charge")
+        cli(f"run settle {first} charge --not-made")
+        cli(f"run retry {first}")
+        Attempt(default, "fulfil").end("succeed")
+        self.newest_run("fulfil", "succeeded")
+
+    def use_operations(self, default: Namespace) -> None:
+        cli = self.cli
+        cli("task create sync --cron '0 3 29 2 *' --queue former --coalesce", "sync")
+        cli("task create flush --queue caches --broadcast --absent-workers wait", "flush")
+        cli("queue set former --strict-priority true", "former")
+        job = default.submit("sync", 1)
+        cli("task update sync --queue latter", "updated")
+        cli("run move --task sync --yes")
+        expect_equal(default.work("latter", 1)["id"], job, "the run that was moved")
+        cli("cluster storage", "tick")
+        cli("task purge sync --older-than 1h --yes")
+        for condition in ("unsettled", "problems"):
+            cli(f"alert put {condition} --when {condition}=true", condition)
+            cli(f"alert delete {condition}")
+        # This rule selects nothing, so no mail is sent.
+        mail = "--notify smtp://mail.invalid --mail-from a@example.org --mail-to b@example.org --mail-user a"
+        login = "--mail-token-url http://receiver.invalid/ --mail-client-id shop --mail-secret key --mail-scope mail"
+        for condition in ("approval_waiting", "worker_lost"):
+            rule = f"--when {condition}=1h --match team=none {mail} {login} --mail-ehlo shop.example.org"
+            cli(f"alert put {condition} {rule}", condition)
+            cli(f"alert delete {condition}")

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from clients import npm_tarball, wheel
-from deployed import Imported, Synced, python_shop, typescript_shop
+from deployed import DjangoProject, Imported, ImportedMachines, Synced, python_shop, typescript_shop
 from filler import BILLING, EXPIRING, FUTURE, Filler
 from harness import (
     DEFAULT,
@@ -32,10 +32,11 @@ from harness import (
 )
 from inbox import inbox
 from programs import require
-from servers import Nats
+from released_sdks import LANGUAGES, Orders, Program, orders_program
+from servers import KafkaMock, Nats
 from unfinished import CENTURY
 from unfinished_17 import DerivedIds
-from unfinished_source import Source
+from unfinished_source import KafkaSource, Source
 
 SERVE = [
     "--node",
@@ -49,7 +50,7 @@ SERVE = [
     "/usr/bin/printenv",
 ]
 
-VOLATILE = frozenset({"idempotency_keys", "detail", "summary"})
+VOLATILE = frozenset({"idempotency_keys", "retry_at", "detail", "summary"})
 """Fields that change with time, or are prose that a later release may reword."""
 COUNTS = ("delayed_runs", "long_idempotency_keys", "dead_letters", "dead_letter_bytes")
 """In some namespaces, time changes these."""
@@ -60,9 +61,13 @@ STABLE = (
     "flushed",
     "flushed-jobs",
     "flushed-workflows",
+    "flushed-functions",
+    "flushed-recovery",
     "source",
     "python",
     "typescript",
+    "django",
+    "orders-python",
 )
 """The namespaces that time does not change."""
 
@@ -136,7 +141,7 @@ def record_answers(node: Node) -> list[Json]:
                 record(path)
                 if "shards" in task:
                     record(f"{path}/parts")
-                if "workflow" in task["target"]:
+                if "workflow" in task["target"] or one.get("durable"):
                     for step in record(f"{path}/steps", "why")["items"]:
                         if "items" in step:
                             record(f"{path}/steps?step={step['step']}", "why")
@@ -153,12 +158,17 @@ def record_answers(node: Node) -> list[Json]:
     for one in record("/v1/namespaces/flushed-jobs/runs?run_label=report=7")["items"]:
         record(f"/v1/namespaces/flushed-jobs/runs/{one['id']}/logs")
     record("/v1/namespaces/imported/tasks", "next", "decided_until", "tally")
+    for task in record("/v1/namespaces/flushed-machines/tasks")["items"]:
+        record(f"/v1/namespaces/flushed-machines/tasks/{task['name']}/runs")
+    record("/v1/namespaces/machines/tasks")
+    record("/v1/namespaces/kafka/sources")
 
     record("/v1/namespaces/delayed/tasks", "tally")
     record(f"{EXPIRING}/tasks/deleted", status=404)
     record(f"{EXPIRING}/tasks/overdue", "next", "decided_until", "tally")
     for name in ("shards", "callback", "retrying", "leased", "rate"):
         record(f"{EXPIRING}/tasks/{name}")
+    record(f"{EXPIRING}/alerts/problems", "firing", "alerts")
     for name in ("shards", "callback"):
         record(f"{EXPIRING}/tasks/{name}/runs")
     return list(answers.values())
@@ -229,11 +239,17 @@ def stop_flushed(node: Node, binary: Path) -> None:
     wait_for("the state to be flushed", stop)
 
 
-def fill_with_programs(binary: Path, node: Node, out: Path) -> None:
-    """Lets the release's command line and SDKs write their tasks, and a source read from a real broker."""
+def fill_with_programs(binary: Path, node: Node, out: Path, orders: Mapping[str, Program]) -> None:
+    """Lets the release's command line and SDKs write their tasks, and sources read from brokers."""
     Imported(node, "imported").start(binary)
     Synced(node, "python").start(python_shop, wheel(out))
     Synced(node, "typescript").start(typescript_shop, npm_tarball(out))
+    ImportedMachines(node, "machines").start(binary)
+    DjangoProject(node, "django").start(wheel(out))
+    for language, program in orders.items():
+        Orders(node, f"orders-{language}").start(program)
+    with KafkaMock() as mock:
+        KafkaSource(node, "kafka").start(mock)
     require("nats-server")
     with Nats() as server:
         Source(node, "source").start(server)
@@ -244,12 +260,13 @@ def fill_with_programs(binary: Path, node: Node, out: Path) -> None:
 def record_release(binary: Path, out: Path, scratch: Path) -> None:
     directory = scratch / "node"
     node, header = new_node(binary, directory)
+    orders = {one: orders_program(one, out.name, Path(tempfile.mkdtemp(dir=scratch))) for one in LANGUAGES}
     try:
         with inbox(proxy_status=503) as receiver:
             node.arguments += ["--webhook-proxy", receiver.url]
             filler = Filler(node, receiver.url)
             start(node, binary)
-            fill_with_programs(binary, node, out)
+            fill_with_programs(binary, node, out, orders)
             filler.before_restart()
             stop_flushed(node, binary)
             start(node, binary)
@@ -263,15 +280,16 @@ def record_release(binary: Path, out: Path, scratch: Path) -> None:
             save_archive(directory, out / "killed.tar.gz")
 
             start(node, binary)
-            expect(record_answers(node) == answers, "the release answers differently after a restart")
             pending = node.get("/v1/namespaces/delayed/cloudevents")["inbox"]["pending"]
             expect(pending == 2, "the delayed events came due during the recording")
             stop_flushed(node, binary)
             save_archive(directory, out / "stopped.tar.gz")
 
             start(node, binary)
+            expect(record_answers(node) == answers, "the release answers differently after a restart")
             header["recorded_at"] = datetime.now(UTC).isoformat(timespec="seconds")
             header["occurrence_ids"] = DerivedIds(node, "ids").finish()
+            header["step_keys"] = {one: Orders(node, f"orders-{one}").finish(orders[one]) for one in LANGUAGES}
             save_answers(header, answers, out / "answers.json")
     finally:
         node.kill()

@@ -3,13 +3,14 @@
 import json
 import shutil
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
 from clients import COMPAT, unpack
-from deployed import Imported, Synced, python_shop, typescript_shop
+from deployed import DjangoProject, Imported, ImportedMachines, Synced, python_shop, typescript_shop
 from harness import (
     BINARY,
     DEADLINE_SECONDS,
@@ -17,7 +18,6 @@ from harness import (
     ENDED,
     HOST,
     KEY_ARGUMENTS,
-    ROOT,
     Json,
     Node,
     create_keys,
@@ -27,11 +27,12 @@ from harness import (
     wait_for,
 )
 from inbox import Inbox, inbox
-from javascript import typescript_sdk
+from released_sdks import CURRENT, Orders, npm_package, orders_program, python_package
 from servers import Nats
 from shifted_clock import shifted_clock
 from unfinished import Delayed, Namespace, Waiting
 from unfinished_17 import DelayedJobs, DerivedIds, Jobs, ShortLived, Workflows
+from unfinished_18 import DelayedFunctions, FailedPart, Functions, Machines, Recovery, ShortLivedMachines
 from unfinished_source import Source
 
 
@@ -57,6 +58,8 @@ class Recording:
     def unpack(self, archive: str, answers: str) -> None:
         unpack(COMPAT / f"{archive}.tar.gz", self.directory)
         self.recorded = json.loads((COMPAT / f"{answers}.json").read_text())
+        # Both have the same work. They are stored differently only after a kill.
+        self.copies = ("flushed", "logged") if archive.endswith("killed") else ("flushed",)
         # The first release had no keys or tokens.
         self.token = self.recorded.get("token") or create_keys(BINARY, self.directory)
         self.arguments = self.recorded.get("serve", ["--node", "1", "--data", "data", *KEY_ARGUMENTS, *self.cluster])
@@ -110,13 +113,21 @@ class Recording:
             assert {"path": expected["path"], "status": status, "body": restricted(body, expected["body"])} == expected
 
 
+@contextmanager
+def new_recording(directory: Path) -> Iterator[Recording]:
+    with inbox() as proxy:
+        recording = Recording(directory, proxy)
+        try:
+            yield recording
+        finally:
+            for node in recording.nodes:
+                node.kill()
+
+
 @pytest.fixture
 def recording(tmp_path: Path) -> Iterator[Recording]:
-    with inbox() as proxy:
-        recording = Recording(tmp_path, proxy)
+    with new_recording(tmp_path) as recording:
         yield recording
-        for node in recording.nodes:
-            node.kill()
 
 
 each_archive = pytest.mark.parametrize(
@@ -128,8 +139,8 @@ def finish_level_16(recording: Recording, node: Node) -> None:
     approvals = "/v1/namespaces/flushed/approvals"
     wait_for("the approvals to be indexed", lambda: node.send("GET", approvals)[0] == 200)
     assert [(one["task"], one["step"]) for one in node.items(approvals)] == [("approval", "approve")]
-    Waiting(node, "flushed").finish()
-    Waiting(node, "logged").finish()
+    for name in recording.copies:
+        Waiting(node, name).finish()
     Delayed(node, "delayed").finish()
 
     expiring = Namespace(node, "expiring")
@@ -140,14 +151,17 @@ def finish_level_16(recording: Recording, node: Node) -> None:
     assert [(one.body["alert"], one.body["status"]) for one in recording.proxy.requests] == [("unsent", "firing")]
 
 
-class Test2f2ea2f:
-    @each_archive
-    def test_the_answers_stay_and_the_work_ends(self, recording: Recording, archive: str, source: str | None) -> None:
-        recording.unpack(f"2f2ea2f/{archive}", "2f2ea2f/answers")
-        if source:
-            recording.restore(source)
-        node = recording.open(has_logs=archive != "backup")
-        for name in ("flushed", "logged"):
+class Level17:
+    """The tests of every release from level 17 on."""
+
+    release: str
+
+    @classmethod
+    def unpack(cls, recording: Recording, archive: str) -> None:
+        recording.unpack(f"{cls.release}/{archive}", f"{cls.release}/answers")
+
+    def finish(self, recording: Recording, node: Node) -> None:
+        for name in recording.copies:
             Jobs(node, f"{name}-jobs").finish()
             Workflows(node, f"{name}-workflows").finish()
         Source(node, "source").finish()
@@ -155,47 +169,126 @@ class Test2f2ea2f:
         finish_level_16(recording, node)
         DelayedJobs(node, "delayed-jobs").finish()
 
+    def finish_short_lived(self, node: Node, name: str) -> None:
+        work = ShortLived(node, f"{name}-short-lived")
+        # From then on, only the hook knows its ids, and only the matches have their event.
+        work.wait_until_events_expire()
+        work.finish()
+
+    @pytest.mark.short
+    @each_archive
+    def test_the_answers_stay_and_the_work_ends(self, recording: Recording, archive: str, source: str | None) -> None:
+        self.unpack(recording, archive)
+        if source:
+            recording.restore(source)
+        self.finish(recording, recording.open(has_logs=archive != "backup"))
+
     @pytest.mark.requires("cc")
     @each_archive
     def test_short_lived_rows_hold_a_day_later(self, recording: Recording, archive: str, source: str | None) -> None:
-        recording.unpack(f"2f2ea2f/{archive}", "2f2ea2f/answers")
+        self.unpack(recording, archive)
         next_day = datetime.fromisoformat(recording.recorded["recorded_at"]) + timedelta(days=1)
         with shifted_clock(next_day - datetime.now(UTC), recording.directory):
             if source:
                 recording.restore(source)
             node = recording.upgrade()
-        for name in ("flushed", "logged"):
-            work = ShortLived(node, f"{name}-short-lived")
-            # From then on, only the hook knows its ids, and only the matches have their event.
-            work.wait_until_events_expire()
-            work.finish()
+        for name in recording.copies:
+            self.finish_short_lived(node, name)
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def shared(cls, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Recording]:
+        """One node for the tests that each use a namespace of their own."""
+        with new_recording(tmp_path_factory.mktemp("recording")) as recording:
+            cls.unpack(recording, "stopped")
+            recording.upgrade()
+            yield recording
 
     @pytest.fixture
-    def node(self, recording: Recording) -> Node:
-        recording.unpack("2f2ea2f/stopped", "2f2ea2f/answers")
-        return recording.upgrade()
+    def node(self, shared: Recording) -> Node:
+        return shared.nodes[0]
 
     def test_a_second_import_finds_its_tasks(self, node: Node) -> None:
         Imported(node, "imported").finish(BINARY)
         Imported(node, "imported").edit_variables(BINARY)
 
     def test_a_python_app_finds_its_tasks(self, node: Node) -> None:
-        Synced(node, "python").finish(python_shop, ROOT / "sdk/python/src")
+        Synced(node, "python").finish(python_shop, python_package(CURRENT))
 
     @pytest.mark.requires("node", "npm")
     def test_a_typescript_app_finds_its_tasks(self, node: Node) -> None:
-        Synced(node, "typescript").finish(typescript_shop, typescript_sdk())
+        Synced(node, "typescript").finish(typescript_shop, npm_package(CURRENT))
 
     @pytest.mark.requires("nats-server", "openssl")
     def test_a_source_goes_on_from_its_position(self, node: Node) -> None:
         source = Source(node, "source")
         source.finish()
         server = Nats()
-        unpack(COMPAT / "2f2ea2f/nats.tar.gz", server.directory / "data")
+        unpack(COMPAT / self.release / "nats.tar.gz", server.directory / "data")
         with server:
             source.resume(server)
 
 
+each_language = pytest.mark.parametrize(
+    "language",
+    [
+        "python",
+        pytest.param("typescript", marks=pytest.mark.requires("node", "npm")),
+        pytest.param("go", marks=pytest.mark.requires("go")),
+    ],
+)
+
+
+def finish_orders(recording: Recording, language: str, client: str, project: Path) -> None:
+    orders = Orders(recording.nodes[0], f"orders-{language}")
+    assert orders.finish(orders_program(language, client, project)) == recording.recorded["step_keys"][language]
+
+
+class TestE1d1429(Level17):
+    release = "e1d1429"
+
+    def finish(self, recording: Recording, node: Node) -> None:
+        for name in recording.copies:
+            Functions(node, f"{name}-functions").finish()
+            Recovery(node, f"{name}-recovery").finish()
+            FailedPart(node, f"{name}-parts").finish()
+            Machines(node, f"{name}-machines").finish()
+        super().finish(recording, node)
+        DelayedFunctions(node, "delayed-functions").finish()
+
+    def finish_short_lived(self, node: Node, name: str) -> None:
+        super().finish_short_lived(node, name)
+        ShortLivedMachines(node, f"{name}-short-lived-machines").finish()
+
+    def test_imports_for_machines_keep_their_names(self, node: Node) -> None:
+        ImportedMachines(node, "machines").finish(BINARY)
+
+    def test_a_django_project_finds_its_tasks(self, node: Node) -> None:
+        DjangoProject(node, "django").finish(python_package(CURRENT))
+
+    @each_language
+    def test_the_current_sdk_finishes_its_functions(self, shared: Recording, language: str, tmp_path: Path) -> None:
+        finish_orders(shared, language, CURRENT, tmp_path)
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def restored(cls, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Recording]:
+        with new_recording(tmp_path_factory.mktemp("recording")) as recording:
+            cls.unpack(recording, "backup")
+            recording.restore("backup")
+            recording.upgrade()
+            yield recording
+
+    @each_language
+    def test_the_released_sdk_finishes_its_functions(self, restored: Recording, language: str, tmp_path: Path) -> None:
+        finish_orders(restored, language, self.release, tmp_path)
+
+
+class Test2f2ea2f(Level17):
+    release = "2f2ea2f"
+
+
+@pytest.mark.short
 class Test330acc1:
     @each_archive
     def test_the_answers_stay_and_the_work_ends(self, recording: Recording, archive: str, source: str | None) -> None:
@@ -205,6 +298,7 @@ class Test330acc1:
         finish_level_16(recording, recording.open(has_logs=archive != "backup"))
 
 
+@pytest.mark.short
 class TestA1c7896:
     @pytest.mark.parametrize("source", [None, "data"])
     @pytest.mark.parametrize("archive", ["stopped", "killed"])
@@ -242,6 +336,7 @@ class TestA1c7896:
         assert failed & finished.keys() == {one for one, state in finished.items() if state == "failed"}
 
 
+@pytest.mark.short
 class Test60dc9e7:
     @pytest.mark.parametrize("archive", ["stopped", "flushed", "killed"])
     def test_a_restore_migrates_the_data(self, recording: Recording, archive: str) -> None:

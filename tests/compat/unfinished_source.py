@@ -6,7 +6,7 @@ A recording must have it paused, or the node would connect to whatever has the r
 import json
 
 from harness import DEFAULT, wait_for
-from servers import PASSWORD, USER, Message, Nats
+from servers import PASSWORD, USER, KafkaMock, Message, Nats
 from unfinished import Namespace, event, expect_equal, queue
 
 TOPIC = "orders"
@@ -60,3 +60,17 @@ class Source(Namespace):
         counts = {name: source.get(name, 0) for name in ("accepted", "duplicates", "rejected", "gap_count")}
         expect_equal(counts, {"accepted": 5, "duplicates": 0, "rejected": 0, "gap_count": 0}, "the source's counts")
         self.expect_idle()
+
+
+class KafkaSource(Namespace):
+    """A paused source whose position has the fingerprints of records. The mock keeps no data, so it cannot go on."""
+
+    def start(self, server: KafkaMock) -> None:
+        self.node.call("PUT", self.path)
+        server.create_topic(TOPIC)
+        server.publish(TOPIC, orders(1, 2, 3))
+        self.node.call("PUT", "/v1/brokers/records", {"kind": "kafka", "url": server.url, "namespaces": [self.name]})
+        source = {"broker": "records", "topic": TOPIC, "type": "order.placed"}
+        self.call("PUT", "sources/orders", source)
+        wait_for("three records", lambda: self.get("sources/orders").get("accepted") == 3)
+        self.call("PUT", "sources/orders", {**source, "paused": True})
