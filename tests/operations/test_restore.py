@@ -88,7 +88,9 @@ class Restore(BackupCase):
         ports = free_ports(2)
         own = ["--node", str(node), "--data", "joined", "--cluster", self.cluster, "--join", *KEY_ARGUMENTS]
         self.nodes.append(self.spawn(own, ports))
-        self.cli("cluster", "add", str(node), f"{HOST}:{ports[1]}")
+        # The cluster refuses a node that does not answer yet.
+        add = ["-e", f"{HOST}:{self.node.port}", "--token", self.token, "cluster", "add", str(node)]
+        wait_for("the new member", lambda: run(BINARY, [*add, f"{HOST}:{ports[1]}"]).returncode == 0)
         self.nodes[-1].wait_until_ready()
         self.expect_equal_digests()
         self.expect_healthy()
