@@ -378,9 +378,10 @@ class OldCommandLine:
 
     def use_recovery(self, default: Recovery) -> None:
         cli = self.cli
+        default.put("charge", queue("sale"), delivery="at_most_once", retry=ONCE)
         steps = {
             "label": step("sale", "payload"),
-            "charge": step("sale", "'charge'", "label", delivery="at_most_once", retry=ONCE),
+            "charge": {"task": "charge", "needs": ["label"], "with": "'charge'"},
             "ship": step("sale", "'ship'", "charge"),
         }
         first = default.launch("sale", steps, 1)
