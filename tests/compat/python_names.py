@@ -7,6 +7,10 @@ import inspect
 from collections.abc import Iterator
 from types import ModuleType
 
+from django.conf import settings
+
+MODULES = ("campanile", "campanile.types", "campanile.testing", "campanile.opentelemetry", "campanile.django")
+
 
 def exported(module: ModuleType) -> list[str]:
     if hasattr(module, "__all__"):
@@ -33,7 +37,8 @@ def describe(path: str, value: object) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    for module_name in filter(importlib.util.find_spec, ("campanile", "campanile.types", "campanile.testing")):
+    settings.configure(CAMPANILE={"NAME": "shop"})
+    for module_name in filter(importlib.util.find_spec, MODULES):
         module = importlib.import_module(module_name)
         for name in exported(module):
             print(*describe(f"{module_name}.{name}", getattr(module, name)), sep="\n")

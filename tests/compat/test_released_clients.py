@@ -4,38 +4,35 @@ import os
 import shutil
 import sys
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
-from clients import COMPAT, agent, execute, install_npm_package, npm_tarball, unpack, variables_for, wheel
-from deployed import Synced, python_shop, typescript_shop
+from clients import COMPAT, agent, execute, install_npm_package, install_python_package, variables_for
+from deployed import DjangoProject, Synced, python_shop, typescript_shop
 from harness import BINARY, HOST, KEY_ARGUMENTS, ROOT, Node, create_keys, free_ports, highest_level, unique, wait_for
-from javascript import typescript_sdk
-from old_command_line import use_agent
+from old_command_line import use_agent, use_machine
 from programs import go_environment, npm_project
+from released_sdks import CURRENT, create_go_project, npm_package, python_package
 from unfinished import Namespace, queue
 
-RELEASES = ("330acc1", "2f2ea2f")
+RELEASES = ("330acc1", "2f2ea2f", "e1d1429")
 """Oldest first. The programs of a release use only what it added."""
-CLIENTS = (*RELEASES, "current")
-each_program = pytest.mark.parametrize(
-    ("release", "client"), [(release, client) for index, release in enumerate(RELEASES) for client in CLIENTS[index:]]
-)
-since_2f2ea2f = pytest.mark.parametrize("client", CLIENTS[CLIENTS.index("2f2ea2f") :])
 
 
-def python_package(client: str) -> Path:
-    return ROOT / "sdk/python/src" if client == "current" else wheel(COMPAT / client)
-
-
-def npm_package(client: str) -> Path:
-    return typescript_sdk() if client == "current" else npm_tarball(COMPAT / client)
+def each_client(*releases: str, between: Sequence[str] = RELEASES) -> pytest.MarkDecorator:
+    """Pairs the program of each release with its own client and this build's. The clients between are variants."""
+    pairs = []
+    for release in releases:
+        pairs += [pytest.param(release, client) for client in (release, CURRENT)]
+        later = [client for client in between if RELEASES.index(client) > RELEASES.index(release)]
+        pairs += [pytest.param(release, client, marks=pytest.mark.long) for client in later]
+    return pytest.mark.parametrize(("release", "client"), pairs)
 
 
 def protos(client: str) -> Path:
-    return ROOT / "proto" if client == "current" else COMPAT / client / "grpc/proto"
+    return ROOT / "proto" if client == CURRENT else COMPAT / client / "grpc/proto"
 
 
 @pytest.fixture(scope="module")
@@ -65,9 +62,9 @@ def namespace(node: Node, variables: dict[str, str]) -> Namespace:
     return namespace
 
 
-@each_program
-def test_the_python_program(release: str, client: str, variables: dict[str, str]) -> None:
-    package = python_package(client)
+@each_client(*RELEASES)
+def test_the_python_program(release: str, client: str, variables: dict[str, str], tmp_path: Path) -> None:
+    package = install_python_package(python_package(client), tmp_path)
     imported = execute(sys.executable, COMPAT / release / "python/program.py", PYTHONPATH=str(package), **variables)
     assert Path(imported).is_relative_to(package)
 
@@ -77,28 +74,29 @@ def test_the_python_sdk_keeps_the_released_names(release: str) -> None:
     """The programs use only a few of them."""
     released, current = (
         set(execute(sys.executable, COMPAT / "python_names.py", PYTHONPATH=str(python_package(client))).split())
-        for client in (release, "current")
+        for client in (release, CURRENT)
     )
     assert {"campanile.types.RunView[state]", "campanile.types.RunState", "campanile.Client.get_run"} <= released
     assert released - current == set()
 
 
-@since_2f2ea2f
-def test_the_pytest_fixture(client: str, tmp_path: Path) -> None:
+@each_client("2f2ea2f")
+def test_the_pytest_fixture(release: str, client: str, tmp_path: Path) -> None:
     # The source directory has no entry point that pytest could find, so the command names the plug-in.
     project = tomllib.loads((ROOT / "sdk/python/pyproject.toml").read_text())["project"]
     assert project["entry-points"]["pytest11"]["campanile"] == "pytest_campanile"
-    tests = shutil.copy(COMPAT / "2f2ea2f/python/user_tests.py", tmp_path)
+    tests = shutil.copy(COMPAT / release / "python/user_tests.py", tmp_path)
     options = ["--disable-plugin-autoload", "-p", "pytest_campanile", f"--basetemp={tmp_path}/temporary"]
     variables = {"PYTHONPATH": str(python_package(client)), "CAMPANILE_BINARY": str(BINARY), "PYTEST_ADDOPTS": ""}
     execute(sys.executable, "-m", "pytest", *options, tests, cwd=tmp_path, **variables)
 
 
-@each_program
+@each_client(*RELEASES)
 def test_the_typescript_program(release: str, client: str, variables: dict[str, str], tmp_path: Path) -> None:
     project = npm_project("sdk/typescript")
     tsc = project / "node_modules/.bin/tsc"
     install_npm_package(npm_package(client), tmp_path)
+    (tmp_path / "node_modules/@opentelemetry").symlink_to(project / "node_modules/@opentelemetry")
     sources = [shutil.copy(source, tmp_path) for source in (COMPAT / release).glob("typescript/*.mts")]
     options = ["--strict", "--skipLibCheck", "--target", "es2023", "--lib", "es2023", "--module", "nodenext"]
     execute(tsc, *options, "--types", "node", "--typeRoots", project / "node_modules/@types", *sources, cwd=tmp_path)
@@ -110,25 +108,28 @@ def test_the_typescript_program(release: str, client: str, variables: dict[str, 
 def test_an_app_changes_its_sdk_and_goes_back(language: str, node: Node, variables: dict[str, str]) -> None:
     """Both SDKs take the tasks as theirs, and derive the same keys for a batch."""
     shop, package = (python_shop, python_package) if language == "python" else (typescript_shop, npm_package)
-    released, current = package("2f2ea2f"), package("current")
+    released, current = package("2f2ea2f"), package(CURRENT)
     assert shop(released, "deploy", **variables) == shop(current, "deploy", **variables)
     Synced(node, variables["CAMPANILE_NAMESPACE"]).finish(shop, released)
 
 
+def test_a_django_project_goes_back(namespace: Namespace) -> None:
+    """The released SDK does the jobs of this build's. The recorded data tests the other direction."""
+    project = DjangoProject(namespace.node, namespace.name)
+    project.start(python_package(CURRENT))
+    project.finish(python_package("e1d1429"))
+
+
 @pytest.mark.requires("go")
-@since_2f2ea2f
-def test_the_go_program(client: str, variables: dict[str, str], tmp_path: Path) -> None:
-    shutil.copytree(COMPAT / "2f2ea2f/go", tmp_path, dirs_exist_ok=True)
-    if client == "current":
-        (tmp_path / "campanile").symlink_to(ROOT / "sdk/go")
-    else:
-        [source] = (COMPAT / client).glob("go/*.tar.gz")
-        unpack(source, tmp_path)
+@each_client("2f2ea2f", "e1d1429")
+def test_the_go_program(release: str, client: str, variables: dict[str, str], tmp_path: Path) -> None:
+    create_go_project(release, client, tmp_path)
     assert execute("go", "run", ".", cwd=tmp_path, **go_environment(), **variables) == "finished"
 
 
 @pytest.mark.usefixtures("namespace")
-@each_program
+# The files of e1d1429 are those of 2f2ea2f.
+@each_client("330acc1", "2f2ea2f", between=["2f2ea2f"])
 def test_the_grpc_program(release: str, client: str, variables: dict[str, str], tmp_path: Path) -> None:
     outputs = [f"--python_out={tmp_path}", f"--grpc_python_out={tmp_path}"]
     files = protos(client).glob("campanile/v1/*.proto")
@@ -140,11 +141,12 @@ def test_the_grpc_program(release: str, client: str, variables: dict[str, str], 
 @pytest.mark.requires("buf")
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_proto_files_have_no_breaking_change(release: str) -> None:
-    assert execute("buf", "breaking", protos("current"), "--against", protos(release)) == ""
+    assert execute("buf", "breaking", protos(CURRENT), "--against", protos(release)) == ""
 
 
-def test_the_agent_takes_the_released_file_and_flags(namespace: Namespace) -> None:
+def test_the_agent_takes_the_released_files_and_flags(namespace: Namespace) -> None:
     use_agent(BINARY, namespace)
+    use_machine(BINARY, namespace)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can run a program as another user")
