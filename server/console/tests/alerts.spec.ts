@@ -47,7 +47,7 @@ test('a rule is created, edited and deleted', async ({ page, ns, open }) => {
   await expect(page.getByRole('heading', { level: 2 })).toHaveText(['Rule taken']);
 });
 
-test("a hook's refusal fires an alert that leads to the reason", async ({ page, ns, open }) => {
+test("a hook's refusal fires an alert that leads to the reason @long", async ({ page, ns, open }) => {
   await ns.send('PUT', 'secrets/key', { value: 'example-key' });
   await ns.send('PUT', 'hooks/pay', { type: 'pay.event', scheme: 'stripe', secret: 'key' });
   await ns.send('PUT', 'alerts/refusals', { when: { hook_refusals: '1h' } });
@@ -86,7 +86,7 @@ test('a firing rule is followed from the overview, silenced, and listed first', 
   await expect(page.getByRole('heading', { level: 1 })).toHaveText('task-6');
 });
 
-test('a rule says why its notification was not sent, and links to its queue', async ({ page, ns, open }) => {
+test('a rule says why its notification was not sent, and links to its queue @long', async ({ page, ns, open }) => {
   const receiver = createServer((_, response) => response.writeHead(503).end());
   await once(receiver.listen(0, '127.0.0.1'), 'listening');
   try {

@@ -57,7 +57,7 @@ test('a cluster that is restored from a backup task is held until it is resumed'
   }
 });
 
-test('the shard map moves when the leader is killed', async ({ page, cluster, open }) => {
+test('the shard map moves when the leader is killed @long', async ({ page, cluster, open }) => {
   const leader = (await cluster.status()).leader ?? 0;
   await open('cluster', { node: cluster.ids.find((id) => id !== leader) });
   const shards = card(page, 'Shards').locator(`[title$="node ${leader}"]`);

@@ -128,7 +128,7 @@ test('the editor refuses what apply refuses, and takes a definition file', async
   expect((await ns.task('copy')).labels ?? {}).toEqual({});
 });
 
-test('an edit outlasts tabs, links, a reload and the end of a sign-in', async ({ page, context, ns, open }) => {
+test('an edit outlasts tabs, links, a reload and the end of a sign-in @long', async ({ page, context, ns, open }) => {
   await ns.put('report');
   await open('tasks/report?tab=definition');
   const asked = acceptDialogs(page);
@@ -165,7 +165,7 @@ test('an edit outlasts tabs, links, a reload and the end of a sign-in', async ({
   expect(await page.evaluate(() => JSON.stringify(sessionStorage))).not.toContain('half-done');
 });
 
-test('an edit outlasts a change or a deletion by someone else', async ({ page, ns, open }) => {
+test('an edit outlasts a change or a deletion by someone else @long', async ({ page, ns, open }) => {
   await ns.put('report', { payload: { a: 1, b: 1 } });
   await open('tasks/report?tab=definition');
   await expect(editor(page)).toContainText('a: 1');
@@ -253,7 +253,7 @@ test('the form writes schedules, targets and retries into the text', async ({ pa
   await expect(field(page, 'Attempts')).toBeDisabled();
 });
 
-test('the editor completes fields and values from the schema', async ({ page, open }) => {
+test('the editor completes fields and values from the schema @long', async ({ page, open }) => {
   await open('new-task');
   const options = page.getByRole('listbox', { name: 'Completions' }).getByRole('option');
   for (const [text, expected] of [
@@ -302,7 +302,11 @@ test('a workflow is drawn before it is saved, and for a viewer', async ({ page, 
   await expect(page.getByRole('main').getByRole('textbox')).toHaveCount(0);
 });
 
-test('a task shows its whole target, its set, and a first version without removals', async ({ page, ns, open }) => {
+test('a task shows its whole target, its set, and a first version without removals @long', async ({
+  page,
+  ns,
+  open,
+}) => {
   const url = 'http://127.0.0.1:9/hooks/invoices/monthly';
   await ns.put('invoices', { labels: { 'campanile/set': '<b>billing</b>' }, target: { http: { url } } });
   await open('tasks/invoices?tab=definition');

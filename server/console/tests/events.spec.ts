@@ -113,7 +113,7 @@ test('a task says why events did not fire it, and an edit keeps its triggers', a
   expect(await ns.task('react')).toMatchObject({ triggers, payload: 'second' });
 });
 
-test('a step shows the event that it waits for, and then its data', async ({ page, ns, open }) => {
+test('a step shows the event that it waits for, and then its data @long', async ({ page, ns, open }) => {
   await ns.putWorkflow('fulfil', { paid: { event: { type: 'order.paid' } }, ship: { needs: ['paid'], target: QUEUE } });
   await open(`runs/${await ns.trigger('fulfil')}?step=paid`);
   await expect(card(page, 'Step paid')).toContainText(/Awaiting event.*an event of type order.paid/s);
@@ -139,7 +139,7 @@ test('a failing source needs attention, and is paused and resumed', async ({ pag
   await expect(fact(page, 'Summary', 'Target')).toHaveText(`Topic news of ${broker}`);
 });
 
-test('editing a quota keeps those of events', async ({ page, cluster, ns, open }) => {
+test('editing a quota keeps those of events @long', async ({ page, cluster, ns, open }) => {
   const path = `namespaces/${ns.name}`;
   const quota = { events: 500, pending_events: 0, event_window: '6h' };
   const saved = async (): Promise<unknown> => (await cluster.send<Schemas['NamespaceView']>('GET', path)).quota;

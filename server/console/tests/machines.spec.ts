@@ -81,7 +81,7 @@ test('the overview leads to the lost ones among 500 machines, and to a queue wit
   await expect(machines).toContainText(SHOWN);
 });
 
-test('a run shows its wait, and every start with its worker', async ({ page, ns, open }) => {
+test('a run shows its wait, and every start with its worker @long', async ({ page, ns, open }) => {
   await ns.put('job', { retry: { max_attempts: 2, initial: '1s', max: '1s' } });
   const id = await ns.trigger('job');
   await open(`runs/${id}`);
@@ -133,7 +133,7 @@ test('a broadcast names its machines and those left out, and its parts count as 
   await expect(link(page, /^Tasks 1 /)).toBeVisible();
 });
 
-test('a log keeps the last update of a line', async ({ page, ns, open }) => {
+test('a log keeps the last update of a line @long', async ({ page, ns, open }) => {
   await ns.put('job');
   const id = await ns.trigger('job');
   const send = await start(ns, 'web-1');
@@ -143,7 +143,7 @@ test('a log keeps the last update of a line', async ({ page, ns, open }) => {
   await expect.poll(() => page.getByRole('log').textContent()).toBe('one\n100%\ntwo\n2 of 2');
 });
 
-test('the form creates a task without a payload', async ({ page, ns, open }) => {
+test('the form creates a task without a payload @long', async ({ page, ns, open }) => {
   await open('new-task');
   await page.getByRole('textbox', { name: 'Name', exact: true }).fill('plain');
   await button(page, 'Create').click();

@@ -64,7 +64,7 @@ test("a command's output appears while it runs", async ({ page, cluster, ns, ope
   await expect(page.getByRole('log')).toHaveText('first second');
 });
 
-test("a worker's log appears while it runs, and says what is missing", async ({ page, cluster, ns, open }) => {
+test("a worker's log appears while it runs, and says what is missing @long", async ({ page, cluster, ns, open }) => {
   await ns.put('job');
   await open(`runs/${await ns.trigger('job')}`);
   await expect(card(page, 'Log')).toContainText('Nothing has been logged yet');
@@ -127,7 +127,7 @@ test('a workflow is paused, approved and retried from a step', async ({ page, ns
   await expect(step(/Succeeded/)).toHaveText([/reserve/, /approve/, /ship/]);
 });
 
-test('Reject fails a step that takes any signal, and the next step never runs', async ({ page, ns, open }) => {
+test('Reject fails a step that takes any signal, and the next step never runs @long', async ({ page, ns, open }) => {
   await ns.putWorkflow('order', { approve: { signal: {} }, ship: { needs: ['approve'], target: QUEUE } });
   const id = await ns.trigger('order');
   await open(`runs/${id}`);
@@ -198,7 +198,11 @@ test('approvals are counted, show what they ask, and keep a comment', async ({ p
   await expectAccessible(page);
 });
 
-test('an approval fits its condition, and a rejection is seen by everyone after it', async ({ page, ns, open }) => {
+test('an approval fits its condition, and a rejection is seen by everyone after it @long', async ({
+  page,
+  ns,
+  open,
+}) => {
   await ns.putWorkflow('pay', { approve: { signal: { fail_unless: 'output.approved && output.limit > 5' } } });
   await ns.putWorkflow('batch', { call: { task: 'pay' } });
   const first = await ns.trigger('batch');
@@ -254,7 +258,11 @@ test('a failed undo is retried, and an earlier run leads to the newest retry', a
   await expect(page.getByRole('heading', { name: `Run ${newest}` })).toBeVisible();
 });
 
-test('a retry that keeps no results runs every step again, and a step shows its rounds', async ({ page, ns, open }) => {
+test('a retry that keeps no results runs every step again, and a step shows its rounds @long', async ({
+  page,
+  ns,
+  open,
+}) => {
   await ns.putWorkflow('export', {
     poll: { target: QUEUE, repeat: { until: 'output', every: '1s', max: 5 } },
     load: { needs: ['poll'], target: QUEUE },

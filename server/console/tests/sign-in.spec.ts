@@ -65,7 +65,11 @@ test('a person returns to their page, acts under their name, and signs out', asy
   expect((await page.request.post(`${cluster.url()}/v1/session:renew`, { headers: SESSION })).status()).toBe(401);
 });
 
-test('a viewer of a public client only reads, and is signed out at the provider', async ({ page, cluster, ns }) => {
+test('a viewer of a public client only reads, and is signed out at the provider @long', async ({
+  page,
+  cluster,
+  ns,
+}) => {
   await ns.put('report');
   await signIn(page, `${cluster.url()}/console/#/${ns.name}/tasks`, 'vic', 'public');
   await expect(link(page, 'report')).toBeVisible();

@@ -135,7 +135,7 @@ test.describe('where the clocks change', () => {
   });
 });
 
-test('a retry of all matches takes only those previewed, and names those refused', async ({ page, ns, open }) => {
+test('a retry of all matches takes only those previewed, and names those refused @long', async ({ page, ns, open }) => {
   const labels = { team: 'web' };
   await ns.put('job', { labels });
   await ns.put('alone', { labels, overlap: 'cancel_other' });
