@@ -53,7 +53,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// This node's replica of the Raft group. Clones share it.
 #[derive(Clone)]
 pub struct Replica {
-    node: Arc<Components>,
+    node: seam::Shared<Components>,
     publisher: Publisher,
     leadership: watch::Receiver<Leadership>,
     peer_addr: SocketAddr,
@@ -276,27 +276,33 @@ impl Replica {
             drop(running_sender);
         });
         let threads = Threads::current();
-        Ok(Self { node, publisher, leadership, peer_addr, stop, threads, running })
+        Ok(Self { node: Arc::new(node), publisher, leadership, peer_addr, stop, threads, running })
     }
 
     /// Commits commands in one log entry, which other proposals may share, and returns one reply for each. Works on any
     /// node. A command that conflicts with a concurrent commit is prepared again a few times before the conflict is
     /// returned.
-    pub async fn propose(&self, lane: Lane, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
-        self.node.proposer.propose(lane, commands).await
+    pub fn propose(&self, lane: Lane, commands: Vec<Command>) -> BoxFuture<'_, Result<Vec<Reply>, ProposeError>> {
+        Box::pin(self.node.proposer.propose(lane, commands))
     }
 
     /// Like [`Self::propose`], for a decision that this node made as the leader: fails at once if it no longer leads.
-    pub async fn propose_as_leader(&self, lane: Lane, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
-        self.node.proposer.propose_as_leader(lane, commands).await
+    pub fn propose_as_leader(
+        &self,
+        lane: Lane,
+        commands: Vec<Command>,
+    ) -> BoxFuture<'_, Result<Vec<Reply>, ProposeError>> {
+        Box::pin(self.node.proposer.propose_as_leader(lane, commands))
     }
 
     /// Waits until `store().view()` holds every write that was acknowledged on any node before the call.
-    pub async fn read_barrier(&self) -> Result<(), ReadError> {
-        if self.is_removed() {
-            return Err(ReadError::Removed);
-        }
-        self.node.reads.barrier().await
+    pub fn read_barrier(&self) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(async {
+            if self.is_removed() {
+                return Err(ReadError::Removed);
+            }
+            self.node.reads.barrier().await
+        })
     }
 
     /// Waits up to `timeout` until this node has applied `index`. Returns whether it has.

@@ -24,6 +24,6 @@ pub use hyper_io::{Executor, Timer};
 pub use net::{Listener, Stream, connect, max_open_files, resolve};
 pub use supervisor::{Failure, Supervisor, panic_message};
 pub use tasks::{
-    Dedicated, ThreadPool, Threads, rng, run_blocking, secure_rng, simulate_list_latency, spawn, spawn_dedicated,
-    timeout, with_large_stack,
+    Dedicated, Shared, ThreadPool, Threads, rng, run_blocking, secure_rng, simulate_list_latency, spawn,
+    spawn_dedicated, timeout, with_large_stack,
 };

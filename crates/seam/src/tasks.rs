@@ -3,11 +3,17 @@
 
 use std::future::Future;
 use std::io;
+use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::{SmallRng, StdRng};
 
 use crate::clock;
+
+/// A large state that tasks share. The compiler takes a trait object's word that it is `Send` and `Sync`. With a plain
+/// `Arc`, it would prove that again from all fields for each future that holds one.
+pub type Shared<T> = Arc<dyn Deref<Target = T> + Send + Sync>;
 
 /// Spawns a detached task on the caller's runtime. The task ends by itself or with the runtime.
 pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
@@ -113,7 +119,7 @@ fn lower_priority() {
     }
 }
 
-impl std::ops::Deref for ThreadPool {
+impl Deref for ThreadPool {
     type Target = Threads;
 
     fn deref(&self) -> &Threads {

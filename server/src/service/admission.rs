@@ -2,6 +2,7 @@
 //! limit.
 
 use campanile_model::{Code, limits};
+use futures::future::BoxFuture;
 
 use super::operations::{Operation, Requirement};
 use super::rate_limit::node_share;
@@ -10,7 +11,16 @@ use super::{Principal, Service, ServiceError, ServiceResult};
 impl Service {
     /// Counts a request against the rate limits and checks its permission. A transport may call this before it reads
     /// the request's body. It then passes the returned principal to the operation, which does not count it again.
-    pub async fn admit(
+    pub fn admit<'a>(
+        &'a self,
+        operation: &'a Operation,
+        by: Principal,
+        namespace: Option<&'a str>,
+    ) -> BoxFuture<'a, ServiceResult<Principal>> {
+        Box::pin(self.count_and_check(operation, by, namespace))
+    }
+
+    async fn count_and_check(
         &self,
         operation: &Operation,
         mut by: Principal,

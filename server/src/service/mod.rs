@@ -119,7 +119,7 @@ pub use tasks::TaskExtra;
 
 /// The entry point for all operations. Clones share state.
 #[derive(Clone)]
-pub struct Service(Arc<Inner>);
+pub struct Service(seam::Shared<Inner>);
 
 pub struct Inner {
     pub node: NodeId,
@@ -236,7 +236,7 @@ impl Service {
         let (waiters, renewals) = (Waiters::default(), Renewals::default());
         let secrets = Secrets::new(vault.clone(), replica.clone());
         let events = RunEvents::new(replica.store().view().index());
-        Self(Arc::new(Inner {
+        let inner = Inner {
             node,
             insecure,
             replica,
@@ -267,7 +267,8 @@ impl Service {
             staleness: Default::default(),
             tracer,
             preferred_zone,
-        }))
+        };
+        Self(Arc::new(Box::new(inner)))
     }
 
     /// Fails if the namespace does not exist.

@@ -11,7 +11,7 @@ use crate::telemetry::metrics::Metrics;
 
 /// The state that all handlers share.
 #[derive(Clone)]
-pub struct Api(Arc<ApiState>);
+pub struct Api(campanile_seam::Shared<ApiState>);
 
 pub struct ApiState {
     pub service: Service,
@@ -32,7 +32,7 @@ pub struct ApiState {
 
 impl Api {
     pub fn new(state: ApiState) -> Self {
-        Self(Arc::new(state))
+        Self(Arc::new(Box::new(state)))
     }
 
     /// Refreshes the gauges that nothing else does, and returns all metrics as OpenMetrics.
