@@ -8,6 +8,7 @@ use campanile_client::Client;
 use campanile_seam as seam;
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use futures::FutureExt;
 use rand::Rng;
 
 use super::failure::Failure;
@@ -62,7 +63,8 @@ impl Connection {
             .enable_all()
             .build()
             .map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;
-        runtime.block_on(async { command(&self.client()?).await })
+        // The box keeps tokio's code from being compiled once for each command.
+        runtime.block_on(async { command(&self.client()?).await }.boxed_local())
     }
 
     pub fn reason(&self) -> &str {

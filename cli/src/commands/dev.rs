@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use campanile_bench::cluster::{ClusterOptions, ProcessCluster};
 use clap::Args;
+use futures::FutureExt;
 use serde::Serialize;
 
 use super::failure::Failure;
@@ -113,7 +114,7 @@ pub fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, 
         .enable_all()
         .build()
         .map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;
-    runtime.block_on(work)
+    runtime.block_on(work.boxed_local())
 }
 
 /// Converts an error to a [`Failure`] whose message includes all its causes.

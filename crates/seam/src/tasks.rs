@@ -7,6 +7,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use rand::rngs::{SmallRng, StdRng};
 
 use crate::clock;
@@ -16,8 +17,10 @@ use crate::clock;
 pub type Shared<T> = Arc<dyn Deref<Target = T> + Send + Sync>;
 
 /// Spawns a detached task on the caller's runtime. The task ends by itself or with the runtime.
+///
+/// Here and in [`Threads`] the future is boxed, because tokio's task code is compiled once for each type of future.
 pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
-    tokio::spawn(future);
+    tokio::spawn(future.boxed());
 }
 
 /// A handle to a runtime's thread pool. Clones refer to the same pool.
@@ -36,12 +39,12 @@ impl Threads {
 
     /// Spawns a detached task on these threads.
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
-        self.runtime.spawn(future);
+        self.runtime.spawn(future.boxed());
     }
 
     /// Runs a future on these threads and waits for it. Fails if the future panics or the runtime has shut down.
     pub async fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
-        self.runtime.spawn(future).await.map_err(io::Error::other)
+        self.runtime.spawn(future.boxed()).await.map_err(io::Error::other)
     }
 }
 
@@ -53,7 +56,7 @@ impl Threads {
     }
 
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
-        tokio::spawn(future);
+        spawn(future);
     }
 
     pub async fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
@@ -191,7 +194,7 @@ fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<
 /// In simulation all tasks share one thread, and the simulated disk waits in virtual time.
 #[cfg(madsim)]
 pub fn spawn_dedicated(_name: &str, future: impl Future<Output = ()> + Send + 'static) -> io::Result<Dedicated> {
-    tokio::spawn(future);
+    spawn(future);
     Ok(Dedicated {})
 }
 

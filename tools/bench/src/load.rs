@@ -215,6 +215,8 @@ pub struct Flood {
     pub per_second: f64,
 }
 
+type MakeBody = Box<dyn Fn(u64) -> Bytes + Send + Sync>;
+
 impl Load {
     /// Creates a closed-loop load, in which a rejection is an error.
     pub fn closed(endpoint: Endpoint, connections: usize, requests: u64, within: Duration) -> Self {
@@ -227,6 +229,11 @@ impl Load {
     where
         F: Fn(u64) -> Bytes + Send + Sync + 'static,
     {
+        self.run_boxed(nodes, Box::new(body)).await
+    }
+
+    /// Is compiled once, instead of once for each caller.
+    async fn run_boxed(&self, nodes: &[String], body: MakeBody) -> Result<Submitted> {
         ensure!(!nodes.is_empty() && self.connections > 0, "the load needs at least one node and one connection");
         let mut connections = Vec::new();
         for n in 0..self.connections {
@@ -253,15 +260,12 @@ impl Load {
         Ok(total)
     }
 
-    async fn drive<F>(
+    async fn drive(
         self,
         mut connection: Connection,
-        shared: Arc<(AtomicU64, F)>,
+        shared: Arc<(AtomicU64, MakeBody)>,
         started: Instant,
-    ) -> Result<Submitted>
-    where
-        F: Fn(u64) -> Bytes,
-    {
+    ) -> Result<Submitted> {
         let mut part = Submitted::default();
         loop {
             let n = shared.0.fetch_add(1, Ordering::Relaxed);
