@@ -163,12 +163,14 @@ def test_a_task_that_is_never_due_is_named():
         )
 
 
+@pytest.mark.long
 def test_a_finally_step_must_work_after_a_failure():
     task = workflow("w", {"a": {"target": QUEUE}})
     task["target"]["workflow"]["finally"] = {"tell": {"target": QUEUE, "with": "steps.a.output.id"}}
     assert "this failed: step tell" in sim("test", write("w.json", task), status=1)
 
 
+@pytest.mark.long
 def test_a_deadlock_fails_and_a_slow_rate_does_not():
     def holding(name, first, second):
         limit = {"target": QUEUE, "needs": ["nap"], "concurrency": {"key": second, "limit": 1}}
@@ -201,6 +203,7 @@ GUIDE = (ROOT / "docs/guide/chaos.md").read_text()
 SECTIONS = [text for text in GUIDE.split("\n## ") if re.match("Test your def|Write a|Run a random", text)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("section", SECTIONS, ids=lambda section: section.splitlines()[0])
 def test_the_guide(section):
     Path("examples").symlink_to(ROOT / "examples")

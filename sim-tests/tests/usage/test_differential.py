@@ -120,10 +120,13 @@ class Replay:
         return not self.trials
 
 
-@pytest.mark.parametrize("seed", [FIRST_SEED, pytest.param(FIRST_SEED + 1, marks=pytest.mark.long)])
-def test_generated_workflows_end_in_the_same_states(seed):
+@pytest.mark.parametrize(
+    ("seed", "count"),
+    [(FIRST_SEED, 1), *(pytest.param(FIRST_SEED + n, 4, marks=pytest.mark.long) for n in range(2))],
+)
+def test_generated_workflows_end_in_the_same_states(seed, count):
     rng = random.Random(seed)
-    tasks = [generate(f"w{number}", rng) for number in range(4)]
+    tasks = [generate(f"w{number}", rng) for number in range(count)]
     trials = [trial for task in tasks for trial in simulate(task)]
     assert {trial["runs"][0]["state"] for trial in trials} == {"succeeded", "failed"}
     with running_node() as node:

@@ -33,6 +33,7 @@ def test_work_on_a_node_stops_with_that_node(target):
     assert sim("run", on({"node": "1", "disk": "ssd"})).endswith("every node was taken to have the label disk=ssd.\n")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("target", [COMMAND, QUEUE, HOOK, {"publish": {"broker": "b", "topic": "t"}}])
 def test_a_crash_fails_a_single_attempt(target):
     text = verdict(
@@ -46,6 +47,7 @@ def test_the_placeholders_of_a_command_are_filled():
     assert "dya" in verdict({"name": "t", "target": target}, samples={"t": {"payload": {"day": 1}}})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("field", ["on_success", "on_failure"])
 def test_a_successor_is_failed_at_each_step(field):
     undo = {**WORK, "with": "steps.a.output.paymnt"}
@@ -54,6 +56,7 @@ def test_a_successor_is_failed_at_each_step(field):
     assert "the undo of a" in text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("step", "short", "long"),
     [
@@ -74,6 +77,7 @@ def test_a_deadline_is_judged_by_the_real_waits(step, short, long):
     assert "not exercised" not in with_deadline(long, 0)
 
 
+@pytest.mark.long
 def test_a_short_sleep_stays_short():
     steps = {name: {"needs": needs, "sleep": "200ms"} for name, needs in (("a", []), ("b", ["a"]), ("c", ["b"]))}
     assert "not exercised" not in verdict(workflow("w", steps, deadline="5s"), status=0)
@@ -91,6 +95,7 @@ def test_the_bound_on_skipped_waits_is_no_pass():
     assert lines["w"]["arrived"] == 201 and {violation["invariant"] for violation in violations} == {"all_succeed"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("task", "warning"),
     [
@@ -111,6 +116,7 @@ def test_two_jobs_at_once():
     assert "warning: a run fails if w gets two jobs at once" in verdict(task)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("step", "reader", "path"),
     [
@@ -135,6 +141,7 @@ def test_each_path_is_taken(step, reader, path):
     assert re.search(rf"(FAILED:|a run fails if) w is triggered, {re.escape(path)}[:\n]", text), text
 
 
+@pytest.mark.long
 def test_related_conditions_agree_and_a_path_can_be_ruled_out():
     steps = {
         "a": {"signal": {}, "if": "payload.n > 5"},
@@ -145,6 +152,7 @@ def test_related_conditions_agree_and_a_path_can_be_ruled_out():
     assert "not exercised: other paths at step w/z" in text and "replaced: the data of w, w/a" in text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("match", "sample", "status", "message"),
     [
@@ -160,6 +168,7 @@ def test_a_match_is_evaluated_on_its_sample(match, sample, status, message):
     assert message in verdict(workflow("w", {"a": step}), samples=samples, status=status)
 
 
+@pytest.mark.long
 def test_every_job_of_a_trigger_has_its_sample():
     triggers = [{"event": {"type": "signup"}, "delay": "3d"}]
     task = workflow("w", {"a": reading("payload.email.split('@')[1]")}, triggers=triggers)
@@ -171,6 +180,7 @@ def test_a_system_crontab_needs_no_telling_name():
     assert "a crash or a lost answer hits certbot" in text
 
 
+@pytest.mark.long
 def test_the_warnings_of_validate_and_an_error_of_a_filter():
     text = verdict(
         {"name": "a", "schedules": [{"cron": "*/90 * * * *"}], **WORK},
@@ -203,6 +213,7 @@ def test_a_tolerated_failure_without_a_fault_fails_the_test(step):
     assert "FAILED: w/a fails without any fault" in text
 
 
+@pytest.mark.long
 def test_items_that_a_dedup_key_merges_are_named():
     step = {"for_each": {"items": [1, 2, 3]}, "task": "mail", "with": {"to": "item"}}
     mail = {"name": "mail", "dedup": {"key": "order", "ttl": "1h"}, **WORK}
