@@ -19,7 +19,7 @@ pub struct TaskStorage {
 
 /// Which of a task's finished runs to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = PurgeRunsRequest))]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct PurgeRequest {

@@ -1780,7 +1780,7 @@ class Operations:
         return cast("types.Preview", self._sender.send(call))
 
     def purge_runs(
-        self, name: str, body: types.PurgeRequest, *, headers: Mapping[str, str] | None = None
+        self, name: str, body: types.PurgeRunsRequest, *, headers: Mapping[str, str] | None = None
     ) -> types.PurgedRuns:
         """Removes a task's finished runs now. Dead letters stay, as does what a workflow may still undo or
         continue."""
@@ -3971,7 +3971,7 @@ class AsyncOperations:
         return cast("types.Preview", await self._sender.send(call))
 
     async def purge_runs(
-        self, name: str, body: types.PurgeRequest, *, headers: Mapping[str, str] | None = None
+        self, name: str, body: types.PurgeRunsRequest, *, headers: Mapping[str, str] | None = None
     ) -> types.PurgedRuns:
         """Removes a task's finished runs now. Dead letters stay, as does what a workflow may still undo or
         continue."""

@@ -119,6 +119,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
     "preview.query": {"after": "time"},
     "preview_backfill.body": {"from": "time", "to": "time"},
     "preview_task.query": {"after": "time"},
+    "purge_runs.body": {"older_than": "duration"},
     "put_alert.body": {"for": "duration", "notify": "AlertReceiver", "when": "AlertCondition"},
     "put_calendar.body": {"windows": "TimeWindow"},
     "put_plugin.body": {"hooks": "Trigger", "limits": "PluginLimits"},

@@ -2064,6 +2064,12 @@ class PurgeRequest(TypedDict):
     """Selects exactly these runs instead of the oldest ones. An empty list selects none."""
 
 
+class PurgeRunsRequest(TypedDict):
+    """Which of a task's finished runs to remove."""
+
+    older_than: NotRequired[Millis | float | timedelta | None]
+
+
 class PurgedRuns(TypedDict):
     left: int
     """The entries that the task still has."""

@@ -129,6 +129,7 @@ export type ExecTarget = {
 export type Millis = Duration;
 export type PluginLimits = { fuel?: number; memory_mib?: number; timeout?: Millis };
 export type PluginSpec = { hooks?: Trigger[]; limits?: PluginLimits; module: string; version: string };
+export type PurgeRunsRequest = { older_than?: null | Millis };
 export type PutNamespaceSentBack = {
   networks?: null | T.NetworkRules;
   quota?: null | Quota;
@@ -394,6 +395,7 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   ExecTarget: { limits: 'ExecLimits' },
   PluginLimits: { timeout: 'duration' },
   PluginSpec: { hooks: 'Trigger', limits: 'PluginLimits' },
+  PurgeRunsRequest: { older_than: 'duration' },
   PutNamespaceSentBack: { quota: 'Quota' },
   PutSecret: { keep_old: 'duration' },
   QueueSettingsSentBack: { lost_after: 'duration', retention: 'duration', weak_after: 'duration' },

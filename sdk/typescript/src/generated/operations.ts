@@ -1505,11 +1505,12 @@ export class Operations {
   }
 
   /** `POST /v1/namespaces/{ns}/tasks/{name}/purge` */
-  purgeRuns(name: string, body: T.PurgeRequest, options?: CallOptions): Promise<T.PurgedRuns> {
+  purgeRuns(name: string, body: I.PurgeRunsRequest, options?: CallOptions): Promise<T.PurgedRuns> {
     const operation = {
       id: 'purge_runs',
       method: 'POST',
       path: '/v1/namespaces/{ns}/tasks/{name}/purge',
+      times: { body: 'PurgeRunsRequest' },
       fields: ['removed', 'left', 'more'],
     };
     return this.#send(operation, { name }, body, options);

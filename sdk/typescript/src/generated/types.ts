@@ -684,7 +684,7 @@ export type PublishTarget = {
   templates?: boolean;
   topic: string;
 };
-export type PurgeRequest = { dry_run?: boolean; max?: number; task?: string | null; runs?: RunId[] | null };
+export type PurgeRunsRequest = { older_than?: null | Millis };
 export type PurgedRuns = { left: number; more: boolean; removed: number };
 export type PutNamespace = { networks?: null | NetworkRules; quota?: null | Quota };
 export type PutRole = { more_rights?: Right[]; rights: Right[]; tokens_expire_with_maker?: boolean | null };
@@ -1572,3 +1572,4 @@ export type PutRoleSentBack = {
   name?: unknown;
   built_in?: unknown;
 };
+export type PurgeRequest = { dry_run?: boolean; max?: number; task?: string | null; runs?: RunId[] | null };

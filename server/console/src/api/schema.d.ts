@@ -3103,18 +3103,9 @@ format?: components["schemas"]["EventFormat"];
 templates?: boolean;
 topic: string;
 };
-PurgeRequest: {
-/** @default false */
-dry_run?: boolean;
-/**
-* Format: int32
-* @default 100
-*/
-max?: number;
+PurgeRunsRequest: {
 /** @default null */
-task?: string | null;
-/** @default null */
-runs?: components["schemas"]["RunId"][] | null;
+older_than?: null | components["schemas"]["Millis"];
 };
 PurgedRuns: {
 /** Format: int64 */
@@ -4537,6 +4528,19 @@ rights: components["schemas"]["Right"][];
 tokens_expire_with_maker?: boolean | null;
 name?: unknown;
 built_in?: unknown;
+};
+PurgeRequest: {
+/** @default false */
+dry_run?: boolean;
+/**
+* Format: int32
+* @default 100
+*/
+max?: number;
+/** @default null */
+task?: string | null;
+/** @default null */
+runs?: components["schemas"]["RunId"][] | null;
 };
 };
 responses: never;
@@ -8807,7 +8811,7 @@ cookie?: never;
 };
 requestBody: {
 content: {
-"application/json": components["schemas"]["PurgeRequest"];
+"application/json": components["schemas"]["PurgeRunsRequest"];
 };
 };
 responses: {
