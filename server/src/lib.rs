@@ -119,5 +119,5 @@ pub fn check_webhook_secret(secret: &str) -> Result<(), &'static str> {
 
 /// Returns the OpenAPI document that this build serves.
 pub fn openapi() -> serde_json::Result<serde_json::Value> {
-    http::openapi::build_document()
+    http::openapi::read_document()
 }

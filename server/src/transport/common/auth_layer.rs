@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn the_route_table_matches_the_openapi_document() {
-        let document = crate::transport::http::openapi::build_document().unwrap();
+        let document = crate::transport::http::openapi::read_document().unwrap();
         let paths = document["paths"].as_object().unwrap();
         let documented: BTreeSet<(String, String)> = paths
             .iter()

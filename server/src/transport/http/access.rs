@@ -19,7 +19,7 @@ use crate::transport::common::extract::{
 };
 
 /// Returns the caller's identity and permissions.
-#[utoipa::path(get, path = op::WHOAMI.route, operation_id = op::WHOAMI.name, tag = "access", responses((status = 200, body = Whoami)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::WHOAMI.route, operation_id = op::WHOAMI.name, tag = "access", responses((status = 200, body = Whoami))))]
 pub async fn whoami(
     State(api): State<Api>,
     caller: Principal,
@@ -29,9 +29,9 @@ pub async fn whoami(
 }
 
 /// Lists all tokens by name. Their secrets are not stored, so they are never returned.
-#[utoipa::path(get, path = op::LIST_TOKENS.route, operation_id = op::LIST_TOKENS.name, tag = "access",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_TOKENS.route, operation_id = op::LIST_TOKENS.name, tag = "access",
     params(("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = Page<TokenView>)))]
+    responses((status = 200, body = Page<TokenView>))))]
 pub async fn list_tokens(
     State(api): State<Api>,
     caller: Principal,
@@ -42,8 +42,8 @@ pub async fn list_tokens(
 }
 
 /// Creates a token. Only this response contains its secret.
-#[utoipa::path(post, path = op::CREATE_TOKEN.route, operation_id = op::CREATE_TOKEN.name, tag = "access", request_body = CreateToken,
-    responses((status = 201, body = TokenCreated), (status = 409, description = "The token name is taken", body = Problem)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CREATE_TOKEN.route, operation_id = op::CREATE_TOKEN.name, tag = "access", request_body = CreateToken,
+    responses((status = 201, body = TokenCreated), (status = 409, description = "The token name is taken", body = Problem))))]
 pub async fn create_token(
     State(api): State<Api>,
     caller: Principal,
@@ -55,10 +55,10 @@ pub async fn create_token(
 }
 
 /// Reads a token.
-#[utoipa::path(get, path = op::GET_TOKEN.route, operation_id = op::GET_TOKEN.name, tag = "access",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_TOKEN.route, operation_id = op::GET_TOKEN.name, tag = "access",
     params(("name" = String, Path, description = "Token name"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = TokenView), (status = 404, body = Problem)))]
+    responses((status = 200, body = TokenView), (status = 404, body = Problem))))]
 pub async fn get_token(
     State(api): State<Api>,
     caller: Principal,
@@ -69,9 +69,9 @@ pub async fn get_token(
 }
 
 /// Revokes a token. After the response, no write with this token succeeds.
-#[utoipa::path(delete, path = op::REVOKE_TOKEN.route, operation_id = op::REVOKE_TOKEN.name, tag = "access",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::REVOKE_TOKEN.route, operation_id = op::REVOKE_TOKEN.name, tag = "access",
     params(("name" = String, Path, description = "Token name")),
-    responses((status = 204, description = "Deleted"), (status = 404, body = Problem)))]
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem))))]
 pub async fn revoke_token(
     State(api): State<Api>,
     caller: Principal,
@@ -90,9 +90,9 @@ pub struct MadeByParams {
 }
 
 /// Revokes the tokens that a caller created, and the tokens created with those.
-#[utoipa::path(delete, path = op::REVOKE_TOKENS_MADE_BY.route, operation_id = op::REVOKE_TOKENS_MADE_BY.name, tag = "access",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::REVOKE_TOKENS_MADE_BY.route, operation_id = op::REVOKE_TOKENS_MADE_BY.name, tag = "access",
     params(("made_by" = String, Query, description = "The creator, as named in the audit log, such as `token:ci`")),
-    responses((status = 200, description = "The tokens that were revoked", body = Page<TokenView>)))]
+    responses((status = 200, description = "The tokens that were revoked", body = Page<TokenView>))))]
 pub async fn revoke_tokens_made_by(
     State(api): State<Api>,
     caller: Principal,
@@ -105,9 +105,9 @@ pub async fn revoke_tokens_made_by(
 
 /// Replaces the secret of a token from the nodes' token files. Only this response contains the new secret. The old
 /// secret stops working on every node.
-#[utoipa::path(post, path = op::REPLACE_FILE_TOKEN.route, operation_id = op::REPLACE_FILE_TOKEN.name, tag = "access",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::REPLACE_FILE_TOKEN.route, operation_id = op::REPLACE_FILE_TOKEN.name, tag = "access",
     params(("name" = String, Path, description = "The token's name in the `--tokens` file")),
-    responses((status = 200, body = TokenCreated), (status = 404, body = Problem)))]
+    responses((status = 200, body = TokenCreated), (status = 404, body = Problem))))]
 pub async fn replace_file_token(
     State(api): State<Api>,
     caller: Principal,
@@ -119,9 +119,9 @@ pub async fn replace_file_token(
 }
 
 /// Lists all roles with their permissions.
-#[utoipa::path(get, path = op::LIST_ROLES.route, operation_id = op::LIST_ROLES.name, tag = "access",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_ROLES.route, operation_id = op::LIST_ROLES.name, tag = "access",
     params(("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = Page<RoleView>)))]
+    responses((status = 200, body = Page<RoleView>))))]
 pub async fn list_roles(
     State(api): State<Api>,
     caller: Principal,
@@ -132,9 +132,9 @@ pub async fn list_roles(
 }
 
 /// Creates a role or replaces its permissions. The change applies at once to every caller with the role.
-#[utoipa::path(put, path = op::PUT_ROLE.route, operation_id = op::PUT_ROLE.name, tag = "access", request_body = RoleBody,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_ROLE.route, operation_id = op::PUT_ROLE.name, tag = "access", request_body = RoleBody,
     params(("name" = String, Path, description = "Role name")),
-    responses((status = 200, body = RoleView)))]
+    responses((status = 200, body = RoleView))))]
 pub async fn put_role(
     State(api): State<Api>,
     caller: Principal,
@@ -146,10 +146,10 @@ pub async fn put_role(
 }
 
 /// Deletes a role that no token has.
-#[utoipa::path(delete, path = op::DELETE_ROLE.route, operation_id = op::DELETE_ROLE.name, tag = "access",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_ROLE.route, operation_id = op::DELETE_ROLE.name, tag = "access",
     params(("name" = String, Path, description = "Role name")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
-        (status = 409, description = "A token still has the role", body = Problem)))]
+        (status = 409, description = "A token still has the role", body = Problem))))]
 pub async fn delete_role(
     State(api): State<Api>,
     caller: Principal,
@@ -178,7 +178,7 @@ pub struct AuditParams {
 }
 
 /// Lists the audit log, newest first: who did what, and which requests were denied.
-#[utoipa::path(get, path = op::LIST_AUDIT.route, operation_id = op::LIST_AUDIT.name, tag = "access",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_AUDIT.route, operation_id = op::LIST_AUDIT.name, tag = "access",
     params(("by" = Option<String>, Query, description = "The actor, such as `token:ci`"),
         ("namespace" = Option<String>, Query, description = "The namespace of the action"),
         ("to" = Option<String>, Query, description = "The resource: the name of a task, queue or token, or the id of a run"),
@@ -188,7 +188,7 @@ pub struct AuditParams {
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = AuditPage)))]
+    responses((status = 200, body = AuditPage))))]
 pub async fn list_audit(
     State(api): State<Api>,
     caller: Principal,

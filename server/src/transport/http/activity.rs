@@ -33,7 +33,7 @@ pub struct RunsParams {
 
 /// Lists the runs of all tasks, newest first: by when they ended or, while they are live, when they were created.
 /// With `run_label`, always by the latter. Steps and parts are left out.
-#[utoipa::path(get, path = op::FIND_RUNS.route, operation_id = op::FIND_RUNS.name, tag = "runs",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::FIND_RUNS.route, operation_id = op::FIND_RUNS.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"),
         ("state" = Option<String>, Query, description = "One or more states, separated by commas"),
         ("since" = Option<String>, Query, description = "At or after this time, or within this duration before now"),
@@ -44,7 +44,7 @@ pub struct RunsParams {
         ("delayed" = Option<bool>, Query, description = "Only jobs that are not due yet, or only other runs"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<RunView>)))]
+    responses((status = 200, body = Page<RunView>))))]
 pub async fn runs(
     State(api): State<Api>,
     caller: Principal,
@@ -83,10 +83,10 @@ pub struct CountsParams {
 }
 
 /// Counts the runs that ended in each minute of the last day, oldest first. Minutes in which none ended are left out.
-#[utoipa::path(get, path = op::COUNT_RUNS.route, operation_id = op::COUNT_RUNS.name, tag = "runs",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::COUNT_RUNS.route, operation_id = op::COUNT_RUNS.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"),
         ("since" = Option<String>, Query, description = "At or after this time, or within this duration before now")),
-    responses((status = 200, body = Page<RunCounts>)))]
+    responses((status = 200, body = Page<RunCounts>))))]
 pub async fn counts(
     State(api): State<Api>,
     caller: Principal,
@@ -110,12 +110,12 @@ pub struct ForecastParams {
 }
 
 /// Lists and counts the occurrences of active tasks that are due next.
-#[utoipa::path(get, path = op::FORECAST.route, operation_id = op::FORECAST.name, tag = "tasks",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::FORECAST.route, operation_id = op::FORECAST.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"),
         ("within" = Option<String>, Query, description = "How far to look ahead, at most 7d; 6h by default"),
         ("label" = Option<String>, Query, description = "key=value. If it is repeated, all must match"),
         ("limit" = Option<usize>, Query, description = "Occurrences to list, 1 to 1000. All are counted")),
-    responses((status = 200, body = Forecast)))]
+    responses((status = 200, body = Forecast))))]
 pub async fn forecast(
     State(api): State<Api>,
     caller: Principal,
@@ -127,9 +127,9 @@ pub async fn forecast(
 }
 
 /// Lists the latest times in which the cluster decided nothing although a task was due, newest first.
-#[utoipa::path(get, path = op::LIST_OUTAGES.route, operation_id = op::LIST_OUTAGES.name, tag = "tasks",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_OUTAGES.route, operation_id = op::LIST_OUTAGES.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace")),
-    responses((status = 200, body = Page<Outage>)))]
+    responses((status = 200, body = Page<Outage>))))]
 pub async fn outages(
     State(api): State<Api>,
     caller: Principal,

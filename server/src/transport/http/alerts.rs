@@ -13,8 +13,8 @@ use crate::service::operations as op;
 use crate::transport::common::extract::{Empty, NoBody, Params, ResourcePath, Segments, Unconditional, json, written};
 
 /// Lists all alert rules by name, each with its first alerts.
-#[utoipa::path(get, path = op::LIST_ALERTS.route, operation_id = op::LIST_ALERTS.name, tag = "alerts",
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<AlertRuleView>)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_ALERTS.route, operation_id = op::LIST_ALERTS.name, tag = "alerts",
+    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<AlertRuleView>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -25,9 +25,9 @@ pub async fn list(
 }
 
 /// Reads an alert rule, with all its alerts that are firing.
-#[utoipa::path(get, path = op::GET_ALERT.route, operation_id = op::GET_ALERT.name, tag = "alerts",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_ALERT.route, operation_id = op::GET_ALERT.name, tag = "alerts",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
-    responses((status = 200, body = AlertRuleView), (status = 404, body = Problem)))]
+    responses((status = 200, body = AlertRuleView), (status = 404, body = Problem))))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
@@ -39,9 +39,9 @@ pub async fn get(
 }
 
 /// Creates or replaces an alert rule.
-#[utoipa::path(put, path = op::PUT_ALERT.route, operation_id = op::PUT_ALERT.name, tag = "alerts", request_body = AlertSpec,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_ALERT.route, operation_id = op::PUT_ALERT.name, tag = "alerts", request_body = AlertSpec,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
-    responses((status = 201, body = Written), (status = 200, body = Written)))]
+    responses((status = 201, body = Written), (status = 200, body = Written))))]
 pub async fn put(
     State(api): State<Api>,
     caller: Principal,
@@ -55,9 +55,9 @@ pub async fn put(
 }
 
 /// Deletes an alert rule with its alerts. No notification is sent for them.
-#[utoipa::path(delete, path = op::DELETE_ALERT.route, operation_id = op::DELETE_ALERT.name, tag = "alerts",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_ALERT.route, operation_id = op::DELETE_ALERT.name, tag = "alerts",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
-    responses((status = 204, description = "Deleted"), (status = 404, body = Problem)))]
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem))))]
 pub async fn delete(
     State(api): State<Api>,
     caller: Principal,
@@ -71,9 +71,9 @@ pub async fn delete(
 }
 
 /// Silences an alert rule. An alert that fires meanwhile is announced when the silence ends, if it is still firing.
-#[utoipa::path(post, path = op::SILENCE_ALERT.route, operation_id = op::SILENCE_ALERT.name, tag = "alerts", request_body = Silence,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::SILENCE_ALERT.route, operation_id = op::SILENCE_ALERT.name, tag = "alerts", request_body = Silence,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
-    responses((status = 200, body = AlertRuleView), (status = 404, body = Problem)))]
+    responses((status = 200, body = AlertRuleView), (status = 404, body = Problem))))]
 pub async fn silence(
     State(api): State<Api>,
     caller: Principal,
@@ -86,9 +86,9 @@ pub async fn silence(
 }
 
 /// Ends the silence of an alert rule.
-#[utoipa::path(delete, path = op::UNSILENCE_ALERT.route, operation_id = op::UNSILENCE_ALERT.name, tag = "alerts",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::UNSILENCE_ALERT.route, operation_id = op::UNSILENCE_ALERT.name, tag = "alerts",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
-    responses((status = 200, body = AlertRuleView), (status = 404, body = Problem)))]
+    responses((status = 200, body = AlertRuleView), (status = 404, body = Problem))))]
 pub async fn unsilence(
     State(api): State<Api>,
     caller: Principal,
@@ -101,9 +101,9 @@ pub async fn unsilence(
 }
 
 /// Sends a test notification to the rule's receiver, and answers with the result.
-#[utoipa::path(post, path = op::TEST_ALERT.route, operation_id = op::TEST_ALERT.name, tag = "alerts",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::TEST_ALERT.route, operation_id = op::TEST_ALERT.name, tag = "alerts",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
-    responses((status = 200, body = AlertTest), (status = 404, body = Problem)))]
+    responses((status = 200, body = AlertTest), (status = 404, body = Problem))))]
 pub async fn test(
     State(api): State<Api>,
     caller: Principal,

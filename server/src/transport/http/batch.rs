@@ -33,12 +33,12 @@ pub struct BatchParams {
 }
 
 /// Writes one task per line. By default, a line is rejected if its name is taken.
-#[utoipa::path(post, path = op::CREATE_BATCH.route, operation_id = op::CREATE_BATCH.name, tag = "tasks",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CREATE_BATCH.route, operation_id = op::CREATE_BATCH.name, tag = "tasks",
     request_body(content = String, content_type = "application/x-ndjson", description = "One definition per line, with an optional name"),
     params(("ns" = String, Path, description = "Namespace"),
         ("mode" = Option<String>, Query, description = "`create`; `upsert`, which updates existing tasks too; or `dry_run`, which reports what `upsert` would do"),
         ("Idempotency-Key" = Option<String>, Header, description = "Makes the batch safe to retry for 10 minutes: accepted lines are not applied again")),
-    responses((status = 200, body = BatchLine, content_type = "application/x-ndjson", description = "One result per line, in order")))]
+    responses((status = 200, body = BatchLine, content_type = "application/x-ndjson", description = "One result per line, in order"))))]
 pub async fn post(
     State(api): State<Api>,
     caller: Principal,

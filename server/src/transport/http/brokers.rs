@@ -13,8 +13,8 @@ use crate::service::operations as op;
 use crate::transport::common::extract::{Empty, NoBody, Params, ResourcePath, Segments, Unconditional, json, written};
 
 /// Lists all brokers by name.
-#[utoipa::path(get, path = op::LIST_BROKERS.route, operation_id = op::LIST_BROKERS.name, tag = "brokers",
-    responses((status = 200, body = Page<BrokerView>)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_BROKERS.route, operation_id = op::LIST_BROKERS.name, tag = "brokers",
+    responses((status = 200, body = Page<BrokerView>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -24,9 +24,9 @@ pub async fn list(
 }
 
 /// Reads a broker.
-#[utoipa::path(get, path = op::GET_BROKER.route, operation_id = op::GET_BROKER.name, tag = "brokers",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_BROKER.route, operation_id = op::GET_BROKER.name, tag = "brokers",
     params(("name" = String, Path, description = "Broker")),
-    responses((status = 200, body = BrokerView), (status = 404, body = Problem)))]
+    responses((status = 200, body = BrokerView), (status = 404, body = Problem))))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
@@ -37,9 +37,9 @@ pub async fn get(
 }
 
 /// Creates or replaces a broker. Its sources connect again.
-#[utoipa::path(put, path = op::PUT_BROKER.route, operation_id = op::PUT_BROKER.name, tag = "brokers", request_body = BrokerSpec,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_BROKER.route, operation_id = op::PUT_BROKER.name, tag = "brokers", request_body = BrokerSpec,
     params(("name" = String, Path, description = "Broker")),
-    responses((status = 201, body = Written), (status = 200, body = Written)))]
+    responses((status = 201, body = Written), (status = 200, body = Written))))]
 pub async fn put(
     State(api): State<Api>,
     caller: Principal,
@@ -52,10 +52,10 @@ pub async fn put(
 }
 
 /// Deletes a broker that no source reads from. Runs that publish to it fail from then on.
-#[utoipa::path(delete, path = op::DELETE_BROKER.route, operation_id = op::DELETE_BROKER.name, tag = "brokers",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_BROKER.route, operation_id = op::DELETE_BROKER.name, tag = "brokers",
     params(("name" = String, Path, description = "Broker")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
-        (status = 409, description = "A source reads from the broker", body = Problem)))]
+        (status = 409, description = "A source reads from the broker", body = Problem))))]
 pub async fn delete(
     State(api): State<Api>,
     caller: Principal,
@@ -68,8 +68,8 @@ pub async fn delete(
 }
 
 /// Lists all sources of a namespace by name.
-#[utoipa::path(get, path = op::LIST_SOURCES.route, operation_id = op::LIST_SOURCES.name, tag = "brokers",
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<SourceView>)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_SOURCES.route, operation_id = op::LIST_SOURCES.name, tag = "brokers",
+    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<SourceView>))))]
 pub async fn list_sources(
     State(api): State<Api>,
     caller: Principal,
@@ -80,9 +80,9 @@ pub async fn list_sources(
 }
 
 /// Reads a source with its position, its lag and its rejected messages.
-#[utoipa::path(get, path = op::GET_SOURCE.route, operation_id = op::GET_SOURCE.name, tag = "brokers",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_SOURCE.route, operation_id = op::GET_SOURCE.name, tag = "brokers",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
-    responses((status = 200, body = SourceView), (status = 404, body = Problem)))]
+    responses((status = 200, body = SourceView), (status = 404, body = Problem))))]
 pub async fn get_source(
     State(api): State<Api>,
     caller: Principal,
@@ -94,9 +94,9 @@ pub async fn get_source(
 }
 
 /// Creates or replaces a source. The response warns if it loses its position.
-#[utoipa::path(put, path = op::PUT_SOURCE.route, operation_id = op::PUT_SOURCE.name, tag = "brokers", request_body = SourceSpec,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_SOURCE.route, operation_id = op::PUT_SOURCE.name, tag = "brokers", request_body = SourceSpec,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
-    responses((status = 201, body = Written), (status = 200, body = Written)))]
+    responses((status = 201, body = Written), (status = 200, body = Written))))]
 pub async fn put_source(
     State(api): State<Api>,
     caller: Principal,
@@ -110,9 +110,9 @@ pub async fn put_source(
 }
 
 /// Has a source go on at another place in its stream or topic.
-#[utoipa::path(post, path = op::SEEK_SOURCE.route, operation_id = op::SEEK_SOURCE.name, tag = "brokers", request_body = SourceSeek,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::SEEK_SOURCE.route, operation_id = op::SEEK_SOURCE.name, tag = "brokers", request_body = SourceSeek,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
-    responses((status = 200, body = Written), (status = 404, body = Problem)))]
+    responses((status = 200, body = Written), (status = 404, body = Problem))))]
 pub async fn seek_source(
     State(api): State<Api>,
     caller: Principal,
@@ -125,9 +125,9 @@ pub async fn seek_source(
 }
 
 /// Deletes a source with its position, its session at the broker, and the rejected messages that it keeps.
-#[utoipa::path(delete, path = op::DELETE_SOURCE.route, operation_id = op::DELETE_SOURCE.name, tag = "brokers",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_SOURCE.route, operation_id = op::DELETE_SOURCE.name, tag = "brokers",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
-    responses((status = 204, description = "Deleted"), (status = 404, body = Problem)))]
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem))))]
 pub async fn delete_source(
     State(api): State<Api>,
     caller: Principal,

@@ -55,12 +55,12 @@ fn with_extra(mut calendar: CalendarView, extra: Option<Extra>) -> CalendarView 
 }
 
 /// Lists calendars by name.
-#[utoipa::path(get, path = op::LIST_CALENDARS.route, operation_id = op::LIST_CALENDARS.name, tag = "calendars",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_CALENDARS.route, operation_id = op::LIST_CALENDARS.name, tag = "calendars",
     params(("ns" = String, Path, description = "Namespace"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page"),
         ("include" = Option<String>, Query, description = "`titles` adds the names of the days")),
-    responses((status = 200, body = Page<CalendarView>)))]
+    responses((status = 200, body = Page<CalendarView>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -75,10 +75,10 @@ pub async fn list(
 }
 
 /// Reads a calendar.
-#[utoipa::path(get, path = op::GET_CALENDAR.route, operation_id = op::GET_CALENDAR.name, tag = "calendars",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_CALENDAR.route, operation_id = op::GET_CALENDAR.name, tag = "calendars",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar"),
         ("include" = Option<String>, Query, description = "`titles` adds the names of the days")),
-    responses((status = 200, body = CalendarView), (status = 404, body = Problem)))]
+    responses((status = 200, body = CalendarView), (status = 404, body = Problem))))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
@@ -90,10 +90,10 @@ pub async fn get(
 }
 
 /// Creates or replaces a calendar. After the response, every occurrence is decided by the new definition.
-#[utoipa::path(put, path = op::PUT_CALENDAR.route, operation_id = op::PUT_CALENDAR.name, tag = "calendars", request_body = CalendarSpec,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_CALENDAR.route, operation_id = op::PUT_CALENDAR.name, tag = "calendars", request_body = CalendarSpec,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar"),
         ("dry_run" = Option<bool>, Query, description = "Answers with the change and the warnings, and writes nothing")),
-    responses((status = 201, body = CalendarWritten), (status = 200, body = CalendarWritten)))]
+    responses((status = 201, body = CalendarWritten), (status = 200, body = CalendarWritten))))]
 pub async fn put(
     State(api): State<Api>,
     caller: Principal,
@@ -112,10 +112,10 @@ pub async fn put(
 }
 
 /// Deletes a calendar that no task uses.
-#[utoipa::path(delete, path = op::DELETE_CALENDAR.route, operation_id = op::DELETE_CALENDAR.name, tag = "calendars",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_CALENDAR.route, operation_id = op::DELETE_CALENDAR.name, tag = "calendars",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
-        (status = 409, description = "A task uses the calendar", body = Problem)))]
+        (status = 409, description = "A task uses the calendar", body = Problem))))]
 pub async fn delete(
     State(api): State<Api>,
     caller: Principal,

@@ -29,13 +29,13 @@ const BATCH: &str = "application/cloudevents-batch+json";
 const STREAM_PAUSE: Duration = Duration::from_millis(20);
 
 /// Sends events, in the binary, structured or batch mode of CloudEvents. A bad event of a batch is refused alone.
-#[utoipa::path(post, path = op::SEND_EVENTS.route, operation_id = op::SEND_EVENTS.name, tag = "events",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::SEND_EVENTS.route, operation_id = op::SEND_EVENTS.name, tag = "events",
     params(("ns" = String, Path, description = "Namespace")),
     // The Python generator writes invalid code for a body with several media types.
     request_body(content = Vec<CloudEvent>, content_type = "application/cloudevents-batch+json",
         description = "A batch. A single event is also accepted, as `application/cloudevents+json` or with `ce-` headers"),
     responses((status = 202, body = EventResults),
-        (status = 429, description = "A quota is full, and no event was accepted", body = Problem)))]
+        (status = 429, description = "A quota is full, and no event was accepted", body = Problem))))]
 pub async fn send(
     State(api): State<Api>,
     caller: Principal,
@@ -105,7 +105,7 @@ pub struct ListParams {
 
 /// Lists the events of the namespace's window, newest first. With `from` it lists them oldest first, and with `Accept:
 /// text/event-stream` it streams them.
-#[utoipa::path(get, path = op::LIST_EVENTS.route, operation_id = op::LIST_EVENTS.name, tag = "events",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_EVENTS.route, operation_id = op::LIST_EVENTS.name, tag = "events",
     params(("ns" = String, Path, description = "Namespace"),
         ("type" = Option<String>, Query, description = "Only this type, which may end in `.*`"),
         ("source" = Option<String>, Query, description = "Only this source"),
@@ -114,7 +114,7 @@ pub struct ListParams {
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
     responses((status = 200, body = CloudEventPage),
-        (status = 410, description = "`from` is ahead of the namespace's events", body = Problem)))]
+        (status = 410, description = "`from` is ahead of the namespace's events", body = Problem))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,

@@ -12,7 +12,7 @@ use crate::service::{Principal, ServiceError};
 use crate::transport::common::extract::{Empty, NoBody, Params, Segments, json};
 
 /// Returns this node's view of the cluster. Works without a leader.
-#[utoipa::path(get, path = op::GET_CLUSTER.route, operation_id = op::GET_CLUSTER.name, tag = "cluster", responses((status = 200, body = ClusterView)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_CLUSTER.route, operation_id = op::GET_CLUSTER.name, tag = "cluster", responses((status = 200, body = ClusterView))))]
 pub async fn status(
     State(api): State<Api>,
     caller: Principal,
@@ -22,8 +22,8 @@ pub async fn status(
 }
 
 /// Returns the recent load and the disk space of every node. Works without a leader.
-#[utoipa::path(get, path = op::GET_LOAD.route, operation_id = op::GET_LOAD.name, tag = "cluster",
-    responses((status = 200, body = Page<NodeLoad>)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_LOAD.route, operation_id = op::GET_LOAD.name, tag = "cluster",
+    responses((status = 200, body = Page<NodeLoad>))))]
 pub async fn load(
     State(api): State<Api>,
     caller: Principal,
@@ -33,8 +33,8 @@ pub async fn load(
 }
 
 /// Returns the owner of every shard, as this node knows it. Works without a leader.
-#[utoipa::path(get, path = op::GET_SHARDS.route, operation_id = op::GET_SHARDS.name, tag = "cluster",
-    responses((status = 200, body = ShardMap)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_SHARDS.route, operation_id = op::GET_SHARDS.name, tag = "cluster",
+    responses((status = 200, body = ShardMap))))]
 pub async fn shards(
     State(api): State<Api>,
     caller: Principal,
@@ -44,8 +44,8 @@ pub async fn shards(
 }
 
 /// Adds a node. It receives the log as a learner and then becomes a voter, unless the request keeps it a learner.
-#[utoipa::path(post, path = op::ADD_NODE.route, operation_id = op::ADD_NODE.name, tag = "cluster", request_body = AddNode,
-    responses((status = 200, body = ClusterView)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::ADD_NODE.route, operation_id = op::ADD_NODE.name, tag = "cluster", request_body = AddNode,
+    responses((status = 200, body = ClusterView))))]
 pub async fn add(
     State(api): State<Api>,
     caller: Principal,
@@ -56,8 +56,8 @@ pub async fn add(
 }
 
 /// Removes a node. Its id is never used again.
-#[utoipa::path(delete, path = op::REMOVE_NODE.route, operation_id = op::REMOVE_NODE.name, tag = "cluster", params(("id" = u64, Path, description = "Node id")),
-    responses((status = 200, body = ClusterView)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::REMOVE_NODE.route, operation_id = op::REMOVE_NODE.name, tag = "cluster", params(("id" = u64, Path, description = "Node id")),
+    responses((status = 200, body = ClusterView))))]
 pub async fn remove(
     State(api): State<Api>,
     caller: Principal,
@@ -71,8 +71,8 @@ pub async fn remove(
 }
 
 /// Transfers leadership to another voter.
-#[utoipa::path(post, path = op::TRANSFER_LEADER.route, operation_id = op::TRANSFER_LEADER.name, tag = "cluster", request_body = TransferLeader,
-    responses((status = 200, body = ClusterView)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::TRANSFER_LEADER.route, operation_id = op::TRANSFER_LEADER.name, tag = "cluster", request_body = TransferLeader,
+    responses((status = 200, body = ClusterView))))]
 pub async fn transfer(
     State(api): State<Api>,
     caller: Principal,
@@ -84,8 +84,8 @@ pub async fn transfer(
 }
 
 /// Starts the firing of a cluster that was restored with `--hold`. Changes nothing in any other cluster.
-#[utoipa::path(post, path = op::RESUME_CLUSTER.route, operation_id = op::RESUME_CLUSTER.name, tag = "cluster",
-    responses((status = 200, body = ClusterView)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RESUME_CLUSTER.route, operation_id = op::RESUME_CLUSTER.name, tag = "cluster",
+    responses((status = 200, body = ClusterView))))]
 pub async fn resume(
     State(api): State<Api>,
     caller: Principal,
@@ -96,8 +96,8 @@ pub async fn resume(
 }
 
 /// Lists what a resume would fire, start, let expire and undo now. Changes nothing.
-#[utoipa::path(get, path = op::PREVIEW_RESUME.route, operation_id = op::PREVIEW_RESUME.name, tag = "cluster",
-    responses((status = 200, body = ResumePreview)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::PREVIEW_RESUME.route, operation_id = op::PREVIEW_RESUME.name, tag = "cluster",
+    responses((status = 200, body = ResumePreview))))]
 pub async fn preview_resume(
     State(api): State<Api>,
     caller: Principal,
@@ -108,7 +108,7 @@ pub async fn preview_resume(
 
 /// Returns a digest of this node's replicated state, with its applied index. All nodes have the same digest at the same
 /// index.
-#[utoipa::path(get, path = op::GET_DIGEST.route, operation_id = op::GET_DIGEST.name, tag = "cluster", responses((status = 200, body = DigestView)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_DIGEST.route, operation_id = op::GET_DIGEST.name, tag = "cluster", responses((status = 200, body = DigestView))))]
 pub async fn digest(
     State(api): State<Api>,
     caller: Principal,

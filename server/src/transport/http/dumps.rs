@@ -14,8 +14,8 @@ use crate::service::{Principal, ServiceError};
 use crate::transport::common::extract::{Empty, NoBody, Params, Segments};
 
 /// Opens a dump: the whole state at one log index, which only the responding node can serve.
-#[utoipa::path(post, path = op::OPEN_DUMP.route, operation_id = op::OPEN_DUMP.name, tag = "cluster",
-    responses((status = 201, body = Dump)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::OPEN_DUMP.route, operation_id = op::OPEN_DUMP.name, tag = "cluster",
+    responses((status = 201, body = Dump))))]
 pub async fn open(
     State(api): State<Api>,
     caller: Principal,
@@ -33,10 +33,10 @@ pub struct PageParams {
 }
 
 /// Reads a page of a dump, in the binary format of backups.
-#[utoipa::path(get, path = op::READ_DUMP.route, operation_id = op::READ_DUMP.name, tag = "cluster",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::READ_DUMP.route, operation_id = op::READ_DUMP.name, tag = "cluster",
     params(("id" = String, Path, description = "Dump"),
         ("page_token" = Option<String>, Query, description = "The cursor at the end of the previous page, in URL-safe base64")),
-    responses((status = 200, description = "The page", content_type = "application/octet-stream"), (status = 404, body = Problem)))]
+    responses((status = 200, description = "The page", content_type = "application/octet-stream"), (status = 404, body = Problem))))]
 pub async fn read(
     State(api): State<Api>,
     caller: Principal,
@@ -48,9 +48,9 @@ pub async fn read(
 }
 
 /// Closes a dump.
-#[utoipa::path(delete, path = op::CLOSE_DUMP.route, operation_id = op::CLOSE_DUMP.name, tag = "cluster",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::CLOSE_DUMP.route, operation_id = op::CLOSE_DUMP.name, tag = "cluster",
     params(("id" = String, Path, description = "Dump")),
-    responses((status = 204, description = "Closed"), (status = 404, body = Problem)))]
+    responses((status = 204, description = "Closed"), (status = 404, body = Problem))))]
 pub async fn close(
     State(api): State<Api>,
     caller: Principal,

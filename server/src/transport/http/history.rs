@@ -15,9 +15,9 @@ use crate::service::operations as op;
 use crate::transport::common::extract::{Empty, Params, ReadParams, ResourcePath, Segments, json, reject_conditions};
 
 /// Lists the versions that a task's history keeps, newest first.
-#[utoipa::path(get, path = op::LIST_VERSIONS.route, operation_id = op::LIST_VERSIONS.name, tag = "tasks",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_VERSIONS.route, operation_id = op::LIST_VERSIONS.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id")),
-    responses((status = 200, body = Page<VersionInfo>), (status = 404, body = Problem)))]
+    responses((status = 200, body = Page<VersionInfo>), (status = 404, body = Problem))))]
 pub async fn versions(
     State(api): State<Api>,
     caller: Principal,
@@ -36,10 +36,10 @@ pub struct VersionPath {
 }
 
 /// Reads a version of a task, with its definition.
-#[utoipa::path(get, path = op::GET_VERSION.route, operation_id = op::GET_VERSION.name, tag = "tasks",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_VERSION.route, operation_id = op::GET_VERSION.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("version" = u32, Path, description = "Version number")),
-    responses((status = 200, body = VersionView), (status = 404, body = Problem)))]
+    responses((status = 200, body = VersionView), (status = 404, body = Problem))))]
 pub async fn version(
     State(api): State<Api>,
     caller: Principal,
@@ -50,11 +50,11 @@ pub async fn version(
 }
 
 /// Writes an earlier version's definition as a new version. Nothing is written if it equals the current one.
-#[utoipa::path(post, path = op::ROLLBACK_TASK.route, operation_id = op::ROLLBACK_TASK.name, tag = "tasks", request_body = RollbackRequest,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::ROLLBACK_TASK.route, operation_id = op::ROLLBACK_TASK.name, tag = "tasks", request_body = RollbackRequest,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
     responses((status = 200, body = TaskWritten), (status = 404, body = Problem),
-        (status = 412, description = "The task is at another version", body = Problem)))]
+        (status = 412, description = "The task is at another version", body = Problem))))]
 pub async fn rollback(
     State(api): State<Api>,
     caller: Principal,
@@ -70,9 +70,9 @@ pub async fn rollback(
 }
 
 /// Lists a task's latest pauses, newest first.
-#[utoipa::path(get, path = op::LIST_PAUSES.route, operation_id = op::LIST_PAUSES.name, tag = "tasks",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_PAUSES.route, operation_id = op::LIST_PAUSES.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id")),
-    responses((status = 200, body = Page<PauseView>), (status = 404, body = Problem)))]
+    responses((status = 200, body = Page<PauseView>), (status = 404, body = Problem))))]
 pub async fn pauses(
     State(api): State<Api>,
     caller: Principal,

@@ -32,12 +32,12 @@ fn query(path: ResourcePath, selection: MatchSelection, max: usize) -> ServiceRe
 
 /// Lists the events that wait to fire a task, and those that did not fire it and can be replayed. A page may be empty
 /// although another follows.
-#[utoipa::path(get, path = op::LIST_MATCHES.route, operation_id = op::LIST_MATCHES.name, tag = "events",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_MATCHES.route, operation_id = op::LIST_MATCHES.name, tag = "events",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("state" = Option<MatchState>, Query, description = "Only matches in this state"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<MatchView>), (status = 404, body = Problem)))]
+    responses((status = 200, body = Page<MatchView>), (status = 404, body = Problem))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -52,9 +52,9 @@ pub async fn list(
 }
 
 /// Removes matches so that they never fire, a page at a time.
-#[utoipa::path(post, path = op::CANCEL_MATCHES.route, operation_id = op::CANCEL_MATCHES.name, tag = "events", request_body = MatchSelection,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CANCEL_MATCHES.route, operation_id = op::CANCEL_MATCHES.name, tag = "events", request_body = MatchSelection,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id")),
-    responses((status = 200, body = Settled), (status = 404, body = Problem)))]
+    responses((status = 200, body = Settled), (status = 404, body = Problem))))]
 pub async fn cancel(
     State(api): State<Api>,
     caller: Principal,
@@ -67,9 +67,9 @@ pub async fn cancel(
 }
 
 /// Gives the events that did not fire a task to its current triggers, a page at a time.
-#[utoipa::path(post, path = op::REPLAY_MATCHES.route, operation_id = op::REPLAY_MATCHES.name, tag = "events", request_body = MatchSelection,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::REPLAY_MATCHES.route, operation_id = op::REPLAY_MATCHES.name, tag = "events", request_body = MatchSelection,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id")),
-    responses((status = 200, body = Settled), (status = 404, body = Problem)))]
+    responses((status = 200, body = Settled), (status = 404, body = Problem))))]
 pub async fn replay(
     State(api): State<Api>,
     caller: Principal,

@@ -3,6 +3,9 @@
 //!
 //! A handler only parses the request, calls the [`Service`](crate::service::Service) and builds the response.
 
+// The handlers import some names only for their OpenAPI attributes.
+#![cfg_attr(not(all(test, feature = "openapi")), allow(unused_imports))]
+
 mod access;
 mod activity;
 mod alerts;

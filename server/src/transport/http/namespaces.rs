@@ -19,9 +19,9 @@ use crate::transport::common::extract::{
 };
 
 /// Lists the namespaces that the caller may read, by name.
-#[utoipa::path(get, path = op::LIST_NAMESPACES.route, operation_id = op::LIST_NAMESPACES.name, tag = "namespaces",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_NAMESPACES.route, operation_id = op::LIST_NAMESPACES.name, tag = "namespaces",
     params(("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = Namespaces)))]
+    responses((status = 200, body = Namespaces))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -31,10 +31,10 @@ pub async fn list(
 }
 
 /// Reads a namespace.
-#[utoipa::path(get, path = op::GET_NAMESPACE.route, operation_id = op::GET_NAMESPACE.name, tag = "namespaces",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_NAMESPACE.route, operation_id = op::GET_NAMESPACE.name, tag = "namespaces",
     params(("ns" = String, Path, description = "Namespace"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = NamespaceView), (status = 404, body = Problem)))]
+    responses((status = 200, body = NamespaceView), (status = 404, body = Problem))))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
@@ -45,10 +45,10 @@ pub async fn get(
 }
 
 /// Creates a namespace if it does not exist, and sets its quota and the networks that its webhooks may reach.
-#[utoipa::path(put, path = op::CREATE_NAMESPACE.route, operation_id = op::CREATE_NAMESPACE.name, tag = "namespaces", request_body = Option<PutNamespace>,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::CREATE_NAMESPACE.route, operation_id = op::CREATE_NAMESPACE.name, tag = "namespaces", request_body = Option<PutNamespace>,
     params(("ns" = String, Path, description = "Namespace: a-z, 0-9 and -, at most 64 bytes")),
     responses((status = 201, body = NamespaceView), (status = 200, body = NamespaceView),
-        (status = 409, description = "The namespace is being deleted", body = Problem)))]
+        (status = 409, description = "The namespace is being deleted", body = Problem))))]
 pub async fn put(
     State(api): State<Api>,
     caller: Principal,
@@ -71,11 +71,11 @@ pub struct DeleteParams {
 }
 
 /// Deletes an empty namespace. With `force`, also deletes everything in it.
-#[utoipa::path(delete, path = op::DELETE_NAMESPACE.route, operation_id = op::DELETE_NAMESPACE.name, tag = "namespaces",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_NAMESPACE.route, operation_id = op::DELETE_NAMESPACE.name, tag = "namespaces",
     params(("ns" = String, Path, description = "Namespace"),
         ("force" = Option<bool>, Query, description = "Deletes its tasks and cancels their runs first")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
-        (status = 409, description = "The namespace is not empty", body = Problem)))]
+        (status = 409, description = "The namespace is not empty", body = Problem))))]
 pub async fn delete(
     State(api): State<Api>,
     caller: Principal,
@@ -94,10 +94,10 @@ pub struct FindingParams {
 }
 
 /// Lists what keeps the namespace's definitions from working. A page may be empty although others follow.
-#[utoipa::path(get, path = op::LIST_FINDINGS.route, operation_id = op::LIST_FINDINGS.name, tag = "namespaces",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_FINDINGS.route, operation_id = op::LIST_FINDINGS.name, tag = "namespaces",
     params(("ns" = String, Path, description = "Namespace"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<Finding>)))]
+    responses((status = 200, body = Page<Finding>))))]
 pub async fn findings(
     State(api): State<Api>,
     caller: Principal,

@@ -15,8 +15,8 @@ use crate::transport::common::extract::{
 };
 
 /// Lists all plug-ins by name.
-#[utoipa::path(get, path = op::LIST_PLUGINS.route, operation_id = op::LIST_PLUGINS.name, tag = "plugins",
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<PluginView>)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_PLUGINS.route, operation_id = op::LIST_PLUGINS.name, tag = "plugins",
+    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<PluginView>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -27,9 +27,9 @@ pub async fn list(
 }
 
 /// Reads the versions of a plug-in, without their modules.
-#[utoipa::path(get, path = op::GET_PLUGIN.route, operation_id = op::GET_PLUGIN.name, tag = "plugins",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_PLUGIN.route, operation_id = op::GET_PLUGIN.name, tag = "plugins",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Plug-in")),
-    responses((status = 200, body = PluginView), (status = 404, body = Problem)))]
+    responses((status = 200, body = PluginView), (status = 404, body = Problem))))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
@@ -41,9 +41,9 @@ pub async fn get(
 }
 
 /// Installs a version of a plug-in, and makes it the current version. Changing its hooks also needs `write`.
-#[utoipa::path(put, path = op::PUT_PLUGIN.route, operation_id = op::PUT_PLUGIN.name, tag = "plugins", request_body = PluginSpec,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_PLUGIN.route, operation_id = op::PUT_PLUGIN.name, tag = "plugins", request_body = PluginSpec,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Plug-in")),
-    responses((status = 201, body = Written), (status = 200, body = Written)))]
+    responses((status = 201, body = Written), (status = 200, body = Written))))]
 pub async fn put(
     State(api): State<Api>,
     caller: Principal,
@@ -58,9 +58,9 @@ pub async fn put(
 }
 
 /// Deletes all versions of a plug-in, and its hooks.
-#[utoipa::path(delete, path = op::DELETE_PLUGIN.route, operation_id = op::DELETE_PLUGIN.name, tag = "plugins",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_PLUGIN.route, operation_id = op::DELETE_PLUGIN.name, tag = "plugins",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Plug-in")),
-    responses((status = 204, description = "Deleted"), (status = 404, body = Problem)))]
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem))))]
 pub async fn delete(
     State(api): State<Api>,
     caller: Principal,

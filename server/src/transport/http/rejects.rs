@@ -30,11 +30,11 @@ fn query(path: ResourcePath, selection: MessageSelection, max: usize) -> Service
 }
 
 /// Lists the rejected messages that a source keeps, oldest first.
-#[utoipa::path(get, path = op::LIST_REJECTED.route, operation_id = op::LIST_REJECTED.name, tag = "brokers",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_REJECTED.route, operation_id = op::LIST_REJECTED.name, tag = "brokers",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<KeptMessageView>), (status = 404, body = Problem)))]
+    responses((status = 200, body = Page<KeptMessageView>), (status = 404, body = Problem))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -49,9 +49,9 @@ pub async fn list(
 }
 
 /// Reads kept messages again with the source's current definition, a page at a time.
-#[utoipa::path(post, path = op::REPLAY_REJECTED.route, operation_id = op::REPLAY_REJECTED.name, tag = "brokers", request_body = MessageSelection,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::REPLAY_REJECTED.route, operation_id = op::REPLAY_REJECTED.name, tag = "brokers", request_body = MessageSelection,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
-    responses((status = 200, body = Settled), (status = 404, body = Problem)))]
+    responses((status = 200, body = Settled), (status = 404, body = Problem))))]
 pub async fn replay(
     State(api): State<Api>,
     caller: Principal,
@@ -64,9 +64,9 @@ pub async fn replay(
 }
 
 /// Discards kept messages, a page at a time.
-#[utoipa::path(post, path = op::PURGE_REJECTED.route, operation_id = op::PURGE_REJECTED.name, tag = "brokers", request_body = MessageSelection,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PURGE_REJECTED.route, operation_id = op::PURGE_REJECTED.name, tag = "brokers", request_body = MessageSelection,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
-    responses((status = 200, body = Settled), (status = 404, body = Problem)))]
+    responses((status = 200, body = Settled), (status = 404, body = Problem))))]
 pub async fn purge(
     State(api): State<Api>,
     caller: Principal,

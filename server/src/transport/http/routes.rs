@@ -18,6 +18,7 @@ macro_rules! handlers {
         documented { $($operation:ident => $module:ident::$handler:ident,)* }
         undocumented { $($other:ident => $other_handler:path,)* }
     ) => {
+        #[cfg(all(test, feature = "openapi"))]
         #[derive(utoipa::OpenApi)]
         #[openapi(paths($($module::$handler),*))]
         pub struct Paths;

@@ -27,12 +27,12 @@ pub struct RunsParams {
 }
 
 /// Lists a task's runs, newest first.
-#[utoipa::path(get, path = op::LIST_RUNS.route, operation_id = op::LIST_RUNS.name, tag = "runs",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_RUNS.route, operation_id = op::LIST_RUNS.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("state" = Option<String>, Query, description = "pending, running, retrying, succeeded, failed, cancelled, timed_out, missed"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<RunView>)))]
+    responses((status = 200, body = Page<RunView>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -71,10 +71,10 @@ pub struct RunParams {
 }
 
 /// Reads a run.
-#[utoipa::path(get, path = op::GET_RUN.route, operation_id = op::GET_RUN.name, tag = "runs",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_RUN.route, operation_id = op::GET_RUN.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("wait" = Option<String>, Query, description = "How long to wait for the run to end, at most 60s")),
-    responses((status = 200, body = RunView), (status = 404, body = campanile_model::api::Problem)))]
+    responses((status = 200, body = RunView), (status = 404, body = campanile_model::api::Problem))))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
@@ -94,11 +94,11 @@ pub struct PartsParams {
 }
 
 /// Lists the parts of a fanned-out run in order, each with its output. A page may be shorter if outputs are large.
-#[utoipa::path(get, path = op::RUN_PARTS.route, operation_id = op::RUN_PARTS.name, tag = "runs",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::RUN_PARTS.route, operation_id = op::RUN_PARTS.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<RunView>), (status = 404, body = campanile_model::api::Problem)))]
+    responses((status = 200, body = Page<RunView>), (status = 404, body = campanile_model::api::Problem))))]
 pub async fn parts(
     State(api): State<Api>,
     caller: Principal,
@@ -122,12 +122,12 @@ pub struct CancelParams {
 }
 
 /// Cancels a run. An attempt that was already sent cannot be recalled, but its result is rejected.
-#[utoipa::path(post, path = op::CANCEL_RUN.route, operation_id = op::CANCEL_RUN.name, tag = "runs",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CANCEL_RUN.route, operation_id = op::CANCEL_RUN.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("grace" = Option<String>, Query, description = "How long the worker that holds the run has to stop it; none by default"),
         ("force" = Option<bool>, Query, description = "Ends a workflow run at once, without its undos and `finally` steps")),
     responses((status = 200, body = RunView),
-        (status = 409, description = "The run has finished", body = campanile_model::api::Problem)))]
+        (status = 409, description = "The run has finished", body = campanile_model::api::Problem))))]
 pub async fn cancel(
     State(api): State<Api>,
     caller: Principal,
@@ -147,10 +147,10 @@ pub async fn cancel(
 }
 
 /// Sets the priority of a waiting run.
-#[utoipa::path(post, path = op::PRIORITIZE_RUN.route, operation_id = op::PRIORITIZE_RUN.name, tag = "runs", request_body = PriorityRequest,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PRIORITIZE_RUN.route, operation_id = op::PRIORITIZE_RUN.name, tag = "runs", request_body = PriorityRequest,
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView),
-        (status = 409, description = "The run has finished, or is a webhook in flight", body = campanile_model::api::Problem)))]
+        (status = 409, description = "The run has finished, or is a webhook in flight", body = campanile_model::api::Problem))))]
 pub async fn prioritize(
     State(api): State<Api>,
     caller: Principal,
@@ -163,10 +163,10 @@ pub async fn prioritize(
 }
 
 /// Starts the next attempt of a run that is waiting to retry. No new run is created.
-#[utoipa::path(post, path = op::RETRY_RUN_NOW.route, operation_id = op::RETRY_RUN_NOW.name, tag = "runs",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RETRY_RUN_NOW.route, operation_id = op::RETRY_RUN_NOW.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView),
-        (status = 409, description = "The run has finished, or is not waiting to retry", body = campanile_model::api::Problem)))]
+        (status = 409, description = "The run has finished, or is not waiting to retry", body = campanile_model::api::Problem))))]
 pub async fn retry_now(
     State(api): State<Api>,
     caller: Principal,
@@ -191,14 +191,14 @@ pub struct LedgerParams {
 }
 
 /// Returns a task's ledger, oldest first: every occurrence and its outcome.
-#[utoipa::path(get, path = op::GET_LEDGER.route, operation_id = op::GET_LEDGER.name, tag = "runs",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_LEDGER.route, operation_id = op::GET_LEDGER.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("after" = Option<String>, Query, description = "Scheduled at or after this time"),
         ("before" = Option<String>, Query, description = "Scheduled before this time"),
         ("newest_first" = Option<bool>, Query, description = "Reverses the order"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = LedgerView)))]
+    responses((status = 200, body = LedgerView))))]
 pub async fn ledger(
     State(api): State<Api>,
     caller: Principal,

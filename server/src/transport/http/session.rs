@@ -26,9 +26,9 @@ pub struct SessionParams {
 }
 
 /// Returns the caller's name and permissions.
-#[utoipa::path(get, path = op::GET_SESSION.route, operation_id = op::GET_SESSION.name, tag = "access",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_SESSION.route, operation_id = op::GET_SESSION.name, tag = "access",
     params(("namespace" = Option<String>, Query, description = "Include the permissions that are granted only in this namespace")),
-    responses((status = 200, body = Session)))]
+    responses((status = 200, body = Session))))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
@@ -38,8 +38,8 @@ pub async fn get(
 }
 
 /// Stores the request's bearer token in a cookie. The cookie counts only in requests with a `Campanile-Session` header.
-#[utoipa::path(post, path = op::SIGN_IN.route, operation_id = op::SIGN_IN.name, tag = "access",
-    responses((status = 204, description = "The cookie is set, if the request had a token")))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::SIGN_IN.route, operation_id = op::SIGN_IN.name, tag = "access",
+    responses((status = 204, description = "The cookie is set, if the request had a token"))))]
 pub async fn sign_in(
     Params(Empty {}): Params<Empty>,
     headers: HeaderMap,
@@ -55,8 +55,8 @@ pub async fn sign_in(
 }
 
 /// Deletes the cookies. The token stays valid, and a provider's refresh token is revoked.
-#[utoipa::path(delete, path = op::SIGN_OUT.route, operation_id = op::SIGN_OUT.name, tag = "access", security(()),
-    responses((status = 204, description = "The cookies are deleted")))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::SIGN_OUT.route, operation_id = op::SIGN_OUT.name, tag = "access", security(()),
+    responses((status = 204, description = "The cookies are deleted"))))]
 pub async fn sign_out(
     State(api): State<Api>,
     Params(Empty {}): Params<Empty>,
@@ -72,17 +72,17 @@ pub async fn sign_out(
 }
 
 /// Lists the identity providers at which people sign in to the console.
-#[utoipa::path(get, path = op::LIST_SIGN_IN_PROVIDERS.route, operation_id = op::LIST_SIGN_IN_PROVIDERS.name, tag = "access",
-    security(()), responses((status = 200, body = Page<SignInProvider>)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_SIGN_IN_PROVIDERS.route, operation_id = op::LIST_SIGN_IN_PROVIDERS.name, tag = "access",
+    security(()), responses((status = 200, body = Page<SignInProvider>))))]
 pub async fn providers(State(api): State<Api>, Params(Empty {}): Params<Empty>) -> Json<Page<SignInProvider>> {
     Json(Page { items: api.service.single_sign_on.providers(), next_page_token: None })
 }
 
 /// Begins a browser's sign-in at an identity provider.
-#[utoipa::path(post, path = op::START_SIGN_IN.route, operation_id = op::START_SIGN_IN.name, tag = "access", security(()),
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::START_SIGN_IN.route, operation_id = op::START_SIGN_IN.name, tag = "access", security(()),
     request_body = StartSignIn,
     responses((status = 200, description = "The provider's address", body = SignInRedirect),
-        (status = 403, description = "`return_to` is not an address of the console", body = Problem)))]
+        (status = 403, description = "`return_to` is not an address of the console", body = Problem))))]
 pub async fn start(
     State(api): State<Api>,
     Params(Empty {}): Params<Empty>,
@@ -97,10 +97,10 @@ pub async fn start(
 }
 
 /// Ends a sign-in with the provider's answer, and sets the session's cookies. It needs a `Campanile-Session` header.
-#[utoipa::path(post, path = op::FINISH_SIGN_IN.route, operation_id = op::FINISH_SIGN_IN.name, tag = "access", security(()),
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::FINISH_SIGN_IN.route, operation_id = op::FINISH_SIGN_IN.name, tag = "access", security(()),
     request_body = FinishSignIn,
     responses((status = 200, description = "The address at which the sign-in began", body = SignInRedirect),
-        (status = 401, description = "The state, the code or the ID token is not valid", body = Problem)))]
+        (status = 401, description = "The state, the code or the ID token is not valid", body = Problem))))]
 pub async fn finish(
     State(api): State<Api>,
     Params(Empty {}): Params<Empty>,
@@ -125,10 +125,10 @@ pub async fn finish(
 }
 
 /// Gets a new ID token from the provider at which the browser has signed in. It needs a `Campanile-Session` header.
-#[utoipa::path(post, path = op::RENEW_SESSION.route, operation_id = op::RENEW_SESSION.name, tag = "access", security(()),
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RENEW_SESSION.route, operation_id = op::RENEW_SESSION.name, tag = "access", security(()),
     responses((status = 204, description = "The cookies are replaced"),
         (status = 401, description = "The provider has ended the session", body = Problem),
-        (status = 404, description = "The session has no refresh token", body = Problem)))]
+        (status = 404, description = "The session has no refresh token", body = Problem))))]
 pub async fn renew(
     State(api): State<Api>,
     Params(Empty {}): Params<Empty>,

@@ -17,9 +17,9 @@ pub struct StorageParams {
 }
 
 /// Counts the stored bytes by task, a part of the state at a time. A task can be on many pages.
-#[utoipa::path(get, path = op::LIST_STORAGE.route, operation_id = op::LIST_STORAGE.name, tag = "cluster",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_STORAGE.route, operation_id = op::LIST_STORAGE.name, tag = "cluster",
     params(("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<TaskStorage>)))]
+    responses((status = 200, body = Page<TaskStorage>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -31,9 +31,9 @@ pub async fn list(
 }
 
 /// Removes a task's finished runs now. Dead letters stay, as does what a workflow may still undo or continue.
-#[utoipa::path(post, path = op::PURGE_RUNS.route, operation_id = op::PURGE_RUNS.name, tag = "tasks", request_body = PurgeRequest,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PURGE_RUNS.route, operation_id = op::PURGE_RUNS.name, tag = "tasks", request_body = PurgeRequest,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id")),
-    responses((status = 200, body = PurgedRuns)))]
+    responses((status = 200, body = PurgedRuns))))]
 pub async fn purge(
     State(api): State<Api>,
     caller: Principal,

@@ -23,12 +23,12 @@ use crate::transport::common::extract::{
 use crate::transport::common::requests::{read_definition, trace};
 
 /// Creates a task, or updates it to this definition.
-#[utoipa::path(put, path = op::PUT_TASK.route, operation_id = op::PUT_TASK.name, tag = "tasks", request_body = campanile_model::TaskSpec,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_TASK.route, operation_id = op::PUT_TASK.name, tag = "tasks", request_body = campanile_model::TaskSpec,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name"),
         ("If-Match" = Option<String>, Header, description = "Update only if the task is at this version; `*` matches any version"),
         ("If-None-Match" = Option<String>, Header, description = "`*`: create only")),
     responses((status = 201, body = TaskWritten), (status = 200, body = TaskWritten),
-        (status = 412, description = "The task is at another version", body = campanile_model::api::Problem)))]
+        (status = 412, description = "The task is at another version", body = campanile_model::api::Problem))))]
 pub async fn put(
     State(api): State<Api>,
     caller: Principal,
@@ -49,12 +49,12 @@ pub async fn put(
 }
 
 /// Creates a task. A task without a name is addressed by its id.
-#[utoipa::path(post, path = op::CREATE_TASK.route, operation_id = op::CREATE_TASK.name, tag = "tasks", request_body = campanile_model::TaskSpec,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CREATE_TASK.route, operation_id = op::CREATE_TASK.name, tag = "tasks", request_body = campanile_model::TaskSpec,
     params(("ns" = String, Path, description = "Namespace"),
         ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
     responses((status = 201, body = TaskWritten),
         (status = 409, description = "The name is taken", body = campanile_model::api::Problem),
-        (status = 422, description = "The key was used for another request", body = campanile_model::api::Problem)))]
+        (status = 422, description = "The key was used for another request", body = campanile_model::api::Problem))))]
 pub async fn post(
     State(api): State<Api>,
     caller: Principal,
@@ -118,11 +118,11 @@ pub struct GetParams {
 }
 
 /// Reads a task.
-#[utoipa::path(get, path = op::GET_TASK.route, operation_id = op::GET_TASK.name, tag = "tasks",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_TASK.route, operation_id = op::GET_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("include" = Option<String>, Query, description = "`status` adds the last result, the last success and the consecutive failures; `summary` also the latest runs and the schedules in words"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = TaskView), (status = 404, body = campanile_model::api::Problem)))]
+    responses((status = 200, body = TaskView), (status = 404, body = campanile_model::api::Problem))))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
@@ -173,7 +173,7 @@ impl From<StateFilter> for TaskStatus {
 }
 
 /// Lists tasks by name.
-#[utoipa::path(get, path = op::LIST_TASKS.route, operation_id = op::LIST_TASKS.name, tag = "tasks",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_TASKS.route, operation_id = op::LIST_TASKS.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"),
         ("prefix" = Option<String>, Query, description = "Names that start with this"),
         ("state" = Option<String>, Query, description = "active, paused or finished"),
@@ -186,7 +186,7 @@ impl From<StateFilter> for TaskStatus {
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page"),
         ("include" = Option<String>, Query, description = "`status` adds the last result, the last success and the consecutive failures; `summary` also the latest runs and the schedules in words"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = Page<TaskView>)))]
+    responses((status = 200, body = Page<TaskView>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -239,11 +239,11 @@ enum LiveRunsPolicy {
 
 /// Deletes a task. After the response, the task fires no more. The response says whether it had fired, and which runs
 /// are still live.
-#[utoipa::path(delete, path = op::DELETE_TASK.route, operation_id = op::DELETE_TASK.name, tag = "tasks",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_TASK.route, operation_id = op::DELETE_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("runs" = Option<String>, Query, description = "What to do with live runs: keep (they finish) or cancel"),
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
-    responses((status = 200, body = TaskWritten), (status = 404, body = campanile_model::api::Problem)))]
+    responses((status = 200, body = TaskWritten), (status = 404, body = campanile_model::api::Problem))))]
 pub async fn delete(
     State(api): State<Api>,
     caller: Principal,
@@ -260,10 +260,10 @@ pub async fn delete(
 }
 
 /// Pauses a task: its occurrences are skipped until it is resumed. A one-shot is held, and fires when it is resumed.
-#[utoipa::path(post, path = op::PAUSE_TASK.route, operation_id = op::PAUSE_TASK.name, tag = "tasks",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PAUSE_TASK.route, operation_id = op::PAUSE_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
-    responses((status = 200, body = TaskWritten)))]
+    responses((status = 200, body = TaskWritten))))]
 pub async fn pause(
     State(api): State<Api>,
     caller: Principal,
@@ -286,11 +286,11 @@ pub struct ResumeParams {
 }
 
 /// Resumes a paused task with its next occurrence.
-#[utoipa::path(post, path = op::RESUME_TASK.route, operation_id = op::RESUME_TASK.name, tag = "tasks",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RESUME_TASK.route, operation_id = op::RESUME_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("skip" = Option<bool>, Query, description = "Record a one-shot that came due during the pause as paused, instead of firing it"),
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
-    responses((status = 200, body = TaskWritten)))]
+    responses((status = 200, body = TaskWritten))))]
 pub async fn resume(
     State(api): State<Api>,
     caller: Principal,
@@ -318,11 +318,11 @@ pub struct PreviewParams {
 const PREVIEW_COUNT: usize = 10;
 
 /// Lists the next occurrences of a task.
-#[utoipa::path(get, path = op::PREVIEW_TASK.route, operation_id = op::PREVIEW_TASK.name, tag = "tasks",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::PREVIEW_TASK.route, operation_id = op::PREVIEW_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("count" = Option<usize>, Query, description = "Number of occurrences, 1 to 1000; 10 by default"),
         ("after" = Option<String>, Query, description = "Start after this time; now by default")),
-    responses((status = 200, body = Preview)))]
+    responses((status = 200, body = Preview))))]
 pub async fn preview(
     State(api): State<Api>,
     caller: Principal,
@@ -334,11 +334,11 @@ pub async fn preview(
 }
 
 /// Lists the next occurrences that a definition would have, without storing it.
-#[utoipa::path(post, path = op::PREVIEW.route, operation_id = op::PREVIEW.name, tag = "tasks", request_body = campanile_model::TaskSpec,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PREVIEW.route, operation_id = op::PREVIEW.name, tag = "tasks", request_body = campanile_model::TaskSpec,
     params(("ns" = String, Path, description = "Namespace"),
         ("count" = Option<usize>, Query, description = "Number of occurrences, 1 to 1000; 10 by default"),
         ("after" = Option<String>, Query, description = "Start after this time; now by default")),
-    responses((status = 200, body = Preview)))]
+    responses((status = 200, body = Preview))))]
 pub async fn preview_definition(
     State(api): State<Api>,
     caller: Principal,

@@ -38,9 +38,9 @@ fn is_forbidden(code: &str) -> bool {
 }
 
 /// Claims waiting runs from a worker's queues. If there are none, waits up to `wait` for some.
-#[utoipa::path(post, path = op::CLAIM.route, operation_id = op::CLAIM.name, tag = "work", request_body = ClaimRequest,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CLAIM.route, operation_id = op::CLAIM.name, tag = "work", request_body = ClaimRequest,
     params(("ns" = String, Path, description = "Namespace")),
-    responses((status = 200, body = ClaimResponse), (status = 404, description = "None of the queues exists", body = Problem)))]
+    responses((status = 200, body = ClaimResponse), (status = 404, description = "None of the queues exists", body = Problem))))]
 pub async fn claim(
     State(api): State<Api>,
     caller: Principal,
@@ -57,8 +57,8 @@ pub async fn claim(
 }
 
 /// Renews a worker's leases (heartbeat), and reports the runs that it has lost. Each run gets its own result.
-#[utoipa::path(post, path = op::BEAT.route, operation_id = op::BEAT.name, tag = "work", request_body = BeatRequest,
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Beaten)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::BEAT.route, operation_id = op::BEAT.name, tag = "work", request_body = BeatRequest,
+    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Beaten))))]
 pub async fn beat(
     State(api): State<Api>,
     caller: Principal,
@@ -73,8 +73,8 @@ pub async fn beat(
 }
 
 /// Reports how runs ended. Each run gets its own result. A repeated completion gets the same result as the first.
-#[utoipa::path(post, path = op::COMPLETE.route, operation_id = op::COMPLETE.name, tag = "work", request_body = CompleteRequest,
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Completed)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::COMPLETE.route, operation_id = op::COMPLETE.name, tag = "work", request_body = CompleteRequest,
+    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Completed))))]
 pub async fn complete(
     State(api): State<Api>,
     caller: Principal,
@@ -90,8 +90,8 @@ pub async fn complete(
 
 /// Stores or reads the steps of the durable functions that a worker holds. Each run gets its own result. A step that
 /// is stored already is returned unchanged.
-#[utoipa::path(post, path = op::STORE_STEPS.route, operation_id = op::STORE_STEPS.name, tag = "work", request_body = StepsRequest,
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = StepsResponse)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::STORE_STEPS.route, operation_id = op::STORE_STEPS.name, tag = "work", request_body = StepsRequest,
+    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = StepsResponse))))]
 pub async fn store_steps(
     State(api): State<Api>,
     caller: Principal,
@@ -105,8 +105,8 @@ pub async fn store_steps(
 }
 
 /// Adds lines to the logs of a worker's runs. Each run gets its own result. Logs are not replicated.
-#[utoipa::path(post, path = op::APPEND_LOGS.route, operation_id = op::APPEND_LOGS.name, tag = "work", request_body = AppendLogsRequest,
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = LogsAppended)))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::APPEND_LOGS.route, operation_id = op::APPEND_LOGS.name, tag = "work", request_body = AppendLogsRequest,
+    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = LogsAppended))))]
 pub async fn append_logs(
     State(api): State<Api>,
     caller: Principal,
@@ -134,10 +134,10 @@ enum QueueExtra {
 }
 
 /// Lists all queues by name.
-#[utoipa::path(get, path = op::LIST_QUEUES.route, operation_id = op::LIST_QUEUES.name, tag = "work",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_QUEUES.route, operation_id = op::LIST_QUEUES.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"),
         ("include" = Option<String>, Query, description = "`age` adds when each queue's oldest waiting run fired")),
-    responses((status = 200, body = Page<QueueView>)))]
+    responses((status = 200, body = Page<QueueView>))))]
 pub async fn list_queues(
     State(api): State<Api>,
     caller: Principal,
@@ -148,9 +148,9 @@ pub async fn list_queues(
 }
 
 /// Reads a queue.
-#[utoipa::path(get, path = op::GET_QUEUE.route, operation_id = op::GET_QUEUE.name, tag = "work",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_QUEUE.route, operation_id = op::GET_QUEUE.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
-    responses((status = 200, body = QueueView), (status = 404, body = Problem)))]
+    responses((status = 200, body = QueueView), (status = 404, body = Problem))))]
 pub async fn get_queue(
     State(api): State<Api>,
     caller: Principal,
@@ -168,10 +168,10 @@ pub struct PutQueueParams {
 }
 
 /// Creates a queue or replaces its settings. Omitted settings take their defaults.
-#[utoipa::path(put, path = op::PUT_QUEUE.route, operation_id = op::PUT_QUEUE.name, tag = "work", request_body = QueueSettings,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_QUEUE.route, operation_id = op::PUT_QUEUE.name, tag = "work", request_body = QueueSettings,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
         ("set" = Option<String>, Query, description = "Adds the queue to this set of definition files")),
-    responses((status = 200, body = QueueView)))]
+    responses((status = 200, body = QueueView))))]
 pub async fn put_queue(
     State(api): State<Api>,
     caller: Principal,
@@ -184,10 +184,10 @@ pub async fn put_queue(
 }
 
 /// Deletes a queue that has no waiting or leased runs.
-#[utoipa::path(delete, path = op::DELETE_QUEUE.route, operation_id = op::DELETE_QUEUE.name, tag = "work",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_QUEUE.route, operation_id = op::DELETE_QUEUE.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
-        (status = 409, description = "The queue is not empty", body = Problem)))]
+        (status = 409, description = "The queue is not empty", body = Problem))))]
 pub async fn delete_queue(
     State(api): State<Api>,
     caller: Principal,
@@ -210,11 +210,11 @@ pub struct PageParams {
 }
 
 /// Lists a queue's waiting and leased runs, oldest first.
-#[utoipa::path(get, path = op::LIST_QUEUED.route, operation_id = op::LIST_QUEUED.name, tag = "work",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_QUEUED.route, operation_id = op::LIST_QUEUED.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<RunView>), (status = 404, body = Problem)))]
+    responses((status = 200, body = Page<RunView>), (status = 404, body = Problem))))]
 pub async fn list_queued(
     State(api): State<Api>,
     caller: Principal,
@@ -239,12 +239,12 @@ pub struct DeadParams {
 }
 
 /// Lists a queue's dead letters (runs that failed permanently), oldest first.
-#[utoipa::path(get, path = op::LIST_DEAD.route, operation_id = op::LIST_DEAD.name, tag = "work",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_DEAD.route, operation_id = op::LIST_DEAD.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
         ("task" = Option<String>, Query, description = "Only runs of this task"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<RunView>), (status = 404, body = Problem)))]
+    responses((status = 200, body = Page<RunView>), (status = 404, body = Problem))))]
 pub async fn list_dead(
     State(api): State<Api>,
     caller: Principal,
@@ -265,10 +265,10 @@ fn parse_dead_request(bytes: &[u8]) -> ServiceResult<DeadRequest> {
 }
 
 /// Replays dead letters as new runs.
-#[utoipa::path(post, path = op::REPLAY_DEAD.route, operation_id = op::REPLAY_DEAD.name, tag = "work", request_body = Option<DeadRequest>,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::REPLAY_DEAD.route, operation_id = op::REPLAY_DEAD.name, tag = "work", request_body = Option<DeadRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
         ("Idempotency-Key" = Option<String>, Header, description = "With `runs`: makes the request safe to retry for 10 minutes")),
-    responses((status = 200, body = DeadAnswer), (status = 404, body = Problem)))]
+    responses((status = 200, body = DeadAnswer), (status = 404, body = Problem))))]
 pub async fn replay_dead(
     State(api): State<Api>,
     caller: Principal,
@@ -286,9 +286,9 @@ pub async fn replay_dead(
 }
 
 /// Removes runs from the dead letters. The runs stay readable for as long as their task's retention allows.
-#[utoipa::path(post, path = op::PURGE_DEAD.route, operation_id = op::PURGE_DEAD.name, tag = "work", request_body = Option<DeadRequest>,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PURGE_DEAD.route, operation_id = op::PURGE_DEAD.name, tag = "work", request_body = Option<DeadRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
-    responses((status = 200, body = DeadAnswer), (status = 404, body = Problem)))]
+    responses((status = 200, body = DeadAnswer), (status = 404, body = Problem))))]
 pub async fn purge_dead(
     State(api): State<Api>,
     caller: Principal,
@@ -303,11 +303,11 @@ pub async fn purge_dead(
 
 /// Retries a finished run as a new run of the task's current definition. A payload in the request replaces the original
 /// one.
-#[utoipa::path(post, path = op::RETRY_RUN.route, operation_id = op::RETRY_RUN.name, tag = "runs", request_body = Option<RetryRequest>,
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RETRY_RUN.route, operation_id = op::RETRY_RUN.name, tag = "runs", request_body = Option<RetryRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
     responses((status = 202, body = Triggered), (status = 404, body = Problem),
-        (status = 409, description = "The run has not finished", body = Problem)))]
+        (status = 409, description = "The run has not finished", body = Problem))))]
 pub async fn retry(
     State(api): State<Api>,
     caller: Principal,
@@ -326,11 +326,11 @@ pub async fn retry(
 }
 
 /// Lists the workers that have made a claim, by name.
-#[utoipa::path(get, path = op::LIST_WORKERS.route, operation_id = op::LIST_WORKERS.name, tag = "work",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_WORKERS.route, operation_id = op::LIST_WORKERS.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<WorkerView>)))]
+    responses((status = 200, body = Page<WorkerView>))))]
 pub async fn list_workers(
     State(api): State<Api>,
     caller: Principal,
@@ -345,9 +345,9 @@ pub async fn list_workers(
 }
 
 /// Pauses a worker: it gets no new runs until it is resumed.
-#[utoipa::path(post, path = op::PAUSE_WORKER.route, operation_id = op::PAUSE_WORKER.name, tag = "work",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PAUSE_WORKER.route, operation_id = op::PAUSE_WORKER.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
-    responses((status = 200, body = WorkerView), (status = 404, body = Problem)))]
+    responses((status = 200, body = WorkerView), (status = 404, body = Problem))))]
 pub async fn pause_worker(
     api: State<Api>,
     caller: Principal,
@@ -359,9 +359,9 @@ pub async fn pause_worker(
 }
 
 /// Drains a worker: it gets no new runs, and is told to exit after finishing the runs that it holds.
-#[utoipa::path(post, path = op::DRAIN_WORKER.route, operation_id = op::DRAIN_WORKER.name, tag = "work",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::DRAIN_WORKER.route, operation_id = op::DRAIN_WORKER.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
-    responses((status = 200, body = WorkerView), (status = 404, body = Problem)))]
+    responses((status = 200, body = WorkerView), (status = 404, body = Problem))))]
 pub async fn drain_worker(
     api: State<Api>,
     caller: Principal,
@@ -373,9 +373,9 @@ pub async fn drain_worker(
 }
 
 /// Resumes a worker, so that it can claim runs again.
-#[utoipa::path(post, path = op::RESUME_WORKER.route, operation_id = op::RESUME_WORKER.name, tag = "work",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RESUME_WORKER.route, operation_id = op::RESUME_WORKER.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
-    responses((status = 200, body = WorkerView), (status = 404, body = Problem)))]
+    responses((status = 200, body = WorkerView), (status = 404, body = Problem))))]
 pub async fn resume_worker(
     api: State<Api>,
     caller: Principal,
@@ -387,9 +387,9 @@ pub async fn resume_worker(
 }
 
 /// Forgets a worker that is lost or has signed off, so that broadcasts and alerts no longer name it.
-#[utoipa::path(delete, path = op::FORGET_WORKER.route, operation_id = op::FORGET_WORKER.name, tag = "work",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::FORGET_WORKER.route, operation_id = op::FORGET_WORKER.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
-    responses((status = 204, description = "Forgotten"), (status = 404, body = Problem)))]
+    responses((status = 204, description = "Forgotten"), (status = 404, body = Problem))))]
 pub async fn forget_worker(
     State(api): State<Api>,
     caller: Principal,
@@ -403,10 +403,10 @@ pub async fn forget_worker(
 }
 
 /// Reports that a worker is a machine with a lasting name, or signs it off.
-#[utoipa::path(put, path = op::REPORT_MACHINE.route, operation_id = op::REPORT_MACHINE.name, tag = "work",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::REPORT_MACHINE.route, operation_id = op::REPORT_MACHINE.name, tag = "work",
     request_body = MachineReport,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
-    responses((status = 200, body = MachineStatus)))]
+    responses((status = 200, body = MachineStatus))))]
 pub async fn report_machine(
     State(api): State<Api>,
     caller: Principal,
@@ -430,9 +430,9 @@ async fn set_worker_mode(
 }
 
 /// Explains what a run is waiting for.
-#[utoipa::path(get, path = op::WHY.route, operation_id = op::WHY.name, tag = "work",
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::WHY.route, operation_id = op::WHY.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
-    responses((status = 200, body = WhyView), (status = 404, body = Problem)))]
+    responses((status = 200, body = WhyView), (status = 404, body = Problem))))]
 pub async fn why(
     State(api): State<Api>,
     caller: Principal,

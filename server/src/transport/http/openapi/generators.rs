@@ -193,7 +193,7 @@ mod tests {
         let names = |document: &Value| -> Vec<String> {
             document["components"]["schemas"].as_object().unwrap().keys().cloned().collect()
         };
-        let original = super::super::build_document().unwrap();
+        let original = super::super::read_document().unwrap();
         let mut document = original.clone();
         adapt(&mut document);
         assert_eq!(names(&document), names(&original));

@@ -406,7 +406,7 @@ mod tests {
         for text in ["01/s", "4294967295/d", "5/015m", "1/24h", "3/100ms"] {
             assert!(text.parse::<Rate>().is_ok() && is_match(text, &rate_pattern()), "{text}");
         }
-        let document = super::super::build_document().unwrap();
+        let document = super::super::derive_document().unwrap();
         let url = document["components"]["schemas"]["HttpTarget"]["properties"]["url"]["pattern"].as_str().unwrap();
         for text in ["http://127.0.0.1:20150/[x]", "HTTPS://a.example:00080?a[]=1#[x]", "http://[::1]/a;b='c'"] {
             assert!(check_url(text).is_ok() && is_match(text, url), "{text}");
@@ -418,7 +418,7 @@ mod tests {
 
     #[test]
     fn every_constraint_applies_to_an_existing_schema() {
-        let document = super::super::build_document().unwrap();
+        let document = super::super::derive_document().unwrap();
         let schemas = &document["components"]["schemas"];
         for (schema, field, extra) in constraints() {
             let keywords =
@@ -435,7 +435,7 @@ mod tests {
 
     #[test]
     fn schemas_offer_no_field_that_is_always_rejected() {
-        let document = super::super::build_document().unwrap();
+        let document = super::super::derive_document().unwrap();
         let purge = &document["paths"]["/v1/namespaces/{ns}/queues/{name}/dead/purge"]["post"]["requestBody"];
         assert_eq!(purge["content"]["application/json"]["schema"]["$ref"], "#/components/schemas/PurgeRequest");
         let schemas = &document["components"]["schemas"];
