@@ -26,3 +26,19 @@ mod embedded_workflows;
 
 #[path = "../../../tests/compat/2f2ea2f/rust/program.rs"]
 mod release_0_4;
+
+#[path = "../../../tests/compat/e1d1429/rust/tests/app.rs"]
+mod app;
+#[path = "../../../tests/compat/e1d1429/rust/tests/faults.rs"]
+mod faults;
+#[path = "../../../tests/compat/e1d1429/rust/tests/functions.rs"]
+mod functions;
+#[path = "../../../tests/compat/e1d1429/rust/tests/support.rs"]
+mod support;
+
+#[allow(dead_code, reason = "compiled, not run")]
+#[path = "../../../tests/compat/e1d1429/rust/examples/app.rs"]
+mod app_example;
+#[allow(dead_code, reason = "compiled, not run")]
+#[path = "../../../tests/compat/e1d1429/rust/examples/conformance/main.rs"]
+mod conformance_0_5;

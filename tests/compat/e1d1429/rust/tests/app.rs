@@ -104,10 +104,3 @@ async fn a_schedule_without_its_payload_is_refused() {
     app.task("mail").every(HOUR).handler(async |_, to: String| Ok(to));
     assert!(app.start().await.unwrap_err().message().contains("needs a payload"));
 }
-
-#[test]
-fn the_readme_and_the_guide_show_the_example() {
-    for page in [include_str!("../../../README.md"), include_str!("../../../docs/guide/rust.md")] {
-        assert!(page.contains(include_str!("../../examples/app.rs")));
-    }
-}
