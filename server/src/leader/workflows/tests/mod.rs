@@ -93,7 +93,9 @@ fn follow(graph: &Graph, engine: &Engine, levels: [Level; 2], choose: Choose<'_>
         }
         first?;
         if levels[0] < levels[1] {
-            order.cluster.run(Command::RaiseLevel { to: levels[1] });
+            for to in levels[0].next().0..=levels[1].0 {
+                order.cluster.run(Command::RaiseLevel { to: Level(to) });
+            }
             order.may_be_stale = true;
         }
         while !order.has_succeeded() && order.act(choose) {
