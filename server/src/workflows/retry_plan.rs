@@ -262,7 +262,8 @@ impl Planner<'_> {
         let is_unchanged = match old.for_each {
             Some(_) => view.step_row(source.id, key.own_undo())? == StepRow::default(),
             None => {
-                state == StepState::Skipped || view.chains().recorded(source, old, key, &row)?.keep_in(&walk.run, state)
+                state == StepState::Skipped
+                    || view.chains().recorded(source, old, key, &row)?.keep_in(&walk.run, state, view.level())
             }
         };
         if !is_unchanged || !walk.run.ends_alike(step, (source, old), &row) {

@@ -143,6 +143,13 @@ fn may_be_kept(step: &Step, run: RunId) -> bool {
     step.old_rows().ended_run(run).is_some_and(|run| run.is_workflow() || is_failed_parent(&run) || has_journal(&run))
 }
 
+/// Returns whether a run may still be a dead letter although retention has begun to remove its steps, as in release 0.5.
+pub(super) fn may_be_listed_without_steps(step: &Step, run: &Run) -> bool {
+    let age = knob!(DeadLetterAge, limits::DEAD_LETTER_AGE);
+    let is_old_workflow = run.is_workflow() && run.finished_at.is_some_and(|ended| step.time.since(ended) >= age);
+    !step.level.has(Rule::FailuresExpireWithSteps) && (is_old_workflow || step.old_rows().has_lost_journal(run))
+}
+
 /// Returns whether a run has ended so that a person must deal with it.
 fn has_failed(step: &Step, run: &Run) -> bool {
     let is_made_up_for = run.origin == Origin::Schedule && run.details.is_counted;
@@ -278,8 +285,8 @@ fn check_dead_letters(step: &Step) {
             .map(|run| run.id),
     );
     let removed = step.written.stored.removed(NAMES, &prefix_of(Subspace::DeadLetter));
-    let had_cause =
-        |run: RunId| resolved.contains(&run) || new_rows.ended_run(run).is_none_or(|run| may_evict(namespace(&run)));
+    let is_evicted_or_expired = |run: Run| may_evict(namespace(&run)) || new_rows.has_lost_journal(&run);
+    let had_cause = |run: RunId| resolved.contains(&run) || new_rows.ended_run(run).is_none_or(is_evicted_or_expired);
     let is_unlisted = |run: Run| !is_dead_letter(new_rows, namespace(&run), &run);
     let holds = removed.into_iter().filter_map(schema::parse_dead_letter_key).all(had_cause)
         && resolved.iter().filter_map(|run| old_rows.ended_run(*run)).all(is_unlisted);

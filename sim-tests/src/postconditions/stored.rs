@@ -133,6 +133,11 @@ impl<'a> RowView<'a> {
         run.details.journal.and_then(|link| self.journal(link.id)).is_some_and(|journal| !journal.open.is_empty())
     }
 
+    /// Returns whether retention has begun to remove the journal of a function's run.
+    pub fn has_lost_journal(self, run: &Run) -> bool {
+        run.details.journal.is_some_and(|link| self.journal(link.id).is_none_or(|journal| journal.is_being_removed()))
+    }
+
     /// Returns how many rows of a kind a namespace has.
     pub fn count(self, kind: Subspace, namespace: &str) -> usize {
         self.keys(NAMES, &key_of(kind, namespace, "")).len()

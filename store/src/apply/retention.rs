@@ -106,7 +106,7 @@ impl Apply<'_> {
                     }
                     let run = schema::required_finished_run(&self.read(), run)?;
                     let is_kept = kept == KeptFailures::All && self.is_kept_failure(&run, task)?;
-                    if is_kept || run.is_on_end_due() || self.has_steps_to_remove(&run, task_expires)? {
+                    if is_kept || run.is_on_end_due() || self.has_steps_to_remove(&run, task, task_expires)? {
                         continue;
                     }
                     let mut entry = (entry_key, row, run);
@@ -156,12 +156,27 @@ impl Apply<'_> {
         }
     }
 
-    /// Removes a run that retention no longer keeps. Counts it if it is failed work that nobody has dealt with.
+    /// Removes a run that retention no longer keeps.
     fn expire_run(&mut self, run: &Run, task: &TaskState) -> StoreResult<()> {
+        self.expire_failure(run, task)?;
+        self.remove_run(run, &task.namespace)
+    }
+
+    /// Counts a run as expired if it is failed work that nobody has dealt with.
+    fn expire_failure(&mut self, run: &Run, task: &TaskState) -> StoreResult<()> {
         if self.remove_failure(run, &task.namespace)? && task.status != TaskStatus::Deleted {
             self.update_job_counts(&task.namespace, |counts| counts.expired += 1)?;
         }
-        self.remove_run(run, &task.namespace)
+        Ok(())
+    }
+
+    /// Stops offering a run for a replay, because its steps are being removed. The run itself goes in a later entry.
+    pub fn expire_with_steps(&mut self, run: &Run, task: &TaskState) -> StoreResult<()> {
+        if self.level().has(Rule::FailuresExpireWithSteps) {
+            self.expire_failure(run, task)?;
+            self.remove_dead_letter(run, &task.namespace)?;
+        }
+        Ok(())
     }
 
     /// Removes an expired task in batches. Replies with the number of ledger entries removed while more remain, and
@@ -193,7 +208,9 @@ impl Apply<'_> {
         let one_shot_stays = match one_shot_run {
             Some(run) => match schema::finished_run(&self.read(), run)? {
                 Some(run) => {
-                    run.is_on_end_due() || self.is_kept_failure(&run, &task)? || self.has_steps_to_remove(&run, true)?
+                    run.is_on_end_due()
+                        || self.is_kept_failure(&run, &task)?
+                        || self.has_steps_to_remove(&run, &task, true)?
                 }
                 None => true,
             },

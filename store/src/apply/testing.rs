@@ -298,6 +298,13 @@ impl Machine {
         }
     }
 
+    /// Returns the command with which retention removes a run.
+    pub fn compaction_of(&self, run: &Run) -> Command {
+        let occurrence = run.occurrence();
+        let entries = vec![(occurrence.scheduled_at, occurrence.origin)];
+        Command::CompactLedger { task: run.task, entries, before: Timestamp::LAST }
+    }
+
     pub fn pause(&mut self, name: &str) -> Reply {
         self.run(Command::PauseTask(PauseTask { task: named(name), if_version: None, author: None }))
     }

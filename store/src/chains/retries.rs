@@ -1,9 +1,9 @@
 //! What the retry of a workflow run takes over before its steps start, and what it decides then.
 
 use campanile_model::{
-    Action, ActionKind, Code, CompiledStep, Delivery, InputChange, Plan, Rejection, RetryOptions, RetrySteps, Run,
-    RunId, RunState, StepRow, StepSet, StepState, StopReason, TaskName, TaskState, WorkFacts, WorkKind, WorkRecord,
-    WorkState, WorkflowRun, plan,
+    Action, ActionKind, Code, CompiledStep, Delivery, InputChange, Level, Plan, Rejection, RetryOptions, RetrySteps,
+    Rule, Run, RunId, RunState, StepRow, StepSet, StepState, StopReason, TaskName, TaskState, WorkFacts, WorkKind,
+    WorkRecord, WorkState, WorkflowRun, plan,
 };
 
 use super::reader::Chains;
@@ -262,8 +262,11 @@ impl Recorded {
 
     /// Makes the record that of a step that has ended in `state`, and [ends alike](WorkflowRun::ends_alike) in the retry
     /// `run`. Returns false if its result has changed since, or has to be undone first.
-    pub fn keep_in(&mut self, run: &WorkflowRun, state: StepState) -> bool {
+    pub fn keep_in(&mut self, run: &WorkflowRun, state: StepState, level: Level) -> bool {
         self.take_over(run);
+        if level.has(Rule::UndoneChildrenRunAgain) && self.child.as_ref().is_some_and(|child| child.only_undoes()) {
+            return false;
+        }
         self.row.stands() == (state == StepState::Succeeded) && !self.row.history.undo.is_in_doubt()
     }
 

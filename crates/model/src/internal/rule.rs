@@ -188,6 +188,14 @@ rules! {
         /// A job can keep a journal of steps.
         Functions,
     }
+    V19 {
+        /// A retry marks all descendants of the steps in `from` before it keeps any result.
+        RepeatsMarkedFirst,
+        /// A retry continues a failed optional child workflow whose results have been undone since.
+        UndoneChildrenRunAgain,
+        /// A failed run stops being a dead letter when retention begins to remove its steps.
+        FailuresExpireWithSteps,
+    }
 }
 
 impl Level {

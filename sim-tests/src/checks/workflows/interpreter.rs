@@ -291,6 +291,14 @@ impl<'l> Finished<'l> {
             || self.definition(name).is_some_and(|step| step.needs.iter().any(|need| self.is_repeated(need)))
     }
 
+    /// Returns whether a step stands behind one that its join has ended. Release 0.5 may then miss that it is repeated.
+    fn follows_unmet_join(&self, name: &str) -> bool {
+        let is_unmet =
+            |need: &str| self.step(need).is_some_and(|view| view.started_at.is_none() && view.state != Succeeded);
+        self.definition(name)
+            .is_some_and(|step| step.needs.iter().any(|need| is_unmet(need) || self.follows_unmet_join(need)))
+    }
+
     fn must_keep(&self, step: &Step, view: &StepView) -> bool {
         let earlier = self.retried().and_then(|retried| retried.step(&view.step));
         // Before there were chains, a retry also repeated whatever followed a step that ran again.
@@ -311,12 +319,14 @@ impl<'l> Finished<'l> {
             None => !self.runs(&view.step, false).is_empty(),
         };
         require(self.view.retry_of.is_some() && !has_run && !view.finally, "it is also marked as kept")?;
-        require(!self.is_repeated(&view.step), "the retry had to run it again")?;
+        let misses_repeat = !self.facts.level.has(Rule::RepeatsMarkedFirst) && self.follows_unmet_join(&view.step);
+        require(!self.is_repeated(&view.step) || misses_repeat, "the retry had to run it again")?;
+        let keeps_undone = !self.facts.level.has(Rule::UndoneChildrenRunAgain) && view.state == Failed;
         require(matches!(self.counted(view), Succeeded | Skipped), "such a result is never kept")?;
         let is_source = |earlier: &StepView| {
             (&earlier.step, earlier.item.is_some(), earlier.state) == (&view.step, view.item.is_some(), view.state)
                 && value(earlier.output.as_ref()) == value(view.output.as_ref())
-                && earlier.undo.as_ref().is_none_or(|undo| undo.state != Succeeded)
+                && (keeps_undone || earlier.undo.as_ref().is_none_or(|undo| undo.state != Succeeded))
         };
         // The chain may go on before a run that nobody has read.
         let mut chain = std::iter::successors(Some(self.retried()), |run| {

@@ -2,7 +2,8 @@
 //! workflow run, it is done at the end of the entry, and continues by a timer.
 
 use campanile_model::{
-    Journal, JournalCleanup, JournalKind, JournalRow, Millis, Run, RunId, RunState, StepState, Timestamp, limits,
+    Journal, JournalCleanup, JournalKind, JournalRow, Millis, Run, RunId, RunState, StepState, TaskState, Timestamp,
+    limits,
 };
 
 use crate::apply::context::{Apply, ApplyError};
@@ -138,12 +139,13 @@ impl Apply<'_> {
 
     /// Returns whether retention has to keep a finished run for a journal. The last run of a journal stays until the
     /// rows are gone, which this begins.
-    pub fn is_kept_for_journal(&mut self, run: &Run, task_expires: bool) -> StoreResult<bool> {
+    pub fn is_kept_for_journal(&mut self, run: &Run, task: &TaskState, task_expires: bool) -> StoreResult<bool> {
         if !task_expires && Chains(&self.read()).may_be_continued(run)? {
             return Ok(true);
         }
         let Some(mut journal) = Chains(&self.read()).stored_journal(run)? else { return Ok(false) };
         if journal.runs == 1 && journal.open.is_empty() {
+            self.expire_with_steps(run, task)?;
             (journal.run, journal.cleanup) = (run.id, Some((JournalCleanup::Remove { task_expires }, self.time)));
             schema::put_journal(self.overlay, &journal);
             self.notify(journal.id, Notice::JournalDue);

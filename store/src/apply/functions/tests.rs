@@ -294,6 +294,22 @@ fn a_full_journal_takes_only_results_and_goes_with_its_last_run_in_steps() {
 }
 
 #[test]
+fn a_function_is_no_dead_letter_once_its_journal_is_being_removed() {
+    let (mut m, held) = start(function(), queue_task());
+    store(&mut m, held, "a", output(1)).unwrap();
+    give_up(&mut m, held, "no");
+    let failed = m.get_run(held.0);
+    let compact = m.compaction_of(&failed);
+    for (age, is_listed) in [(Millis(0), true), (limits::DEAD_LETTER_AGE, false)] {
+        m.now = m.now.saturating_add(age);
+        assert_eq!(m.run(compact.clone()), Reply::Lines { done: 0 });
+        assert_eq!(m.view().awaits_retry("default", &failed).unwrap(), is_listed);
+    }
+    assert_eq!(m.run(compact), Reply::Lines { done: 1 });
+    assert_eq!((m.view().job_counts("default").unwrap().expired, claim(&mut m)), (1, None));
+}
+
+#[test]
 fn a_called_function_that_is_made_in_part_is_continued_or_stops_the_retry() {
     let child = function_without_calls();
     let (mut m, held) = start(function(), child.clone());

@@ -78,16 +78,6 @@ impl Driver<'_, '_> {
         Ok(())
     }
 
-    /// Marks a step as repeated if this need of it is. A join can end a repeated step while results are still kept.
-    pub fn repeat_with_need(&mut self, step: u32, need: u32) {
-        if let Some((source, carrying)) = self.run.retry.as_mut().zip(self.run.carrying.as_mut())
-            && source.from.contains(need)
-        {
-            source.from.insert(step);
-            carrying.repeated.insert(step);
-        }
-    }
-
     /// Copies the record of a step, or of its first item from `position` on. Returns the position of the next item.
     fn carry_step(&mut self, step: u32, position: u32) -> StoreResult<Option<u32>> {
         let (key, mut row) = (StepKey::whole(step), self.row(StepKey::whole(step))?);

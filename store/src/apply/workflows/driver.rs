@@ -111,6 +111,7 @@ impl<'d, 'a> Driver<'d, 'a> {
             && !self.run.recovery.undoes_first
             && !self.is_paused;
         let has_room = self.has_room_for_run();
+        let marks_repeats = self.has(Rule::RepeatsMarkedFirst);
         let is_due = |at: &Timestamp| *at <= now && !self.apply.is_in_gap();
         if self.deadline().as_ref().is_some_and(is_due) {
             self.pass_deadline();
@@ -118,6 +119,8 @@ impl<'d, 'a> Driver<'d, 'a> {
             self.sweep(position)?;
         } else if let Some(at) = self.run.next_timer.filter(is_due) {
             self.expire_timer(at)?;
+        } else if marks_repeats && let Some(carrying) = self.run.carrying.take_if(|it| !it.repeated.is_empty()) {
+            self.carry(carrying)?;
         } else if let Some(position) = self.run.counting.take().or_else(|| Some((self.run.ended.pop_first()?, 0))) {
             self.count_into_successors(position)?;
         } else if let Some(step) = self.run.changed.pop_first() {

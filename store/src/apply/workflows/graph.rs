@@ -202,8 +202,8 @@ impl Driver<'_, '_> {
             _ => row.needs.failed += 1,
         }
         let is_keeping = self.run.phase == Phase::Keeping;
-        if is_keeping {
-            self.repeat_with_need(step, need);
+        if is_keeping && !self.has(Rule::RepeatsMarkedFirst) {
+            self.legacy_repeat_with_need(step, need);
         }
         match decide(join, needs, row.needs) {
             Verdict::Wait => {}

@@ -67,7 +67,7 @@ impl Driver<'_, '_> {
             copy.record.is_sealed |= self.run.chain.is_some_and(|chain| chain.seals);
         } else {
             let mut found = Chains(&self.apply.read()).recorded(source, old, from, &row)?;
-            if !found.keep_in(&self.run, row.stage.state()) && from.item_index().is_none() {
+            if !found.keep_in(&self.run, row.stage.state(), self.apply.level()) && from.item_index().is_none() {
                 return Ok(None);
             }
             if !row.stands() {

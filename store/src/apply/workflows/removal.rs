@@ -1,6 +1,6 @@
 //! Removes the steps of a finished workflow run, and their runs. Retention removes the run itself afterwards.
 
-use campanile_model::{Millis, Phase, Rule, Run, RunId, RunState};
+use campanile_model::{Millis, Phase, Rule, Run, RunId, RunState, TaskState};
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
@@ -18,15 +18,16 @@ impl Apply<'_> {
     /// Returns whether a finished run still has steps, and if so starts to remove them. Retention is told when they are
     /// gone. Steps stay while they are being stopped, while a retry reads them, or while a step of another
     /// run holds them.
-    pub fn has_steps_to_remove(&mut self, run: &Run, task_expires: bool) -> StoreResult<bool> {
+    pub fn has_steps_to_remove(&mut self, run: &Run, task: &TaskState, task_expires: bool) -> StoreResult<bool> {
         let workflow = if run.is_workflow() { schema::workflow_run(&self.read(), run.id)? } else { None };
-        let Some(mut workflow) = workflow else { return self.is_kept_for_journal(run, task_expires) };
+        let Some(mut workflow) = workflow else { return self.is_kept_for_journal(run, task, task_expires) };
         if workflow.phase >= Phase::Done
             && workflow.readers == 0
             && workflow.holders == 0
             && (task_expires || !Chains(&self.read()).may_be_continued(run)?)
             && (task_expires || !Chains(&self.read()).is_needed_for_undos(run)?)
         {
+            self.expire_with_steps(run, task)?;
             self.stop_keeping_events(&mut workflow)?;
             workflow.phase = workflow.phase.max(Phase::Removing { task_expires });
             schema::put_workflow_run(self.overlay, &workflow);

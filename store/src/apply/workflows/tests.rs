@@ -301,6 +301,65 @@ fn descendants_of_a_named_step_run_again_if_its_join_ends_it() {
     assert_eq!([m.finish_steps(&[]), m.finish_steps(&[])].concat(), ["after", "last"]);
 }
 
+#[test]
+fn descendants_of_a_named_step_run_again_behind_a_join_that_cannot_hold() {
+    for (level, expected) in [(Level::V18, &["named"][..]), (Level::NEWEST, &["after", "named"])] {
+        let (mut both, mut after) = (work(&["named", "skipped"]), work(&["both"]));
+        (both["join"], after["join"]) = (json!(2), json!("always"));
+        let steps = json!({"skipped": {"if": "false", "signal": {}}, "named": work(&[]), "both": both, "after": after});
+        let mut m = Machine::at_level(level).with_node();
+        m.create("flow", spec(json!({"steps": steps})), None);
+        let run = m.trigger("flow");
+        let step = m.view().step_number(&m.workflow(run), "skipped").unwrap().unwrap();
+        let evaluation = Evaluation::Start { key: StepKey::whole(step), result: Ok(StepStart::Skip) };
+        m.run(Command::Evaluations { items: vec![(run, evaluation)] });
+        assert_eq!(m.finish_steps(&[]), ["named", "after"]);
+        let retry = m.retry_from(run, &["named"]);
+        m.drain(retry);
+        let mut repeated = m.finish_steps(&[]);
+        repeated.sort();
+        assert_eq!(repeated, expected, "level {level}");
+    }
+}
+
+#[test]
+fn a_failed_optional_child_is_continued_if_its_results_were_undone() {
+    for (level, expected) in [(Level::V18, "last"), (Level::NEWEST, "book")] {
+        let mut book = work(&[]);
+        book["undo"] = json!({"target": work(&[])["target"]});
+        let mut m = Machine::at_level(level).with_node();
+        m.create("child", spec(json!({"steps": {"book": book}, "finally": {"report": work(&[])}})), None);
+        let steps = json!({"child": {"task": "child", "optional": true}, "last": work(&["child"])});
+        m.create("flow", spec(json!({"steps": steps})), None);
+        let run = m.trigger("flow");
+        // The child fails with its result in place. The parent's failure then undoes that result.
+        for (step, failing) in [("book", &[][..]), ("report", &["report"]), ("last", &["last"]), ("book", &[])] {
+            assert_eq!(m.finish_steps(failing), [step]);
+        }
+        let retry = m.retry_from(run, &[]);
+        m.drain(retry);
+        assert_eq!(m.finish_steps(&[]), [expected], "level {level}");
+    }
+}
+
+#[test]
+fn a_failed_run_is_no_dead_letter_once_its_steps_are_being_removed() {
+    for (level, is_listed) in [(Level::V18, true), (Level::NEWEST, false)] {
+        let mut m = Machine::at_level(level).with_node();
+        let task = m.create("flow", spec(diamond()), None);
+        let run = m.trigger("flow");
+        m.finish_steps(&["a"]);
+        m.now = m.now.saturating_add(campanile_model::limits::DEAD_LETTER_AGE);
+        let failed = m.get_run(run);
+        let compact = m.compaction_of(&failed);
+        assert_eq!(m.run(compact.clone()), Reply::Lines { done: 0 });
+        assert_eq!(m.view().awaits_retry("default", &failed).unwrap(), is_listed, "level {level}");
+        assert_eq!(m.run(compact), Reply::Lines { done: 1 });
+        assert_eq!((m.view().job_counts("default").unwrap().expired, m.task(task).lines), (1, 0));
+        assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
+    }
+}
+
 fn two_approvals() -> Value {
     json!({"steps": {"a": {"signal": {}}, "b": {"signal": {}, "timeout": "1s"}}})
 }

@@ -2,3 +2,4 @@
 
 mod level_16;
 mod level_17;
+mod level_18;
