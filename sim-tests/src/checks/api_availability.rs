@@ -4,15 +4,13 @@
 //! capacity. Only requests in the scenario's final phase are checked, because before it clients may reach nodes that
 //! are still recovering. Requests to nodes that are gone for good are ignored.
 
+use super::allowances;
 use super::index::Facts;
 use super::report::Report;
 use crate::history::{Event, Outcome};
 use crate::verdict::Finding;
 
 const NAME: &str = "serves_in_calm";
-/// The longest response time, in microseconds. Forwarding, proposing, syncing on a quorum and reading back take a few
-/// round trips.
-const RESPONSE_TIMEOUT: u64 = 150_000;
 /// Refusals for lack of capacity, which lowered limits can cause even without faults.
 const CAPACITY_CODES: [&str; 2] = ["quota_exceeded", "overloaded"];
 
@@ -28,9 +26,8 @@ pub fn check(facts: &Facts) -> Finding {
     for operation in
         facts.operations.iter().filter(|operation| operation.invoked >= final_phase && is_remaining(operation.node))
     {
-        // Such a delete first shortens the task's ledger, in writes of its own.
         let is_stepwise = matches!(operation.action, crate::history::Action::Delete { cancel_runs: true, .. });
-        let timeout = RESPONSE_TIMEOUT + facts.commits(if is_stepwise { 24 } else { 12 });
+        let timeout = facts.allow(if is_stepwise { allowances::STEPWISE_RESPONSE } else { allowances::RESPONSE });
         let deadline = operation.invoked + timeout;
         let subject = || operation.action.task_name().unwrap_or("a run or a batch").to_owned();
         let answered = operation.returned.map(|(t, _)| t);
@@ -67,6 +64,10 @@ mod tests {
         calm().at(2_000).invoke(1, put()).at(2_100).returned(1, outcome)
     }
 
+    fn delete_with_runs() -> crate::history::Action {
+        crate::history::Action::Delete { name: "a".into(), if_version: None, cancel_runs: true }
+    }
+
     fn refused(status: u16, code: &str) -> Outcome {
         Outcome::Refused { status, code: code.into() }
     }
@@ -96,6 +97,11 @@ mod tests {
         let late = |at| calm().at(2_000).invoke(1, put()).at(at).returned(1, refused(404, "not_found"));
         accepts(NAME, late(2_150));
         refuses(NAME, late(2_151));
+        accepts(NAME, late(2_270).slow());
+        refuses(NAME, late(2_271).slow());
+        let deleted = |at| calm().at(2_000).invoke(1, delete_with_runs()).at(at).returned(1, refused(404, "not_found"));
+        accepts(NAME, deleted(2_390).slow());
+        refuses(NAME, deleted(2_391).slow());
         refuses(NAME, calm().at(2_000).invoke(1, put()).at(9_000).converged());
         accepts(NAME, calm().at(2_000).invoke(1, put()).at(2_140).converged());
     }

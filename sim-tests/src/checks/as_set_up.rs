@@ -6,15 +6,13 @@
 
 use campanile_model::{RunId, RunState};
 
+use super::allowances;
 use super::index::Facts;
 use super::report::Report;
 use super::support::lease_intervals::WorkerRuns;
 use crate::history::{Event, WorkEvent};
 use crate::verdict::Finding;
 use crate::workload::workers::{MAX_ATTEMPTS, SINGLE_TASK};
-
-/// A request is committed within this many microseconds, unless there is a fault.
-const CALM_LATENCY: u64 = 1_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("as_set_up");
@@ -54,7 +52,8 @@ pub fn check(facts: &Facts) -> Finding {
                 let is_early = next.is_some_and(|next| next.t + facts.clock_error() < asked + wait_ms * 1000);
                 // `retry-now` ends only the wait during which it is committed.
                 let ends_this_wait = |&(hurried, sent): &(RunId, u64)| {
-                    let may_be_pending = sent + CALM_LATENCY + facts.commits(6) >= asked || !facts.is_calm(sent, asked);
+                    let may_be_pending =
+                        sent + facts.allow(allowances::REQUEST_COMMITTED) >= asked || !facts.is_calm(sent, asked);
                     hurried == run && may_be_pending && next.is_some_and(|next| sent <= next.t)
                 };
                 report.check(!is_early || retried_now.iter().any(ends_this_wait), timed.t, || {
@@ -136,6 +135,8 @@ mod tests {
         let retry = |script: Script| script.at(4300).claimed("w", 3, 6, 2, 4100);
         accepts(NAME, retry(hurry(fail(Script::new()), 4200)));
         refuses(NAME, retry(fail(hurry(Script::new(), 1000))));
+        accepts(NAME, retry(fail(hurry(Script::new(), 2940))).slow());
+        refuses(NAME, retry(fail(hurry(Script::new(), 2939))).slow());
         refuses(NAME, hurry(retry(fail(Script::new())), 5000));
     }
 

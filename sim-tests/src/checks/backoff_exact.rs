@@ -9,6 +9,7 @@
 
 use campanile_model::{NodeId, Ratio, Retry, RunState};
 
+use super::allowances;
 use super::index::{At, Facts, RunFacts};
 use super::report::Report;
 use crate::history::RunRow;
@@ -16,8 +17,6 @@ use crate::verdict::Finding;
 
 /// The longest `Retry-After` that is honoured, in milliseconds.
 const MAX_RETRY_AFTER_MS: u64 = 24 * 3_600_000;
-/// In a calm cluster, the next attempt is in the log within this many microseconds of its due time.
-const CALM_LATENESS: u64 = 500_000;
 /// Detecting constant jitter needs `MIN_DRAWS` waits, from ranges at least this wide.
 const MIN_RANGE_MS: u64 = 20;
 const MIN_DRAWS: usize = 5;
@@ -137,7 +136,7 @@ fn range(retry: &Retry, attempt: u32) -> (u64, u64) {
 fn check_retries_on_time(facts: &Facts, waiting: &At<&RunRow>, next: Option<&At<&RunRow>>, report: &mut Report) {
     let Some(retry_at) = waiting.value.retry_at else { return };
     let due = facts.since_start(retry_at).max(waiting.t).saturating_add(facts.clock_error());
-    let calm_until = due.saturating_add(CALM_LATENESS + facts.commits(4));
+    let calm_until = due.saturating_add(facts.allow(allowances::RETRY));
     let until = if facts.is_calm(waiting.t, calm_until) { calm_until } else { facts.deadline(due) };
     let seen = next.map_or_else(|| facts.history.end(), |next| next.t);
     report.check(seen <= until, seen, || {
@@ -299,6 +298,8 @@ mod tests {
         };
         accepts(NAME, then(12_500));
         refuses(NAME, then(12_501));
+        accepts(NAME, then(12_540).slow());
+        refuses(NAME, then(12_541).slow());
         refuses(NAME, failed(with_policy(Retry::default()), 1000, 500, None).at(12_501).converged());
         let faulty = failed(with_policy(Retry::default()), 1000, 500, None).begin(0, Fault::LeaderInMinority);
         accepts(NAME, faulty.at(13_000).converged());

@@ -5,23 +5,17 @@
 //! next occurrence at the end of the history, with this deadline.
 //!
 //! The declared bound allows for elections and catch-up. A calm simulated cluster needs only milliseconds, so it gets a
-//! tighter bound ([`CALM_LATENESS`]).
+//! tighter bound ([`allowances::FIRE`]). Before the final phase, in which all clocks are right, the clock error is added.
 
 use std::collections::BTreeMap;
 
 use campanile_model::{Origin, TaskId, TaskStatus};
 
+use super::allowances;
 use super::index::Facts;
 use super::report::Report;
 use crate::history::Source;
 use crate::verdict::Finding;
-
-/// The lateness allowed in a calm cluster, in microseconds: one tick of the timing wheel plus a quorum commit. Before
-/// the final phase, in which all clocks are right, the clock error is added.
-const CALM_LATENESS: u64 = 30_000;
-/// The extra lateness for each earlier fire of the same task and due time, in microseconds. An update can make several
-/// jittered occurrences due at once, and each fires in its own entry.
-const PER_EXTRA_FIRE: u64 = 10_000;
 
 /// Returns when, in the final phase, the task had no backlog left. Occurrences are decided in order, so a backlog
 /// delays later ones.
@@ -36,7 +30,7 @@ fn caught_up_at(facts: &Facts, task: TaskId) -> Option<u64> {
 /// Returns the latest time at which an occurrence of `task` that is due at `due` may fire.
 fn deadline(facts: &Facts, task: TaskId, due: u64) -> u64 {
     let usual = facts.deadline(due);
-    let calm = due + CALM_LATENESS + facts.commits(3);
+    let calm = due + facts.allow(allowances::FIRE);
     let is_caught_up = caught_up_at(facts, task).is_some_and(|since| due >= since);
     match facts.history.header.source {
         Source::Simulated if is_caught_up => usual.min(calm),
@@ -58,7 +52,7 @@ pub fn check(facts: &Facts) -> Finding {
         if occurrence.origin == Origin::Schedule {
             let before = same_due.entry((occurrence.task, due_at)).or_insert(0);
             let deadline = deadline(facts, occurrence.task, facts.since_start(due_at))
-                + *before * (PER_EXTRA_FIRE + facts.commits(1));
+                + *before * facts.allow(allowances::FURTHER_FIRE);
             *before += 1;
             report.check(fired <= deadline, fired, || {
                 format!(
@@ -100,6 +94,8 @@ mod tests {
     fn late_fire_in_a_calm_cluster_is_a_violation() {
         accepts(NAME, Script::new().at(10_030).row(&fired(5, 10)));
         refuses(NAME, Script::new().at(10_031).row(&fired(5, 10)));
+        accepts(NAME, Script::new().at(10_060).row(&fired(5, 10)).slow());
+        refuses(NAME, Script::new().at(10_061).row(&fired(5, 10)).slow());
         // Earlier faults are no excuse in the final phase.
         let closing = || Script::new().at(8_000).begin(0, cut()).at(9_500).end(0).event(Event::FinalPhase);
         accepts(NAME, closing().at(10_030).row(&fired(5, 10)));
@@ -130,6 +126,8 @@ mod tests {
         let two = |at| Script::new().at(10_020).row(&fired(5, 10)).at(at).row(&next);
         accepts(NAME, two(10_040));
         refuses(NAME, two(10_041));
+        accepts(NAME, two(10_080).slow());
+        refuses(NAME, two(10_081).slow());
     }
 
     #[test]

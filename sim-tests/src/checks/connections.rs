@@ -10,13 +10,11 @@ use std::collections::BTreeMap;
 use campanile_model::{NodeId, Target, TaskSpec};
 use campanile_seam::sim::Bound;
 
+use super::allowances;
 use super::index::{Delivered, Facts, ReplicaEvent, RunFacts};
 use super::report::Report;
 use crate::history::{CONNECTIONS, CONNECTIONS_PER_HOST, Source};
 use crate::verdict::Finding;
-
-/// A request's timeout starts at most this many microseconds before it arrives.
-const MAX_TRANSIT: u64 = 100_000;
 
 /// The times at which a request opened (`true`) or closed (`false`).
 type Changes = Vec<(u64, bool)>;
@@ -79,7 +77,8 @@ fn open_until<'h>(
     let began = &run.rows[position];
     let spec = facts.spec(began.value.occurrence.task, began.value.version)?;
     let (node, from) = (delivered.event.node, delivered.t);
-    let timed_out = facts.timeout_range(spec, began.value, from).0.saturating_sub(MAX_TRANSIT + 2 * facts.throttle());
+    let timed_out =
+        facts.timeout_range(spec, began.value, from).0.saturating_sub(facts.allow(allowances::REQUEST_TRANSIT));
     let fenced = facts.fences.get(&node).and_then(|rows| rows.iter().find(|row| row.index > began.value.index));
     let ends = [
         Some(timed_out),
@@ -142,6 +141,8 @@ mod tests {
         accepts(NAME, two_open());
         refuses(NAME, arrives(two_open(), 3));
         refuses(NAME, arrives(two_open().at(14_899), 3));
+        accepts(NAME, arrives(two_open().at(14_890), 3).slow());
+        refuses(NAME, arrives(two_open().at(14_889), 3).slow());
         let of_another = changed(&fired(7, 10), |row| row.owner = NodeId(2));
         accepts(NAME, two_open().row(&of_another).deliver(3, &of_another));
         accepts(NAME, arrives(two_open(), 3).with_bound(Bound::ConnectionsPerHost, 3));

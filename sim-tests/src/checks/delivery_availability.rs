@@ -7,6 +7,7 @@
 
 use campanile_model::RunState;
 
+use super::allowances;
 use super::index::Facts;
 use super::report::Report;
 use crate::history::Event;
@@ -14,15 +15,8 @@ use crate::plan::Fault;
 use crate::verdict::Finding;
 
 const NAME: &str = "delivers_in_calm";
-/// The longest that any attempt may take to arrive, or any response to be committed, in microseconds. It holds even for
-/// a burst with small queues and entries.
-const MAX_LATENCY: u64 = 500_000;
 /// Before the final phase, an attempt may take the lateness bound divided by this: 1.5 s at the normal time scale.
 const BOUND_DIVISOR: u64 = 10;
-/// The limit on the median time to arrive, in microseconds: the node applies the entry and connects.
-const MEDIAN_ARRIVAL: u64 = 15_000;
-/// The limit on the median time to commit a response, in microseconds: one batch ahead of it, and a quorum sync.
-const MEDIAN_COMMIT: u64 = 30_000;
 /// The fewest samples for which the median is checked.
 const MIN_SAMPLES: usize = 20;
 
@@ -30,7 +24,7 @@ pub fn check(facts: &Facts) -> Finding {
     let final_phase = facts.final_phase.unwrap_or(u64::MAX);
     let mut report = Report::new(NAME);
     let (mut arrivals, mut commits) = (Vec::new(), Vec::new());
-    let max_latency = MAX_LATENCY + facts.commits(6);
+    let max_latency = facts.allow(allowances::ANY_DELIVERY);
     let has_connections = facts.connection_wait() == 0;
     let answers_always = !facts.history.events.iter().any(|timed| is_flaky_receiver(&timed.event));
     for (id, run) in &facts.runs {
@@ -69,8 +63,8 @@ pub fn check(facts: &Facts) -> Finding {
         }
     }
     for (mut took, limit, what) in [
-        (arrivals, MEDIAN_ARRIVAL + facts.commits(1), "attempts arrived"),
-        (commits, MEDIAN_COMMIT + facts.commits(3), "responses were committed"),
+        (arrivals, facts.allow(allowances::MEDIAN_ARRIVAL), "attempts arrived"),
+        (commits, facts.allow(allowances::MEDIAN_OUTCOME), "responses were committed"),
     ] {
         if took.len() >= MIN_SAMPLES {
             took.sort_unstable();
@@ -126,6 +120,9 @@ mod tests {
         accepts(NAME, runs(1, 500, 500));
         refuses(NAME, runs(1, 501, 0));
         refuses(NAME, runs(1, 0, 501));
+        accepts(NAME, runs(1, 560, 560).slow());
+        refuses(NAME, runs(1, 561, 0).slow());
+        refuses(NAME, runs(1, 0, 561).slow());
         // The outcome is never committed.
         let answered =
             Script::new().event(Event::FinalPhase).row(&fired(5, 10)).deliver(1, &fired(5, 10)).answer(1, 200);
@@ -137,6 +134,9 @@ mod tests {
         accepts(NAME, runs(20, 15, 30));
         refuses(NAME, runs(20, 16, 0));
         refuses(NAME, runs(20, 0, 31));
+        accepts(NAME, runs(20, 25, 60).slow());
+        refuses(NAME, runs(20, 26, 0).slow());
+        refuses(NAME, runs(20, 0, 61).slow());
         accepts(NAME, runs(19, 16, 31));
     }
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::NodeId;
 
+use super::allowances;
 use super::index::{Facts, ReplicaEvent};
 use super::report::Report;
 use crate::history::{Event, Members, NodeEvent};
@@ -16,8 +17,6 @@ use crate::verdict::Finding;
 
 /// The node must stop within this many microseconds.
 const STOPS_WITHIN: u64 = 10_000_000;
-/// An entry applied within this many microseconds of the fault's start may have been written before it.
-const WRITTEN_BEFORE: u64 = 100_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("failed_disk_stops");
@@ -48,8 +47,10 @@ pub fn check(facts: &Facts) -> Finding {
     };
     for (node, began, ended) in failing {
         let until = began + STOPS_WITHIN;
-        let missed =
-            facts.entries.iter().find(|entry| entry.t > began + WRITTEN_BEFORE + facts.commits(2) && entry.t < ended);
+        let missed = facts
+            .entries
+            .iter()
+            .find(|entry| entry.t > began + facts.allow(allowances::WRITTEN_BEFORE) && entry.t < ended);
         let Some(missed) =
             missed.filter(|_| until <= end && !outages.overlaps(node, began, until) && is_member(node, began, until))
         else {
@@ -128,6 +129,16 @@ mod tests {
         accepts(NAME, later(failing().apply(2, 7, 7)));
         accepts(NAME, later(failing().node(2, NodeEvent::Stopped { reason: "its disk failed".into() })));
         not_applicable(NAME, failing());
+    }
+
+    #[test]
+    fn an_entry_from_before_the_fault_proves_nothing() {
+        let applied_at = |ms| {
+            let fault = Fault::DiskErrors { node: NodeSelector::Role(NodeRole::Any) };
+            Script::new().at(1000).begin_at(2, 0, fault).at(ms).entry(7).at(12_000).converged().slow()
+        };
+        not_applicable(NAME, applied_at(1120));
+        refuses(NAME, applied_at(1121));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Checks garbage collection: expired data is removed within [`REMOVED_WITHIN`] of undisturbed time, and live data
+//! Checks garbage collection: expired data is removed within [`allowances::REMOVAL`] of undisturbed time, and live data
 //! stays.
 //!
 //! This covers deleted and finished tasks, idempotency keys, time index rows, ledger entries beyond retention with
@@ -13,6 +13,7 @@ use campanile_model::{
 };
 use campanile_seam::sim::Bound;
 
+use super::allowances;
 use super::index::{At, Facts, ReplicaEvent, TaskFacts};
 use super::report::Report;
 use super::tables::Tables;
@@ -22,9 +23,6 @@ use crate::history::{
 };
 use crate::verdict::Finding;
 
-/// How soon expired data is removed when nothing disturbs the cluster. A new leader first reads its tables, and
-/// collects garbage last.
-const REMOVED_WITHIN: Millis = Millis::from_secs(8);
 /// The default interval of garbage collection, and the default number of ledger entries between a task's trim requests.
 const GC_INTERVAL: Millis = Millis::from_secs(10);
 const TRIM_EVERY: u64 = 64;
@@ -171,7 +169,7 @@ impl<'f> Expectations<'f> {
         let quiet = self.facts.disruptions.quiet_since(t);
         // Whether data that expired at `due` must be gone by now.
         let is_overdue = |due: u64, extra: Millis| {
-            let allowed = (REMOVED_WITHIN.0 + extra.0) * 1000 + self.facts.commits(20) + self.facts.clock_error();
+            let allowed = self.facts.allow(allowances::REMOVAL) + extra.0 * 1000 + self.facts.clock_error();
             quiet.is_some_and(|quiet| due.max(quiet).saturating_add(allowed) < t)
         };
         let every = self.facts.history.header.time(Bound::GcInterval, GC_INTERVAL);
@@ -243,7 +241,7 @@ impl<'f> Expectations<'f> {
     /// Returns whether a recent clock fault may be keeping a lease's timer in the index. After a clock jump, a leader
     /// expires no lease for a full lease period.
     fn may_hold_a_lease(&self, t: u64, every: Millis) -> bool {
-        let since = t.saturating_sub((LONGEST_LEASE.0 + REMOVED_WITHIN.0 + every.0) * 1000);
+        let since = t.saturating_sub((LONGEST_LEASE.0 + every.0) * 1000 + allowances::REMOVAL.in_fast_world());
         self.facts.replicas.keys().any(|node| self.facts.clock_skew_ms(*node, since, t) > 0)
     }
 
@@ -333,10 +331,13 @@ impl<'f> Expectations<'f> {
             return None;
         }
         let latest = fires.last()?.0;
-        let quiet =
-            self.facts.disruptions.quiet_since(t).is_some_and(|quiet| quiet + REMOVED_WITHIN.0 * 1000 <= requested_at);
+        let quiet = self
+            .facts
+            .disruptions
+            .quiet_since(t)
+            .is_some_and(|quiet| quiet + allowances::REMOVAL.in_fast_world() <= requested_at);
         let in_final_phase = self.facts.final_phase.is_some_and(|closing| closing <= requested_at);
-        if !(quiet || in_final_phase) || latest.saturating_add(REMOVED_WITHIN.0 * 1000 + self.facts.commits(20)) > t {
+        if !(quiet || in_final_phase) || latest.saturating_add(self.facts.allow(allowances::REMOVAL)) > t {
             return None;
         }
         // Failed work neither goes nor counts.
@@ -453,6 +454,8 @@ mod tests {
         let deleted = || small(Script::new()).entry(3).task_is(3, 1, TaskStatus::Deleted);
         accepts(NAME, deleted().at(10_000).rows(3, |_| {}));
         refuses(NAME, deleted().at(10_001).rows(3, |_| {}));
+        accepts(NAME, deleted().at(10_200).rows(3, |_| {}).slow());
+        refuses(NAME, deleted().at(10_201).rows(3, |_| {}).slow());
         accepts(NAME, deleted().at(10_001).rows(3, |rows| rows.tasks.clear()));
         // A live run keeps the task.
         let run = fired(4, 1);

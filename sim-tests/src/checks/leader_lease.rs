@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use campanile_model::NodeId;
 
+use super::allowances;
 use super::index::Facts;
 use super::leases::{LEASE_MARGIN, Leases};
 use super::report::Report;
@@ -30,7 +31,7 @@ pub fn check(facts: &Facts) -> Finding {
     for (term, (t, leader)) in elections {
         for lease in leases.own().filter(|lease| lease.term < term && lease.node != leader) {
             let until = leases.until(lease, LEASE_MARGIN);
-            report.check(until <= t + SAMPLING_DELAY + facts.throttle(), t, || {
+            report.check(until <= t + facts.allow(allowances::STEP_DOWN_SEEN), t, || {
                 format!(
                     "node {leader} leads term {term}, but the lease that node {} granted itself in term {} \
                      lasts another {} us",
@@ -43,9 +44,6 @@ pub fn check(facts: &Facts) -> Finding {
     }
     report.finish_if_any("leases that leaders grant themselves")
 }
-
-/// The sampling interval of nodes plus a margin, in microseconds. A leader may be seen to step down this late.
-const SAMPLING_DELAY: u64 = 60_000;
 
 /// Returns when each term's leader was first seen, and which node it was.
 pub(super) fn elections(facts: &Facts) -> BTreeMap<u64, (u64, NodeId)> {
@@ -79,6 +77,8 @@ mod tests {
     fn lease_expires_before_the_next_leader() {
         accepts(NAME, another_leads(240, |script| script));
         refuses(NAME, another_leads(239, |script| script));
+        accepts(NAME, another_leads(235, |script| script).slow());
+        refuses(NAME, another_leads(234, |script| script).slow());
         // A renewal extends the lease.
         let again = |script: Script| script.at(1100).lease(1, 7, 1, 400);
         accepts(NAME, another_leads(340, again));

@@ -13,10 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::NodeId;
 
+use super::allowances;
 use super::index::Facts;
 use super::report::Report;
 use crate::history::{Action, Event, History, Members, NodeEvent, STOP_REQUESTED, Source};
 use crate::plan::Fault;
+use crate::scenario::world::World;
 use crate::verdict::Finding;
 
 const NAME: &str = "majority_serves";
@@ -35,17 +37,10 @@ pub fn check(facts: &Facts) -> Finding {
     monitor.report.finish_if_any("a majority that was connected for long enough")
 }
 
-/// A node that has been unreachable for this many microseconds must not be elected, because voters probe a candidate
-/// before they vote.
-const MAX_UNREACHABLE: u64 = 2_000_000;
-
 /// After leading for the lateness bound divided by this, a leader knows which nodes could succeed it.
 const SETTLED_DIVISOR: u64 = 5;
 /// A handover takes at most the lateness bound divided by this, which is too short for an election timeout.
 const HANDOVER_DIVISOR: u64 = 50;
-/// The limit on failover after a leader crashes, in microseconds. It usually takes 0.7 to 0.9 s, plus 0.5 s for a
-/// failed election.
-const MAX_FAILOVER: u64 = 3_000_000;
 /// A lateness bound this large, in microseconds, means a coarse time scale, with slower elections.
 const COARSE_LATENESS: u64 = 60_000_000;
 
@@ -63,8 +58,7 @@ struct Monitor<'h> {
     now: u64,
     /// The lateness bound, in microseconds.
     lateness: u64,
-    /// How much longer the world can make a commit, in microseconds.
-    commit: u64,
+    world: &'h World,
     up: BTreeSet<NodeId>,
     /// Nodes that are shutting down. They may still lead, but count towards no majority.
     draining: BTreeSet<NodeId>,
@@ -107,7 +101,7 @@ impl<'h> Monitor<'h> {
         Self {
             now: 0,
             lateness: u64::try_from(history.header.lateness_bound_ms).unwrap_or(0).saturating_mul(1000),
-            commit: history.header.world.commits(1).0 * 1000,
+            world: &history.header.world,
             up: BTreeSet::new(),
             draining: BTreeSet::new(),
             paused: BTreeSet::new(),
@@ -230,7 +224,7 @@ impl<'h> Monitor<'h> {
                 self.leaders.insert(node, self.now);
                 if let Some(died) = died {
                     let leaderless = self.now - died;
-                    self.report.check(leaderless <= MAX_FAILOVER + 8 * self.commit, died, || {
+                    self.report.check(leaderless <= allowances::FAILOVER.in_world(self.world), died, || {
                         format!(
                             "the leader of a healthy cluster died, and there was no leader for {} ms",
                             leaderless / 1000
@@ -240,7 +234,7 @@ impl<'h> Monitor<'h> {
                 if let Some(stopped_at) = self.leader_stopped_at.take() {
                     let leaderless = self.now - stopped_at;
                     self.report.check(
-                        leaderless <= self.lateness / HANDOVER_DIVISOR + 4 * self.commit,
+                        leaderless <= self.lateness / HANDOVER_DIVISOR + allowances::SLOW_HANDOVER.in_world(self.world),
                         stopped_at,
                         || {
                             format!(
@@ -253,10 +247,16 @@ impl<'h> Monitor<'h> {
                 let others = self.voters.iter().filter(|other| **other != node);
                 let since = others.map(|other| self.cut_links.get(&(*other, node)).copied().unwrap_or(u64::MAX)).max();
                 let unreachable_for = since.map_or(0, |since| self.now.saturating_sub(since));
-                self.report.check(unreachable_for < MAX_UNREACHABLE + 4 * self.commit, self.now, || {
-                    let ms = unreachable_for / 1000;
-                    format!("node {node} was elected in term {term}, although no other node had reached it for {ms} ms")
-                });
+                self.report.check(
+                    unreachable_for < allowances::UNREACHABLE_CANDIDATE.in_world(self.world),
+                    self.now,
+                    || {
+                        let ms = unreachable_for / 1000;
+                        format!(
+                            "node {node} was elected in term {term}, although no other node had reached it for {ms} ms"
+                        )
+                    },
+                );
             }
         }
     }
@@ -470,6 +470,8 @@ mod tests {
         let elected = |after: u64| leads(cut_links(three().at(1_000).killed(1), &deaf).at(1_000 + after), 2, 2);
         refuses(NAME, elected(2_000));
         accepts(NAME, elected(1_999));
+        refuses(NAME, elected(2_040).slow());
+        accepts(NAME, elected(2_039).slow());
         // One node that reaches the candidate is enough.
         accepts(NAME, leads(cut_links(three(), &deaf[..1]).at(2_900).killed(1).at(3_000), 2, 2));
     }
@@ -531,6 +533,8 @@ mod tests {
         };
         accepts(NAME, ends(400, STOP_REQUESTED, 40));
         refuses(NAME, ends(400, STOP_REQUESTED, 41));
+        accepts(NAME, ends(400, STOP_REQUESTED, 80).slow());
+        refuses(NAME, ends(400, STOP_REQUESTED, 81).slow());
         // The leader did not yet know a successor, or had no time to hand over.
         accepts(NAME, ends(399, STOP_REQUESTED, 41));
         accepts(NAME, ends(400, "its disk failed", 41));
@@ -543,6 +547,8 @@ mod tests {
         let kill = || Fault::Kill { node: NodeSelector::Role(NodeRole::Leader) };
         accepts(NAME, leads(dies(3_000).begin(7, kill()).at(6_000), 2, 2));
         refuses(NAME, leads(dies(3_000).begin(7, kill()).at(6_001), 2, 2));
+        accepts(NAME, leads(dies(3_000).begin(7, kill()).at(6_080), 2, 2).slow());
+        refuses(NAME, leads(dies(3_000).begin(7, kill()).at(6_081), 2, 2).slow());
         // Another fault is active, or the leader was too new.
         accepts(NAME, leads(dies(2_999).at(6_000), 2, 2));
         accepts(NAME, leads(dies(3_000).begin(7, Fault::TransferLeader).at(6_001), 2, 2));

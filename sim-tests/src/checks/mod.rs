@@ -14,6 +14,7 @@
 //! - The *final phase* is a fault-free workload at the end of a simulation.
 //! - The *final state* is what the API returns when a history ends.
 
+mod allowances;
 mod api_availability;
 mod as_set_up;
 mod attempt_exclusive;

@@ -65,6 +65,8 @@ mod tests {
         let fenced = || Script::new().row(&run).at(50_000).node_row(6, 1, 1, 6, false);
         accepts(NAME, fenced().at(50_013).deliver(1, &run));
         refuses(NAME, fenced().at(50_014).deliver(1, &run));
+        accepts(NAME, fenced().at(50_027).deliver(1, &run).slow());
+        refuses(NAME, fenced().at(50_028).deliver(1, &run).slow());
         accepts(NAME, fenced().at(51_001).deliver(1, &attempt(&run, 2, 7)));
         not_applicable(NAME, Script::new().real().deliver(1, &run));
     }

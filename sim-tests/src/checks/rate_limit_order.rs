@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::{Millis, Rate, RunId, Timestamp};
 
+use super::allowances;
 use super::index::Facts;
 use super::report::Report;
 use crate::history::{Event, RunStage, StageChange, WorkEvent};
@@ -17,8 +18,6 @@ use crate::workload::workers::{REORDER_QUEUE, REORDER_SPACING};
 
 /// How late a rate slot may be used without delaying the slots after it.
 const SLOT_TOLERANCE: Millis = Millis(50);
-/// How soon after its slot a run must be released in a calm period, in microseconds.
-const RELEASE_TIMEOUT: u64 = 400_000;
 /// A queue's burst allowance is the number of runs that its rate allows in this time, and at least one.
 const BURST_WINDOW: Millis = Millis(250);
 
@@ -96,7 +95,7 @@ impl WaitQueue {
                     });
                     let eligible_at = since.max(released_at + REORDER_SPACING.0 * 1000);
                     report.check(
-                        t <= eligible_at + RELEASE_TIMEOUT + facts.commits(4) || !facts.is_calm(eligible_at, t),
+                        t <= eligible_at + facts.allow(allowances::RATE_SLOT) || !facts.is_calm(eligible_at, t),
                         t,
                         || format!("run {run} waited {} µs beyond its rate slot", t - eligible_at),
                     );
@@ -140,6 +139,8 @@ mod tests {
         refuses(NAME, second(10_449));
         accepts(NAME, second(10_900));
         refuses(NAME, second(10_901));
+        accepts(NAME, second(10_940).slow());
+        refuses(NAME, second(10_941).slow());
         accepts(NAME, moved(two_waiting(Script::new().begin(0, Fault::LeaderInMinority)), 12_000, 4, RunStage::Queue));
         not_applicable(NAME, moved(Script::new(), 10_000, 3, RunStage::Queue));
     }

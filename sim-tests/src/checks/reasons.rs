@@ -11,13 +11,12 @@ use std::collections::BTreeMap;
 use campanile_model::api::Why;
 use campanile_model::{AttemptRecord, AttemptResult, QueueSettings, TaskSpec, limits};
 
+use super::allowances;
 use super::index::{Facts, RunFacts};
 use super::report::Report;
 use crate::history::{Event, WorkEvent};
 use crate::verdict::Finding;
 
-/// A connection reset at least this many microseconds before the timeout must have reached the node in time.
-const RESET_LATENCY: u64 = 100_000;
 /// The start of the error text of an attempt that timed out.
 const TIMEOUT_PREFIX: &str = "no answer within ";
 
@@ -119,7 +118,7 @@ fn was_reset(facts: &Facts, run: &RunFacts, spec: Option<&TaskSpec>, record: &At
     let Some(reset) = delivered.reset else { return false };
     let Some(began) = run.row_for_token(record.token) else { return false };
     let until = facts.timeout_range(spec, began.value, delivered.t).0;
-    reset.saturating_add(RESET_LATENCY + facts.throttle()) < until && facts.is_link_healthy(delivered.t, until)
+    reset.saturating_add(facts.allow(allowances::RESPONSE_TRANSIT)) < until && facts.is_link_healthy(delivered.t, until)
 }
 
 #[cfg(test)]

@@ -14,16 +14,13 @@ use campanile_model::{
     AttemptRecord, AttemptResult, Delivery, Millis, RunState, TaskSpec, TaskStatus, Timestamp, Token,
 };
 
+use super::allowances;
 use super::index::{At, Facts, RunFacts};
 use super::report::Report;
 use crate::history::RunRow;
 use crate::verdict::Finding;
 use crate::workload::generate::DISPATCHER_BOUNDS;
 
-/// A response sent this many microseconds before the timeout arrives in time. Messages take a few milliseconds.
-const RESPONSE_LATENCY: u64 = 100_000;
-/// The time allowed in a calm period, beyond the timeout, to start an attempt and log its end, in microseconds.
-const CALM_SLACK: u64 = 1_000_000;
 /// A drifting clock mismeasures a timeout by at most one part in this many, or 2%.
 const DRIFT_DIVISOR: u64 = 50;
 /// The longest time from a scheduler decision to the timestamp of its entry.
@@ -316,8 +313,10 @@ fn check_no_ignored_response(
     if !facts.is_link_healthy(before.t, after.t) {
         return;
     }
-    let until = facts.timeout_range(spec, before.value, before.t).0.saturating_sub(RESPONSE_LATENCY + facts.throttle());
-    let response = responses(run, before.value.token).find(|(at, _)| *at < until && *at + RESPONSE_LATENCY < after.t);
+    let until =
+        facts.timeout_range(spec, before.value, before.t).0.saturating_sub(facts.allow(allowances::RESPONSE_TRANSIT));
+    let response = responses(run, before.value.token)
+        .find(|(at, _)| *at < until && *at + allowances::RESPONSE_TRANSIT.in_fast_world() < after.t);
     report.check(response.is_none(), after.t, || {
         let (attempt, id) = (before.value.attempt, before.value.run);
         format!("attempt {attempt} of run {id} got the response {response:?} in time, but is recorded as unanswered")
@@ -352,7 +351,7 @@ fn check_attempt_duration(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, en
         (turn, None) => facts.healed.map_or(u64::MAX, |healed| healed.max(began.t).saturating_add(turn)),
     };
     let timeout_at = facts.timeout_range(spec, began.value, since).1;
-    let calm_until = timeout_at.saturating_add(CALM_SLACK + facts.commits(6));
+    let calm_until = timeout_at.saturating_add(facts.allow(allowances::ATTEMPT_END));
     let until = if facts.is_calm(began.t, calm_until) { calm_until } else { facts.deadline(timeout_at) };
     let last_seen = ended.unwrap_or_else(|| facts.history.end());
     report.check(last_seen <= until, last_seen, || {
@@ -385,13 +384,13 @@ fn check_connection_wait(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, end
             .since_start(until)
             .saturating_add(facts.clock_error())
             .max(began.t)
-            .saturating_add(CALM_SLACK + facts.commits(6));
+            .saturating_add(facts.allow(allowances::ATTEMPT_END));
         if facts.is_calm(began.t, latest) {
             report.check(seen <= latest, seen, || {
                 format!(
                     "attempt {attempt} of run {id} could wait for a connection until {until}, but waited {} ms \
                      longer",
-                    (seen - latest + CALM_SLACK) / 1000
+                    (seen - latest + facts.allow(allowances::ATTEMPT_END)) / 1000
                 )
             });
         }
@@ -517,6 +516,8 @@ mod tests {
         refuses(NAME, silent(15_000, RunState::TimedOut));
         accepts(NAME, silent(16_000, RunState::Retrying));
         refuses(NAME, silent(16_001, RunState::Retrying));
+        accepts(NAME, silent(16_060, RunState::Retrying).slow());
+        refuses(NAME, silent(16_061, RunState::Retrying).slow());
         refuses(NAME, running().at(16_001).healed());
         accepts(NAME, running().begin(0, Fault::LeaderInMinority).at(16_001).converged());
     }
@@ -554,6 +555,8 @@ mod tests {
         refuses(NAME, given_up(soon().deliver(1, &fired(5, 10)), 12_000, RunState::Missed));
         accepts(NAME, soon().at(13_000).deliver(1, &fired(5, 10)));
         refuses(NAME, soon().at(13_001).deliver(1, &fired(5, 10)));
+        accepts(NAME, soon().at(13_060).deliver(1, &fired(5, 10)).slow());
+        refuses(NAME, soon().at(13_061).deliver(1, &fired(5, 10)).slow());
     }
 
     #[test]
@@ -564,6 +567,8 @@ mod tests {
         };
         accepts(NAME, ignored(14_950));
         refuses(NAME, ignored(14_000));
+        accepts(NAME, ignored(14_895).slow());
+        refuses(NAME, ignored(14_894).slow());
     }
 
     #[test]

@@ -258,6 +258,12 @@ impl Script {
         self
     }
 
+    /// Throttles the nodes, so that each stop takes 5 ms, and each commit 10 ms longer.
+    pub fn slow(mut self) -> Self {
+        self.history.header.world.throttle = campanile_model::Millis(5);
+        self
+    }
+
     pub fn clock_error(mut self, ms: i64) -> Self {
         self.history.header.clock_error_ms = ms;
         self

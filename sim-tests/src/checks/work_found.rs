@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::RunId;
 
+use super::allowances;
 use super::index::Facts;
 use super::report::Report;
 use super::spans::Span;
@@ -15,13 +16,6 @@ use super::support::lease_intervals::{WorkerLease, WorkerRuns};
 use crate::history::{Claimed, Event, RunStage, StageChange, WorkEvent};
 use crate::verdict::Finding;
 use crate::workload::workers::{BURST_QUEUE, COMBINED_LIMITS_QUEUE, LIMIT_REMOVAL_QUEUE, RATE_QUEUE, REORDER_QUEUE};
-
-/// The longest time, in microseconds, until a worker gets a run or learns that it is paused. Entries and responses take
-/// a few milliseconds each.
-const CLAIM_TIMEOUT: u64 = 500_000;
-/// The same limit for a worker that has started all its runs, before any fault can have lost a response. It is below
-/// the quarter second after which a node finds the run by polling, so a missed wake-up is detected.
-const TRUSTED_CLAIM_TIMEOUT: u64 = 100_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("work_found");
@@ -59,17 +53,17 @@ pub fn check(facts: &Facts) -> Finding {
         }
     }
     waits.extend(ready.into_iter().map(|(run, from)| (run, Span { from, to: facts.history.end() })));
-    waits.retain(|(_, span): &(RunId, Span)| span.to - span.from >= TRUSTED_CLAIM_TIMEOUT);
+    waits.retain(|(_, span): &(RunId, Span)| span.to - span.from >= facts.allow(allowances::TRUSTED_CLAIM));
     for (run, wait) in &waits {
         for (worker, claim) in &pending_claims {
             let (from, to) = (wait.from.max(claim.from), wait.to.min(claim.to));
             let is_paused = worker_runs.pauses.iter().any(|(paused, pause)| {
                 paused == worker
-                    && pause.from <= claim.to + CLAIM_TIMEOUT
+                    && pause.from <= claim.to + allowances::CLAIM.in_fast_world()
                     && claim.from <= pause.to + facts.lateness_bound()
             });
-            let is_late = to >= from + CLAIM_TIMEOUT + facts.commits(12)
-                || to >= from + TRUSTED_CLAIM_TIMEOUT + facts.commits(8) && is_trusted(worker, *claim);
+            let is_late = to >= from + facts.allow(allowances::CLAIM)
+                || to >= from + facts.allow(allowances::TRUSTED_CLAIM) && is_trusted(worker, *claim);
             if is_late && !is_paused && facts.is_calm(from, to) {
                 report.violated(
                     to,
@@ -99,6 +93,8 @@ mod tests {
     fn run_must_not_wait_while_a_worker_polls() {
         accepts(NAME, found_at(Script::new(), 10_099));
         refuses(NAME, found_at(Script::new(), 10_100));
+        accepts(NAME, found_at(Script::new(), 10_179).slow());
+        refuses(NAME, found_at(Script::new(), 10_180).slow());
         accepts(NAME, found_at(Script::new().begin(0, Fault::LeaderInMinority), 11_000));
         not_applicable(NAME, Script::new().work(WorkEvent::EmptyClaim { worker: "x".into(), sent_at: 0 }));
     }
@@ -108,6 +104,8 @@ mod tests {
         let given = |worker| Script::new().at(1000).claimed(worker, 2, 10, 1, 1000);
         accepts(NAME, found_at(given("x"), 10_499));
         refuses(NAME, found_at(given("x"), 10_500));
+        accepts(NAME, found_at(given("x"), 10_619).slow());
+        refuses(NAME, found_at(given("x"), 10_620).slow());
         refuses(NAME, found_at(given("y"), 10_499));
         refuses(
             NAME,

@@ -9,14 +9,13 @@
 use campanile_model::{Millis, Reason, TaskId, Timestamp};
 
 use super::tasks::{Task, Tasks, events};
+use crate::checks::allowances;
 use crate::checks::index::Facts;
 use crate::checks::report::Report;
 use crate::history::CalendarEvent;
 use crate::oracle::ParseError;
 use crate::verdict::Finding;
 
-/// How late an occurrence may fire in a calm cluster. Re-arming takes several steps if their size is made small.
-const CALM_LATENESS: Millis = Millis::from_secs(1);
 /// A task's next occurrence is compared with the oracle if it is this close to the task's last change or decision.
 const HORIZON: Millis = Millis::from_secs(60);
 
@@ -31,7 +30,7 @@ pub fn check(facts: &Facts) -> Finding {
             let late = at.since(*first);
             let is_excused = || !facts.is_calm(t.saturating_sub(late.0 * 1000), t);
             report.check(
-                at >= first && (late.0 <= CALM_LATENESS.0 + facts.commits(12) / 1000 || is_excused()),
+                at >= first && (late.0 * 1000 <= facts.allow(allowances::FIRE_WITH_CALENDAR) || is_excused()),
                 t,
                 || format!("task {task} fired its occurrence {first} at {at}"),
             );

@@ -55,6 +55,24 @@ fn every_occurrence_is_decided_once() {
 }
 
 #[test]
+fn an_occurrence_fires_on_time_in_a_slow_world() {
+    let fired_at = |ms| {
+        let due = second(7);
+        after_creation([CalendarEvent::Decided {
+            at: millis(ms),
+            task: TASK,
+            first: due,
+            last: due,
+            count: 1,
+            reason: None,
+        }])
+        .slow()
+    };
+    accepts("calendars", fired_at(8_120));
+    refuses("calendars", fired_at(8_121));
+}
+
+#[test]
 fn the_calendars_in_force_at_the_commit_decide() {
     refuses("calendars", after_creation([decided(7, EXCLUDED)]));
     refuses("calendars", after_creation([decided(7, None), decided(14, None)]));

@@ -11,6 +11,7 @@ use campanile_model::api::{LedgerView, RunView, TaskView};
 use campanile_model::{AttemptRecord, LogPosition, NodeId, OccurrenceId, RunId, TaskId, TaskSpec, Timestamp, Token};
 use campanile_seam::sim::Bound;
 
+use super::allowances::Allowance;
 use super::operations;
 use super::spans::Spans;
 use crate::history::{Action, Delivery, FinalRead, History, Outcome, RaftState, RunRow, Source, TaskRow};
@@ -385,14 +386,9 @@ impl<'h> Facts<'h> {
         u64::try_from(self.history.header.lateness_bound_ms).unwrap_or(0).saturating_mul(1000)
     }
 
-    /// Returns how much longer the history's world can make `count` commits in a row, in microseconds.
-    pub fn commits(&self, count: u64) -> u64 {
-        self.history.header.world.commits(count).0 * 1000
-    }
-
-    /// Returns how long the history's world can stop a node, in microseconds.
-    pub fn throttle(&self) -> u64 {
-        self.history.header.world.throttle.0 * 1000
+    /// Returns an allowance in the history's world, in microseconds.
+    pub fn allow(&self, allowance: Allowance) -> u64 {
+        allowance.in_world(&self.history.header.world)
     }
 
     pub fn clock_error(&self) -> u64 {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use campanile_model::NodeId;
 
+use crate::checks::allowances::{self, ACCEPT_GAP};
 use crate::checks::spans::Span;
 use crate::history::{Event, History, NodeEvent, Source};
 use crate::plan::Fault;
@@ -17,9 +18,6 @@ const MESSAGES: u64 = 3;
 const BASE_LATENCY: u64 = MESSAGES * 4_000 + 1_000;
 /// The longest retransmission interval, in microseconds. The interval starts at 1 ms and doubles.
 const MAX_RETRANSMIT_INTERVAL: u64 = 10_000_000;
-/// The longest gap between requests that waited in the same accept queue, in microseconds. A simulated listener accepts
-/// one connection in a little over 1 ms, and a connection without a request may come between two others.
-const ACCEPT_GAP: u64 = 2 * 1_100;
 /// How many messages per million may be lost more often than the bound allows for.
 const UNLUCKY_PER_MILLION: f64 = 1.0;
 
@@ -42,12 +40,7 @@ impl LatencyBounds {
         let mut paused = BTreeMap::new();
         let end = history.end();
         let simulated = history.header.source == Source::Simulated;
-        // A throttled node may be stopped before each of its messages.
-        bounds.slow.push((Span { from: 0, to: end }, 2 * history.header.world.throttle.0 * 1000));
-        // A slow leader sends up to the last moment of its lease, so the receiver's time to accept shows: for the request,
-        // and for one that started with it and arrived too early to count as its burst.
-        let is_slow = history.header.world.commits(1).0 > 0;
-        bounds.slow.extend(is_slow.then_some((Span { from: 0, to: end }, 2 * ACCEPT_GAP)));
+        bounds.slow.push((Span { from: 0, to: end }, allowances::slow_send(&history.header.world)));
         for timed in &history.events {
             let t = timed.t;
             match &timed.event {
