@@ -66,14 +66,14 @@ fn html_page_is_self_contained_and_escapes_names() {
 }
 
 #[test]
-fn text_lists_each_checker_and_ends_with_the_replay_command() {
+fn text_sums_up_the_checkers_and_ends_with_the_replay_command() {
     let history = history();
     let text = text(&summary(&history, "fired twice"));
     for line in [
-        "held      never_early        9 checked",
-        "VIOLATED  unique_fire        2 times",
+        "held        never_early",
+        "VIOLATED    unique_fire, 2 times",
         "at 1.500 s: fired twice",
-        "-         lease_exclusivity  needs the log",
+        "skipped     1 of 3 checkers do not apply",
         "60.0 s simulated in 0.20 s, 300x real time",
         "VIOLATED: unique_fire, first unique_fire at 1.500 s.",
     ] {

@@ -5,12 +5,14 @@ use std::fmt::Write;
 
 use campanile_definitions::sanitize;
 
-use super::{Judgement, Outcomes, Summary, tasks};
+use super::{FindingLine, Judgement, Outcomes, Summary, tasks};
 use crate::history::{OmittedFault, Source};
 use crate::scenario::TimeScale;
 
 /// The maximum number of violations shown per checker. The rest are only counted.
 const MAX_SHOWN: usize = 5;
+/// What a heading leaves of 80 columns.
+const ROW_WIDTH: usize = 66;
 
 pub fn text(summary: &Summary) -> String {
     let mut out = String::new();
@@ -31,25 +33,7 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
         writeln!(out, "Coarse time scale: heartbeats, elections and leases are 1000 times slower than in production.")?;
     }
     writeln!(out)?;
-    let width = summary.findings.iter().map(|line| line.name.len()).max().unwrap_or(0);
-    for line in &summary.findings {
-        let name = &line.name;
-        match &line.judgement {
-            Judgement::Held { checked } => writeln!(out, "  held      {name:width$}  {checked} checked")?,
-            Judgement::NotApplicable { needs } => writeln!(out, "  -         {name:width$}  needs {needs}")?,
-            Judgement::Violated { violations } => {
-                writeln!(out, "  VIOLATED  {name:width$}  {} times", violations.len())?;
-                for violation in violations.iter().take(MAX_SHOWN) {
-                    let prefix =
-                        if violation.invariant == *name { String::new() } else { format!("{}: ", violation.invariant) };
-                    writeln!(out, "            at {:.3} s: {prefix}{}", violation.t as f64 / 1e6, violation.what)?;
-                }
-                if violations.len() > MAX_SHOWN {
-                    writeln!(out, "            and {} more", violations.len() - MAX_SHOWN)?;
-                }
-            }
-        }
-    }
+    write_findings(&summary.findings, out)?;
     if summary.findings.is_empty() {
         writeln!(out, "  no checks ran")?;
     }
@@ -110,6 +94,44 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
         first.t as f64 / 1e6
     )?;
     summary.facts.replay.as_ref().map_or(Ok(()), |replay| writeln!(out, "Replay: {replay}"))
+}
+
+/// Names the checkers that held, counts those that do not apply, and lists the violations.
+fn write_findings(findings: &[FindingLine], out: &mut String) -> std::fmt::Result {
+    let held = findings.iter().filter(|line| matches!(line.judgement, Judgement::Held { .. }));
+    let held: Vec<&str> = held.map(|line| line.name.as_str()).collect();
+    for (n, row) in rows(&held).into_iter().enumerate() {
+        writeln!(out, "  {:10}  {row}", if n == 0 { "held" } else { "" })?;
+    }
+    let idle = findings.iter().filter(|line| matches!(line.judgement, Judgement::NotApplicable { .. })).count();
+    if idle > 0 {
+        writeln!(out, "  skipped     {idle} of {} checkers do not apply; --json says why", findings.len())?;
+    }
+    for FindingLine { name, judgement } in findings {
+        let Judgement::Violated { violations } = judgement else { continue };
+        writeln!(out, "  VIOLATED    {name}, {} times", violations.len())?;
+        for violation in violations.iter().take(MAX_SHOWN) {
+            let prefix =
+                if violation.invariant == *name { String::new() } else { format!("{}: ", violation.invariant) };
+            writeln!(out, "              at {:.3} s: {prefix}{}", violation.t as f64 / 1e6, violation.what)?;
+        }
+        if violations.len() > MAX_SHOWN {
+            writeln!(out, "              and {} more", violations.len() - MAX_SHOWN)?;
+        }
+    }
+    Ok(())
+}
+
+/// Joins names into rows of at most [`ROW_WIDTH`] characters.
+fn rows(names: &[&str]) -> Vec<String> {
+    let mut rows: Vec<String> = Vec::new();
+    for name in names {
+        match rows.last_mut() {
+            Some(row) if row.len() + 1 + name.len() <= ROW_WIDTH => *row = format!("{row} {name}"),
+            _ => rows.push((*name).to_owned()),
+        }
+    }
+    rows
 }
 
 fn outcomes(counts: &Outcomes) -> String {
