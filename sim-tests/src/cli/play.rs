@@ -4,6 +4,7 @@
 //! marks is retried with a few more seeds, and so is one with a fault that has not taken place. Its other expectations,
 //! and all invariants, must hold under every seed tried.
 
+use std::cmp::Reverse;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,6 +18,9 @@ use super::child::{Simulator, Trial, TrialResult, in_parallel};
 use super::output::Output;
 use crate::exit::ExitOutcome;
 use crate::report;
+
+/// With more files than this, the result ends with this many of the slowest.
+const MAX_SLOWEST: usize = 10;
 
 #[derive(Args)]
 pub struct Play {
@@ -37,6 +41,8 @@ struct PlayResult {
     /// The last seed tried.
     seed: u64,
     tried: u64,
+    /// The processor time of all seeds tried.
+    cpu_ms: u64,
     held: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
@@ -65,12 +71,14 @@ impl Play {
     fn play_file(&self, file: &Path, simulator: &Simulator) -> Result<(PlayResult, TrialResult)> {
         let first = read_scenario(Some(file))?.seed.unwrap_or(1);
         let (mut tried, mut absent_faults) = (0, None::<Vec<String>>);
+        let mut cpu_ms = 0;
         loop {
             let seed = first + tried;
             tried += 1;
             let result = simulator.run(&Trial { scenario: Some(file), seed, ..Trial::default() })?;
             let (mut absent, mut never_ran) = (Vec::new(), Vec::new());
             if let TrialResult::Completed(summary) = &result {
+                cpu_ms += summary.facts.cpu_ms.unwrap_or_default();
                 absent = absent_faults.take().unwrap_or_else(|| summary.absent_faults.clone());
                 absent.retain(|fault| summary.absent_faults.contains(fault));
                 never_ran.extend(report::tasks::never_ran(&summary.tasks));
@@ -83,7 +91,7 @@ impl Play {
             let absent = absent.first().map(|fault| format!("the fault {fault} took place in no seed"));
             let why = (!result.passed()).then(|| result.describe()).or(absent);
             let (scenario, held) = (file.into(), why.is_none());
-            return Ok((PlayResult { scenario, seed, tried, held, why, never_ran, replay }, result));
+            return Ok((PlayResult { scenario, seed, tried, cpu_ms, held, why, never_ran, replay }, result));
         }
     }
 }
@@ -105,6 +113,14 @@ fn text(results: &[PlayResult]) -> String {
     }
     for PlayResult { scenario, never_ran, .. } in results.iter().filter(|played| !played.never_ran.is_empty()) {
         let _ = writeln!(text, "  {}: {}", scenario.display(), never_ran.join("; "));
+    }
+    if results.len() > MAX_SLOWEST {
+        text += "Slowest, in processor time:\n";
+        let mut slowest: Vec<&PlayResult> = results.iter().collect();
+        slowest.sort_by_key(|played| Reverse(played.cpu_ms));
+        for PlayResult { scenario, cpu_ms, .. } in &slowest[..MAX_SLOWEST] {
+            let _ = writeln!(text, "  {:6.1} s  {}", *cpu_ms as f64 / 1000.0, scenario.display());
+        }
     }
     text
 }
