@@ -9,14 +9,19 @@ TARGET := $(if $(CARGO_TARGET_DIR),$(CARGO_TARGET_DIR),target)
 SIM_CRATES := campanile-model campanile-seam campanile-timer campanile-client campanile-store campanile-raft campanile-runner campanile-server \
 	campanile-sim-tests
 SIM_PACKAGES := $(addprefix -p ,$(SIM_CRATES))
-# The simulator compiles incrementally in many small units, unless CARGO_INCREMENTAL is 0.
-SIM_INCREMENTAL := incremental=true codegen-units=256 package.campanile-server.codegen-units=256
+# With CARGO_INCREMENTAL=1, the optimised simulator also compiles in many small units.
+SIM_INCREMENTAL := codegen-units=256 package.campanile-server.codegen-units=256
 sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false \
-	cargo $(if $(filter 0,$(CARGO_INCREMENTAL)),,$(SIM_INCREMENTAL:%=--config profile.release.%))
+	cargo $(if $(filter 1,$(CARGO_INCREMENTAL)),$(SIM_INCREMENTAL:%=--config profile.release.%))
 # Whether a switch such as FULL=1 is on.
 on = $(filter-out 0 no false,$1)
 # Many tests wait for nodes, so more of them run at once than there are cores.
-run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run --test-threads $$(($$(nproc) + 2)),test) --workspace --locked --no-fail-fast
+run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run --test-threads $$(($$(nproc) + 2)),test) --locked --no-fail-fast
+# Derives the OpenAPI document, so that a test can compare it with the committed one.
+OPENAPI := --features campanile-server/openapi
+WORKSPACE = --workspace $(if $(call on,$(FULL)),$(OPENAPI))
+# With these two packages, a selection has the same features as the whole workspace, and reuses its build.
+SAME_FEATURES := -p campanile-cli -p campanile-features
 # A newer Rust has new warnings, which must not fail a user's run.
 DENY = $(if $(or $(filter true,$(CI)),$(filter 1.95.%,$(shell rustc --version))),-D warnings)
 
@@ -37,10 +42,23 @@ announce = [ -e "$(TARGET)/$(or $2,$(PROFILE))/campanile" ] || echo "setup: comp
 # Puts the binary where the docs say, if cargo's target directory is another.
 keep-binary = [ "$(TARGET)" = target ] || { mkdir -p target/$(PROFILE) && install "$(TARGET)/$(PROFILE)/campanile" target/$(PROFILE)/; }
 
-.PHONY: build install docs package demo check check-sim test test-long lint lint-sim test-build unit doc-tests pytest usage \
-	jobs brokers brokers-long operations openapi sdks grpc plugins console console-test generate compat kubernetes sim sim-build sim-unit stories scenarios \
-	regressions sweep sim-usage cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup \
-	dev-binary release-binary format pytest-short sim-short-build sim-short properties month books bench-rough arm64 check-macos linux
+# The three sizes of the tests. Each stage is a target. Those of the simulator run beside the others, at a lower priority.
+# `make test` shows that the product works on this machine.
+SHORT_STAGES := format short-build unit-short pytest-short
+SHORT_BESIDE := sim-short-build simulate sim-short
+# `make test FULL=1` has a test of every promise, route, verb and SDK.
+FULL_STAGES := lint test-build unit doc-tests pytest
+FULL_BESIDE := lint-sim sim-build stories scenarios sweep-short sim-usage cost
+# `make test-long` has volume and variants.
+RELEASES := e1d1429 2f2ea2f 330acc1 a1c7896
+LONG_STAGES := test-build unit-long books properties rustdoc $(RELEASES:%=compat-%) \
+	pytest-long operations-long brokers-long kubernetes month orders check-macos arm64
+LONG_BESIDE := sim-build sim-usage-long sim-unit regressions hunt sweep-1 sweep-2 sweep-3
+
+.PHONY: $(SHORT_STAGES) $(SHORT_BESIDE) $(FULL_STAGES) $(FULL_BESIDE) $(LONG_STAGES) $(LONG_BESIDE) \
+	build install install-sim docs package demo check check-sim test test-long usage jobs brokers operations openapi sdks \
+	grpc plugins console console-test generate compat sim sweep licences advisories fix bench bench-full bench-micro \
+	bench-embedded bench-rough tools setup dev-binary release-binary linux
 
 build: tools
 	@$(call announce,$(if $(filter dist,$(PROFILE)),48,24))
@@ -50,6 +68,9 @@ build: tools
 install: tools
 	@$(call announce,24)
 	$(release-cargo) install --locked --path cli --target-dir "$(TARGET)"
+
+install-sim: sim-build
+	scripts/install-simulator.sh "$(SIMULATOR)" "$${CARGO_INSTALL_ROOT:-$${CARGO_HOME:-$$HOME/.cargo}}"
 
 docs:
 	PATH=$$PATH:$$($(find-program) mdbook) $(VENV)/python scripts/manual.py target
@@ -81,25 +102,22 @@ release-binary: tools
 
 check: linux setup
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets --locked -- $(DENY)
-	$(run-tests) --lib --bins
+	cargo clippy --workspace $(OPENAPI) --all-targets --locked -- $(DENY)
+	$(run-tests) $(WORKSPACE) --lib --bins
 
 check-sim: stories
 	"$(SIMULATOR)" sweep --seeds 8
 
-# Each stage is a target. The simulator's stages run beside the others, at a lower priority.
 test: linux tools
 ifneq ($(call on,$(FULL)),)
-	@$(VENV)/python scripts/stages.py lint test-build unit doc-tests pytest \
-		--beside lint-sim sim-build stories scenarios regressions sweep sim-usage cost
+	@$(VENV)/python scripts/stages.py $(FULL_STAGES) --beside $(FULL_BESIDE)
 else
-	@CI= $(VENV)/python scripts/stages.py format test-build unit doc-tests pytest-short --beside sim-short-build sim-short \
-		--last-line '`make test FULL=1` adds clippy and the other linters, the SDKs, the console, brokers, gRPC, plug-ins, operations, released clients, and all simulated stories, scenarios and 60 seeds.'
+	@CI= $(VENV)/python scripts/stages.py $(SHORT_STAGES) --beside $(SHORT_BESIDE) \
+		--last-line '`make test FULL=1` adds the linters, and a test of every promise, route, verb and SDK.'
 endif
 
 test-long: linux tools
-	@SEEDS=300 $(VENV)/python scripts/stages.py test-build properties compat kubernetes brokers-long month books check-macos arm64 \
-		--beside sim-build hunt sweep
+	@$(VENV)/python scripts/stages.py $(LONG_STAGES) --beside $(LONG_BESIDE)
 
 properties: test-build
 	scripts/properties.sh $(SEED)
@@ -117,7 +135,9 @@ lint: setup
 	cargo fmt --all --check
 	@git rev-parse --git-dir >/dev/null
 	@! git grep -nw unsafe -- '*.rs' $(foreach file,$(UNSAFE),':!$(file)') || { echo 'unsafe code outside the files that may have it'; exit 1; }
-	cargo clippy --workspace --all-targets --locked -- $(DENY)
+	cargo clippy --workspace $(OPENAPI) --all-targets --locked -- $(DENY)
+
+rustdoc: setup
 	RUSTDOCFLAGS="$(DENY)" cargo doc --workspace --lib --no-deps --locked --keep-going
 
 # The release profile shares its macros and build scripts with `sim-build`.
@@ -126,36 +146,59 @@ lint-sim: tools
 
 # Builds the tests with the binary, so that all of them share one build of each dependency.
 test-build: linux setup
-	cargo build --workspace --locked --bins --tests --example conformance
+	cargo build $(WORKSPACE) --locked --bins --tests --example conformance
 
 unit: test-build
-	$(if $(call on,$(FULL)),PATH=$$PATH:$$($(find-program) beanstalkd)) $(run-tests) --lib --bins --tests
+	$(if $(call on,$(FULL)),PATH=$$PATH:$$($(find-program) beanstalkd)) $(run-tests) $(WORKSPACE) --lib --bins --tests
 
 doc-tests: test-build
-	cargo test --workspace --doc --locked
+	cargo test $(WORKSPACE) --doc --locked
+
+# The tests of the core, of whole nodes and of released programs. Of the binary's, only those that kill nodes are run.
+CORE_TESTS := $(SAME_FEATURES) $(addprefix -p campanile-,model timer store raft) --lib
+NODE_TESTS := --workspace $(addprefix --test ,schedules engine_conformance golden snapshots replica node released)
+
+short-build: linux setup
+	cargo build --locked $(NODE_TESTS) --test binary
+	cargo test --locked --no-run $(CORE_TESTS)
+
+unit-short: short-build
+	status=0; \
+	$(run-tests) $(CORE_TESTS) || status=1; \
+	$(run-tests) $(NODE_TESTS) || status=1; \
+	$(run-tests) --workspace --test binary crash:: || status=1; \
+	exit $$status
+
+# The ignored tests, which have volume. The receiver's books, with every history of four faults and actions, take longest.
+unit-long: test-build
+	cargo test $(WORKSPACE) --locked --no-fail-fast --lib --bins --tests -- --ignored --skip all_histories_of_four
+
+books: test-build
+	cargo test $(WORKSPACE) --locked --no-fail-fast --lib -- --ignored all_histories_of_four
 
 # The tests with real nodes, and the linters of everything but Rust. The targets below run parts of them.
 pytest: test-build
-	$(VENV)/pytest $(ARGS)
+	$(VENV)/pytest -m 'not long' $(ARGS)
 
 # These install nothing but Python packages.
-pytest-short: test-build
-	$(VENV)/pytest -m 'not requires' tests/usage tests/jobs tests/compat/test_released_data.py $(ARGS)
+pytest-short: short-build
+	$(VENV)/pytest -m short $(ARGS)
 
 usage jobs brokers operations openapi grpc plugins: test-build
-	$(VENV)/pytest tests/$@
+	$(VENV)/pytest -m 'not long' tests/$@
 
 sdks: test-build
-	$(VENV)/pytest sdk/python/tests tests/typescript tests/go tests/conformance
+	$(VENV)/pytest -m 'not long' sdk/python/tests tests/typescript tests/go tests/conformance
 
 console-test: test-build
-	$(VENV)/pytest tests/console
+	$(VENV)/pytest -m 'not long' tests/console
 
 licences:
 	$(VENV)/pytest tests/lint -k licences
 
 generate: setup
 	UPDATE_GOLDEN=1 cargo test --workspace --locked --test generated
+	UPDATE_GOLDEN=1 cargo test $(SAME_FEATURES) -p campanile-server $(OPENAPI) --locked --lib the_committed_document
 	$(MAKE) test-build
 	venv=$(VENV) && PYTHONPATH=tests/compat $$venv/python sdk/python/tests/nodes.py | \
 		$$venv/python sdk/python/generate.py sdk/python/src/campanile
@@ -167,23 +210,25 @@ console:
 	touch server/src/transport/console.rs
 
 # Clusters of earlier releases and this build, upgraded and rolled back.
-compat: test-build
-	for release in 2f2ea2f 330acc1 a1c7896; do \
-		old=$$(scripts/build-release.sh $$release); \
-		python3 tests/compat/mixed.py "$$old" "$(CAMPANILE_BINARY)"; \
-		python3 tests/compat/levels.py "$$old" "$(CAMPANILE_BINARY)"; \
-	done
+compat: $(RELEASES:%=compat-%)
 
-# Every set-up of the brokers, with the slow ones and those of RabbitMQ.
-brokers-long: test-build
-	CAMPANILE_TEST_LONG=1 $(VENV)/pytest tests/brokers/test_accounting.py
+$(RELEASES:%=compat-%): compat-%: dev-binary
+	old=$$(scripts/build-release.sh $*); \
+	python3 tests/compat/mixed.py "$$old" "$(CAMPANILE_BINARY)"; \
+	python3 tests/compat/levels.py "$$old" "$(CAMPANILE_BINARY)"
+
+# The long pytest tests that have no stage of their own.
+pytest-long: test-build
+	$(VENV)/pytest -m long $(addprefix --ignore=tests/,operations brokers kubernetes long)
+
+operations-long brokers-long: test-build
+	$(VENV)/pytest -m long tests/$(@:-long=)
 
 month: test-build
 	$(VENV)/pytest tests/long/test_month.py
 
-# The receiver's books: every history of four faults and actions, and 1,000 orders on real nodes.
-books: test-build
-	cargo test --workspace --locked --lib -- --ignored all_histories_of_four
+# 1,000 orders on real nodes.
+orders: test-build
 	$(VENV)/pytest tests/long/test_orders.py
 
 # These install their toolchains in the cache, and build in `cross` in the target directory.
@@ -206,8 +251,17 @@ sim-build: linux tools
 	@echo "$(SIMULATOR)"
 
 # An unoptimised simulator compiles in a fraction of the time, and is fast enough for a few runs.
-sim-short-build: tools
+sim-short-build: linux tools
 	$(sim-cargo) build --locked -p campanile-sim-tests
+
+SHORT_SIMULATOR = $(TARGET)/sim/debug/campanile-sim
+
+simulate: sim-short-build
+	@mkdir -p target/sim
+	@status=0; \
+	"$(SHORT_SIMULATOR)" run sim-tests/scenarios/split-brain.toml $(if $(SEED),--seed $(SEED)) --report target/sim/split-brain.html || status=$$?; \
+	[ $$status -gt 1 ] || echo 'The timeline is in target/sim/split-brain.html.'; \
+	exit $$status
 
 SHORT_STORIES := attempt_repeated buffer_full change_finished clock_distrusted delayed_job_started deposed_while_firing \
 	event_matched_in_steps forwarded_outcome_unknown keys_expired leader_gave_up ledger_trimmed level_raised log_failed \
@@ -215,24 +269,32 @@ SHORT_STORIES := attempt_repeated buffer_full change_finished clock_distrusted d
 	workflow_succeeded
 
 sim-short: sim-short-build
-	"$(TARGET)/sim/debug/campanile-sim" play $(SHORT_STORIES:%=sim-tests/stories/%.toml)
-	"$(TARGET)/sim/debug/campanile-sim" sweep --seeds 2
+	"$(SHORT_SIMULATOR)" play $(SHORT_STORIES:%=sim-tests/stories/%.toml)
+	"$(SHORT_SIMULATOR)" sweep --seeds 2
 
 sim-unit: tools
 	$(sim-cargo) test --release --locked --lib -p campanile-server
 
 sim: stories scenarios regressions sweep sim-usage cost
 
-# Runs the corpus seeds and their variants first, then the other seeds. A short sweep misses a few coverage marks. One of
-# 2,000 seeds or more must reach all of them, and saves its progress so that it can resume.
-sweep: sim-build
+# A short sweep misses a few coverage marks. One of 2,000 seeds or more must reach all of them, and saves its progress so
+# that it can resume.
+sweep sweep-short sweep-1 sweep-2 sweep-3: sim-build
 	@mkdir -p target/sim/failures
-	"$(SIMULATOR)" sweep --seeds $(SEEDS) --corpus sim-tests/corpus.toml --keep target/sim/failures \
+	"$(SIMULATOR)" sweep --seeds $(SEEDS) --keep target/sim/failures \
 		$(if $(shell [ "$(SEEDS)" -ge 2000 ] 2>/dev/null && echo long),--require-marks --resume target/sim/sweep-$(SEEDS).json)
+
+sweep-short: SEEDS = 15
+sweep-1: SEEDS = 1..101
+sweep-2: SEEDS = 101..201
+sweep-3: SEEDS = 201..301
 
 # One test compares the simulator with a real node.
 sim-usage: sim-build test-build
-	SIMULATOR="$(SIMULATOR)" $(VENV)/pytest --dist=load sim-tests/tests/usage
+	SIMULATOR="$(SIMULATOR)" $(VENV)/pytest -m 'not long' --dist=load sim-tests/tests/usage
+
+sim-usage-long: sim-build test-build
+	SIMULATOR="$(SIMULATOR)" $(VENV)/pytest -m long --dist=load sim-tests/tests/usage
 
 cost: sim-build
 	"$(SIMULATOR)" cost
@@ -258,7 +320,7 @@ regressions: sim-build
 	"$(SIMULATOR)" play $(wildcard sim-tests/scenarios/regressions/*.toml)
 
 hunt: sim-build
-	"$(SIMULATOR)" hunt --max-seeds 30 --corpus sim-tests/corpus.toml
+	"$(SIMULATOR)" hunt --max-seeds 30
 
 # Unlike `licences`, this needs the network.
 advisories:
@@ -271,7 +333,7 @@ advisories:
 	fi
 
 fix: setup
-	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+	cargo clippy --workspace $(OPENAPI) --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
 	$(VENV)/ruff check --fix
 	$(VENV)/ruff format

@@ -13,7 +13,7 @@ mapfile -t names < <(git grep -l 'proptest! {' -- '*.rs' |
 status=0
 for ((seed = first; seed < first + 20; seed++)); do
     echo "PROPTEST_RNG_SEED=$seed"
-    PROPTEST_RNG_SEED=$seed cargo test --workspace --locked --quiet --no-fail-fast --lib --tests -- "${names[@]}" |
+    PROPTEST_RNG_SEED=$seed cargo test --workspace --locked --quiet --no-fail-fast --lib --tests -- --include-ignored "${names[@]}" |
         grep -vE '^(running |test result: ok. 0 passed|$)' || status=1
 done
 CAMPANILE_TEST_SEED=$first "$(scripts/venv.sh)/bin/pytest" -m property || status=1

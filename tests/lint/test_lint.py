@@ -37,14 +37,15 @@ def test_go_vet() -> None:
     check(ROOT / "sdk/go", "go", "vet", "./...", env=go_environment())
 
 
-def test_dev_dependencies_change_no_features() -> None:
-    """Otherwise `cargo test` compiles again what `cargo build` has compiled."""
+def test_selections_change_no_features() -> None:
+    """Otherwise `make test` compiles again what `make demo` has compiled."""
 
-    def crates(edges: str) -> set[str]:
-        command = ["cargo", "tree", "--locked", "--workspace", "--prefix=none", "--format={p} {f}", f"--edges={edges}"]
+    def crates(edges: str, *selection: str) -> set[str]:
+        command = ["cargo", "tree", "--locked", *selection, "--prefix=none", "--format={p} {f}", f"--edges={edges}"]
         return set(subprocess.check_output(command, cwd=ROOT, text=True).replace(" (*)", "").splitlines())
 
-    assert crates("no-dev") - crates("normal,build,dev") == set(), "ask for their features in sim-tests/Cargo.toml"
+    smallest = crates("no-dev", "--package=campanile-cli", "--package=campanile-features")
+    assert smallest - crates("normal,build,dev", "--workspace") == set(), "ask for their features in tools/features"
 
 
 @pytest.mark.requires("cargo-deny")

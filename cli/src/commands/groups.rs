@@ -29,6 +29,7 @@ pub fn with_grouped_help(root: Command) -> Command {
         }
     }
     template += "\n`campanile help COMMAND` shows the options of a command.\n";
+    template += "`campanile-sim` runs a cluster under simulated faults. The packages have it, and `make install-sim` builds it.\n";
     template += &format!("\n{header}Global options:{header:#}\n{{options}}{{after-help}}");
     root.help_template(template)
 }

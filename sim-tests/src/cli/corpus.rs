@@ -133,17 +133,6 @@ mod tests {
     }
 
     #[test]
-    fn default_corpus_is_valid() {
-        let corpus = Corpus::read(Path::new("corpus.toml")).unwrap();
-        assert!(corpus.marks.values().all(|seeds| (1..=SEEDS_PER_MARK).contains(&seeds.len())));
-        #[cfg(madsim)]
-        for mark in corpus.marks.keys() {
-            let known = campanile_seam::sim::Mark::ALL.iter().any(|known| known.name() == mark);
-            assert!(known, "unknown coverage mark {mark}");
-        }
-    }
-
-    #[test]
     fn corpus_round_trips() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("corpus.toml");

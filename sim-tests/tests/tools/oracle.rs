@@ -161,6 +161,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "has volume; `make test-long` runs it"]
     fn cron_of_days_over_years(
         fields in (days(), months(), weekdays(), prop_oneof![Just(""), Just(" *"), Just(" 2026,2028"), Just(" 2025-2030/3")]),
         zone in zone(), dst in dst(), at in moment(),

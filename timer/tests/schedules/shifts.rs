@@ -120,6 +120,7 @@ fn cases() -> impl Strategy<Value = Case> {
 }
 
 #[test]
+#[ignore = "has volume; `make test-long` runs it"]
 fn a_dense_schedule_agrees_with_the_oracle_around_a_clock_change() {
     for (zone, first_day) in CHANGES {
         let first_day: Date = first_day.parse().unwrap();
