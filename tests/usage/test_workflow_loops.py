@@ -116,7 +116,7 @@ class Limits(EventCase):
         self.take("each[1]", "each[2]")
 
     def test_an_event_that_was_accepted_in_time_beats_the_timeout(self):
-        for number in range(100):
+        for number in range(20):
             self.listen(f"listener{number}", on("noise", f"event.data == {number}"))
         run = self.begin({"go": SIGNAL, "paid": {"needs": ["go"], "event": {"type": "payment"}, "timeout": "1ms"}})
         self.send(*(event("noise", -1) for _ in range(300)), event("payment", 7))

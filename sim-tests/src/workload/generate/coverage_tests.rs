@@ -576,6 +576,7 @@ fn event_workload_uses_every_field_of_triggers() {
 }
 
 #[test]
+#[ignore = "has volume; `make test-long` runs it"]
 fn plans_cover_every_route_parameter_and_field() {
     let document = campanile_server::openapi().unwrap();
     let mut all = all_fields(&document);

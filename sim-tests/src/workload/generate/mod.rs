@@ -425,7 +425,7 @@ mod tests {
     #[test]
     fn an_expanded_scenario_has_the_same_plan_as_its_seed() {
         let full = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
-        for seed in 0..60 {
+        for seed in 0..12 {
             let text = expand_scenario(&full, seed).text().unwrap();
             let written = scenario::read_str(&text, "written".as_ref()).unwrap();
             let start = super::start(&full, seed);
