@@ -128,8 +128,8 @@ format: tools
 	$(VENV)/ruff format --check --no-cache
 
 # The only files with unsafe code.
-UNSAFE := tools/bench/src/cluster/launcher.rs cli/src/allocator.rs cli/src/commands/serve.rs raft/tests/memory.rs \
-	crates/connectors/src/kafka/topic_id.rs crates/runner/src/process/child.rs sim-tests/src/world/allocator.rs
+UNSAFE := tools/bench/src/cluster/launcher.rs tools/globals/src/allocator.rs cli/src/commands/serve.rs \
+	raft/tests/memory.rs crates/connectors/src/kafka/topic_id.rs crates/runner/src/process/child.rs sim-tests/src/world/allocator.rs
 
 lint: setup
 	cargo fmt --all --check

@@ -16,12 +16,13 @@ mod values;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use campanile_globals::log::LogFormat;
 use campanile_model::{Level, Millis, limits};
 use campanile_server::{DENIED_NETWORKS, humanize};
 use serde::{Deserialize, Serialize};
 
 pub use resolved::ServeConfig;
-pub use values::{ByteSize, Cluster, ENV_PREFIX, EXEC_PREFIX, List, LogFormat, NodeLabels};
+pub use values::{ByteSize, Cluster, ENV_PREFIX, EXEC_PREFIX, List, NodeLabels};
 
 /// The settings that SIGHUP reloads.
 const RELOADED: [&str; 10] = [

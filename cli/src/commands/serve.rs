@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use campanile_globals::log;
 use campanile_seam::Failure as NodeFailure;
 use campanile_server::NodeError;
 use clap::Args;
@@ -10,7 +11,6 @@ use tracing_subscriber::EnvFilter;
 use super::failure::{Exit, Failure};
 use super::output::Output;
 use crate::config::{ConfigError, ServeConfig, Settings};
-use crate::log;
 use crate::process::{self, ServeError};
 
 #[derive(Debug, Args)]

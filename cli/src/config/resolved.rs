@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use campanile_globals::log::LogFormat;
 use campanile_model::{Labels, Level, Millis, NodeId, ZONE_LABEL};
 use campanile_seam::tls::TlsFiles;
 use campanile_server::Networks;
 
 use super::values::{parse_networks, tls_files};
-use super::{ConfigError, LogFormat, Settings, required};
+use super::{ConfigError, Settings, required};
 
 const ZONE_BYTES: usize = 63;
 

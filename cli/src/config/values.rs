@@ -202,16 +202,6 @@ impl<'de> Deserialize<'de> for ByteSize {
     }
 }
 
-/// The format of the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LogFormat {
-    /// Human-readable text
-    Text,
-    /// One JSON object per line
-    Json,
-}
-
 /// Checks the syntax of `host:port`, without resolving the host.
 pub fn check_address(text: &str) -> Result<(), String> {
     let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use campanile_client::{Client, Job, Worker, WorkerBuilder};
+use campanile_globals::log::{self, LogFormat};
 use campanile_model::{Millis, WorkerOrder, limits};
 use campanile_runner::{self as runner, LOAD_CHECK_INTERVAL};
 use clap::Args;
@@ -22,8 +23,7 @@ use super::super::failure::Failure;
 use super::super::signals::{hangups, stop_signal};
 use super::super::words::pair;
 use super::programs::resolve::Programs;
-use crate::config::LogFormat;
-use crate::{log, process};
+use crate::process;
 use jobs::{Jobs, KILL_MARGIN};
 use machine::Machine;
 use reload::Reloader;

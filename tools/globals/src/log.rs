@@ -1,5 +1,5 @@
-//! The logging of nodes and agents, rate-limited per log statement. Lines over the limit are counted instead of written. Otherwise,
-//! errors about one node that is down would fill the other nodes' disks.
+//! The logging of nodes and agents, rate-limited per log statement. Lines over the limit are counted instead of
+//! written. Otherwise, errors about one node that is down would fill the other nodes' disks.
 
 use std::collections::HashMap;
 use std::io::IsTerminal;
@@ -7,14 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use campanile_seam as seam;
+use serde::{Deserialize, Serialize};
 use tracing::callsite::Identifier;
 use tracing::{Event, Level, Metadata};
 use tracing_subscriber::filter::{FilterExt, LevelFilter};
 use tracing_subscriber::layer::{Context, Filter, SubscriberExt};
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 use tracing_subscriber::{EnvFilter, Layer, reload};
-
-use crate::config::LogFormat;
 
 /// The most lines that one log statement may write per [`WINDOW`].
 const LINES_PER_WINDOW: u64 = 20;
@@ -79,6 +78,16 @@ impl<S> Filter<S> for LogLimiter {
         // Without a hint here, the combined filter would also lose the other filter's hint.
         Some(LevelFilter::TRACE)
     }
+}
+
+/// The format of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LogFormat {
+    /// Human-readable text
+    Text,
+    /// One JSON object per line
+    Json,
 }
 
 /// Replaces the filter of the running log.
