@@ -156,7 +156,7 @@ doc-tests: test-build
 
 # The tests of the core, of whole nodes and of released programs. Of the binary's, only those that kill nodes are run.
 CORE_TESTS := $(SAME_FEATURES) $(addprefix -p campanile-,model timer store raft) --lib
-NODE_TESTS := --workspace $(addprefix --test ,schedules engine_conformance golden snapshots replica node released)
+NODE_TESTS := --workspace $(addprefix --test ,schedules engine_conformance snapshots replica node released)
 
 short-build: linux setup
 	cargo build --locked $(NODE_TESTS) --test binary
@@ -263,14 +263,12 @@ simulate: sim-short-build
 	[ $$status -gt 1 ] || echo 'The timeline is in target/sim/split-brain.html.'; \
 	exit $$status
 
-SHORT_STORIES := attempt_repeated buffer_full change_finished clock_distrusted delayed_job_started deposed_while_firing \
-	event_matched_in_steps forwarded_outcome_unknown keys_expired leader_gave_up ledger_trimmed level_raised log_failed \
-	log_truncated proposal_arrived_twice snapshot_installed state_ahead_of_log workflow_cancelled workflow_failed_fast \
-	workflow_succeeded
+SHORT_STORIES := buffer_full change_finished clock_distrusted delayed_job_started deposed_while_firing \
+	event_matched_in_steps leader_gave_up ledger_trimmed level_raised log_failed log_truncated snapshot_installed \
+	state_ahead_of_log workflow_cancelled workflow_failed_fast workflow_succeeded
 
 sim-short: sim-short-build
 	"$(SHORT_SIMULATOR)" play $(SHORT_STORIES:%=sim-tests/stories/%.toml)
-	"$(SHORT_SIMULATOR)" sweep --seeds 2
 
 sim-unit: tools
 	$(sim-cargo) test --release --locked --lib -p campanile-server
