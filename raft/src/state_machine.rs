@@ -363,6 +363,11 @@ impl Writer {
         }
         let applied_meta = self.position.encode(self.levels.current());
         let effects = self.applier.commit(self.position.index(), &applied_meta).map_err(io_error)?;
+        if self.store.level() != self.levels.current() {
+            // An older build must find the new level on the disk. Otherwise it would replay the entries after the raise
+            // by its own rules, and store the result before it stops.
+            self.store.flush().map_err(io_error)?;
+        }
         self.levels.update(self.store.level()).map_err(io::Error::other)?;
         self.metrics.applied_batches.add(1);
         self.publisher.publish(effects);

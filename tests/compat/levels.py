@@ -113,6 +113,29 @@ def refuse_newer_level(old: Path, new: Path) -> None:
         expect(result.returncode != 0 and "level" in result.stderr, f"status {result.returncode}: {result.stderr}")
 
 
+def refuse_after_a_kill(old: Path, new: Path) -> None:
+    """Checks that the release applies no entry of the new level, also if the node was killed just after the raise."""
+    with tempfile.TemporaryDirectory(prefix="campanile-levels-") as name:
+        directory, ports, level = Path(name), free_ports(2), highest_level(new)
+        arguments = [*KEY_ARGUMENTS, "--cluster", f"1={HOST}:{ports[1]}", "--node", "1", "--data", "1"]
+        node = Node(directory, arguments, ports, create_keys(old, directory), directory / "1.log")
+        try:
+            node.start(old)
+            node.wait_until_ready()
+            node.stop()
+            node.start(new)
+            node.wait_until_ready()
+            wait_for(f"level {level}", lambda: node.get("/v1/cluster")["level"] == level)
+            for task in ("first", "second"):
+                node.call("PUT", f"{DEFAULT}/tasks/{task}", {"target": {"queue": {"name": "q"}}})
+        finally:
+            node.kill()
+        result = run(old, node.arguments, cwd=directory)
+        expect(result.returncode != 0, "the release has started")
+        # A node leaves this mark only if it fails after it has begun to apply entries.
+        expect(not (directory / "1/failure").exists(), f"the release has replayed the log: {result.stderr}")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("old", type=Path, help="the released campanile binary")
@@ -125,6 +148,7 @@ def main() -> int:
             report.check(f"a node joins a cluster that was once held at level {level}", action)
     if highest_level(new) > highest_level(old):
         report.check("the old binary refuses an empty cluster of the new level", partial(refuse_newer_level, old, new))
+        report.check("the old binary leaves a killed node's data as it is", partial(refuse_after_a_kill, old, new))
     if not report.passed + report.failed:
         parser.error("nothing to check: the new binary has no higher feature level than the old one")
     print(f"{report.passed} passed, {report.failed} failed")

@@ -314,3 +314,11 @@ async fn an_active_node_never_concludes_that_all_are_draining() {
     assert!(!cluster.replica(active_node).all_draining());
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_raised_level_is_in_the_state_after_a_power_failure() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.host(1).kill().await;
+    let state = campanile_store::Store::open(cluster.host(1).disk.attach(), campanile_model::Partition::FIRST).unwrap();
+    assert_eq!(state.level(), campanile_model::Level::BASELINE, "an older build must stop before it replays the log");
+}
