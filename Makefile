@@ -87,7 +87,7 @@ demo: $(if $(call on,$(RELEASE)),release-binary,dev-binary)
 
 # Without `-p`, the crates get the features that they have in the tests, which then reuse them.
 dev-binary: setup
-	@$(call announce,$$([ -e .cargo/local.toml ] && echo 10 || echo 15),debug)
+	@$(call announce,$$([ -e .cargo/local.toml ] && echo 8 || echo 11),debug)
 	cargo build --locked --bin campanile
 
 # Links a prebuilt RocksDB if that saves compiling it. Such a binary needs the cache, so `build` never does.
