@@ -1,5 +1,5 @@
 //! Network behaviour that madsim does not model: connecting across a partition hangs instead of failing, a close does
-//! not cross a partition, a port may be closed, and a call may arrive twice.
+//! not cross a partition, a port may be closed, a call may arrive twice, and a name lookup may be slow or fail.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +22,9 @@ thread_local! {
     static MACHINES: RefCell<BTreeMap<NodeId, IpAddr>> = const { RefCell::new(BTreeMap::new()) };
     static CLOSED: RefCell<BTreeSet<SocketAddr>> = const { RefCell::new(BTreeSet::new()) };
     static REPLAY_PER_MILLE: Cell<u32> = const { Cell::new(0) };
+    static NAMES: RefCell<BTreeMap<String, IpAddr>> = const { RefCell::new(BTreeMap::new()) };
+    static LOOKUP_DELAY: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static LOOKUPS_FAIL: Cell<bool> = const { Cell::new(false) };
     static WATCHER: RefCell<Option<Watcher>> = const { RefCell::new(None) };
 }
 
@@ -35,18 +38,48 @@ pub fn watch(watcher: impl FnMut(&str, &'static str, bool) + 'static) {
 
 /// Reports a peer call to the watcher.
 pub fn record_call(address: &str, kind: &'static str) {
-    let cut = endpoints(address).is_some_and(|(local, remote)| is_cut(local, remote));
+    let cut = socket_address(address).and_then(endpoints).is_some_and(|(local, remote)| is_cut(local, remote));
     WATCHER.with_borrow_mut(|watcher| {
         watcher.as_mut().map(|watcher| crate::sim::uncounted(|| watcher(address, kind, cut)))
     });
 }
 
 /// Returns the IP addresses of this machine and of `address`.
-fn endpoints(address: &str) -> Option<(IpAddr, IpAddr)> {
+fn endpoints(address: SocketAddr) -> Option<(IpAddr, IpAddr)> {
     let machine = madsim::plugin::node();
     let local = MACHINES.with_borrow(|machines| machines.get(&machine).copied())?;
-    let remote = address.parse::<SocketAddr>().ok()?.ip();
-    Some((local, remote))
+    Some((local, address.ip()))
+}
+
+/// Gives an address a host name.
+pub fn set_name(host: String, address: IpAddr) {
+    NAMES.with_borrow_mut(|names| names.insert(host, address));
+}
+
+pub fn set_lookup_delay(delay: Duration) {
+    LOOKUP_DELAY.set(delay);
+}
+
+pub fn set_lookups_fail(fail: bool) {
+    LOOKUPS_FAIL.set(fail);
+}
+
+/// Returns what `host:port` stands for, without asking the name server.
+pub fn socket_address(address: &str) -> Option<SocketAddr> {
+    address.parse().ok().or_else(|| {
+        let (host, port) = address.rsplit_once(':')?;
+        Some(SocketAddr::new(NAMES.with_borrow(|names| names.get(host).copied())?, port.parse().ok()?))
+    })
+}
+
+/// Asks the simulated name server for `host:port`.
+pub(crate) async fn lookup(address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = address.parse() {
+        return Ok(vec![address]);
+    }
+    let Some(found) = socket_address(address) else { return Err(io::Error::other("the name is not known")) };
+    tokio::time::sleep(LOOKUP_DELAY.get()).await;
+    if LOOKUPS_FAIL.get() { Err(io::Error::other("the name server has failed")) } else { Ok(vec![found]) }
 }
 
 /// Registers a machine's address, which identifies the connections that it opens.
@@ -85,7 +118,7 @@ pub fn replay() -> Option<Duration> {
 }
 
 /// Waits for one round trip, and until messages pass in both directions between this machine and `address`.
-pub async fn wait_until_reachable(address: &str) {
+pub async fn wait_until_reachable(address: SocketAddr) {
     let Some((local, remote)) = endpoints(address) else { return };
     if let Some(round_trip) = crate::delay::round_trip(local, remote) {
         tokio::time::sleep(round_trip).await;

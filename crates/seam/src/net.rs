@@ -96,9 +96,8 @@ pub fn max_open_files() -> usize {
 
 /// Resolves `host:port` to socket addresses, within `deadline`.
 pub async fn resolve(address: &str, deadline: Duration) -> io::Result<Vec<SocketAddr>> {
-    // The simulator has no DNS.
     #[cfg(madsim)]
-    let resolving = std::future::ready(address.parse().map(|address| vec![address]).map_err(io::Error::other));
+    let resolving = links::lookup(address);
     #[cfg(not(madsim))]
     let resolving = dns::lookup(address, &dns::USER_HOSTS);
     let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("cannot resolve {address} within {deadline:?}"));
@@ -109,9 +108,11 @@ pub async fn resolve(address: &str, deadline: Duration) -> io::Result<Vec<Socket
 pub async fn connect(address: &str, deadline: Duration) -> io::Result<Stream> {
     let connecting = async {
         #[cfg(madsim)]
+        let address = links::lookup(address).await?[0];
+        #[cfg(madsim)]
         {
             links::wait_until_reachable(address).await;
-            if links::is_closed(address.parse().ok()) {
+            if links::is_closed(Some(address)) {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
         }

@@ -405,6 +405,10 @@ fn is_modelled(fault: &Fault) -> bool {
             | Fault::BitFlip { .. }
             | Fault::RepairState { .. }
             | Fault::WipeDisk { .. }
+            | Fault::RevertDisk { .. }
+            | Fault::WipeFounder
+            | Fault::SlowLookups { .. }
+            | Fault::FailingLookups
             | Fault::AddNode
             | Fault::RemoveNode { .. }
             | Fault::TransferLeader

@@ -212,6 +212,19 @@ pub enum Fault {
     WipeDisk {
         node: NodeSelector,
     },
+    /// The disk is copied. When the fault ends, the node loses power and restarts from that copy.
+    RevertDisk {
+        node: NodeSelector,
+    },
+    /// Node 1 restarts with an empty disk and a list of only itself, and so founds a second cluster. When the fault
+    /// ends, a node with a new id replaces it.
+    WipeFounder,
+
+    /// Every lookup of a node's host name takes `by`.
+    SlowLookups {
+        by: Millis,
+    },
+    FailingLookups,
 
     /// The wall clock jumps forward or backward by `by_ms`, and jumps back when the fault ends.
     ClockJump {
@@ -256,7 +269,12 @@ pub enum Fault {
 impl Fault {
     /// Returns whether the fault changes the membership, or forces an operator to change it.
     pub fn changes_members(&self) -> bool {
-        matches!(self, Self::BitFlip { .. } | Self::WipeDisk { .. } | Self::AddNode | Self::RemoveNode { .. })
+        self.adds_node() || matches!(self, Self::BitFlip { .. } | Self::RemoveNode { .. })
+    }
+
+    /// Returns whether a node with a new id joins because of the fault.
+    pub fn adds_node(&self) -> bool {
+        matches!(self, Self::AddNode | Self::WipeDisk { .. } | Self::RevertDisk { .. } | Self::WipeFounder)
     }
 
     /// Returns the interval of a repeating fault.
@@ -306,6 +324,10 @@ impl Fault {
             Self::BitFlip { .. } => "bit_flip",
             Self::RepairState { .. } => "repair_state",
             Self::WipeDisk { .. } => "wipe_disk",
+            Self::RevertDisk { .. } => "revert_disk",
+            Self::WipeFounder => "wipe_founder",
+            Self::SlowLookups { .. } => "slow_lookups",
+            Self::FailingLookups => "failing_lookups",
             Self::ClockJump { .. } => "clock_jump",
             Self::ClockDrift { .. } => "clock_drift",
             Self::ClockFreeze { .. } => "clock_freeze",

@@ -77,6 +77,7 @@ impl Capabilities {
             return self.no_disks.clone();
         }
         let why = match faults::by_name(kind).map(|kind| kind.group) {
+            Some("network") if kind.ends_with("_lookups") => "real processes have addresses, and no host names",
             Some("network") => "a link between real processes can only be cut completely",
             Some("disk") if kind != "wipe_disk" => "a real disk cannot be made to fail",
             Some("process") if kind == "rolling_upgrade" => "all real processes run the same build",

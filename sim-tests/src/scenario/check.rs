@@ -305,6 +305,9 @@ fn check_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
         Kind::LoseNode { .. } if planned.duration.is_some() => {
             return Err(("for", "a lost node never comes back; remove `for`, or use the fault kill".into()));
         }
+        Kind::WipeFounder | Kind::RevertDisk { .. } if scenario.nodes < 3 => {
+            return Err(("fault", "the cluster needs three nodes to keep a majority".into()));
+        }
         Kind::Delay { min, max } if min > max => return Err(("min", format!("{min} is more than max, {max}"))),
         Kind::Delay { max, .. } => positive("max", *max)?,
         Kind::SlowDisk { sync, .. } => positive("sync", *sync)?,
@@ -315,7 +318,7 @@ fn check_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
         Kind::ReceiverAnswers { status } if !(200..=599).contains(status) => {
             return Err(("status", format!("{status} is not a valid response status; use 200 to 599")));
         }
-        Kind::ReceiverSlow { by } => positive("by", *by)?,
+        Kind::ReceiverSlow { by } | Kind::SlowLookups { by } => positive("by", *by)?,
         _ => {}
     }
     target_node(&planned.fault).map_or(Ok(()), |node| check_node(scenario, "node", node))
@@ -336,6 +339,7 @@ fn target_node(fault: &Kind) -> Option<NodeId> {
         }
         Kind::WipeDisk { node } | Kind::ClockJump { node, .. } | Kind::ClockDrift { node, .. } => node,
         Kind::Panic { node, .. } | Kind::ClockFreeze { node } | Kind::RemoveNode { node } => node,
+        Kind::RevertDisk { node } => node,
         _ => return None,
     };
     match selector {
@@ -346,7 +350,7 @@ fn target_node(fault: &Kind) -> Option<NodeId> {
 
 /// Checks that a node id can exist: the ids are those of the initial nodes, plus one for each node that joins.
 fn check_node(scenario: &Scenario, field: &'static str, node: NodeId) -> FieldResult {
-    let joins = |planned: &&PlannedFault| matches!(planned.fault, Kind::AddNode | Kind::WipeDisk { .. });
+    let joins = |planned: &&PlannedFault| planned.fault.adds_node();
     let last = u64::from(scenario.nodes) + scenario.faults.iter().filter(joins).count() as u64;
     match node.0 {
         id if (1..=last).contains(&id) => Ok(()),

@@ -41,6 +41,8 @@ pub const KINDS: &[Kind] = &[
     kind("network", "delay", &["min", "max"], "messages take between `min` and `max`"),
     kind("network", "replay", &["per_mille"], "`per_mille` of every thousand peer calls arrive again after a delay"),
     kind("network", "clog", &["node"], "messages to and from the node are held back until the fault ends"),
+    kind("network", "slow_lookups", &["by"], "the nodes know each other by host names, and every lookup takes `by`"),
+    kind("network", "failing_lookups", &[], "the nodes know each other by host names, and every lookup fails"),
     kind("process", "kill", &["node"], "the process is killed, and restarts when the fault ends; no write is lost"),
     kind("process", "power_cut", &["node"], "the node loses power: unsynced writes are randomly lost or kept"),
     kind("process", "power_cut_all", &[], "all nodes lose power at once"),
@@ -76,6 +78,20 @@ pub const KINDS: &[Kind] = &[
         "the node loses power, and then replaces its state with a peer's, as after `data repair`; a peer must be up by then",
     ),
     kind("disk", "wipe_disk", &["node"], "the disk is lost; a node with a new id replaces the old one"),
+    kind(
+        "disk",
+        "revert_disk",
+        &["node"],
+        "the disk is copied; when the fault ends, the node restarts from that copy. If it refuses, a node with a new \
+         id replaces it after the last fault",
+    ),
+    kind(
+        "disk",
+        "wipe_founder",
+        &[],
+        "node 1 restarts with an empty disk and a list of only itself, and founds a second cluster, which no client \
+         uses; when the fault ends, a node with a new id replaces it",
+    ),
     kind("clock", "clock_jump", &["node", "by_ms"], "the wall clock jumps by `by_ms`, and back when the fault ends"),
     kind("clock", "clock_drift", &["node", "ppm"], "the node's clocks run fast or slow by `ppm` parts per million"),
     kind("clock", "clock_freeze", &["node"], "the wall clock stops"),
@@ -229,6 +245,8 @@ mod tests {
             Fault::Delay { min: every, max: every },
             Fault::Replay { per_mille: 1 },
             Fault::Clog { node },
+            Fault::SlowLookups { by: every },
+            Fault::FailingLookups,
             Fault::Kill { node },
             Fault::PowerCut { node },
             Fault::PowerCutAll,
@@ -246,6 +264,8 @@ mod tests {
             Fault::BitFlip { node },
             Fault::RepairState { node },
             Fault::WipeDisk { node },
+            Fault::RevertDisk { node },
+            Fault::WipeFounder,
             Fault::ClockJump { node, by_ms: 1 },
             Fault::ClockDrift { node, ppm: 1 },
             Fault::ClockFreeze { node },
@@ -268,7 +288,8 @@ mod tests {
                 Fault::Clog { .. } | Fault::Kill { .. } | Fault::PowerCut { .. } | Fault::PowerCutAll => {}
                 Fault::RollingRestart { .. } | Fault::RollingUpgrade { .. } => {}
                 Fault::RestartStorm { .. } | Fault::Pause { .. } => {}
-                Fault::Panic { .. } => {}
+                Fault::Panic { .. } | Fault::RevertDisk { .. } | Fault::WipeFounder => {}
+                Fault::SlowLookups { .. } | Fault::FailingLookups => {}
                 Fault::Terminate { .. } | Fault::LoseNode { .. } | Fault::SlowDisk { .. } | Fault::FailSync { .. } => {}
                 Fault::DiskErrors { .. }
                 | Fault::DiskFull { .. }

@@ -150,6 +150,8 @@ pub struct Host {
     terminate: watch::Sender<u64>,
     /// Whether the next incarnation listens on a peer port that its peers do not know.
     wrong_peer_port: Arc<AtomicBool>,
+    /// Whether the next incarnation founds a cluster of its own.
+    founds_alone: Arc<AtomicBool>,
     /// The highest feature level that the installed build supports.
     build: Arc<AtomicU16>,
     pub up: bool,
@@ -184,6 +186,8 @@ pub struct Cluster {
     /// Whether nodes have keys to encrypt secrets with, even without authentication.
     pub has_secrets: bool,
     pub has_definitions: bool,
+    /// Whether the initial nodes know each other by host names.
+    pub has_host_names: bool,
     pub fast_forward: Option<FastForward>,
     pub keyring: Keyring,
     /// The fake message broker.
@@ -201,6 +205,7 @@ struct Incarnation {
     exit_sender: mpsc::UnboundedSender<NodeExit>,
     terminate: watch::Receiver<u64>,
     wrong_peer_port: Arc<AtomicBool>,
+    founds_alone: Arc<AtomicBool>,
     build: Arc<AtomicU16>,
     poll_interval: Duration,
     fast_forward: Option<FastForward>,
@@ -236,6 +241,7 @@ impl Cluster {
                 auth_enabled: false,
                 has_secrets: false,
                 has_definitions: false,
+                has_host_names: false,
                 fast_forward: None,
                 connector: None,
                 keyring: Keyring::default(),
@@ -253,6 +259,7 @@ impl Cluster {
         self.fast_forward.iter().for_each(|time| time.add_clock(&clock));
         let (terminate, terminated) = watch::channel(0);
         let wrong_peer_port = Arc::new(AtomicBool::new(false));
+        let founds_alone = Arc::new(AtomicBool::new(false));
         let build = Arc::new(AtomicU16::new(self.newest_level.0));
         let incarnation = Incarnation {
             config: self.config(id),
@@ -263,6 +270,7 @@ impl Cluster {
             exit_sender: self.exit_sender.clone(),
             terminate: terminated,
             wrong_peer_port: wrong_peer_port.clone(),
+            founds_alone: founds_alone.clone(),
             build: build.clone(),
             fast_forward: self.fast_forward.clone(),
             poll_interval: if self.time_scale == TimeScale::Coarse { POLL_INTERVAL * 1200 } else { POLL_INTERVAL },
@@ -276,6 +284,7 @@ impl Cluster {
             .build();
         self.names.set(handle.id(), id);
         campanile_seam::links::set_address(handle.id(), machine_ip(id));
+        campanile_seam::links::set_name(host_name(id), machine_ip(id));
         for other in self.hosts.keys() {
             let round_trip = self.world.round_trip_between(id, *other).to_std();
             campanile_seam::delay::set_round_trip(machine_ip(id), machine_ip(*other), round_trip);
@@ -293,6 +302,7 @@ impl Cluster {
                 clock,
                 terminate,
                 wrong_peer_port,
+                founds_alone,
                 build,
                 up: true,
                 is_paused,
@@ -344,7 +354,8 @@ impl Cluster {
 
     pub fn config(&self, id: NodeId) -> NodeConfig {
         let founder = id.0 <= u64::from(self.founders);
-        let peers = (1..=u64::from(self.founders)).map(|id| (NodeId(id), format!("10.0.0.{id}:7801"))).collect();
+        let host = |id| if self.has_host_names { host_name(id) } else { machine_ip(id).to_string() };
+        let peers = (1..=u64::from(self.founders)).map(NodeId).map(|id| (id, format!("{}:7801", host(id)))).collect();
         let api = format!("10.0.0.{id}:7701");
         let mut replica = ReplicaConfig::new(id, peers, format!("10.0.0.{id}:7801"), api.clone());
         replica.join = !founder;
@@ -556,10 +567,24 @@ impl Cluster {
         self.hosts.remove(&node);
     }
 
+    /// Takes a machine out of the observed cluster, and has it found a second one. Returns the machine.
+    pub fn found_second_cluster(&mut self, node: NodeId) -> Option<madsim::task::NodeId> {
+        self.kill(node);
+        let host = self.hosts.remove(&node)?;
+        host.founds_alone.store(true, Ordering::Relaxed);
+        self.names.set(host.machine, NodeId::default());
+        Handle::current().restart(host.machine);
+        Some(host.machine)
+    }
+
     pub fn next_id(&self) -> NodeId {
         let last = self.hosts.keys().map(|id| id.0).max().unwrap_or(0);
         NodeId(last.max(u64::from(self.founders)) + 1)
     }
+}
+
+fn host_name(node: NodeId) -> String {
+    format!("node-{node}.test")
 }
 
 pub fn machine_ip(node: NodeId) -> std::net::IpAddr {

@@ -42,7 +42,7 @@ use crate::history::{
     Asked, ClockStep, Event, FORMAT, Header, History, Message, NamespaceDeletion, OmittedFault, Source, Timed,
 };
 use crate::job::{SimJob, SimResult, WorkCounts};
-use crate::plan::{Plan, PlannedOperation};
+use crate::plan::{Fault, Plan, PlannedOperation};
 use crate::scenario::{Scenario, TimeScale};
 use crate::workload::auth;
 use crate::workload::clients::{self, Clients};
@@ -210,6 +210,10 @@ impl Simulation {
         (cluster.webhook_secret, cluster.has_secrets) = (webhook_secret, has_secrets);
         cluster.preferred_zone.clone_from(&scenario.preferred_zone);
         cluster.world.clone_from(&scenario.world);
+        cluster.has_host_names = plan
+            .faults
+            .iter()
+            .any(|planned| matches!(planned.fault, Fault::SlowLookups { .. } | Fault::FailingLookups));
         cluster.fast_forward = scenario.workload.fast_forward.map(|span| FastForward::new(span, shift));
         cluster.has_definitions = !scenario.workload.definitions.is_empty();
         let auth_rng = generate::auth_workload_rng(&scenario, namespace, seed);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use campanile_model::{Millis, NodeId};
 use campanile_seam as seam;
+use campanile_store::engine::MemDisk;
 use madsim::runtime::{Handle, NodeHandle};
 use rand::RngExt;
 use tokio::sync::mpsc;
@@ -35,7 +36,7 @@ enum Step {
     /// Applies a repeating fault again.
     Repeat(usize),
     Restart(NodeId),
-    /// Replaces a node that stopped with a corrupt disk.
+    /// Replaces a node that stopped with a corrupt or reverted disk.
     Replace(NodeId),
     /// Reconnects a node that a `flap` or `swizzle` fault isolated.
     Rejoin(usize, NodeId),
@@ -48,6 +49,10 @@ struct ActiveFault {
     links: Vec<(NodeId, NodeId)>,
     /// Nodes to restart when the fault ends.
     down: Vec<NodeId>,
+    /// What the node's disk goes back to when the fault ends.
+    disk_copy: Option<MemDisk>,
+    /// The machine that runs a second cluster until the fault ends.
+    second_cluster: Option<madsim::task::NodeId>,
 }
 
 pub struct Nemesis {
@@ -66,6 +71,8 @@ pub struct Nemesis {
     sequence: u64,
     /// Nodes that are never restarted.
     lost: BTreeSet<NodeId>,
+    /// Nodes whose disks have gone back to a copy.
+    reverted: BTreeSet<NodeId>,
     /// The blocked links, as last recorded.
     blocked_links: Vec<(NodeId, NodeId)>,
     /// The number of planned faults that had nothing to affect, by kind and reason.
@@ -98,6 +105,7 @@ impl Nemesis {
             pending,
             sequence,
             lost,
+            reverted: BTreeSet::new(),
             blocked_links,
             omitted,
             faults_ended,
@@ -175,7 +183,8 @@ impl Nemesis {
         if self.lost.contains(&exit.node) {
             return;
         }
-        if self.cluster.hosts.get(&exit.node).is_some_and(|host| host.disk.is_damaged()) {
+        let refuses_for_good = self.faults_ended && !exit.is_graceful && self.reverted.contains(&exit.node);
+        if refuses_for_good || self.cluster.hosts.get(&exit.node).is_some_and(|host| host.disk.is_damaged()) {
             return self.schedule(RESTART_DELAY, Step::Replace(exit.node));
         }
         let is_kept_down = self.active.values().any(|active| active.down.contains(&exit.node));
@@ -317,11 +326,26 @@ impl Nemesis {
             Fault::RollingUpgrade { .. } => self.cluster.upgrade_all(),
             _ => {}
         }
+        if let Some(copy) = &active.disk_copy {
+            self.revert_disk(active.nodes[0], copy);
+        }
+        if let Some(machine) = active.second_cluster {
+            Handle::current().kill(machine);
+            self.replace(active.nodes[0], true);
+        }
         if !self.set_strongest(&active.planned.fault, &active.nodes) {
             self.repair(&active.planned.fault, &active.nodes);
         }
         self.receiver.end(id);
         self.recorder.record(Event::FaultEnds { id });
+    }
+
+    fn revert_disk(&mut self, node: NodeId, copy: &MemDisk) {
+        self.cluster.power_cut(node);
+        let Some(host) = self.cluster.hosts.get(&node) else { return };
+        host.disk.go_back_to(copy);
+        self.reverted.insert(node);
+        self.start(node);
     }
 
     /// Ends every fault. Returns the nodes that run afterwards, which are all except the lost ones.

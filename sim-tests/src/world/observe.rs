@@ -2,7 +2,7 @@
 //! each node), peer calls, lease grants, peak usage of bounded resources, and panics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -179,8 +179,7 @@ fn watch_leases(recorder: Recorder, node_ids: NodeIds) {
 
 fn watch_messages(recorder: Recorder, node_ids: NodeIds) {
     links::watch(move |address, what, dropped| {
-        let to = address.parse().map(|address: SocketAddr| address.ip());
-        let Ok(IpAddr::V4(to)) = to else { return };
+        let Some(IpAddr::V4(to)) = links::socket_address(address).map(|address| address.ip()) else { return };
         let what = what.rsplit('/').next().unwrap_or(what);
         let to = NodeId(u64::from(to.octets()[3]));
         recorder.record_message(Message { t: recorder.now(), from: node_ids.current(), to, what, dropped });

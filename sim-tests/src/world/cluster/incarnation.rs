@@ -9,6 +9,7 @@ use campanile_model::{Level, NodeId};
 use campanile_raft::{Replica, Role, Status};
 use campanile_seam::{knob, sim};
 use campanile_server::Node;
+use campanile_store::engine::MemDisk;
 use campanile_store::{RowCounts, StoreResult, View};
 
 use super::{Incarnation, NodeExit, NodeSummary};
@@ -29,6 +30,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts the node, and runs it until it fails or is asked to shut down.
 pub(super) async fn run_node(mut incarnation: Incarnation) {
+    if incarnation.founds_alone.load(Ordering::Relaxed) {
+        return run_second_cluster(incarnation).await;
+    }
     let node = incarnation.config.replica.node;
     incarnation.terminate.mark_unchanged();
     if incarnation.wrong_peer_port.load(Ordering::Relaxed) {
@@ -66,6 +70,15 @@ pub(super) async fn run_node(mut incarnation: Incarnation) {
     incarnation.recorder.record(Event::Node { node, what: NodeEvent::Stopped { reason } });
     // The simulation may have ended already, in which case the exit is irrelevant.
     let _ = incarnation.exit_sender.send(NodeExit { node, is_graceful });
+}
+
+/// Runs a node that lists only itself on an empty disk. It has no API, and nothing that it does is recorded.
+async fn run_second_cluster(Incarnation { mut config, clock, .. }: Incarnation) {
+    let node = config.replica.node;
+    config.replica.cluster.retain(|listed, _| *listed == node);
+    config.listen = None;
+    let running = Node::start(config, MemDisk::new().attach(), clock).await.expect("an empty node starts");
+    running.failed().await;
 }
 
 /// Counts the rows of a state, and checks them for consistency with each other.

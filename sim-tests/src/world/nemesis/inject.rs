@@ -16,8 +16,14 @@ impl Nemesis {
     pub(super) fn inject(&mut self, planned: &PlannedFault) -> Result<ActiveFault, &'static str> {
         let all: Vec<NodeId> = self.cluster.hosts.keys().copied().collect();
         let others = |node: NodeId| -> Vec<NodeId> { all.iter().copied().filter(|other| *other != node).collect() };
-        let mut active =
-            ActiveFault { planned: planned.clone(), nodes: Vec::new(), links: Vec::new(), down: Vec::new() };
+        let mut active = ActiveFault {
+            planned: planned.clone(),
+            nodes: Vec::new(),
+            links: Vec::new(),
+            down: Vec::new(),
+            disk_copy: None,
+            second_cluster: None,
+        };
         let mut select = |nemesis: &Self, selector: NodeSelector| -> Result<NodeId, &'static str> {
             let node = nemesis.resolve(selector).ok_or(NO_TARGET)?;
             active.nodes.push(node);
@@ -78,6 +84,7 @@ impl Nemesis {
             }
             // `set_strongest` applies these.
             Fault::Loss { .. } | Fault::Delay { .. } | Fault::Replay { .. } => {}
+            Fault::SlowLookups { .. } | Fault::FailingLookups => {}
             // The disk of a node that is down is slow when the node comes back.
             Fault::SlowDisk { node: NodeSelector::Node(node), .. } if all.contains(node) => active.nodes.push(*node),
             Fault::SlowDisk { node, .. } | Fault::ClockJump { node, .. } | Fault::ClockDrift { node, .. } => {
@@ -173,6 +180,14 @@ impl Nemesis {
             Fault::WipeDisk { node } | Fault::RemoveNode { node } => {
                 let node = select(self, *node)?;
                 self.replace(node, planned.fault.name() == "wipe_disk");
+            }
+            Fault::RevertDisk { node } => {
+                let node = select(self, *node)?;
+                active.disk_copy = Some(self.cluster.hosts[&node].disk.copy());
+            }
+            Fault::WipeFounder => {
+                let node = select(self, NodeSelector::Node(NodeId(1)))?;
+                active.second_cluster = self.cluster.found_second_cluster(node);
             }
             Fault::AddNode => {
                 let id = self.cluster.next_id();

@@ -2,6 +2,7 @@
 //! end of the last.
 
 use std::mem::discriminant;
+use std::time::Duration;
 
 use campanile_model::NodeId;
 use campanile_seam as seam;
@@ -20,6 +21,8 @@ impl Nemesis {
             (Fault::Loss { per_mille }, _) => self.network.set_loss(*per_mille),
             (Fault::Delay { min, max }, _) => self.network.set_latency(*min, *max),
             (Fault::Replay { per_mille }, _) => seam::links::set_replay(*per_mille),
+            (Fault::SlowLookups { by }, _) => seam::links::set_lookup_delay(by.to_std()),
+            (Fault::FailingLookups, _) => seam::links::set_lookups_fail(true),
             (Fault::SlowDisk { sync, .. }, Some(host)) => {
                 let span = sync.to_std();
                 host.disk.set_sync_delay(move || Box::pin(tokio::time::sleep(span)));
@@ -37,6 +40,8 @@ impl Nemesis {
             (Fault::Loss { .. }, _) => self.network.set_loss(0),
             (Fault::Delay { .. }, _) => self.network.reset_latency(),
             (Fault::Replay { .. }, _) => seam::links::set_replay(0),
+            (Fault::SlowLookups { .. }, _) => seam::links::set_lookup_delay(Duration::ZERO),
+            (Fault::FailingLookups, _) => seam::links::set_lookups_fail(false),
             (Fault::WrongAddress { .. }, Some(host)) => self.cluster.move_peer_port(host.id, false),
             (Fault::Pause { .. }, Some(host)) => self.cluster.resume(host.id),
             (Fault::SlowDisk { .. }, Some(host)) => set_sync_delay(&host.disk, self.cluster.world.sync),
@@ -55,6 +60,7 @@ fn strength(fault: &Fault) -> u64 {
         Fault::Loss { per_mille } | Fault::Replay { per_mille } => u64::from(*per_mille),
         Fault::Delay { min, max } => min.0.saturating_add(max.0),
         Fault::SlowDisk { sync, .. } => sync.0,
+        Fault::SlowLookups { by } => by.0,
         Fault::ClockJump { by_ms, .. } => by_ms.unsigned_abs(),
         Fault::ClockDrift { ppm, .. } => u64::from(ppm.unsigned_abs()),
         _ => 0,

@@ -160,6 +160,11 @@ impl Database {
     pub fn fail_power(&mut self, survivors: impl FnOnce(usize) -> usize) -> Database {
         self.powered_off = true;
         let surviving = if self.unsynced.is_empty() { 0 } else { survivors(self.unsynced.len()) };
+        self.after_power_failure(surviving)
+    }
+
+    /// Returns a database with the synced batches, and the oldest `surviving` of the others.
+    pub fn after_power_failure(&self, surviving: usize) -> Database {
         let mut tables = self.durable.clone();
         for batch in self.unsynced.iter().take(surviving) {
             tables.apply(batch);

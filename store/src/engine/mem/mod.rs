@@ -49,6 +49,7 @@ struct DiskState {
     counters: Arc<Counters>,
 }
 
+#[derive(Clone)]
 struct File {
     content: Vec<u8>,
     /// Number of bytes that survive a power failure. `None` if the file itself does not survive.
@@ -88,6 +89,27 @@ impl MemDisk {
             let recovered = lock(database).fail_power(|unsynced| survivors(directory, unsynced));
             *database = Arc::new(Mutex::new(recovered));
         }
+    }
+
+    /// Returns a disk with what this one has synced, as a snapshot of a virtual machine's disk would.
+    pub fn copy(&self) -> MemDisk {
+        let copy = MemDisk::new();
+        copy.go_back_to(self);
+        copy
+    }
+
+    /// Cuts the power, and replaces the content with what another disk has synced.
+    pub fn go_back_to(&self, copy: &MemDisk) {
+        self.power_off();
+        let mut state = lock(&self.state);
+        let copy = lock(&copy.state);
+        state.files = copy.files.clone();
+        state.databases.clear();
+        for (directory, database) in &copy.databases {
+            state.databases.insert(directory.clone(), Arc::new(Mutex::new(lock(database).after_power_failure(0))));
+        }
+        drop(state);
+        self.power_off();
     }
 
     /// Makes the next sync on this disk fail. A database whose sync failed refuses writes until the next power failure.
