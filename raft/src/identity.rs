@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::StartError;
 use crate::levels::Levels;
-use campanile_seam::{self as seam, tls::Tls};
+use campanile_seam::{self as seam, KnownHosts, tls::Tls};
 
 const FILE: &str = "node.json";
 
@@ -135,6 +135,7 @@ pub struct Identity {
     /// for the disk.
     writing: Arc<Mutex<()>>,
     disk: Arc<dyn Disk>,
+    hosts: KnownHosts,
 }
 
 /// The content of the file, other than the node id.
@@ -178,12 +179,26 @@ impl Identity {
             return Err(StartError::NoIdentity);
         }
         let persisted = Persisted { cluster, log_until: file.log_until };
-        Ok(Self { node, build, persisted: Arc::new(Mutex::new(persisted)), writing: Arc::default(), disk })
+        Ok(Self {
+            node,
+            build,
+            persisted: Arc::new(Mutex::new(persisted)),
+            writing: Arc::default(),
+            disk,
+            hosts: KnownHosts::default(),
+        })
     }
 
     /// Gives a disk that has never belonged to a cluster to `node`.
     fn assign(disk: Arc<dyn Disk>, node: NodeId, build: Build) -> Result<Self, StartError> {
-        let identity = Self { node, build, persisted: Arc::default(), writing: Arc::default(), disk };
+        let identity = Self {
+            node,
+            build,
+            persisted: Arc::default(),
+            writing: Arc::default(),
+            disk,
+            hosts: KnownHosts::default(),
+        };
         identity.change(|_| Some(Persisted::default()))?;
         Ok(identity)
     }
@@ -202,6 +217,11 @@ impl Identity {
 
     pub fn tls(&self) -> Option<&Tls> {
         self.build.tls.as_ref()
+    }
+
+    /// Returns the last good addresses of the peers' names.
+    pub fn hosts(&self) -> &KnownHosts {
+        &self.hosts
     }
 
     pub fn cluster(&self) -> Option<ClusterId> {

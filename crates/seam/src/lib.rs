@@ -21,7 +21,7 @@ pub mod tls;
 
 pub use clock::Clock;
 pub use hyper_io::{Executor, Timer};
-pub use net::{Listener, Stream, connect, max_open_files, resolve};
+pub use net::{KnownHosts, Listener, Stream, connect, max_open_files, resolve};
 pub use supervisor::{Failure, Supervisor, panic_message};
 pub use tasks::{
     Dedicated, Shared, ThreadPool, Threads, rng, run_blocking, secure_rng, simulate_list_latency, spawn,

@@ -15,6 +15,9 @@ use crate::timeout;
 
 #[cfg(not(madsim))]
 mod dns;
+mod known_hosts;
+
+pub use known_hosts::KnownHosts;
 
 /// The listen backlog, if the system allows this many. tokio's default is 128, but all workers may connect at once, and
 /// a client that finds the backlog full retries only after a second.
@@ -94,39 +97,46 @@ pub fn max_open_files() -> usize {
     limit.and_then(|limit: u64| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
-/// Resolves `host:port` to socket addresses, within `deadline`.
-pub async fn resolve(address: &str, deadline: Duration) -> io::Result<Vec<SocketAddr>> {
+/// Resolves a `host:port` that a user has named. Only the system's resolver limits how long that takes.
+pub async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     #[cfg(madsim)]
-    let resolving = links::lookup(address);
+    let lookup = links::lookup(name);
     #[cfg(not(madsim))]
-    let resolving = dns::lookup(address, &dns::USER_HOSTS);
-    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("cannot resolve {address} within {deadline:?}"));
-    timeout(deadline, resolving).await.ok_or_else(timed_out)?
+    let lookup = dns::lookup(name, &dns::USER_HOSTS);
+    lookup.await
 }
 
-/// Connects to `host:port`, within `deadline`.
-pub async fn connect(address: &str, deadline: Duration) -> io::Result<Stream> {
+/// Resolves a `host:port` of the node's configuration.
+async fn resolve_configured(name: &str) -> io::Result<Vec<SocketAddr>> {
+    #[cfg(madsim)]
+    let lookup = links::lookup(name);
+    #[cfg(not(madsim))]
+    let lookup = dns::lookup(name, &dns::CONFIGURED_HOSTS);
+    lookup.await
+}
+
+/// Connects to `host:port`, within `deadline` from when its addresses are known.
+pub async fn connect(name: &str, deadline: Duration) -> io::Result<Stream> {
+    connect_to(name, &resolve_configured(name).await?, deadline).await
+}
+
+async fn connect_to(name: &str, addresses: &[SocketAddr], deadline: Duration) -> io::Result<Stream> {
     let connecting = async {
+        // A simulated name has one address.
         #[cfg(madsim)]
-        let address = links::lookup(address).await?[0];
+        let addresses = addresses[0];
         #[cfg(madsim)]
         {
-            links::wait_until_reachable(address).await;
-            if links::is_closed(Some(address)) {
+            links::wait_until_reachable(addresses).await;
+            if links::is_closed(Some(addresses)) {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
         }
-        #[cfg(not(madsim))]
-        let addresses = dns::lookup(address, &dns::CONFIGURED_HOSTS).await?;
-        #[cfg(not(madsim))]
-        let address = &addresses[..];
-        TcpStream::connect(address).await
+        TcpStream::connect(addresses).await
     };
     match timeout(deadline, connecting).await {
         Some(stream) => Stream::new(stream?),
-        None => {
-            Err(io::Error::new(io::ErrorKind::TimedOut, format!("cannot connect to {address} within {deadline:?}")))
-        }
+        None => Err(io::Error::new(io::ErrorKind::TimedOut, format!("cannot connect to {name} within {deadline:?}"))),
     }
 }
 

@@ -215,12 +215,16 @@ impl Channel {
                 response.headers().get(HEADER_AUTH_ENABLED).and_then(|value| value.to_str().ok()?.parse().ok());
             return Ok(response);
         }
-        let status = response.status().as_u16();
+        let status = response.status();
         let reason = match Limited::new(response.into_body(), 4096).collect().await {
             Ok(body) => String::from_utf8_lossy(&body.to_bytes()).into_owned(),
             Err(_) => String::new(),
         };
-        Err(CallError::Refused { status, reason })
+        if status == StatusCode::MISDIRECTED_REQUEST || status == StatusCode::CONFLICT {
+            // Another node has this address now, and the peer's name may lead to a new one.
+            self.reconnect();
+        }
+        Err(CallError::Refused { status: status.as_u16(), reason })
     }
 
     fn request(&self, call: Call, body: Body) -> Result<Request<Body>, CallError> {
@@ -265,7 +269,7 @@ impl Channel {
     }
 
     async fn connect(&self) -> io::Result<SendRequest<Body>> {
-        let stream = seam::connect(&self.inner.address, CONNECT_TIMEOUT).await?;
+        let stream = self.inner.identity.hosts().connect(&self.inner.address, CONNECT_TIMEOUT).await?;
         let stream = match self.inner.identity.tls() {
             Some(tls) => {
                 let name = node_name(self.inner.to.0);

@@ -22,7 +22,8 @@ use tower::Service;
 use super::config::{Egress, Proxies, port, strip_brackets};
 use super::network_policy::{NetworkPolicy, parse_address};
 
-/// A receiver that does not accept the connection within this time is unreachable.
+/// A receiver that does not accept the connection within this time is unreachable. The lookup of its name has the time of
+/// the whole attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens connections for the pooled client.
@@ -139,7 +140,7 @@ impl Connector {
 
     pub(super) async fn open(&self, host: &str, address: &str) -> io::Result<seam::Stream> {
         let Some(policy) = &self.policy else { return seam::connect(address, CONNECT_TIMEOUT).await };
-        connect_first(policy, host, seam::resolve(address, CONNECT_TIMEOUT).await?).await
+        connect_first(policy, host, seam::resolve(address).await?).await
     }
 
     async fn open_proxy(&self, proxy: Uri) -> io::Result<seam::Stream> {
@@ -157,13 +158,13 @@ impl Connector {
         {
             return Err(io::Error::other(denied));
         }
+        let stream = self.open_proxy(proxy.uri().clone()).await?;
         if uri.scheme_str() != Some("https") {
-            return self.open_proxy(proxy.uri().clone()).await;
+            return Ok(stream);
         }
-        let this = self.clone();
-        let connector = tower::service_fn(move |uri| {
-            let this = this.clone();
-            Box::pin(async move { this.open_proxy(uri).await.map(TokioIo::new) })
+        let mut stream = Some(TokioIo::new(stream));
+        let connector = tower::service_fn(move |_: Uri| {
+            std::future::ready(stream.take().ok_or_else(|| io::Error::other("a tunnel connects only once")))
         });
         let mut tunnel = Tunnel::new(proxy.uri().clone(), connector);
         if let Some(authorization) = proxy.basic_auth() {

@@ -247,14 +247,14 @@ impl NetworkPolicy {
     /// Resolves a node's host name. If the lookup fails, returns the last result, so that overloading DNS does not
     /// bypass the policy. A node that has never resolved blocks nothing, because many receivers may use the same port.
     async fn resolve_node(&self, host: &str) -> Vec<SocketAddr> {
-        let found = seam::resolve(&format!("{host}:0"), NODE_LOOKUP_TIMEOUT).await;
+        let found = seam::timeout(NODE_LOOKUP_TIMEOUT, seam::resolve(&format!("{host}:0"))).await;
         let mut cache = self.node_addresses.lock().unwrap_or_else(PoisonError::into_inner);
         match found {
-            Ok(found) => {
+            Some(Ok(found)) => {
                 cache.insert(host.to_owned(), found.clone());
                 found
             }
-            Err(_) => cache.get(host).cloned().unwrap_or_default(),
+            Some(Err(_)) | None => cache.get(host).cloned().unwrap_or_default(),
         }
     }
 }
