@@ -16,9 +16,10 @@ use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
+use crate::cluster_id::ClusterId;
 use crate::config::ReplicaConfig;
 use crate::error::StartError;
-use crate::identity::{ClusterId, Identity};
+use crate::identity::Identity;
 use crate::log_store::LogStore;
 use crate::network::client::{Peers, Traffic};
 use crate::network::wire::{self, BootstrapRequest, BootstrapResponse, HelloResponse};
@@ -132,19 +133,6 @@ impl Bootstrap {
                 BootstrapResponse::Refused(format!("its disk failed: {error}"))
             }
         }
-    }
-
-    /// Fails if a responding peer has data of a different cluster than this node.
-    pub async fn check_cluster(&self) -> Result<(), StartError> {
-        let Some(ours) = self.inner.identity.cluster() else { return Ok(()) };
-        for (peer, hello) in self.inner.hello_all().await {
-            let theirs = hello.filter(|hello| !hello.empty).and_then(|hello| hello.cluster);
-            if theirs.is_some_and(|theirs| theirs != ours.0) {
-                let theirs = theirs.map(|id| ClusterId(id).to_string()).unwrap_or_default();
-                return Err(StartError::OtherCluster { ours: ours.to_string(), peer, theirs });
-            }
-        }
-        Ok(())
     }
 
     /// Brings an empty node into a cluster, by joining, bootstrapping or waiting. Returns when the node is in a cluster

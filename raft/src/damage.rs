@@ -46,8 +46,10 @@ pub fn check(disk: &Arc<dyn Disk>, partition: Partition) -> Result<(), StartErro
 fn verified_log(disk: &dyn Disk, partition: Partition) -> Result<StoppedLog, StartError> {
     let log = StoppedLog::open(disk).map_err(|error| classify(error, Damage::Log))?;
     let found = log.verify(partition).map_err(|error| classify(error, Damage::Log))?;
-    match crate::identity::read_stopped(disk)? {
-        Some((_, until)) if found < until => Err(StartError::LogTruncated { until, found }),
+    let identity = crate::identity::read_stopped(disk)?;
+    match (identity.refusal, identity.log_until) {
+        (Some(refusal), _) => Err(StartError::Refused(refusal)),
+        (None, Some(until)) if found < until => Err(StartError::LogTruncated { until, found }),
         _ => Ok(log),
     }
 }
@@ -116,13 +118,18 @@ async fn fetch_from_any(
     at_least: u64,
 ) -> Result<(NodeId, ReceivedSnapshot), StartError> {
     let mut failures = Vec::new();
-    for (peer, address) in config.cluster.iter().filter(|(peer, _)| **peer != config.node) {
+    // The list helps if the members have changed while this node was down, or if an older build has run on this disk.
+    let mut peers = config.cluster.clone();
+    peers.extend(identity.members());
+    for (peer, address) in peers.iter().filter(|(peer, _)| **peer != config.node) {
         tracing::info!(%peer, "asking for a copy of the state");
+        // A failure shows in the call.
+        drop(identity.hosts().look_up(address).await);
         let channel = Channel::new(identity.clone(), Arc::default(), *peer, address.clone(), config.timing.keep_alive);
         match fetch_snapshot(&channel, disk.clone(), at_least).await {
             Ok(received) => return Ok((*peer, received)),
             Err(error) => failures.push(format!("node {peer}: {error}")),
         }
     }
-    Err(StartError::Repair(if failures.is_empty() { "--cluster lists no other".into() } else { failures.join("; ") }))
+    Err(StartError::Repair(if failures.is_empty() { "this node knows no other".into() } else { failures.join("; ") }))
 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 use bincode::{Decode, Encode};
 use campanile_model::{NodeId, Rejection};
 
+use crate::cluster_id::ClusterId;
+
 /// What cannot be read on a disk.
 #[derive(Debug, thiserror::Error)]
 pub enum Damage {
@@ -39,8 +41,20 @@ pub enum StartError {
          start with --join under an unused node id, and remove the old id from the cluster"
     )]
     OtherLog { found: NodeId, configured: NodeId },
-    #[error("this data directory belongs to cluster {ours}, but node {peer} belongs to cluster {theirs}")]
+    #[error(
+        "this data directory belongs to cluster {ours}, but node {peer} belongs to cluster {theirs}, and no majority \
+         of this node's cluster answers; stop whichever node has the wrong data directory, and start again"
+    )]
     OtherCluster { ours: String, peer: NodeId, theirs: String },
+    #[error(
+        "this data directory belongs to cluster {ours}, which cluster {theirs} at the address of node {peer} has \
+         replaced, so it never starts again; delete it and start with --join under an unused node id, or make a new \
+         cluster from it with `campanile restore`"
+    )]
+    Replaced { ours: ClusterId, peer: NodeId, theirs: ClusterId },
+    /// An earlier start has recorded [`Self::Replaced`] or [`Self::LogReverted`].
+    #[error("{0}")]
+    Refused(String),
     #[error("this data directory has a log but no identity file; it is damaged and must not vote")]
     NoIdentity,
     #[error(
@@ -57,8 +71,9 @@ pub enum StartError {
     LogTruncated { until: u64, found: u64 },
     #[error(
         "this node has acknowledged entries up to {until}, according to the leader (node {by}), but its log \
-         ends at {found}: the data directory is an older copy or has lost writes, and must not vote; delete it, \
-         start with --join under an unused node id, and remove the old id from the cluster"
+         ends at {found}: the data directory is an older copy or has lost writes, so it never starts again; delete \
+         it, start with --join under an unused node id, and remove the old id with `campanile cluster remove`. If \
+         the majority is lost, run `campanile restore` from the newest data directory"
     )]
     LogReverted { by: NodeId, until: u64, found: u64 },
     #[error(
@@ -79,8 +94,8 @@ pub enum StartError {
     #[error(transparent)]
     Damaged(#[from] Damage),
     #[error(
-        "cannot repair the state, because no node has sent a copy ({0}); start again when one is up, or restore the \
-         cluster from a backup"
+        "cannot repair the state, because no node has sent a copy ({0}); start again when one is up, and list \
+         it in --cluster if it is not named here. If none is left, restore the cluster from a backup"
     )]
     Repair(String),
     #[error("raft: {0}")]

@@ -1,87 +1,28 @@
-//! The identity file of a data directory: the node id, the cluster id, and a lower bound for the end of the log.
+//! The identity file of a data directory: what a node must know even if its log and its state are wrong.
 //!
 //! The cluster id keeps two clusters apart, and keeps an empty disk from voting: a node without one takes part only in
 //! bootstrap.
 
-use std::fmt;
-use std::str::FromStr;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use campanile_model::{Level, NodeId, OccurrenceId, Partition, Rule};
+use campanile_model::{NodeId, Partition};
+use campanile_seam::{self as seam, KnownHosts, tls::Tls};
 use campanile_store::engine::Disk;
-use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster_id::ClusterId;
 use crate::error::StartError;
 use crate::levels::Levels;
-use campanile_seam::{self as seam, KnownHosts, tls::Tls};
 
 const FILE: &str = "node.json";
-
-/// A cluster's id, generated randomly at bootstrap. Text form: 32 hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct ClusterId(pub u128);
-
-/// The low bits of the id of a cluster that was formed at level 16. Each further level adds one. The id holds the
-/// level, because it is made once, at bootstrap, and every node has it before its first entry and its first delivery.
-const FORMED_AT_16: u32 = 0x7a66_ed16;
-
-impl ClusterId {
-    /// Generates an id. `level` is the highest feature level that all initial nodes support: older builds send no tag.
-    pub fn generate(level: Level) -> Self {
-        let random: u128 = seam::rng().random();
-        let above_16 = level.0.checked_sub(Level::V16.0);
-        Self(above_16.map_or(random, |above| random >> 32 << 32 | u128::from(FORMED_AT_16 + u32::from(above))))
-    }
-
-    /// Returns the id of a cluster that is restored from this one. It keeps the digits that `webhook-id`s depend on. The
-    /// others come from `seed`, so that all of its nodes compute the same id.
-    pub(crate) fn successor(self, seed: &[u8]) -> Self {
-        let hash = xxhash_rust::xxh3::xxh3_64(&[&self.0.to_be_bytes()[..], seed].concat());
-        Self(self.0 ^ u128::from(hash | 1) << 32)
-    }
-
-    /// Returns the feature level at which the cluster starts: the highest that all its founders allowed.
-    pub fn initial_level(self) -> Level {
-        let mut levels = (Level::V16.0..=Level::NEWEST.0).zip(FORMED_AT_16..);
-        levels.find(|(_, bits)| *bits == self.0 as u32).map_or(Level::BASELINE, |(level, _)| Level(level))
-    }
-
-    /// Returns the `webhook-id` of an occurrence. It ends with the first digits of this id, so that a receiver can tell
-    /// clusters apart, unless the cluster was formed below level 16: its receivers may have stored ids without a tag.
-    pub fn webhook_id(self, occurrence: OccurrenceId) -> String {
-        if self.initial_level().has(Rule::TaggedWebhookIds) {
-            format!("{occurrence}_{}", self.tag())
-        } else {
-            occurrence.to_string()
-        }
-    }
-
-    /// Returns the first digits of the id, which a restore keeps.
-    pub fn tag(self) -> String {
-        format!("{:08x}", self.0 >> 96)
-    }
-}
-
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
-    }
-}
-
-impl fmt::Debug for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl FromStr for ClusterId {
-    type Err = std::num::ParseIntError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        u128::from_str_radix(text, 16).map(Self)
-    }
-}
+const VERSION: u32 = 1;
+/// The version of a file with a refusal. Older builds would ignore the refusal, so they must not read the file.
+const VERSION_WITH_REFUSAL: u32 = 2;
+/// How many replaced clusters a node remembers. The oldest go first.
+const MAX_REPLACED: usize = 16;
 
 /// The identity file. A later build may add optional fields: this build ignores them, and drops them when it rewrites
 /// the file.
@@ -89,24 +30,67 @@ impl FromStr for ClusterId {
 struct File {
     version: u32,
     node: u64,
-    cluster: Option<String>,
+    #[serde(flatten)]
+    persisted: Persisted,
+}
+
+/// What a node has learned about itself and its cluster.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Persisted {
+    pub cluster: Option<ClusterId>,
     /// The log on this disk reaches at least this index, which is committed and synced. A shorter log has lost votes
     /// and writes that the cluster depends on, and must not vote. `None`: there is no log yet.
     #[serde(default)]
-    log_until: Option<u64>,
+    pub log_until: Option<u64>,
+    /// The clusters from which this one was restored, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaces: Vec<ClusterId>,
+    /// The members as this node last knew them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    members: Vec<Member>,
+    /// Why this directory must never be a node again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
 }
 
-/// Reads the cluster of a disk on which no node runs, and the index that its log must reach.
-pub fn read_stopped(disk: &dyn Disk) -> Result<Option<(ClusterId, u64)>, StartError> {
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Member {
+    node: NodeId,
+    peer: String,
+    /// The last good answer for the host name in `peer`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    addresses: Vec<SocketAddr>,
+}
+
+fn read(disk: &dyn Disk) -> Result<Option<File>, StartError> {
     let Some(content) = disk.read_file(FILE)? else { return Ok(None) };
-    let file: File = serde_json::from_slice(&content).map_err(|error| StartError::BadIdentity(error.to_string()))?;
-    Ok(file.cluster.and_then(|text| text.parse().ok()).map(|cluster| (cluster, file.log_until.unwrap_or(0))))
+    serde_json::from_slice(&content).map_err(|error| StartError::BadIdentity(error.to_string()))
+}
+
+fn write(disk: &dyn Disk, node: NodeId, persisted: Persisted) -> io::Result<()> {
+    let version = if persisted.refusal.is_some() { VERSION_WITH_REFUSAL } else { VERSION };
+    disk.write_file(FILE, &serde_json::to_vec(&File { version, node: node.0, persisted })?)
+}
+
+/// Reads the identity of a disk on which no node runs.
+pub fn read_stopped(disk: &dyn Disk) -> Result<Persisted, StartError> {
+    Ok(read(disk)?.map(|file| file.persisted).unwrap_or_default())
 }
 
 /// Writes the identity of a restored disk, whose log ends at `log_until`.
-pub fn write_restored(disk: &dyn Disk, node: NodeId, cluster: ClusterId, log_until: u64) -> std::io::Result<()> {
-    let file = File { version: 1, node: node.0, cluster: Some(cluster.to_string()), log_until: Some(log_until) };
-    disk.write_file(FILE, &serde_json::to_vec(&file)?)
+pub fn write_restored(
+    disk: &dyn Disk,
+    node: NodeId,
+    cluster: ClusterId,
+    mut replaces: Vec<ClusterId>,
+    log_until: u64,
+) -> io::Result<()> {
+    replaces.drain(..replaces.len().saturating_sub(MAX_REPLACED));
+    write(
+        disk,
+        node,
+        Persisted { cluster: Some(cluster), log_until: Some(log_until), replaces, ..Persisted::default() },
+    )
 }
 
 /// The data that a disk holds besides the identity file.
@@ -138,69 +122,51 @@ pub struct Identity {
     hosts: KnownHosts,
 }
 
-/// The content of the file, other than the node id.
-#[derive(Clone, Copy, Default)]
-struct Persisted {
-    cluster: Option<ClusterId>,
-    log_until: Option<u64>,
-}
-
 impl Identity {
     /// Reads and checks the identity of this disk, or assigns an empty disk to `node`.
     pub fn open(disk: Arc<dyn Disk>, node: NodeId, build: Build, contents: DiskContents) -> Result<Self, StartError> {
         let disk_has_data = contents.log.is_some() || contents.state;
-        let Some(content) = disk.read_file(FILE)? else {
+        let Some(File { version, node: owner, persisted }) = read(&*disk)? else {
             if disk_has_data {
                 return Err(StartError::NoIdentity);
             }
             return Self::assign(disk, node, build);
         };
-        let file: File =
-            serde_json::from_slice(&content).map_err(|error| StartError::BadIdentity(error.to_string()))?;
-        if file.version != 1 {
-            return Err(StartError::BadIdentity(format!("this build does not support version {}", file.version)));
+        if let Some(refusal) = persisted.refusal {
+            return Err(StartError::Refused(refusal));
         }
-        if file.node != node.0 && file.cluster.is_none() && !disk_has_data {
+        if version != VERSION {
+            return Err(StartError::BadIdentity(format!("this build does not support version {version}")));
+        }
+        if owner != node.0 && persisted.cluster.is_none() && !disk_has_data {
             return Self::assign(disk, node, build);
         }
-        if file.node != node.0 {
-            return Err(StartError::OtherNode { found: NodeId(file.node), configured: node });
+        if owner != node.0 {
+            return Err(StartError::OtherNode { found: NodeId(owner), configured: node });
         }
-        match (file.log_until, contents.log) {
+        match (persisted.log_until, contents.log) {
             (Some(_), None) => return Err(StartError::NoLog),
             (Some(until), Some(found)) if found < until => return Err(StartError::LogTruncated { until, found }),
             _ => {}
         }
-        let cluster = match file.cluster {
-            None => None,
-            Some(text) => Some(text.parse().map_err(|_| StartError::BadIdentity(format!("cluster id {text:?}")))?),
-        };
-        if cluster.is_none() && disk_has_data {
+        if persisted.cluster.is_none() && disk_has_data {
             return Err(StartError::NoIdentity);
         }
-        let persisted = Persisted { cluster, log_until: file.log_until };
-        Ok(Self {
-            node,
-            build,
-            persisted: Arc::new(Mutex::new(persisted)),
-            writing: Arc::default(),
-            disk,
-            hosts: KnownHosts::default(),
-        })
+        Ok(Self::new(disk, node, build, persisted))
     }
 
     /// Gives a disk that has never belonged to a cluster to `node`.
     fn assign(disk: Arc<dyn Disk>, node: NodeId, build: Build) -> Result<Self, StartError> {
-        let identity = Self {
-            node,
-            build,
-            persisted: Arc::default(),
-            writing: Arc::default(),
-            disk,
-            hosts: KnownHosts::default(),
-        };
-        identity.change(|_| Some(Persisted::default()))?;
-        Ok(identity)
+        write(&*disk, node, Persisted::default())?;
+        Ok(Self::new(disk, node, build, Persisted::default()))
+    }
+
+    fn new(disk: Arc<dyn Disk>, node: NodeId, build: Build, persisted: Persisted) -> Self {
+        let hosts = KnownHosts::default();
+        for member in &persisted.members {
+            hosts.set(&member.peer, &member.addresses);
+        }
+        Self { node, build, persisted: Arc::new(Mutex::new(persisted)), writing: Arc::default(), disk, hosts }
     }
 
     pub fn node(&self) -> NodeId {
@@ -232,32 +198,54 @@ impl Identity {
         self.persisted.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
+    /// Returns whether this node's cluster was restored from that one.
+    pub fn replaces(&self, cluster: ClusterId) -> bool {
+        self.lock().replaces.contains(&cluster)
+    }
+
+    /// Returns the members that were last recorded, with their peer addresses.
+    pub fn members(&self) -> BTreeMap<NodeId, String> {
+        self.lock().members.iter().map(|member| (member.node, member.peer.clone())).collect()
+    }
+
     /// Durably assigns this node to `cluster`. A node never changes its cluster: returns false if it is in another one.
-    pub fn join(&self, cluster: ClusterId) -> std::io::Result<bool> {
-        self.change(|persisted| {
-            persisted.cluster.is_none().then_some(Persisted { cluster: Some(cluster), ..persisted })
-        })?;
+    pub fn join(&self, cluster: ClusterId) -> io::Result<bool> {
+        self.change(|persisted| persisted.cluster = persisted.cluster.or(Some(cluster)))?;
         Ok(self.cluster() == Some(cluster))
     }
 
     /// Records that the log reaches `until`, if that is further than before. The next start rejects a shorter log. The
     /// entries must be synced, and committed: uncommitted ones may legitimately be truncated.
-    pub fn record_log_end(&self, until: u64) -> std::io::Result<()> {
-        self.change(|persisted| {
-            let is_further = persisted.log_until.is_none_or(|before| before < until);
-            is_further.then_some(Persisted { log_until: Some(until), ..persisted })
-        })
+    pub fn record_log_end(&self, until: u64) -> io::Result<()> {
+        self.change(|persisted| persisted.log_until = persisted.log_until.max(Some(until)))
     }
 
-    /// Rewrites the file if `change` returns new content, and only then updates the copy in memory.
-    fn change(&self, change: impl FnOnce(Persisted) -> Option<Persisted>) -> std::io::Result<()> {
+    /// Records the members, with the last good addresses of their names.
+    pub fn record_members(&self, members: BTreeMap<NodeId, String>) -> io::Result<()> {
+        let members = members.into_iter().map(|(node, peer)| Member { node, addresses: self.hosts.get(&peer), peer });
+        self.change(|persisted| persisted.members = members.collect())
+    }
+
+    /// Records a proof that this directory must not be a node, so that every later start fails. Returns the proof.
+    pub async fn refuse(&self, proof: StartError) -> StartError {
+        let identity = self.clone();
+        let refusal = Some(proof.to_string());
+        let recorded = seam::run_blocking(move || identity.change(|persisted| persisted.refusal = refusal)).await;
+        if let Err(error) = recorded.flatten() {
+            tracing::error!(%error, "cannot record the refusal in the identity file; do not start this node again");
+        }
+        proof
+    }
+
+    /// Rewrites the file if `change` has changed its content, and only then updates the copy in memory.
+    fn change(&self, change: impl FnOnce(&mut Persisted)) -> io::Result<()> {
         let _writing = self.writing.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        let before = *self.lock();
-        let Some(persisted) = change(before) else { return Ok(()) };
-        let cluster = persisted.cluster.map(|cluster| cluster.to_string());
-        let file = File { version: 1, node: self.node.0, cluster, log_until: persisted.log_until };
-        self.disk.write_file(FILE, &serde_json::to_vec(&file)?)?;
-        *self.lock() = persisted;
+        let mut persisted = self.lock().clone();
+        change(&mut persisted);
+        if persisted != *self.lock() {
+            write(&*self.disk, self.node, persisted.clone())?;
+            *self.lock() = persisted;
+        }
         Ok(())
     }
 }
@@ -268,15 +256,6 @@ mod tests {
     use campanile_store::engine::MemDisk;
 
     use super::*;
-
-    #[test]
-    fn an_id_holds_the_level_at_which_its_cluster_was_formed() {
-        for level in (Level::BASELINE.0..=Level::NEWEST.0).map(Level) {
-            let id = ClusterId::generate(level);
-            assert_eq!([id.initial_level(), id.successor(b"seed").initial_level()], [level; 2]);
-        }
-        assert_eq!(ClusterId(0x7a66_ed16).initial_level(), Level::V16, "as release 0.3 wrote it");
-    }
 
     #[test]
     fn a_truncated_log_is_rejected() {
@@ -305,5 +284,29 @@ mod tests {
             let identity = Identity::open(disk, NodeId(1), build, DiskContents { log: Some(5), state: true }).unwrap();
             assert_eq!(identity.cluster(), Some(ClusterId(7)));
         }
+    }
+
+    #[tokio::test]
+    async fn members_and_a_refusal_outlast_a_restart() {
+        let disk = MemDisk::new().attach();
+        let open = || {
+            let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls: None };
+            Identity::open(disk.clone(), NodeId(1), build, DiskContents { log: None, state: false })
+        };
+        let version = || read(&*disk).unwrap().unwrap().version;
+        let members = BTreeMap::from([(NodeId(2), "second:7801".to_owned())]);
+        let address = SocketAddr::from(([10, 0, 0, 2], 7801));
+        let identity = open().unwrap();
+        identity.hosts().set("second:7801", &[address]);
+        identity.record_members(members.clone()).unwrap();
+
+        let restarted = open().unwrap();
+        assert_eq!(restarted.members(), members);
+        assert_eq!(restarted.hosts().get("second:7801"), [address]);
+        assert_eq!(version(), 1, "release 0.5 opens the directory of a healthy node");
+
+        let proof = restarted.refuse(StartError::LogReverted { by: NodeId(2), until: 9, found: 5 }).await;
+        assert_eq!(open().err().unwrap().to_string(), proof.to_string());
+        assert_eq!(version(), 2, "release 0.5 would ignore the refusal");
     }
 }

@@ -14,6 +14,7 @@
 
 mod bootstrap;
 mod clock_guard;
+mod cluster_id;
 mod cluster_time;
 mod compaction;
 mod config;
@@ -45,16 +46,17 @@ pub mod restore;
 mod running;
 pub mod runtime;
 mod self_check;
+mod start_check;
 mod state_machine;
 mod status;
 #[cfg(test)]
 mod storage_tests;
 mod types;
 
+pub use cluster_id::ClusterId;
 pub use config::{Limits, ReplicaConfig, SnapshotPolicy, Timing};
 pub use effects::{Cursor, EffectEvent, EffectStream};
 pub use error::{Damage, MembershipError, ProposeError, ReadError, StartError};
-pub use identity::ClusterId;
 pub use leadership::Leadership;
 pub use levels::Levels;
 pub use liveness::PeerStatus;

@@ -19,12 +19,13 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::bootstrap::Bootstrap;
 use crate::clock_guard::ClockGuard;
+use crate::cluster_id::ClusterId;
 use crate::compaction;
 use crate::config::ReplicaConfig;
 use crate::effects::{EffectStream, Publisher};
 use crate::error::{MembershipError, ProposeError, ReadError, StartError};
 use crate::heartbeat::{self, Heartbeats};
-use crate::identity::{Build, ClusterId, DiskContents, Identity};
+use crate::identity::{Build, DiskContents, Identity};
 use crate::leaderless::LeaderlessTimer;
 use crate::leadership::{self, Leadership};
 use crate::levels::Levels;
@@ -38,6 +39,7 @@ use crate::proposer::{self, Lane, Prepare, Proposer};
 use crate::read_index::{self, Reads};
 use crate::running::Components;
 use crate::self_check::{self, SelfCheck};
+use crate::start_check::KnownNodes;
 use crate::state_machine::{Raft, StateMachine};
 use crate::status::Status;
 use startup::{check, open, raft_config};
@@ -203,9 +205,10 @@ impl Replica {
             store: store.clone(),
             proposer: proposer.clone(),
         });
+        let known = KnownNodes::new(&position.borrow().membership, &config.cluster);
         let self_check = SelfCheck::new(self_check::Deps {
-            node: config.node,
-            listed: config.cluster.clone(),
+            identity: identity.clone(),
+            members_at_start: known.members.clone(),
             raft: raft.clone(),
             log: log.clone(),
             store: store.clone(),
@@ -215,8 +218,10 @@ impl Replica {
             clock: clock.clone(),
             supervisor: supervisor.clone(),
         });
-        let (cluster, log_check) = futures::future::join(bootstrap.check_cluster(), self_check.check()).await;
-        if let Err(error) = cluster.and(log_check) {
+        known.look_up(&identity).await;
+        let (cluster, log_check) =
+            futures::future::join(known.check_cluster(&identity, &peers), self_check.check()).await;
+        if let Err(error) = log_check.and(cluster) {
             // No peer call has been served yet.
             supervisor.begin_shutdown();
             stop.send_replace(true);

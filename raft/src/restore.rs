@@ -13,9 +13,10 @@ use campanile_model::{
 use campanile_store::engine::Disk;
 use campanile_store::{ClockReport, Loader, Loss, NextOccurrence, Repair, Store, StoreError, format_1};
 
+use crate::cluster_id::ClusterId;
 use crate::encoding::{AppliedMeta, StoredMembers};
 use crate::error::StartError;
-use crate::identity::{self, ClusterId};
+use crate::identity;
 use crate::log_store::offline::{self, StoppedLog};
 use crate::types::{PeerNode, log_id};
 
@@ -55,6 +56,8 @@ pub enum RestoreError {
 #[derive(Debug)]
 pub struct Source {
     pub cluster: ClusterId,
+    /// The clusters from which that one was restored, as far as they are known.
+    pub replaces: Vec<ClusterId>,
     pub index: u64,
     /// Set if the state was salvaged.
     pub loss: Option<Loss>,
@@ -84,7 +87,8 @@ pub fn is_format_1(copy: &dyn Disk) -> Result<bool, RestoreError> {
 /// The state ends up on `target`. That is the copy itself, or an empty disk with `force` or if the copy
 /// [has format 1](is_format_1).
 pub fn replay(copy: Arc<dyn Disk>, target: Arc<dyn Disk>, force: bool) -> Result<Source, RestoreError> {
-    let (cluster, log_until) = identity::read_stopped(&*copy)?.ok_or(RestoreError::NoCluster)?;
+    let identity = identity::read_stopped(&*copy)?;
+    let cluster = identity.cluster.ok_or(RestoreError::NoCluster)?;
     let log = StoppedLog::open(&*copy)?;
     let mut loss = None;
     if log.is_format_1 {
@@ -111,14 +115,14 @@ pub fn replay(copy: Arc<dyn Disk>, target: Arc<dyn Disk>, force: bool) -> Result
         }
         next += 1;
     }
-    if next <= log_until {
+    if next <= identity.log_until.unwrap_or(0) {
         return Err(RestoreError::MissingEntry(next));
     }
     store.flush()?;
     drop(entries);
     drop(log);
     copy.remove_dir("log")?;
-    Ok(Source { cluster, index: next - 1, loss })
+    Ok(Source { cluster, replaces: identity.replaces, index: next - 1, loss })
 }
 
 fn open_state(disk: Arc<dyn Disk>) -> Result<Store, RestoreError> {
@@ -172,7 +176,8 @@ pub fn begin_cluster(
     }
     let cluster = source.cluster.successor(&seed);
     offline::begin_after(&*disk, PARTITION, last)?;
-    identity::write_restored(&*disk, node, cluster, last.index)?;
+    let replaces = source.replaces.iter().copied().chain([source.cluster]).collect();
+    identity::write_restored(&*disk, node, cluster, replaces, last.index)?;
     let view = store.view();
     let describe = |task: TaskState| format!("task {:?} of namespace {}", task.display_name(), task.namespace);
     let mut backup_tasks: Vec<String> = view.backup_tasks()?.into_iter().map(describe).collect();

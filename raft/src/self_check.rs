@@ -3,7 +3,7 @@
 //! 1. Whether it was removed from the cluster. Its own log ends before the entry that says so.
 //! 2. Whether its log lacks entries that it has acknowledged. A disk that was restored from an older copy looks valid,
 //!    but the leader has counted on those entries, and this node's vote could lose them. Only the leader knows how far
-//!    the node has acknowledged.
+//!    the node has acknowledged, so the node records what it is told.
 //! 3. Whether all nodes are draining, so that none would take over this node's work.
 //! 4. Which members are reachable while there is no leader.
 //!
@@ -25,6 +25,7 @@ use tokio::sync::watch;
 
 use crate::error::StartError;
 use crate::heartbeat::Heartbeats;
+use crate::identity::Identity;
 use crate::leadership::Leadership;
 use crate::log_store::LogStore;
 use crate::network::channel::CallError;
@@ -51,9 +52,8 @@ struct Inner {
 
 /// The arguments of [`SelfCheck::new`].
 pub struct Deps {
-    pub node: NodeId,
-    /// The nodes listed in this node's configuration.
-    pub listed: BTreeMap<NodeId, String>,
+    pub identity: Identity,
+    pub members_at_start: BTreeMap<NodeId, String>,
     pub raft: Raft,
     pub log: LogStore,
     pub store: Store,
@@ -85,8 +85,7 @@ impl SelfCheck {
         if inner.deps.log.is_empty() {
             return Ok(());
         }
-        let responses = inner.ask_all(inner.others()).await;
-        responses.into_iter().find_map(|(by, response)| inner.handle_response(by, &response)).map_or(Ok(()), Err)
+        inner.check_with(inner.others()).await
     }
 
     /// Polls the peers until the node stops or has been removed from the cluster.
@@ -143,7 +142,7 @@ impl SelfCheck {
     pub fn is_reachable(&self, node: NodeId) -> Option<bool> {
         let state = self.inner.state();
         state.leaderless_since?;
-        if node == self.inner.deps.node { Some(true) } else { state.reachable.get(&node).copied() }
+        if node == self.inner.deps.identity.node() { Some(true) } else { state.reachable.get(&node).copied() }
     }
 }
 
@@ -160,9 +159,9 @@ impl Inner {
         let mut members: BTreeMap<NodeId, String> = members.collect();
         if members.is_empty() {
             // openraft has only just started.
-            members.clone_from(&self.deps.listed);
+            members.clone_from(&self.deps.members_at_start);
         }
-        members.remove(&self.deps.node);
+        members.remove(&self.deps.identity.node());
         members.into_iter().collect()
     }
 
@@ -170,7 +169,7 @@ impl Inner {
         let deps = &self.deps;
         let is_leader = deps.leadership.borrow().is_leader;
         // A removed leader continues until the other nodes have learned of its removal.
-        if !is_leader && self.was_removed(deps.node) {
+        if !is_leader && self.was_removed(deps.identity.node()) {
             return self.mark_removed();
         }
         let (leader, now) = (deps.heartbeats.reachable_leader(), deps.clock.instant());
@@ -182,7 +181,7 @@ impl Inner {
                 (state.leaderless_since, state.reachable) = (None, BTreeMap::new());
                 let is_fresh = |at: Instant| now.saturating_duration_since(at) < LEADER_INTERVAL;
                 let is_asked = state.last_asked.is_some_and(|(asked, at)| asked == leader && is_fresh(at));
-                if leader == deps.node || is_asked && !deps.heartbeats.is_draining() {
+                if leader == deps.identity.node() || is_asked && !deps.heartbeats.is_draining() {
                     return;
                 }
                 state.last_asked = Some((leader, now));
@@ -191,26 +190,29 @@ impl Inner {
                 state.leaderless_since = Some(deps.clock.now());
             }
         }
-        for (by, response) in self.ask_all(targets).await {
-            if let Some(error) = self.handle_response(by, &response) {
-                deps.supervisor.raise(error.to_string());
-            }
+        if let Err(error) = self.check_with(targets).await {
+            deps.supervisor.raise(error.to_string());
         }
     }
 
-    async fn ask_all(&self, targets: Vec<(NodeId, String)>) -> Vec<(NodeId, SelfCheckResponse)> {
-        let requests = targets.iter().map(|(node, address)| self.ask(*node, address));
-        join_all(requests).await.into_iter().flatten().collect()
+    /// Asks these members. Fails if this node must stop, and then keeps it from starting again.
+    async fn check_with(&self, targets: Vec<(NodeId, String)>) -> Result<(), StartError> {
+        let checks = targets.iter().map(|(node, address)| async {
+            let response = self.ask(*node, address).await?;
+            let proof = self.handle_response(*node, &response)?;
+            Some(self.deps.identity.refuse(proof).await)
+        });
+        join_all(checks).await.into_iter().flatten().next().map_or(Ok(()), Err)
     }
 
-    async fn ask(&self, node: NodeId, address: &str) -> Option<(NodeId, SelfCheckResponse)> {
+    async fn ask(&self, node: NodeId, address: &str) -> Option<SelfCheckResponse> {
         let channel = self.deps.peers.channel(node, address, Traffic::Control);
-        let request = SelfCheckRequest { node: self.deps.node };
+        let request = SelfCheckRequest { node: self.deps.identity.node() };
         let response: Result<SelfCheckResponse, CallError> =
             channel.call(wire::SELF_CHECK, &request, self.deps.peers.timing().probe_timeout()).await;
         let is_reachable = matches!(response, Ok(_) | Err(CallError::Refused { .. }));
         self.state().reachable.insert(node, is_reachable);
-        Some((node, response.ok()?))
+        response.ok()
     }
 
     /// Processes a response. Returns an error if this node must stop.
@@ -235,7 +237,7 @@ impl Inner {
         if self.deps.heartbeats.mark_removed() {
             self.deps.raft.runtime_config().elect(false);
             tracing::error!(
-                node = %self.deps.node,
+                node = %self.deps.identity.node(),
                 "this node was removed from the cluster permanently: stop it, and delete its data"
             );
         }

@@ -6,7 +6,7 @@ use campanile_model::{NodeId, Timestamp};
 use openraft::async_runtime::WatchReceiver;
 use openraft::vote::RaftLeaderId;
 
-use crate::identity::ClusterId;
+use crate::cluster_id::ClusterId;
 use crate::running::Components;
 use crate::types::{LogId, PeerNode, term_of};
 

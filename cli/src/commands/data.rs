@@ -36,10 +36,7 @@ impl DataCommand {
             (Verdict::Repairable(damage), Self::Check { .. }) => return Err(Failure::failed(damage)),
             (Verdict::Repairable(_), Self::Repair { .. }) => {
                 campanile_backup::request_repair(data).map_err(Failure::failed)?;
-                (
-                    "repair_requested",
-                    "the log is sound; start the node, and it will copy the state from a node in its --cluster",
-                )
+                ("repair_requested", "the log is sound; start the node, and it will copy the state from another member")
             }
         };
         output.print(&json!({ "result": result }), |_| format!("{text}\n"))

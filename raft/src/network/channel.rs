@@ -18,7 +18,11 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::sync::{Mutex, Notify};
 
-use super::wire::{Call, HEADER_AUTH_ENABLED, HEADER_CLUSTER, HEADER_FROM, HEADER_LEVELS, HEADER_PARTITION, HEADER_TO};
+use super::wire::{
+    Call, HEADER_AUTH_ENABLED, HEADER_CLUSTER, HEADER_FROM, HEADER_LEVELS, HEADER_PARTITION, HEADER_REPLACED_BY,
+    HEADER_TO,
+};
+use crate::cluster_id::ClusterId;
 use crate::identity::Identity;
 use crate::latency::Latency;
 use crate::metrics::Metrics;
@@ -46,6 +50,9 @@ pub enum CallError {
     /// The peer refused the call with a reason, and did nothing.
     #[error("refused with {status}: {reason}")]
     Refused { status: u16, reason: String },
+    /// The node at the peer's address belongs to this cluster, which was restored from the caller's.
+    #[error("cluster {0} has replaced this node's cluster")]
+    Replaced(ClusterId),
     /// The call was sent, and its outcome is unknown.
     #[error("call failed after it was sent: {0}")]
     Lost(String),
@@ -56,7 +63,7 @@ pub enum CallError {
 impl CallError {
     /// Whether the call surely had no effect.
     pub fn had_no_effect(&self) -> bool {
-        matches!(self, Self::Unreachable(_) | Self::Refused { .. })
+        matches!(self, Self::Unreachable(_) | Self::Refused { .. } | Self::Replaced(_))
     }
 }
 
@@ -210,6 +217,9 @@ impl Channel {
             self.round_trip().add(instant().saturating_duration_since(sent));
         }
         self.inner.may_be_rejected.store(false, Ordering::Relaxed);
+        if let Some(by) = response.headers().get(HEADER_REPLACED_BY).and_then(|id| id.to_str().ok()?.parse().ok()) {
+            return Err(CallError::Replaced(by));
+        }
         if response.status() == StatusCode::OK {
             *self.lock_auth_enabled() =
                 response.headers().get(HEADER_AUTH_ENABLED).and_then(|value| value.to_str().ok()?.parse().ok());

@@ -196,7 +196,9 @@ pub struct Peer {
 
 fn rpc_error(error: CallError) -> Rpc {
     match error {
-        CallError::Unreachable(_) | CallError::Refused { .. } => RPCError::Unreachable(Unreachable::new(&error)),
+        CallError::Unreachable(_) | CallError::Refused { .. } | CallError::Replaced(_) => {
+            RPCError::Unreachable(Unreachable::new(&error))
+        }
         CallError::Lost(_) | CallError::TimedOut(_) => RPCError::Network(NetworkError::new(&error)),
     }
 }

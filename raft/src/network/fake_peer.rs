@@ -9,7 +9,8 @@ use campanile_store::engine::MemDisk;
 
 use super::channel::{CallError, Channel};
 use super::wire::{HELLO, HelloResponse, READ_INDEX, ReadIndexResponse};
-use crate::identity::{Build, ClusterId, DiskContents, Identity};
+use crate::cluster_id::ClusterId;
+use crate::identity::{Build, DiskContents, Identity};
 use crate::levels::Levels;
 
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -19,6 +19,8 @@ pub const HEADER_FROM: &str = "campanile-from";
 pub const HEADER_TO: &str = "campanile-to";
 /// Whether the node's API requires authentication. Sent with every successful response, except by older builds.
 pub const HEADER_AUTH_ENABLED: &str = "campanile-asks-callers";
+/// The id of the responding node's cluster, if that has replaced the caller's. Older builds ignore it.
+pub const HEADER_REPLACED_BY: &str = "campanile-replaced-by";
 
 /// A kind of call: its path, its size limits, and whether nodes outside the cluster may make and serve it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,6 +27,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::sync::watch;
 
+use crate::cluster_id::ClusterId;
 use crate::encoding::{StoredLogId, StoredVote};
 use crate::leadership::address_of;
 use crate::levels::LevelRange;
@@ -37,7 +38,8 @@ use crate::network::stream as frames;
 use crate::network::stream::FrameReader;
 use crate::network::wire;
 use crate::network::wire::{
-    Call, HEADER_AUTH_ENABLED, HEADER_CLUSTER, HEADER_FROM, HEADER_LEVELS, HEADER_PARTITION, HEADER_TO,
+    Call, HEADER_AUTH_ENABLED, HEADER_CLUSTER, HEADER_FROM, HEADER_LEVELS, HEADER_PARTITION, HEADER_REPLACED_BY,
+    HEADER_TO,
 };
 use crate::running::Components;
 use crate::types::Vote;
@@ -188,12 +190,13 @@ impl Server {
         certificate: &PeerCertificate,
         slot: &Connection,
     ) -> Response<Body> {
+        let theirs = request.headers().get(HEADER_CLUSTER).and_then(|id| id.to_str().ok()?.parse::<ClusterId>().ok());
         let result = match self.admit(&request, certificate) {
             Ok(call) if slot.try_verify() => self.dispatch(call, request.into_body()).await,
             Ok(_) => Err(PeerError::new(StatusCode::SERVICE_UNAVAILABLE, "this node has too many peer connections")),
             Err(error) => Err(error),
         };
-        match result {
+        let mut response = match result {
             Ok(body) => {
                 let mut response = Response::new(body);
                 let auth_enabled = HeaderValue::from_static(if self.node.auth_enabled { "true" } else { "false" });
@@ -207,7 +210,16 @@ impl Server {
                 *response.status_mut() = error.status;
                 response
             }
+        };
+        // Also with a refusal, because the caller's member may have had another id at this address.
+        let identity = &self.node.identity;
+        if let (Some(ours), Some(theirs)) = (identity.cluster(), theirs)
+            && identity.replaces(theirs)
+            && let Ok(ours) = HeaderValue::try_from(ours.to_string())
+        {
+            response.headers_mut().insert(HEADER_REPLACED_BY, ours);
         }
+        response
     }
 
     fn record_rejection(&self, from: SocketAddr, error: &PeerError) {

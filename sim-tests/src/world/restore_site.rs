@@ -100,8 +100,8 @@ fn load(
     let loader = Loader::open(disk.attach())?;
     pages.into_iter().try_for_each(|page| loader.add(page))?;
     loader.finish(dump.index)?;
-    let mut source =
-        Source { cluster: dump.cluster_id.parse().map_err(|_| "invalid cluster id")?, index: dump.index, loss: None };
+    let cluster = dump.cluster_id.parse().map_err(|_| "invalid cluster id")?;
+    let mut source = Source { cluster, replaces: Vec::new(), index: dump.index, loss: None };
     begin_cluster(disk.attach(), &mut source, NODE, &Options { members, hold: true, ..Options::default() })?;
     Ok(())
 }

@@ -117,7 +117,7 @@ fn build(
         loader.finish(manifest.index).map_err(|error| error.to_string())?;
         name = location.path_of(&backup.id);
         let cluster = manifest.cluster_id.parse().map_err(|_| format!("backup {name} has an invalid cluster id"))?;
-        Source { cluster, index: manifest.index, loss: None }
+        Source { cluster, replaces: Vec::new(), index: manifest.index, loss: None }
     };
     let begun = raft::begin_cluster(open_disk(&built)?, &mut source, node, options);
     let Begun { cluster, tasks, level, backup_tasks, clock } =
