@@ -39,6 +39,7 @@ mod membership;
 pub mod metrics;
 mod network;
 pub mod peer_server;
+mod probes;
 mod proposer;
 mod read_index;
 mod replica;
@@ -64,6 +65,7 @@ pub use network::client::Transfer;
 #[cfg(madsim)]
 pub use network::fake_peer::{is_accepted_as_member, is_accepted_as_peer};
 pub use network::wire::{Capacity, RunQuery, RunQueryReply};
+pub use probes::ProbeResult;
 pub use proposer::{Lane, Prepare, Prepared, RejectedItems};
 pub use replica::Replica;
 pub use status::{NodeStatus, Role, Status};

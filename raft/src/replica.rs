@@ -12,6 +12,7 @@ use campanile_model::{Command, NodeId, Partition, Reply, RunId};
 use campanile_seam::{self as seam, Clock, Failure, Supervisor, Threads};
 use campanile_store::engine::{Disk, Statistic};
 use campanile_store::{Effect, Store};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use rand::RngExt;
@@ -35,6 +36,7 @@ use crate::metrics::Metrics;
 use crate::network::client::{Peers, Traffic};
 use crate::network::wire::{self, Capacity, MembersRequest, RunQuery, RunQueryReply, RunQueryRequest};
 use crate::peer_server;
+use crate::probes::Probes;
 use crate::proposer::{self, Lane, Prepare, Proposer};
 use crate::read_index::{self, Reads};
 use crate::running::Components;
@@ -236,7 +238,11 @@ impl Replica {
             bootstrapping.await;
             drop(stopped.wait_for(|stopping| *stopping).await);
         });
-        supervisor.start("self-check", self_check.clone().run(stopping.clone()));
+        let probes = Probes::new(identity.clone(), raft.clone(), heartbeats.clone(), config.timing, supervisor.clone());
+        let probes = Arc::new(probes);
+        let checks =
+            futures::future::join(self_check.clone().run(stopping.clone()), probes.clone().run(stopping.clone()));
+        supervisor.start("self-check", checks.map(drop));
         supervisor.start("membership", members.clone().finish_changes(stopping.clone()));
         let compaction = compaction::run(
             raft.clone(),
@@ -265,6 +271,8 @@ impl Replica {
             members,
             bootstrap,
             self_check,
+            probes,
+            foreign_caller: watch::Sender::default(),
             clock,
             auth_enabled: config.asks_callers,
             keep_alive: config.timing.keep_alive,

@@ -1,7 +1,7 @@
 //! The components of a running replica, shared with the handlers of peer calls.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use campanile_model::RunId;
 use campanile_store::Store;
@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 
 use crate::bootstrap::Bootstrap;
+use crate::cluster_id::ClusterId;
 use crate::heartbeat::Heartbeats;
 use crate::identity::Identity;
 use crate::log_store::LogStore;
@@ -16,6 +17,7 @@ use crate::membership::Members;
 use crate::metrics::Metrics;
 use crate::network::client::Peers;
 use crate::network::wire::{RunQuery, RunQueryReply};
+use crate::probes::Probes;
 use crate::proposer::Proposer;
 use crate::read_index::Reads;
 use crate::self_check::SelfCheck;
@@ -37,6 +39,9 @@ pub struct Components {
     pub members: Members,
     pub bootstrap: Bootstrap,
     pub self_check: SelfCheck,
+    pub probes: Arc<Probes>,
+    /// The other cluster that has last called this node, and when.
+    pub foreign_caller: tokio::sync::watch::Sender<Option<(ClusterId, Instant)>>,
     pub clock: Clock,
     /// See [`crate::ReplicaConfig::auth_enabled`].
     pub auth_enabled: bool,

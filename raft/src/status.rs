@@ -7,8 +7,12 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::vote::RaftLeaderId;
 
 use crate::cluster_id::ClusterId;
+use crate::probes::ProbeResult;
 use crate::running::Components;
 use crate::types::{LogId, PeerNode, term_of};
+
+/// How long the call of another cluster is reported. A cluster that runs calls more often than this.
+const FOREIGN_CALL_KEPT: Duration = Duration::from_secs(5);
 
 /// The cluster as this node sees it. Values that only the leader knows are absent on other nodes.
 #[derive(Clone, Debug)]
@@ -38,6 +42,8 @@ pub struct Status {
     pub members_since: (u64, u64),
     /// Whether the cluster is in joint consensus, where two voter sets each need a majority.
     pub joint: bool,
+    /// Another cluster that calls this node as one of its members.
+    pub foreign_caller: Option<ClusterId>,
 }
 
 #[derive(Clone, Debug)]
@@ -61,6 +67,7 @@ pub struct NodeStatus {
     pub reachable: Option<bool>,
     /// The TLS trust error between it and this node, if any, including which certificate was presented.
     pub tls_error: Option<String>,
+    pub probe: ProbeResult,
     /// Whether its API requires authentication. The leader knows it for all nodes, and each node for itself and the
     /// leader.
     pub auth_enabled: Option<bool>,
@@ -134,6 +141,7 @@ impl Components {
                 },
                 reachable: self.self_check.is_reachable(NodeId(id)).filter(|_| !removed),
                 tls_error: self.peers.tls_error(NodeId(id)),
+                probe: self.probes.result(NodeId(id)),
                 // What other followers last reported to this node may be stale.
                 auth_enabled: match peer {
                     _ if this_node.0 == id => Some(self.auth_enabled),
@@ -142,7 +150,10 @@ impl Components {
                 },
             }
         };
+        let foreign_caller = *self.foreign_caller.borrow();
+        let foreign_caller = foreign_caller.filter(|(_, at)| now.saturating_duration_since(*at) < FOREIGN_CALL_KEPT);
         Status {
+            foreign_caller: foreign_caller.map(|(cluster, _)| cluster),
             node: this_node,
             cluster: self.identity.cluster(),
             leader: reachable_leader,

@@ -136,7 +136,8 @@ fn is_unreachable(error: &campanile_client::Error) -> bool {
 /// can reach that node.
 fn state(node: &NodeView, has_leader: bool, is_asked: bool) -> &'static str {
     match (node.answers, node.up) {
-        _ if node.stalled => "stalled",
+        _ if node.stalled && node.connect_error.is_some() => "stalled",
+        _ if node.stalled => "catching up",
         (_, true) => "up",
         (Some(true), _) => "answers",
         (Some(false), _) => "silent",
@@ -203,8 +204,12 @@ fn describe(cluster: &ClusterView) -> String {
     text.push('\n');
     let header = ["NODE", "ROLE", "STATE", "API", "PEER", "LAG", "SKEW", "SHARDS", "ZONE"];
     text.push_str(&table(&header[..header.len() - usize::from(!has_zones)], rows));
-    for (node, why) in cluster.nodes.iter().filter_map(|node| Some((node.id, node.distrust.as_ref()?))) {
-        text.push_str(&format!("\nTLS trust failed between nodes {} and {node}: {why}\n", cluster.node));
+    for node in &cluster.nodes {
+        if let Some(why) = &node.distrust {
+            text.push_str(&format!("\nTLS trust failed between nodes {} and {}: {why}\n", cluster.node, node.id));
+        } else if let Some(why) = &node.connect_error {
+            text.push_str(&format!("\nnode {} cannot connect to node {}: {why}\n", cluster.node, node.id));
+        }
     }
     for warning in &cluster.warnings {
         text.push_str(&format!("\nnode {} reports: {}\n", cluster.node, warning.message));

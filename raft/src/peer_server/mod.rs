@@ -211,13 +211,17 @@ impl Server {
                 response
             }
         };
-        // Also with a refusal, because the caller's member may have had another id at this address.
         let identity = &self.node.identity;
         if let (Some(ours), Some(theirs)) = (identity.cluster(), theirs)
-            && identity.replaces(theirs)
-            && let Ok(ours) = HeaderValue::try_from(ours.to_string())
+            && ours != theirs
         {
-            response.headers_mut().insert(HEADER_REPLACED_BY, ours);
+            self.node.foreign_caller.send_replace(Some((theirs, self.node.clock.instant())));
+            // Also with a refusal, because the caller's member may have had another id at this address.
+            if identity.replaces(theirs)
+                && let Ok(ours) = HeaderValue::try_from(ours.to_string())
+            {
+                response.headers_mut().insert(HEADER_REPLACED_BY, ours);
+            }
         }
         response
     }

@@ -12,6 +12,10 @@ const MAX_LAG: u64 = 10_000;
 /// The clock skew above which to warn: half the default skew at which a leader stops firing.
 const MAX_SKEW_MS: f64 = 250.0;
 
+/// The codes of a node's warnings with which it still serves.
+const MAY_SERVE: [&str; 6] =
+    ["slow_link", "slow_disk", "snapshot_sending", "lists_only_itself", "name_lookup", "receiver_unreachable"];
+
 pub const MEMBERSHIP_PENDING: &str =
     "a membership change is pending: it needs a majority of the old voters and a majority of the new ones";
 
@@ -59,16 +63,18 @@ pub fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {
 /// Returns the findings that only the node which has answered knows.
 pub fn check_own_view(cluster: &ClusterView) -> Vec<Finding> {
     let reported = cluster.warnings.iter().map(|found| {
-        let may_serve = ["slow_link", "slow_disk", "snapshot_sending"].contains(&found.code.as_str());
-        let report = if may_serve { warning } else { problem };
+        let report = if MAY_SERVE.contains(&found.code.as_str()) { warning } else { problem };
         report(Some(cluster.node), &found.message)
     });
-    reported.chain(check_peer_trust(cluster)).chain(check_auth(cluster)).chain(check_stalled(cluster)).collect()
+    reported.chain(check_links(cluster)).chain(check_auth(cluster)).chain(check_stalled(cluster)).collect()
 }
 
-/// Reports the nodes whose heartbeats reach the leader, but to which the leader cannot send the log.
+/// Reports the nodes whose heartbeats reach the leader, but that acknowledge no entries.
 fn check_stalled(cluster: &ClusterView) -> impl Iterator<Item = Finding> {
     cluster.nodes.iter().filter(|node| node.stalled).map(|node| {
+        if node.connect_error.is_none() {
+            return warning(Some(node.id), "is catching up slowly: its link or its disk may be slow");
+        }
         let message = format!(
             "sends heartbeats but does not receive the log: check that it listens at {} (--peer), and that the leader \
              can reach it there",
@@ -78,11 +84,17 @@ fn check_stalled(cluster: &ClusterView) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// Reports the peers with which this node's TLS handshake fails, because either side rejects the other's certificate.
-fn check_peer_trust(cluster: &ClusterView) -> Vec<Finding> {
-    let failures = cluster.nodes.iter().filter_map(|node| Some((node.id, node.distrust.as_ref()?)));
-    let message = |(other, why)| format!("TLS trust failed between this node and node {other}: {why}");
-    failures.map(|failure| problem(Some(cluster.node), message(failure))).collect()
+/// Reports the members to which this node cannot connect.
+fn check_links(cluster: &ClusterView) -> impl Iterator<Item = Finding> {
+    cluster.nodes.iter().filter_map(|node| {
+        let id = Some(cluster.node);
+        if let Some(why) = &node.distrust {
+            return Some(problem(id, format!("TLS trust failed between this node and node {}: {why}", node.id)));
+        }
+        // A node that is down is a problem of its own.
+        let report = if node.up { problem } else { warning };
+        Some(report(id, format!("cannot open a new connection to node {}: {}", node.id, node.connect_error.as_ref()?)))
+    })
 }
 
 /// Reports the queried node if it has authentication off while other nodes have it on.

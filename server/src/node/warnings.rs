@@ -34,6 +34,9 @@ impl Warnings {
             slow_disk(replica),
             self.standstill(status, now),
             self.other_addresses(status),
+            self.lists_only_itself(status),
+            other_cluster(status),
+            name_lookup(status),
             wrong_clock(replica, status),
         ];
         let found: Vec<Warning> = found.into_iter().flatten().chain(transfers(status)).collect();
@@ -52,8 +55,10 @@ impl Warnings {
         self.standstill = is_waiting.then(|| earlier.unwrap_or((status.applied, now)));
         let waited = now.saturating_duration_since(self.standstill?.1);
         (waited >= MAX_STANDSTILL).then(|| {
-            let message =
-                format!("no entry has been committed and applied for {} s: check the nodes' disks", waited.as_secs());
+            let message = format!(
+                "no entry has been committed and applied for {} s: check the nodes' disks and links",
+                waited.as_secs()
+            );
             Warning::new("not_committing", message)
         })
     }
@@ -70,6 +75,38 @@ impl Warnings {
         );
         Some(Warning::new("other_addresses", message))
     }
+
+    fn lists_only_itself(&self, status: &Status) -> Option<Warning> {
+        if status.nodes.len() < 2 || !self.listed.keys().eq([&status.node]) {
+            return None;
+        }
+        let members: Vec<String> = status.nodes.iter().map(|node| format!("{}={}", node.id, node.peer)).collect();
+        let message = format!(
+            "its --cluster lists only itself, so with an empty disk it would found a second cluster: set it to {}, and \
+             restart the node",
+            members.join(",")
+        );
+        Some(Warning::new("lists_only_itself", message))
+    }
+}
+
+fn other_cluster(status: &Status) -> Option<Warning> {
+    let message = format!(
+        "another cluster calls it as a member: the nodes of cluster {} may fire the same tasks, or this node may have \
+         the wrong data directory. Stop the wrong ones",
+        status.foreign_caller?
+    );
+    Some(Warning::new("other_cluster", message))
+}
+
+fn name_lookup(status: &Status) -> Option<Warning> {
+    let (node, why) = status.nodes.iter().find_map(|node| Some((node, node.probe.lookup_error.as_ref()?)))?;
+    let message = format!(
+        "a DNS lookup is slow or fails: for node {} at {}, {why}. It uses the last good addresses of its peers, but \
+         webhooks wait or fail; check the name servers",
+        node.id, node.peer
+    );
+    Some(Warning::new("name_lookup", message))
 }
 
 fn slow_link(replica: &Replica, status: &Status) -> Option<Warning> {

@@ -79,6 +79,7 @@ impl Service {
                 clock_skew_ms: node.clock_skew_ms,
                 answers: node.reachable,
                 distrust: node.tls_error.clone(),
+                connect_error: node.probe.connect_error.clone(),
                 asks_callers: node.auth_enabled,
                 // Without a leader no lease is renewed.
                 up: status.leader.is_some() && rows.iter().any(|row| row.id == node.id && row.up),

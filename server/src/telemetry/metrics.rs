@@ -518,9 +518,11 @@ mod tests {
             incarnation: None,
             reachable: None,
             tls_error: None,
+            probe: Default::default(),
             auth_enabled: None,
         };
         let mut status = Status {
+            foreign_caller: None,
             node: NodeId(1),
             cluster: None,
             leader: Some(NodeId(1)),

@@ -48,7 +48,8 @@ pub struct ClusterView {
     pub preferred_zone: Option<String>,
     pub nodes: Vec<NodeView>,
     /// What the responding node has found too slow or stuck: `slow_link`, `slow_disk`, `not_committing`, `wrong_clock`,
-    /// `other_addresses`, `snapshot_sending` or `snapshot_refused`.
+    /// `other_addresses`, `other_cluster`, `lists_only_itself`, `name_lookup`, `receiver_unreachable`, `snapshot_sending`
+    /// or `snapshot_refused`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<super::Warning>,
     pub tasks: u64,
@@ -78,6 +79,9 @@ pub struct NodeView {
     /// Why this node and the responding node do not trust each other. Present only while they do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub distrust: Option<String>,
+    /// Why the responding node cannot open a new connection to this node. Present only while it cannot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connect_error: Option<String>,
     /// Whether authentication is on (`--tokens`). The leader knows this for all nodes, and other nodes for themselves
     /// and the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]

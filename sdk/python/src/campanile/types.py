@@ -905,7 +905,8 @@ class ClusterView(TypedDict):
     version: str
     warnings: NotRequired[list[Warning]]
     """What the responding node has found too slow or stuck: `slow_link`, `slow_disk`, `not_committing`,
-    `wrong_clock`, `other_addresses`, `snapshot_sending` or `snapshot_refused`."""
+    `wrong_clock`, `other_addresses`, `other_cluster`, `lists_only_itself`, `name_lookup`, `receiver_unreachable`,
+    `snapshot_sending` or `snapshot_refused`."""
 
 
 class CompleteRequest(TypedDict):
@@ -1695,6 +1696,8 @@ class NodeView(TypedDict):
     themselves and the leader."""
     clock_skew_ms: NotRequired[float | None]
     """This node's clock minus the leader's, as measured on heartbeats."""
+    connect_error: NotRequired[str | None]
+    """Why the responding node cannot open a new connection to this node. Present only while it cannot."""
     distrust: NotRequired[str | None]
     """Why this node and the responding node do not trust each other. Present only while they do not."""
     id: NodeId

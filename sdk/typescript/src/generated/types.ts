@@ -601,6 +601,7 @@ export type NodeView = {
   api: string;
   asks_callers?: boolean | null;
   clock_skew_ms?: number | null;
+  connect_error?: string | null;
   distrust?: string | null;
   id: NodeId;
   lag?: number | null;
