@@ -502,6 +502,11 @@ impl Replica {
         self.node.heartbeats.clock_skew_ms()
     }
 
+    /// Whether this leader has measured that a member's clock is too far from its own.
+    pub fn has_skewed_clock(&self, node: NodeId) -> bool {
+        self.node.heartbeats.excessive_skew_ms(node).is_some()
+    }
+
     /// False while this node leads with a clock that is too far from the other voters' clocks.
     pub fn is_clock_trusted(&self) -> bool {
         self.node.heartbeats.is_clock_trusted()

@@ -28,9 +28,6 @@ impl Inner {
             }
             (verdict, transfer_to)
         };
-        if verdict.trusted {
-            self.correct_cluster_clock(0, now, self.clock.now_us());
-        }
         if self.clock_guard.record_verdict(verdict.trusted) {
             if verdict.trusted {
                 tracing::info!("the clock is within the allowed skew again; accepting writes");
@@ -40,6 +37,10 @@ impl Inner {
                     "the clock is too far from the other voters' clocks; rejecting writes until it is corrected"
                 );
             }
+        }
+        // Just after a jump, the verdict still rests on measurements from before it.
+        if self.clock_guard.is_trusted() {
+            self.correct_cluster_clock(0, now, self.clock.now_us());
         }
         if let Some(successor) = transfer_to {
             tracing::warn!(to = %successor, "transferring leadership to a node with a better clock");

@@ -39,7 +39,8 @@ pub(super) async fn await_peer_status(replica: &Replica) {
     }
 }
 
-/// Transfers leadership to the most up-to-date voter that is up and not stopping. Does nothing on a follower.
+/// Transfers leadership to the most up-to-date voter that is up, is not stopping and has a good clock. Does nothing on a
+/// follower.
 pub(super) async fn transfer_leadership(replica: &Replica) {
     let status = replica.status();
     if status.leader != Some(replica.node_id()) {
@@ -51,7 +52,7 @@ pub(super) async fn transfer_leadership(replica: &Replica) {
         .nodes
         .iter()
         .filter(|node| node.role == Role::Follower && node.last_seen.is_some_and(|ago| ago < RECENTLY_SEEN))
-        .filter(|node| stays(node.id))
+        .filter(|node| stays(node.id) && !replica.has_skewed_clock(node.id))
         .filter_map(|node| node.lag.map(|lag| (node.id, lag)))
         .collect();
     let Some((&to, _)) = up.iter().min_by_key(|(_, lag)| **lag) else { return };
