@@ -87,7 +87,7 @@ impl Subscriber {
             if self.missed.is_some() || self.sender.try_send(EffectEvent::Effects(effects.clone())).is_err() {
                 if self.missed.is_none() {
                     sometimes!(EffectsLagged);
-                    tracing::warn!(
+                    tracing::debug!(
                         subscriber = self.name,
                         "a subscriber fell behind and missed effects; it will reread the tables"
                     );

@@ -294,8 +294,12 @@ impl Inner {
         let mut tries = 0;
         loop {
             tries += 1;
-            let result: Result<HelloResponse, CallError> =
-                channel.call_empty(wire::HELLO, self.peers.timing().probe_timeout()).await;
+            let result = channel.call_empty::<HelloResponse>(wire::HELLO, self.peers.timing().probe_timeout()).await;
+            // A starting node listens before it answers, and a hello call has no effect.
+            let result = result.map_err(|error| match error {
+                CallError::TimedOut(_) => CallError::Unreachable(error.to_string()),
+                error => error,
+            });
             let is_starting = match &result {
                 Ok(hello) => hello.cluster.is_none(),
                 Err(error) => matches!(error, CallError::Unreachable(_)),
