@@ -82,6 +82,10 @@ impl Reads {
         matches!(seam::timeout(timeout, applied).await, Some(Ok(_)))
     }
 
+    pub fn applied_index(&self) -> u64 {
+        self.inner.position.borrow().index()
+    }
+
     /// Handles a follower's request. Only a leader confirms; the request is never forwarded.
     pub async fn serve(&self) -> ReadIndexResponse {
         if !self.inner.leadership.borrow().is_leader {

@@ -21,7 +21,6 @@ use bytes::Bytes;
 use campanile_model::{NodeId, Partition, codec};
 use campanile_seam::{self as seam, Supervisor, clock, knob, planted, sometimes};
 use campanile_store::engine::{Batch, Disk, Engine, Family, Statistic};
-use futures::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
 use tokio::sync::{mpsc, oneshot};
@@ -195,6 +194,11 @@ impl LogStore {
         (cache.last.map_or(0, |last| last.index), term)
     }
 
+    /// Index of the last entry that is known to be committed; 0 if none is.
+    pub fn committed_index(&self) -> u64 {
+        self.shared.cache().committed.map_or(0, |committed| committed.index)
+    }
+
     /// Index of the last entry that has been purged; 0 if none was.
     pub fn purged_index(&self) -> u64 {
         self.shared.cache().purged.map_or(0, |purged| purged.index)
@@ -352,28 +356,6 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.read(start, end, knob!(LogRead, READ_BYTES)).await
-    }
-
-    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let (start, end) = bounds(&range);
-        let state = (self.clone(), start, Vec::new().into_iter());
-        stream::unfold(Some(state), move |state| async move {
-            let (log, mut next, mut chunk) = state?;
-            if let Some(entry) = chunk.next() {
-                return Some((Ok(entry), Some((log, next, chunk))));
-            }
-            match log.read(next, end, knob!(LogRead, READ_BYTES)).await {
-                Err(error) => Some((Err(error), None)),
-                Ok(entries) => {
-                    next = entries.last()?.log_id.index + 1;
-                    let mut chunk = entries.into_iter();
-                    chunk.next().map(|entry| (Ok(entry), Some((log, next, chunk))))
-                }
-            }
-        })
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

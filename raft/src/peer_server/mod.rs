@@ -4,6 +4,7 @@
 //! limits and timeouts, invalid HTTP/2 closes only its own connection, and the number of connections is limited.
 
 mod connections;
+mod unapplied;
 
 use campanile_model::{Level, NodeId};
 use campanile_seam::tls::{PeerCertificate, node_name};
@@ -28,7 +29,7 @@ use hyper_util::rt::TokioIo;
 use tokio::sync::watch;
 
 use crate::cluster_id::ClusterId;
-use crate::encoding::{StoredLogId, StoredVote};
+use crate::encoding::{StoredLogId, StoredVote, record_bytes};
 use crate::leadership::address_of;
 use crate::levels::LevelRange;
 use crate::network::channel::{Body, CONNECTION_WINDOW, MAX_FRAME, STREAM_WINDOW};
@@ -42,10 +43,11 @@ use crate::network::wire::{
     HEADER_TO,
 };
 use crate::running::Components;
-use crate::types::Vote;
+use crate::types::{Entry, Vote};
 use connections::{Connection, Connections};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest, VoteRequest};
+use unapplied::Unapplied;
 
 /// The maximum number of concurrent calls on one connection.
 const CALLS_PER_CONNECTION: u32 = 512;
@@ -88,12 +90,13 @@ impl RejectionLog {
 struct Server {
     node: Arc<Components>,
     rejections: RejectionLog,
+    unapplied: Mutex<Unapplied>,
 }
 
 /// Accepts connections until `stop`.
 pub async fn serve(listener: seam::Listener, node: Arc<Components>, mut stop: watch::Receiver<bool>) {
     let connections = Connections::default();
-    let server = Arc::new(Server { node, rejections: RejectionLog::default() });
+    let server = Arc::new(Server { node, rejections: RejectionLog::default(), unapplied: Mutex::default() });
     loop {
         let accepted = tokio::select! {
             biased;
@@ -184,7 +187,7 @@ impl Server {
     }
 
     async fn respond(
-        &self,
+        self: &Arc<Self>,
         request: Request<Incoming>,
         from: SocketAddr,
         certificate: &PeerCertificate,
@@ -296,7 +299,7 @@ impl Server {
         Ok(())
     }
 
-    async fn dispatch(&self, call: Call, body: Incoming) -> Result<Body, PeerError> {
+    async fn dispatch(self: &Arc<Self>, call: Call, body: Incoming) -> Result<Body, PeerError> {
         let node = &self.node;
         let level = node.identity.levels().current();
         if call == wire::APPEND {
@@ -349,19 +352,20 @@ impl Server {
     }
 
     /// Feeds the leader's requests to openraft and streams its responses back, until either side ends.
-    fn append(&self, body: Incoming) -> Body {
+    fn append(self: &Arc<Self>, body: Incoming) -> Body {
         // A frame that does not decode just ends the stream. The leader sees its call end, and retries.
-        let log = self.node.log.clone();
-        let requests = stream::unfold((FrameReader::new(body), log), |(mut frames, log)| async move {
+        let requests = stream::unfold((FrameReader::new(body), self.clone()), |(mut frames, server)| async move {
             match frames.next().await {
                 Ok(Some(frame)) => match frames::decode_append(frame) {
                     Ok(request) => {
+                        server.wait_for_room(&request.entries).await;
+                        let log = &server.node.log;
                         let entries = request.entries.iter().map(|entry| entry.log_id);
                         let ids = request.prev_log_id.into_iter().chain(entries).collect();
                         // A conflict or a read error has already stopped the node.
                         let is_consistent =
                             log.conflicts_with_committed(&request.vote, ids).await.is_ok_and(|conflicts| !conflicts);
-                        is_consistent.then_some((request, (frames, log)))
+                        is_consistent.then_some((request, (frames, server)))
                     }
                     Err(error) => {
                         tracing::warn!(%error, "cannot decode an append request");
@@ -377,6 +381,25 @@ impl Server {
             Ok(result) => Ok(frames::encode_response(&result, levels.current())),
             Err(fatal) => Err(io::Error::other(fatal.to_string())),
         }))
+    }
+
+    /// Waits until few enough entries are unapplied, and then counts these among them.
+    async fn wait_for_room(&self, entries: &[Entry]) {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
+        let node = &self.node;
+        let unapplied = || self.unapplied.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        loop {
+            let committed = node.log.committed_index();
+            let Some(index) = unapplied().must_wait_for(node.reads.applied_index(), committed, unapplied::MAX_BYTES)
+            else {
+                break;
+            };
+            // Only a failed disk takes this long, and that stops the node.
+            if !node.reads.wait_applied(index, BODY_TIMEOUT).await {
+                break;
+            }
+        }
+        unapplied().add(first.log_id.index, last.log_id.index, entries.iter().map(record_bytes).sum());
     }
 
     async fn vote(
