@@ -44,14 +44,19 @@ impl StoppedLog {
         Ok(self.meta::<StoredLogId>(partition, KEY_PURGED)?.map_or(0, |purged| purged.index))
     }
 
-    /// Reads the vote and every entry, and returns the last index.
+    /// Reads the vote and every entry, checks that no entry is missing before the last, and returns the last index.
     pub fn verify(&self, partition: Partition) -> io::Result<u64> {
         self.engine.verify(&[ENTRIES, META])?;
         self.meta::<StoredVote>(partition, KEY_VOTE)?;
         let mut last = self.purged_index(partition)?;
         for row in self.engine.scan(ENTRIES, Bound::Unbounded, Bound::Unbounded, false) {
             let (key, record) = row?;
-            last = last.max(decode_row(partition, &key, record)?.log_id.index);
+            let index = decode_row(partition, &key, record)?.log_id.index;
+            // A purge that a power failure undid leaves old entries in front.
+            if index > last + 1 {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, format!("entry {} is missing", last + 1)));
+            }
+            last = last.max(index);
         }
         Ok(last)
     }
@@ -99,4 +104,34 @@ pub fn begin_after(disk: &dyn Disk, partition: Partition, last: LogId) -> io::Re
     batch.put(META, meta_key(partition, KEY_PURGED), add_checksum(codec::encode(&last, Level::BASELINE)));
     engine.write(batch)?;
     engine.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_store::engine::MemDisk;
+    use openraft::EntryPayload;
+
+    use super::*;
+    use crate::types::log_id;
+
+    #[test]
+    fn entries_must_follow_the_purged_one_without_a_gap() {
+        let verify = |indexes: &[u64]| {
+            let disk = MemDisk::new().attach();
+            begin_after(&*disk, Partition::FIRST, log_id(1, 5)).unwrap();
+            let log = StoppedLog::open(&*disk).unwrap();
+            let mut batch = Batch::default();
+            for index in indexes {
+                let entry = crate::types::Entry { log_id: log_id(1, *index), payload: EntryPayload::Blank };
+                let mut record = Vec::new();
+                encoding::encode_record(&entry, Level::BASELINE, &mut record);
+                batch.put(ENTRIES, entry_key(Partition::FIRST, *index).to_vec(), record);
+            }
+            log.engine.write(batch).unwrap();
+            log.verify(Partition::FIRST).map_err(|error| error.to_string())
+        };
+        assert_eq!(verify(&[2, 6, 7]), Ok(7));
+        assert_eq!(verify(&[7, 8]), Err("entry 6 is missing".to_owned()));
+        assert_eq!(verify(&[6, 8]), Err("entry 7 is missing".to_owned()));
+    }
 }
