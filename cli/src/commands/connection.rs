@@ -1,10 +1,11 @@
 //! The global options that select a cluster and authenticate to it, and the client built from them.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use campanile_client::Client;
+use campanile_client::{Client, ClientBuilder};
 use campanile_seam as seam;
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
@@ -71,17 +72,36 @@ impl Connection {
         self.reason.as_deref().unwrap_or_default()
     }
 
-    /// Returns a client for the single node at `host:port`, with the same scheme and credentials as `--endpoint`.
-    pub fn node_client(&self, address: &str) -> Result<Client, Failure> {
+    pub fn endpoints(&self) -> Result<Vec<String>, Failure> {
+        endpoints(&self.endpoint)
+    }
+
+    /// Returns the URL of the node at `host:port`, with the same scheme as `--endpoint`.
+    pub fn node_url(&self, address: &str) -> String {
         let scheme = self.endpoint.split_once("://").map_or("http", |(scheme, _)| scheme);
-        self.build_client(vec![format!("{scheme}://{address}")], NODE_TIMEOUT)
+        format!("{scheme}://{address}")
+    }
+
+    /// Returns a client for the single node at `host:port`.
+    pub fn node_client(&self, address: &str) -> Result<Client, Failure> {
+        let url = self.node_url(address);
+        Ok(self.builder(vec![url.clone()], node_timeout(&url))?.build()?)
+    }
+
+    /// Returns a client that tries one endpoint once.
+    pub fn endpoint_client(&self, url: &str) -> Result<Client, Failure> {
+        Ok(self.builder(vec![url.to_owned()], node_timeout(url))?.retries(0).build()?)
     }
 
     pub fn client(&self) -> Result<Client, Failure> {
-        self.build_client(endpoints(&self.endpoint)?, CLUSTER_TIMEOUT)
+        self.client_of(self.endpoints()?)
     }
 
-    fn build_client(&self, endpoints: Vec<String>, timeout: Duration) -> Result<Client, Failure> {
+    pub fn client_of(&self, endpoints: Vec<String>) -> Result<Client, Failure> {
+        Ok(self.builder(endpoints, CLUSTER_TIMEOUT)?.build()?)
+    }
+
+    fn builder(&self, endpoints: Vec<String>, timeout: Duration) -> Result<ClientBuilder, Failure> {
         let mut builder = Client::builder(endpoints).namespace(&self.namespace).deadline(timeout);
         // An empty variable counts as unset.
         if let Some(token) = self.token.as_deref().filter(|token| !token.is_empty()) {
@@ -99,8 +119,14 @@ impl Connection {
         }
         // All requests of one command share an id, so that they can be correlated.
         static ID: LazyLock<String> = LazyLock::new(|| format!("cli-{:016x}", seam::secure_rng().next_u64()));
-        Ok(builder.user(&user_at_host())?.request_id(&ID)?.build()?)
+        Ok(builder.user(&user_at_host())?.request_id(&ID)?)
     }
+}
+
+/// Returns the timeout for one node. The lookup of a name takes five seconds for each silent name server.
+fn node_timeout(url: &str) -> Duration {
+    let address = url.split_once("://").map_or(url, |(_, address)| address);
+    if address.parse::<SocketAddr>().is_ok() { NODE_TIMEOUT } else { CLUSTER_TIMEOUT }
 }
 
 /// Returns the name that a task's history records while authentication is off.

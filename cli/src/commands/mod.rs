@@ -273,7 +273,7 @@ impl Command {
             Self::Worker(worker) => connection.block_on(async |client| worker.run(client, output).await),
             Self::Namespace(namespace) => connection.block_on(async |client| namespace.run(client, output).await),
             Self::Cluster(cluster) => connection.block_on(async |client| cluster.run(client, output).await),
-            Self::Doctor => connection.block_on(async |client| doctor::run(connection, client, output).await),
+            Self::Doctor => connection.block_on(async |_| doctor::run(connection, output).await),
             Self::Token(token) => connection.block_on(async |client| token.run(client, output).await),
             Self::Secret(secret) => connection.block_on(async |client| secret.run(client, output).await),
             Self::Role(role) => connection.block_on(async |client| role.run(client, output).await),

@@ -19,13 +19,15 @@ const MAY_SERVE: [&str; 6] =
 pub const MEMBERSHIP_PENDING: &str =
     "a membership change is pending: it needs a majority of the old voters and a majority of the new ones";
 
+pub const REMOVED: &str = "was removed from the cluster: stop it, and delete its data";
+
 pub const HELD: &str = "the cluster was restored with --hold, and fires nothing until `campanile cluster resume`";
 
 /// Returns the findings from the cluster status.
 pub fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {
     let mut findings = Vec::new();
     if cluster.removed {
-        findings.push(problem(Some(cluster.node), "was removed from the cluster: stop it, and delete its data"));
+        findings.push(problem(Some(cluster.node), REMOVED));
     } else if cluster.leader.is_none() {
         findings.push(problem(None, "there is no leader, so nothing fires and writes fail"));
     }
