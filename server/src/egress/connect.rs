@@ -21,6 +21,7 @@ use tower::Service;
 
 use super::config::{Egress, Proxies, port, strip_brackets};
 use super::network_policy::{NetworkPolicy, parse_address};
+use super::unreachable::UnreachableHosts;
 
 /// A receiver that does not accept the connection within this time is unreachable. The lookup of its name has the time of
 /// the whole attempt.
@@ -35,6 +36,7 @@ pub struct Connector {
     /// Whether the policy also applies to the proxy's address, as it does for a proxy that a namespace configured.
     checks_proxy: bool,
     open: OpenCount,
+    unreachable: UnreachableHosts,
 }
 
 /// A count of open connections, shared by its clones.
@@ -119,12 +121,22 @@ impl Connector {
 
     /// Returns a connector without a network policy.
     pub fn unrestricted(egress: Egress) -> Self {
-        Self { policy: None, egress, checks_proxy: false, open: OpenCount::default() }
+        Self {
+            policy: None,
+            egress,
+            checks_proxy: false,
+            open: OpenCount::default(),
+            unreachable: UnreachableHosts::default(),
+        }
     }
 
-    /// Shares the count of open connections with `other`.
+    /// Shares the count of open connections, and the hosts that cannot be reached, with `other`.
     pub fn sharing_count_with(self, other: &Self) -> Self {
-        Self { open: other.open.clone(), ..self }
+        Self { open: other.open.clone(), unreachable: other.unreachable.clone(), ..self }
+    }
+
+    pub fn unreachable_hosts(&self) -> &UnreachableHosts {
+        &self.unreachable
     }
 
     /// Returns the number of open connections, including those of connectors that share the count.
@@ -177,14 +189,14 @@ impl Connector {
         }
     }
 
-    async fn connect(self, uri: Uri) -> io::Result<TokioIo<ReceiverStream>> {
+    async fn connect(&self, uri: &Uri) -> io::Result<TokioIo<ReceiverStream>> {
         let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("{uri}: {why}"));
         let host = uri.host().ok_or_else(|| invalid("has no host"))?;
         let secure = uri.scheme_str() == Some("https");
-        let port = port(&uri).ok_or_else(|| invalid("has an invalid port"))?;
-        let proxy = self.egress.proxy(&uri);
+        let port = port(uri).ok_or_else(|| invalid("has an invalid port"))?;
+        let proxy = self.egress.proxy(uri);
         let stream = match &proxy {
-            Some(proxy) => self.open_through(proxy, &uri, host, port).await?,
+            Some(proxy) => self.open_through(proxy, uri, host, port).await?,
             None => self.open(host, &format!("{host}:{port}")).await?,
         };
         if !secure {
@@ -251,7 +263,14 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        Box::pin(self.clone().connect(uri))
+        let this = self.clone();
+        Box::pin(async move {
+            let connected = this.connect(&uri).await;
+            let host = format!("{}:{}", uri.host().unwrap_or_default(), port(&uri).unwrap_or_default());
+            let cause = connected.as_ref().err().map(|error| root_cause(error));
+            this.unreachable.record(&host, cause, seam::clock::instant());
+            connected
+        })
     }
 }
 

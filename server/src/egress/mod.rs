@@ -5,6 +5,7 @@ pub(crate) mod connect;
 pub(crate) mod network_policy;
 mod refusal;
 mod smtp;
+mod unreachable;
 
 pub use config::{Egress, Proxies, ReceiverTls};
 pub(crate) use connect::{Connector, root_cause};

@@ -35,7 +35,14 @@ impl Service {
     /// Returns the cluster as this node sees it. Works without a leader.
     pub async fn cluster_status(&self, by: &Principal) -> ServiceResult<ClusterView> {
         self.authorize(&op::GET_CLUSTER, by, None).await?;
-        self.cluster()
+        let mut cluster = self.cluster()?;
+        // The hosts come from the tasks of all namespaces.
+        if let Some(targets) = self.targets.get()
+            && by.rights().may(Right::Read, None)
+        {
+            cluster.warnings.extend(targets.warnings());
+        }
+        Ok(cluster)
     }
 
     /// Asks every member for its load.

@@ -180,6 +180,10 @@ impl Http {
         }
     }
 
+    pub fn warnings(&self) -> Vec<campanile_model::api::Warning> {
+        self.clients.connector.unreachable_hosts().warnings(seam::clock::instant())
+    }
+
     /// Returns separate clients if the namespace has network rules or the task may reach denied networks.
     fn clients_for(&self, namespace: &str, may_reach_denied: bool) -> Result<Option<Clients>, String> {
         let found = self.policy.rules_of(namespace)?;

@@ -81,6 +81,11 @@ impl Targets {
         self.http.mail(namespace, url, mail).await
     }
 
+    /// Names the receivers to which this node cannot connect.
+    pub fn warnings(&self) -> Vec<campanile_model::api::Warning> {
+        self.http.warnings()
+    }
+
     pub fn secrets(&self) -> &Secrets {
         self.http.secrets()
     }
