@@ -90,6 +90,9 @@ impl Replica {
         clock: Clock,
     ) -> Result<Self, StartError> {
         check(&config)?;
+        if let Some(tls) = &config.tls {
+            tls.set_node(config.node.0);
+        }
         let metrics = Arc::new(Metrics::default());
         let supervisor = Supervisor::default();
         let listener = seam::Listener::bind(&config.peer_listen).await;

@@ -136,6 +136,8 @@ mod simulated {
         pub fn validity(&self) -> Option<super::Validity> {
             None
         }
+
+        pub fn set_node(&self, _: u64) {}
     }
 
     fn untrusted(why: String) -> io::Error {
@@ -178,15 +180,17 @@ mod with_rustls {
     use std::io;
     use std::net::IpAddr;
     use std::path::Path;
-    use std::sync::{Arc, PoisonError, RwLock};
+    use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
     use campanile_model::{Millis, Timestamp};
     use tokio::io::AsyncBufReadExt;
     use tokio::net::TcpStream;
+    use tokio_rustls::rustls::client::danger::ServerCertVerifier;
     use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
     use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
     use tokio_rustls::rustls::pki_types::pem::PemObject;
-    use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+    use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+    use tokio_rustls::rustls::server::danger::ClientCertVerifier;
     use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
     use tokio_rustls::rustls::version::TLS13;
     use tokio_rustls::rustls::{ALL_VERSIONS, ClientConfig, Error, RootCertStore, ServerConfig};
@@ -197,7 +201,7 @@ mod with_rustls {
     use x509_cert::ext::pkix::name::GeneralName;
 
     use super::diagnostics::{ExplainingVerifier, PEER_CA, describe, to_timestamp, unwrap_explanation};
-    use super::{TlsError, TlsFiles, Validity, without_boms};
+    use super::{TlsError, TlsFiles, Validity, node_name, without_boms};
     use crate::Stream;
 
     /// A TLS endpoint: a server, and with mutual TLS also a client. Clones share their state.
@@ -207,6 +211,8 @@ mod with_rustls {
     struct Inner {
         files: TlsFiles,
         current: RwLock<Current>,
+        /// The name that peers expect in the certificate.
+        name: OnceLock<String>,
     }
 
     struct Current {
@@ -214,7 +220,14 @@ mod with_rustls {
         pems: Vec<Vec<u8>>,
         server: Arc<ServerConfig>,
         /// Only set for mutual TLS.
-        client: Option<Arc<ClientConfig>>,
+        mutual: Option<Mutual>,
+    }
+
+    struct Mutual {
+        client: Arc<ClientConfig>,
+        chain: Vec<CertificateDer<'static>>,
+        of_servers: Arc<dyn ServerCertVerifier>,
+        of_clients: Arc<dyn ClientCertVerifier>,
     }
 
     impl std::fmt::Debug for Tls {
@@ -226,7 +239,16 @@ mod with_rustls {
     impl Tls {
         pub fn load(files: TlsFiles) -> Result<Self, TlsError> {
             let current = RwLock::new(Current::load(&files, read_files(&files)?)?);
-            Ok(Self(Arc::new(Inner { files, current })))
+            Ok(Self(Arc::new(Inner { files, current, name: OnceLock::new() })))
+        }
+
+        /// Says which node presents the certificate. From now on, a reload keeps a certificate that a peer would accept
+        /// rather than load one that it would reject.
+        pub fn set_node(&self, node: u64) {
+            let name = self.0.name.get_or_init(|| node_name(node));
+            if let Err(why) = self.0.current.read().unwrap_or_else(PoisonError::into_inner).check_as_peer(name) {
+                tracing::warn!(file = %self.0.files.cert.display(), "{why}");
+            }
         }
 
         /// Reloads the files, and returns whether they changed. On an error the old configuration stays in use.
@@ -235,8 +257,16 @@ mod with_rustls {
             if self.0.current.read().unwrap_or_else(PoisonError::into_inner).pems == pems {
                 return Ok(false);
             }
-            let current = Current::load(&self.0.files, pems)?;
-            *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = current;
+            let loaded = Current::load(&self.0.files, pems)?;
+            let mut current = self.0.current.write().unwrap_or_else(PoisonError::into_inner);
+            // If the old files fail too, they have expired, or the peers trust other CAs than this node does.
+            if let Some(name) = self.0.name.get()
+                && let Err(why) = loaded.check_as_peer(name)
+                && current.check_as_peer(name).is_ok()
+            {
+                return Err(TlsError::Unusable { path: self.0.files.cert.clone(), why });
+            }
+            *current = loaded;
             Ok(true)
         }
 
@@ -304,7 +334,10 @@ mod with_rustls {
         }
 
         async fn handshake(&self, name: &str, stream: Stream) -> io::Result<client::TlsStream<TcpStream>> {
-            let client = self.0.current.read().unwrap_or_else(PoisonError::into_inner).client.clone();
+            let client = {
+                let current = self.0.current.read().unwrap_or_else(PoisonError::into_inner);
+                current.mutual.as_ref().map(|mutual| mutual.client.clone())
+            };
             let client = client.ok_or_else(|| io::Error::other("no CA is configured to verify the peer"))?;
             let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
             let connected = TlsConnector::from(client).connect(name, stream.into_plain()?).await;
@@ -359,28 +392,45 @@ mod with_rustls {
             let setting = if files.are_mutual { PEER_CA } else { "--client-ca" };
             let versions: &[_] = if files.are_mutual { &[&TLS13] } else { ALL_VERSIONS };
             let server = server.with_protocol_versions(versions).map_err(|error| unusable(&error))?;
-            let server = match verifier.transpose()? {
-                Some(verifier) => server.with_client_cert_verifier(Arc::new(ExplainingVerifier::new(
-                    verifier,
-                    authorities.clone(),
-                    setting,
-                ))),
+            let of_clients = verifier.transpose()?;
+            let of_clients =
+                of_clients.map(|verifier| Arc::new(ExplainingVerifier::new(verifier, authorities.clone(), setting)));
+            let server = match &of_clients {
+                Some(verifier) => server.with_client_cert_verifier(verifier.clone()),
                 None => server.with_no_client_auth(),
             };
             let server = server.with_single_cert(chain.clone(), key.clone_key());
             let mut server = server.map_err(|error| unusable(&error))?;
-            let Some(roots) = trusted_roots.filter(|_| files.are_mutual) else {
+            let (Some(roots), Some(of_clients), true) = (trusted_roots, of_clients, files.are_mutual) else {
                 server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-                return Ok(Self { pems, server: Arc::new(server), client: None });
+                return Ok(Self { pems, server: Arc::new(server), mutual: None });
             };
             let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build();
-            let verifier =
+            let of_servers =
                 Arc::new(ExplainingVerifier::new(verifier.map_err(|error| unusable(&error))?, authorities, setting));
             let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
             let client = client.map_err(|error| unusable(&error))?.dangerous();
-            let client = client.with_custom_certificate_verifier(verifier);
-            let client = client.with_client_auth_cert(chain, key).map_err(|error| unusable(&error))?;
-            Ok(Self { pems, server: Arc::new(server), client: Some(Arc::new(client)) })
+            let client = client.with_custom_certificate_verifier(of_servers.clone());
+            let client = client.with_client_auth_cert(chain.clone(), key).map_err(|error| unusable(&error))?;
+            let mutual = Mutual { client: Arc::new(client), chain, of_servers, of_clients };
+            Ok(Self { pems, server: Arc::new(server), mutual: Some(mutual) })
+        }
+
+        /// Verifies the node's own certificate as a peer with the same CA file would: its chain, its name, and that it
+        /// may serve and call.
+        fn check_as_peer(&self, name: &str) -> Result<(), String> {
+            let Some(Mutual { chain, of_servers, of_clients, .. }) = &self.mutual else { return Ok(()) };
+            let name = ServerName::try_from(name).map_err(|error| error.to_string())?;
+            let now = UnixTime::now();
+            let rejected = |role: &str, error: Error| {
+                format!("another node would reject it as a {role}: {}", unwrap_explanation(io::Error::other(error)))
+            };
+            let (own, intermediates) = (&chain[0], &chain[1..]);
+            of_servers
+                .verify_server_cert(own, intermediates, &name, &[], now)
+                .map_err(|error| rejected("server", error))?;
+            of_clients.verify_client_cert(own, intermediates, now).map_err(|error| rejected("client", error))?;
+            Ok(())
         }
     }
 

@@ -434,16 +434,18 @@ mod tests {
         Channel::new(identity, Arc::<Metrics>::default(), NodeId(2), address, TIMEOUT)
     }
 
+    /// Returns a new CA, and its certificate.
+    fn authority(name: &str) -> (rcgen::Issuer<'static, rcgen::KeyPair>, String) {
+        let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        let pem = params.self_signed(&key).unwrap().pem();
+        (rcgen::Issuer::new(params, key), pem)
+    }
+
     #[tokio::test]
     async fn a_call_waits_for_tls_acceptance_only_after_a_failure() {
         let directory = tempfile::tempdir().unwrap();
-        let authority = |name: &str| {
-            let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
-            params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-            params.distinguished_name.push(rcgen::DnType::CommonName, name);
-            let pem = params.self_signed(&key).unwrap().pem();
-            (rcgen::Issuer::new(params, key), pem)
-        };
         let ((ours, ca), (theirs, _)) = (authority("ours"), authority("theirs"));
         let tls_for = |issuer: &rcgen::Issuer<'_, rcgen::KeyPair>, node: u64| {
             let key = rcgen::KeyPair::generate().unwrap();
@@ -488,6 +490,39 @@ mod tests {
         assert!(
             untrusted.call_empty::<HelloResponse>(HELLO, TIMEOUT).await.is_err() && untrusted.tls_error().is_some()
         );
+    }
+
+    #[test]
+    fn a_reload_keeps_the_certificate_if_a_peer_would_reject_the_new_one() {
+        use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+
+        let directory = tempfile::tempdir().unwrap();
+        let [cert, key, ca] = ["cert", "key", "ca"].map(|name| directory.path().join(name));
+        let ((ours, ca_pem), (theirs, _)) = (authority("ours"), authority("theirs"));
+        let key_pair = rcgen::KeyPair::generate().unwrap();
+        std::fs::write(&ca, ca_pem).unwrap();
+        std::fs::write(&key, key_pair.serialize_pem()).unwrap();
+        let issue = |issuer, node, usages: &[_]| {
+            let mut params = rcgen::CertificateParams::new(vec![node_name(node)]).unwrap();
+            params.extended_key_usages = usages.to_vec();
+            std::fs::write(&cert, params.signed_by(&key_pair, issuer).unwrap().pem()).unwrap();
+        };
+        let both = [ServerAuth, ClientAuth];
+        issue(&ours, 1, &both);
+        let tls = Tls::load(TlsFiles { cert: cert.clone(), key, ca: Some(ca), are_mutual: true }).unwrap();
+        tls.set_node(1);
+        for (issuer, node, usages, role) in [
+            (&ours, 1, &both[..1], "as a client"),
+            (&ours, 1, &both[1..], "as a server"),
+            (&ours, 2, &both[..], "as a server"),
+            (&theirs, 1, &both[..], "as a server"),
+        ] {
+            issue(issuer, node, usages);
+            let error = tls.reload().unwrap_err().to_string();
+            assert!(error.contains(role), "{error}");
+        }
+        issue(&ours, 1, &both);
+        assert!(tls.reload().unwrap());
     }
 
     #[tokio::test]
