@@ -1,6 +1,7 @@
 //! Client options and their builder. The default timeouts and retries outlast a leader election.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +26,8 @@ pub(crate) struct Options {
     pub headers: HeaderMap,
     /// CA certificates in PEM format, trusted instead of the public web roots.
     pub ca: Option<String>,
+    /// The file that `ca` was read from.
+    pub ca_file: Option<PathBuf>,
     pub token_source: Option<TokenSource>,
     pub proxy: Option<Proxy>,
 }
@@ -69,6 +72,7 @@ impl Default for Options {
             idle_connections: 256,
             headers: HeaderMap::new(),
             ca: None,
+            ca_file: None,
             token_source: None,
             proxy: None,
         }
@@ -222,6 +226,18 @@ impl ClientBuilder {
     /// Verifies the nodes' TLS certificates against these CA certificates (PEM) instead of the public web roots.
     pub fn ca(mut self, pem: impl Into<String>) -> Self {
         self.options.ca = Some(pem.into());
+        self.options.ca_file = None;
         self
+    }
+
+    /// Like [`Self::ca`], with a file that each new connection reads again. So the client follows a change of the CA
+    /// without a restart. While the file is unusable, the last good content applies.
+    pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Result<Self> {
+        let path = path.into();
+        let pem = std::fs::read_to_string(&path);
+        let pem = pem.map_err(|error| Error::new(ErrorKind::InvalidRequest, format!("{}: {error}", path.display())))?;
+        self.options.ca = Some(pem);
+        self.options.ca_file = Some(path);
+        Ok(self)
     }
 }

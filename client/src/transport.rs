@@ -47,7 +47,7 @@ impl Transport {
         const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
         let connector = Connector {
             connect_timeout: options.connect_timeout,
-            tls: Tls::new(options.ca.as_deref())?,
+            tls: Tls::new(options.ca.as_deref(), options.ca_file.clone())?,
             resolver: Resolver::default(),
             proxy: options.proxy.clone(),
         };

@@ -109,7 +109,9 @@ impl Connection {
         }
         if let Some(path) = self.ca.as_ref().filter(|path| !path.as_os_str().is_empty()) {
             let pem = crate::files::read_text(path);
-            builder = builder.ca(pem.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?);
+            let pem = pem.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
+            // A pipe can be read only once.
+            builder = if path.is_file() { builder.ca_file(path)? } else { builder.ca(pem) };
         }
         if let Some(url) = self.forward_proxy.as_deref().filter(|url| !url.is_empty()) {
             builder = builder.proxy(url)?;
