@@ -1,14 +1,13 @@
 //! Checks the data directory of a node that is not running, and requests its repair.
 
-use std::fs;
 use std::path::Path;
 
 use campanile_model::Partition;
 use campanile_raft::{Damage, StartError, damage};
 
 use crate::Result;
-use crate::directory::cannot;
-use crate::restore::{Tables, copy_node, open_disk, take_owner};
+use crate::directory::{cannot, other_owner};
+use crate::restore::{Tables, copy_node, give_all_to, open_disk};
 
 /// What a check has found.
 pub enum Verdict {
@@ -42,6 +41,6 @@ pub fn check(data: &Path, scratch: &Path) -> Result<Verdict> {
 pub fn request_repair(data: &Path) -> Result<()> {
     let marks = data.join(damage::MARKS);
     damage::request_repair(&*open_disk(data)?).map_err(cannot("write in", &marks))?;
-    take_owner(&marks, &fs::metadata(data).map_err(cannot("read", data))?)
-        .map_err(cannot("change the owner of", &marks))
+    let Some(owner) = other_owner(data) else { return Ok(()) };
+    give_all_to(&marks, &owner).map_err(cannot("change the owner of", &marks))
 }

@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use crate::Result;
@@ -20,8 +20,18 @@ fn names(directory: &Path) -> io::Result<Vec<String>> {
     fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
-impl Storage for Directory {
-    fn list(&self) -> Result<Vec<String>> {
+/// Returns the owner of a path, if root is running and that is another user. A node runs as that user, and must be able
+/// to use what root writes for it.
+pub fn other_owner(path: &Path) -> Option<fs::Metadata> {
+    fs::metadata(path).ok().filter(|owner| rustix::process::geteuid().is_root() && owner.uid() != 0)
+}
+
+pub fn give_to(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
+    lchown(path, Some(owner.uid()), Some(owner.gid()))
+}
+
+impl Directory {
+    fn list_files(&self, skips_unreadable: bool) -> Result<Vec<String>> {
         let top = match names(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             top => top.map_err(cannot("list", &self.0))?,
@@ -30,13 +40,26 @@ impl Storage for Directory {
         for name in top {
             let path = self.0.join(&name);
             if index_in(&name).is_some() && path.is_dir() {
-                let files = names(&path).map_err(cannot("list", &path))?;
+                let files = match names(&path) {
+                    Err(error) if skips_unreadable && error.kind() == io::ErrorKind::PermissionDenied => continue,
+                    files => files.map_err(cannot("list", &path))?,
+                };
                 paths.extend(files.into_iter().map(|file| format!("{name}/{file}")));
             } else {
                 paths.push(name);
             }
         }
         Ok(paths)
+    }
+}
+
+impl Storage for Directory {
+    fn list(&self) -> Result<Vec<String>> {
+        self.list_files(false)
+    }
+
+    fn list_readable(&self) -> Result<Vec<String>> {
+        self.list_files(true)
     }
 
     fn read(&self, path: &str) -> Result<Vec<u8>> {
@@ -52,6 +75,10 @@ impl Storage for Directory {
         let write = || {
             DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
             let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+            if let Some(owner) = other_owner(&self.0) {
+                give_to(&temporary, &owner)?;
+                give_to(folder, &owner)?;
+            }
             file.write_all(content)?;
             file.sync_all()?;
             fs::rename(&temporary, &path)?;

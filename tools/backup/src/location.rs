@@ -57,8 +57,17 @@ impl Location {
 
     /// Lists the backups, complete or not, oldest first. Other files are ignored.
     pub fn list(&self) -> Result<Vec<Backup>> {
+        Ok(Self::backups_in(self.storage.list()?))
+    }
+
+    /// Another user's backup must not prevent new ones, so writing and retention do not see it.
+    fn list_readable(&self) -> Result<Vec<Backup>> {
+        Ok(Self::backups_in(self.storage.list_readable()?))
+    }
+
+    fn backups_in(paths: Vec<String>) -> Vec<Backup> {
         let mut folders: BTreeMap<(u64, String), Vec<String>> = BTreeMap::new();
-        for path in self.storage.list()? {
+        for path in paths {
             let (id, name) = path.split_once('/').unwrap_or(("", &path));
             let is_own = name.starts_with("manifest.") || name.starts_with("part-");
             let is_own = is_own && [".json", ".lz4", ".tmp"].iter().any(|ending| name.ends_with(ending));
@@ -66,7 +75,7 @@ impl Location {
                 folders.entry((index, id.to_owned())).or_default().push(name.to_owned());
             }
         }
-        Ok(folders.into_iter().map(|((_, id), files)| Backup { id, files }).collect())
+        folders.into_iter().map(|((_, id), files)| Backup { id, files }).collect()
     }
 
     /// Lists the backups, and fails unless one of them is complete.
@@ -102,7 +111,7 @@ impl Location {
 
     /// Begins the backup of a dump. Fails if the location has the backups of another cluster.
     pub fn begin(&self, dump: &Dump) -> Result<Writer<'_>> {
-        let (backups, id) = (self.list()?, id_of(dump.created_at, dump.index));
+        let (backups, id) = (self.list_readable()?, id_of(dump.created_at, dump.index));
         if backups.iter().any(|backup| backup.id.is_empty()) {
             return Err(format!(
                 "{} is itself a backup; name the directory that contains it, or an empty one",
@@ -132,7 +141,7 @@ impl Location {
     /// Deletes the complete backups that are neither among the newest `keep` nor younger than `keep_for`, and old
     /// incomplete ones. Returns how many it has deleted.
     pub fn prune(&self, keep: usize, keep_for: Option<Millis>, now: Timestamp) -> Result<usize> {
-        let (complete, incomplete): (Vec<_>, Vec<_>) = self.list()?.into_iter().partition(Backup::is_complete);
+        let (complete, incomplete): (Vec<_>, Vec<_>) = self.list_readable()?.into_iter().partition(Backup::is_complete);
         let oldest_kept = id_of(now.saturating_sub(INCOMPLETE_KEPT), 0);
         let abandoned = incomplete.into_iter().filter(|backup| backup.id < oldest_kept);
         let is_old = |backup: &Backup| keep_for.is_none_or(|age| backup.id < id_of(now.saturating_sub(age), 0));

@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use serde::Serialize;
 
-use crate::directory::cannot;
+use crate::directory::{cannot, give_to, other_owner};
 use crate::{Location, Result};
 
 /// The folder of a restore that has not finished.
@@ -58,11 +58,28 @@ pub fn restore(
             data.display()
         ));
     }
-    let is_new = !data.exists();
+    let created: Vec<&Path> =
+        data.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).collect();
+    let is_new = !created.is_empty();
     drop(fs::remove_dir_all(&staging));
     fs::DirBuilder::new().recursive(true).mode(0o750).create(&staging).map_err(cannot("create", &staging))?;
-    let restored = build(source, data, node, options, progress)
-        .and_then(|(built, restored)| if dry_run { Ok(restored) } else { install(&built, data).map(|()| restored) });
+    let restored = build(source, data, node, options, progress).and_then(|(built, mut restored)| {
+        let owner = other_owner(data).or_else(|| other_owner(Path::new(source)));
+        if owner.is_none() && is_new && rustix::process::geteuid().is_root() {
+            let advice = "if the node runs as another user, give it to that user with `chown -R`";
+            restored.warnings.push(format!("{} belongs to root; {advice}", data.display()));
+        }
+        if !dry_run {
+            if let Some(owner) = &owner {
+                give_all_to(&built, owner).map_err(cannot("change the owner of", &built))?;
+                for path in created.iter().chain([&data]) {
+                    give_to(path, owner).map_err(cannot("change the owner of", path))?;
+                }
+            }
+            install(&built, data)?;
+        }
+        Ok(restored)
+    });
     let removed = fs::remove_dir_all(&staging).and_then(|()| File::open(data)?.sync_all());
     if is_new && (dry_run || restored.is_err()) {
         drop(fs::remove_dir(data));
@@ -138,22 +155,16 @@ fn build(
 }
 
 fn install(built: &Path, data: &Path) -> Result<()> {
-    take_owner(built, &fs::metadata(data).map_err(cannot("read", data))?)
-        .map_err(cannot("change the owner of", built))?;
     NODE_FILES
         .iter()
         .try_for_each(|file| fs::rename(built.join(file), data.join(file)).map_err(cannot("create", &data.join(file))))
 }
 
-/// Gives files to the owner of the data directory, if root is restoring them. The node runs as that user.
-pub(crate) fn take_owner(path: &Path, directory: &fs::Metadata) -> io::Result<()> {
-    if !rustix::process::geteuid().is_root() || directory.uid() == 0 {
-        return Ok(());
-    }
+pub(crate) fn give_all_to(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
     if path.is_dir() {
-        fs::read_dir(path)?.try_for_each(|entry| take_owner(&entry?.path(), directory))?;
+        fs::read_dir(path)?.try_for_each(|entry| give_all_to(&entry?.path(), owner))?;
     }
-    lchown(path, Some(directory.uid()), Some(directory.gid()))
+    give_to(path, owner)
 }
 
 /// What a copy does with the databases' table files, which are large and never change.

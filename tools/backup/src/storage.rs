@@ -7,6 +7,11 @@ pub trait Storage: Send {
     /// Lists the paths of the files at the top and in the folders there.
     fn list(&self) -> Result<Vec<String>>;
 
+    /// Like [`Self::list`], without the folders that this user may not read.
+    fn list_readable(&self) -> Result<Vec<String>> {
+        self.list()
+    }
+
     fn read(&self, path: &str) -> Result<Vec<u8>>;
 
     /// Writes a whole file, which is durable when the call returns.
