@@ -103,6 +103,10 @@ impl Token {
                     "the old secret is retired; the new secret is in {}",
                     directory.join("admin.token").display()
                 ));
+                output.note(
+                    "copy each node-ID/tokens.toml to its node, or a restore from an earlier backup brings back the old \
+                     secret",
+                );
                 Ok(())
             }
             Self::Revoke { name: None, made_by } => {

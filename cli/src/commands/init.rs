@@ -1,9 +1,9 @@
 //! The `init` command: creates the CA, the keys and the admin token of a new cluster, and a configuration directory for
 //! each node. It needs no network.
 //!
-//! It never overwrites a file. Run again with an additional node, it creates only what is missing, which needs the CA's
-//! key, and configures that node to join the existing cluster. A node whose certificate was deleted gets a new one for
-//! its existing key.
+//! It never overwrites a file. Run again, it creates only what is missing, which needs the CA's key, and names the files
+//! that are out of date. An additional node is configured to join the existing cluster. A node whose certificate was
+//! deleted gets a new one for its existing key.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use campanile_model::{Grant, NodeId};
-use campanile_seam::tls::node_name;
+use campanile_seam::tls::{names_host, node_name};
 use campanile_server::{FileToken, VaultKeys, new_token, read_token};
 use clap::Args;
 use rand::Rng;
@@ -60,11 +60,20 @@ struct InitReport {
     nodes: Vec<NodeId>,
     /// Existing nodes that got a new certificate.
     renewed: Vec<NodeId>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    stale: Vec<StaleFile>,
     ca: PathBuf,
     token: PathBuf,
     endpoints: String,
     /// Whether the new nodes join an existing cluster.
     join: bool,
+}
+
+/// An existing file that differs from what `init` would write now.
+#[derive(Debug, Serialize)]
+struct StaleFile {
+    path: PathBuf,
+    why: String,
 }
 
 impl Init {
@@ -76,15 +85,12 @@ impl Init {
         let join = must_join(&directory, &members)?;
         let ca = Authority::load_or_create(&directory)?;
         let (tokens, secrets) = (load_or_create_tokens(&directory)?, load_or_create_secret_keys(&directory)?);
-        let (mut created, mut renewed) = (Vec::new(), Vec::new());
+        let (mut created, mut renewed, mut stale) = (Vec::new(), Vec::new(), Vec::new());
         for (id, peer) in &cluster.0 {
             let node_dir = directory.join(format!("node-{id}"));
             let cert = node_dir.join("node.pem");
-            if cert.exists() {
-                continue;
-            }
             fs::create_dir_all(&node_dir).map_err(|error| unwritable(&node_dir, &error))?;
-            let is_new = !node_dir.join("campanile.toml").exists();
+            let is_new = !node_dir.join("campanile.toml").exists() && !cert.exists();
             let is_alone = cluster.0.values().filter(|other| machine(other) == machine(peer)).count() == 1;
             let data = if is_alone { data.clone() } else { data.join(format!("node-{id}")) };
             let settings = node_config_toml(*id, &listen[id], peer, &members, join, &data)?;
@@ -98,6 +104,10 @@ impl Init {
                 if !file.exists() {
                     write_new(&file, text, mode)?;
                 }
+            }
+            stale.extend(stale_files(&directory, &node_dir, peer, &cluster.0));
+            if cert.exists() {
+                continue;
             }
             // Write the certificate last, because its presence marks the directory as complete.
             write_new(
@@ -115,14 +125,42 @@ impl Init {
             join: join && !created.is_empty(),
             nodes: created,
             renewed,
+            stale,
             directory,
         };
+        for StaleFile { path, why } in &report.stale {
+            output.note(&format!("warning: {} is out of date: {why}", path.display()));
+        }
+        if !report.stale.is_empty() {
+            output.note("edit each of these files, or delete it and run this command again; then copy it to its node");
+        }
         output.print(&report, describe)
     }
 }
 
+/// Compares a node's directory with the members, and with the files that all nodes share.
+fn stale_files(directory: &Path, node_dir: &Path, peer: &str, cluster: &BTreeMap<NodeId, String>) -> Vec<StaleFile> {
+    let mut stale = Vec::new();
+    let mut add = |name: &str, why: String| stale.push(StaleFile { path: node_dir.join(name), why });
+    let read = |name: &str| read_text(node_dir.join(name)).ok();
+    let config: Option<toml::Table> = read("campanile.toml").and_then(|text| toml::from_str(&text).ok());
+    if config.is_some_and(|config| config.get("cluster") != Some(&members(cluster))) {
+        add("campanile.toml", "its `cluster` has other nodes or addresses than --cluster".into());
+    }
+    let host = host(peer).trim_matches(['[', ']']);
+    if read("node.pem").is_some_and(|pem| !names_host(&pem, host)) {
+        add("node.pem", format!("it is not valid for {host}"));
+    }
+    for name in ["ca.pem", "tokens.toml", "secrets.toml"] {
+        if read(name) != read_text(directory.join(name)).ok() {
+            add(name, format!("it differs from {}", directory.join(name).display()));
+        }
+    }
+    stale
+}
+
 fn describe(report: &InitReport) -> String {
-    let InitReport { directory, nodes, renewed, ca, token, endpoints, join } = report;
+    let InitReport { directory, nodes, renewed, ca, token, endpoints, join, .. } = report;
     let names = |ids: &[NodeId], file: &str| {
         let names: Vec<String> = ids.iter().map(|id| format!("node-{id}{file}")).collect();
         names.join(", ")

@@ -55,7 +55,7 @@ pub use diagnostics::{server_verifier, unwrap_explanation};
 #[cfg(madsim)]
 pub use simulated::{Identity, PeerCertificate, Tls};
 #[cfg(not(madsim))]
-pub use with_rustls::{PeerCertificate, Tls};
+pub use with_rustls::{PeerCertificate, Tls, names_host};
 
 #[cfg(madsim)]
 mod simulated {
@@ -448,6 +448,12 @@ mod with_rustls {
         let names = cert.tbs_certificate.get::<SubjectAltName>().ok().flatten();
         let names = names.into_iter().flat_map(|(_, SubjectAltName(names))| names);
         names.filter_map(|name| Some((matches!(name, GeneralName::DnsName(_)), name_to_string(&name)?))).collect()
+    }
+
+    /// Returns whether the first certificate of a PEM text is valid for a host name or an address.
+    pub fn names_host(pem: &str, host: &str) -> bool {
+        let Some(Ok(certificate)) = CertificateDer::pem_slice_iter(pem.as_bytes()).next() else { return false };
+        PeerCertificate(Some(Arc::new(ParsedPeer::new(certificate)))).is_valid_for(host)
     }
 
     /// The peer's certificate, if it presented one.
