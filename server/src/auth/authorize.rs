@@ -33,13 +33,27 @@ impl Auth {
         for right in command.extra_rights() {
             principal::check(&rights, right, action.namespace)?;
         }
-        if let Err(mut refused) = principal::check(&rights, Right::Cluster, None)
+        if let Err(refused) = principal::check(&rights, Right::Cluster, None)
             && concerns_backups(view, command).map_err(storage_error)?
         {
-            refused.message += "; the request concerns a task that writes backups";
-            return Err(refused);
+            return Err(because_of_backups(refused));
         }
         check_command(view, &rights, command)
+    }
+
+    /// Authorizes a purge of a task's runs. Its entries carry no actor, so the leader cannot.
+    pub fn authorize_purge(
+        &self,
+        view: &View,
+        now: Timestamp,
+        by: &Principal,
+        task: &TaskState,
+    ) -> Result<(), Rejection> {
+        self.reauthorize(view, now, by, Right::Write, Some(&task.namespace))?;
+        if view.is_backup_task(task).map_err(storage_error)? {
+            self.reauthorize(view, now, by, Right::Cluster, None).map_err(because_of_backups)?;
+        }
+        Ok(())
     }
 
     /// Keeps a prepared command from starting or stopping backups later, unless its actor may do that.
@@ -81,6 +95,11 @@ impl Auth {
 
         principal::check(&state.rights(view, now, by.actor())?, right, namespace)
     }
+}
+
+fn because_of_backups(mut refused: Rejection) -> Rejection {
+    refused.message += "; the request concerns a task that writes backups";
+    refused
 }
 
 fn stops_a_node(worker: &WorkerName, order: WorkerOrder) -> bool {
@@ -125,6 +144,14 @@ fn concerns_backups(view: &View, command: &Command) -> StoreResult<bool> {
         | Command::MoveRun { namespace, run }
         | Command::PrioritizeRun { namespace, run, .. }
         | Command::RetryNow { namespace, run } => is_run(namespace, *run),
+        Command::ForgetDead { namespace, runs } => {
+            for run in runs {
+                if is_run(namespace, *run)? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        }
         Command::OrderWorker { worker, order, .. } if !view.level().has(Rule::OrdersSpareBackups) => {
             Ok(stops_a_node(worker, *order)
                 && view.backup_tasks()?.iter().any(|task| task.namespace == worker.namespace))
@@ -135,7 +162,32 @@ fn concerns_backups(view: &View, command: &Command) -> StoreResult<bool> {
             let specs = view.specs(&tasks.map(|task| (task.id, task.version)).collect::<Vec<_>>())?;
             Ok(specs.iter().flatten().any(|spec| spec.calendars().iter().any(|used| *used == name.as_str())))
         }
-        _ => Ok(false),
+        // Only nodes work on the queue of backups, and a namespace is deleted with a permission of the whole cluster.
+        Command::Claim(_)
+        | Command::Beat(_)
+        | Command::Complete(_)
+        | Command::StoreSteps(_)
+        | Command::OrderWorker { .. }
+        | Command::ReportMachine { .. }
+        | Command::ForgetWorker { .. }
+        | Command::AddQueueToSet { .. }
+        | Command::CreateNamespace { .. }
+        | Command::DeleteNamespace { .. }
+        | Command::SetQuota { .. }
+        | Command::SetNetworks { .. }
+        | Command::DeleteCalendar { .. }
+        | Command::EventAction { .. }
+        | Command::SetBroker { .. }
+        | Command::PutSecret { .. }
+        | Command::DeleteSecret { .. }
+        | Command::CreateToken { .. }
+        | Command::RevokeToken { .. }
+        | Command::ReplaceFileToken { .. }
+        | Command::PutRole { .. }
+        | Command::DeleteRole { .. }
+        | Command::ResumeCluster
+        | Command::By(_)
+        | node_commands!() => Ok(false),
     }
 }
 

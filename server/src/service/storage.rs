@@ -35,19 +35,14 @@ impl Service {
     pub async fn purge_runs(&self, by: &Principal, name: TaskName, request: PurgeRequest) -> ServiceResult<PurgedRuns> {
         self.authorize(&op::PURGE_RUNS, by, Some(&name.namespace)).await?;
         self.barrier(Consistency::Linearizable).await?;
-        // The entries carry no actor, so the leader cannot check the permission again.
-        self.auth.reauthorize(
-            &self.view(),
-            self.clock.now(),
-            by,
-            campanile_model::Right::Write,
-            Some(&name.namespace),
-        )?;
         if !self.view().level().has(Rule::KeptFailures) {
             return Err(ServiceError::new(Code::LevelTooLow, "a purge needs feature level 17"));
         }
         let task = find_task(&self.view(), &name)?;
-        self.audit(by, "purge_runs", format!("{}/{}", name.namespace, name.name), &Ok(())).await;
+        self.auth.authorize_purge(&self.view(), self.clock.now(), by, &task)?;
+        if let Some(audit) = self.audit_command(by, "purge_runs", &name) {
+            self.replica.propose(Lane::Backlog, vec![audit]).await?;
+        }
         let retention = Retention { runs: 0, age: request.older_than.unwrap_or_default() };
         let mut purged = self.trim(&name.namespace, task.id, retention).await?;
         purged.left = self.view().task(task.id)?.map_or(0, |task| task.lines.into());
