@@ -1,8 +1,8 @@
 //! The leader's check of a command against its actor's permissions, just before the command is appended.
 
 use campanile_model::{
-    Authenticated, BACKUP_QUEUE, Code, Command, DeleteTask, PauseTask, Rejection, ResumeTask, RetrySteps, Right,
-    Rights, Rule, RunId, RunSource, TaskName, TaskState, Timestamp, TriggerTask, WorkerName, WorkerOrder,
+    Authenticated, BACKUP_QUEUE, Code, Command, DeleteTask, EventAction, PauseTask, Rejection, ResumeTask, RetrySteps,
+    Right, Rights, Rule, RunId, RunSource, TaskName, TaskState, Timestamp, TriggerTask, WorkerName, WorkerOrder,
     WorkflowAction, WorkflowCommand, parse_node_worker, parse_private_queue,
 };
 use campanile_seam::{planted, sometimes};
@@ -152,6 +152,12 @@ fn concerns_backups(view: &View, command: &Command) -> StoreResult<bool> {
             }
             Ok(false)
         }
+        Command::EventAction { namespace, action } => match &**action {
+            EventAction::CancelMatches { task, .. } | EventAction::ReplayMatches { task, .. } => {
+                is_named(namespace, task)
+            }
+            _ => Ok(false),
+        },
         Command::OrderWorker { worker, order, .. } if !view.level().has(Rule::OrdersSpareBackups) => {
             Ok(stops_a_node(worker, *order)
                 && view.backup_tasks()?.iter().any(|task| task.namespace == worker.namespace))
@@ -162,7 +168,6 @@ fn concerns_backups(view: &View, command: &Command) -> StoreResult<bool> {
             let specs = view.specs(&tasks.map(|task| (task.id, task.version)).collect::<Vec<_>>())?;
             Ok(specs.iter().flatten().any(|spec| spec.calendars().iter().any(|used| *used == name.as_str())))
         }
-        // Only nodes work on the queue of backups, and a namespace is deleted with a permission of the whole cluster.
         Command::Claim(_)
         | Command::Beat(_)
         | Command::Complete(_)
@@ -176,7 +181,6 @@ fn concerns_backups(view: &View, command: &Command) -> StoreResult<bool> {
         | Command::SetQuota { .. }
         | Command::SetNetworks { .. }
         | Command::DeleteCalendar { .. }
-        | Command::EventAction { .. }
         | Command::SetBroker { .. }
         | Command::PutSecret { .. }
         | Command::DeleteSecret { .. }

@@ -195,6 +195,8 @@ rules! {
         UndoneChildrenRunAgain,
         /// A failed run stops being a dead letter when retention begins to remove its steps.
         FailuresExpireWithSteps,
+        /// A delayed job writes no backup if its task wrote none when the job was submitted.
+        EarlierJobsSpareBackups,
     }
 }
 

@@ -165,6 +165,10 @@ impl Apply<'_> {
             input.details.error = Some(Leftover::AtMostOnce.reason().to_owned());
             return self.end_job(task, job, input, RunState::Failed);
         }
+        if self.began_backups_since(&task, job.submitted_at)? {
+            input.details.error = Some("the task has changed: it writes backups now".to_owned());
+            return self.end_job(task, job, input, RunState::Failed);
+        }
         match self.resolve_run_keys(&task, input.payload.as_ref()) {
             Ok(keys) => input.carried = Some(RunContext { trace: job.trace.clone(), ..keys }),
             Err(ApplyError::Rejected(rejection)) => {

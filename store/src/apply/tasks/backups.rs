@@ -1,6 +1,6 @@
 //! Keeps the list of the tasks that write backups, and says which tasks may trigger them.
 
-use campanile_model::{Code, Rule, TaskId, TaskState};
+use campanile_model::{Code, Rule, TaskId, TaskState, Timestamp};
 
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::error::StoreResult;
@@ -19,6 +19,24 @@ impl Apply<'_> {
             self.set_backup_task(task.id, false);
         }
         Ok(())
+    }
+
+    /// Returns whether a task writes backups, but has not done so ever since `time`. Whoever submitted a job then needed
+    /// no permission for backups. A version that is no longer kept counts as one that wrote none.
+    pub fn began_backups_since(&self, task: &TaskState, time: Timestamp) -> StoreResult<bool> {
+        if !self.level().has(Rule::EarlierJobsSpareBackups) || !schema::writes_backups(&self.read(), task)? {
+            return Ok(false);
+        }
+        let (mut version, mut written_at) = (task.version, task.version_at);
+        while written_at >= time && version > 1 {
+            version -= 1;
+            let backed_up = schema::spec(&self.read(), task.id, version)?.is_some_and(|spec| spec.backs_up());
+            match schema::version_record(&self.read(), task.id, version)? {
+                Some(record) if backed_up => written_at = record.at,
+                _ => return Ok(true),
+            }
+        }
+        Ok(false)
     }
 
     /// Rejects triggering a backup task for a version of `caller` whose author could not have named it.

@@ -54,6 +54,25 @@ fn stale_early_and_repeated_timers_start_nothing() {
 }
 
 #[test]
+fn a_job_writes_no_backup_if_its_task_wrote_none_at_the_submit() {
+    let backup_task = |to: &str| TaskSpec::new(Vec::new(), Target::Backup(BackupTarget::new(to)));
+    for (level, earlier_state) in [(Level::NEWEST, RunState::Failed), (Level::V18, RunState::Pending)] {
+        let mut m = Machine::at_level(level).with_node();
+        m.create("a", queue_task(), None);
+        m.now = at(1);
+        let earlier = delay(&mut m, "1", 10).run;
+        m.now = at(2);
+        m.put("a", backup_task("/first"), None);
+        m.now = at(3);
+        let later = delay(&mut m, "2", 10).run;
+        m.now = at(4);
+        m.put("a", backup_task("/second"), None);
+        advance(&mut m, 10);
+        assert_eq!([m.get_run(earlier).state, m.get_run(later).state], [earlier_state, RunState::Pending]);
+    }
+}
+
+#[test]
 fn jobs_with_one_due_time_differ_after_a_restore() {
     let [before, after] = [1, 2].map(|submitted_at| {
         let mut m = Machine::new();
