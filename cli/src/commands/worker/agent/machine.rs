@@ -123,6 +123,13 @@ impl Machine {
                 if !self.is_refused {
                     tracing::warn!(%error, "the cluster does not take this machine's reports; working without them");
                 }
+                if !self.is_refused && error.code() == Some(Code::Forbidden.as_str()) {
+                    tracing::warn!(
+                        "an earlier agent with this name may have had other queues; broadcasts leave this one out until \
+                         the cluster forgets that one, or you run `campanile worker forget {}`",
+                        self.name
+                    );
+                }
                 None
             }
         };
