@@ -10,6 +10,9 @@ use jiff::tz::TimeZone;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 mod nominal;
+mod zone_data;
+
+pub use zone_data::Decided;
 
 use crate::cron::{self, Cron};
 use crate::filter::{Calendars, Filter, Nominal, just_before};
@@ -164,9 +167,12 @@ impl Plan {
         self
     }
 
-    /// Rejects schedules that have no occurrence. `schedules` must be in the same order as `self.rules`.
+    /// Rejects schedules that have no occurrence, or a wrong offset. `schedules` must be in the same order as `self.rules`.
     fn require_occurrence(self, schedules: &[Schedule], anchors: Anchors) -> Result<Self, Rejection> {
         for (index, (rule, schedule)) in self.rules.iter().zip(schedules).enumerate() {
+            if let Rule::Repeat(repeat) = rule {
+                repeat.check_offset().map_err(|rejection| in_schedule(index, rejection.with_field("repeat")))?;
+            }
             if let (Rule::Cron(cron), Schedule::Cron { expression, .. }) = (rule, schedule.base())
                 && cron.next_after(anchors.version_at).is_none()
             {
@@ -391,7 +397,7 @@ pub fn parse_expression(text: &str, time_zone: &str, dst: Dst) -> Result<Schedul
     check_length("expression", text)?;
     let is_date = |length: usize| text.get(..length).is_some_and(|start| start.parse::<jiff::civil::Date>().is_ok());
     if (text.starts_with('R') || is_date("2026-12-25".len()) || is_date("20261225".len())) && text.contains('/') {
-        Repeat::compile(text)?;
+        Repeat::compile(text)?.check_offset()?;
         return Ok(Schedule::Repeat(text.into()));
     }
     Cron::compile(text, time_zone, dst, 0)?;

@@ -23,6 +23,8 @@ pub(crate) struct Repeat {
     period_millis: i64,
     /// The total number of occurrences, or `None` for no limit.
     pub count: Option<u64>,
+    /// Set if the start's offset is not that of its zone.
+    wrong_offset: Option<String>,
 }
 
 impl Repeat {
@@ -35,10 +37,16 @@ impl Repeat {
                 return Err(invalid(format!("{text:?} is not of the form {forms}")));
             }
         };
-        let start = parse_start(start)?;
+        let (start, wrong_offset) = parse_start(start)?;
         let is_end = rest.get(..5).is_some_and(|year| year.ends_with('-'));
         let (period, period_millis) = if is_end { period_until(&start, rest)? } else { parse_period(rest)? };
-        Ok(Self { start, period, period_millis, count })
+        Ok(Self { start, period, period_millis, count, wrong_offset })
+    }
+
+    /// Rejects a new schedule whose start has another offset than its zone. An accepted one can come to have that through
+    /// new zone data, and then keeps its local time.
+    pub fn check_offset(&self) -> Result<(), Rejection> {
+        self.wrong_offset.clone().map_or(Ok(()), |why| Err(invalid(why)))
     }
 
     /// Returns the first occurrence strictly after an instant.
@@ -106,7 +114,7 @@ fn split_parts(text: &str) -> Vec<&str> {
 
 /// Returns the period of an interval that has an end.
 fn period_until(start: &Zoned, end: &str) -> Result<(Span, i64), Rejection> {
-    let millis = parse_start(end)?.timestamp().as_millisecond() - start.timestamp().as_millisecond();
+    let millis = parse_start(end)?.0.timestamp().as_millisecond() - start.timestamp().as_millisecond();
     if millis <= 0 {
         return Err(invalid(format!("the interval's end, {end}, is not after its start")));
     }
@@ -131,8 +139,8 @@ fn parse_count(text: &str) -> Result<Option<u64>, Rejection> {
     }
 }
 
-/// Parses an instant with an offset, and an optional zone name in brackets.
-fn parse_start(text: &str) -> Result<Zoned, Rejection> {
+/// Parses an instant with an offset, and an optional zone name in brackets. Also says if the two disagree.
+fn parse_start(text: &str) -> Result<(Zoned, Option<String>), Rejection> {
     let parse_error = || {
         invalid(format!(
             "{text:?} is not an RFC 3339 instant with offset, such as 2026-01-31T09:00:00+08:00 or the same with \
@@ -153,12 +161,13 @@ fn parse_start(text: &str) -> Result<Zoned, Rejection> {
         Some(name) => {
             let zone = zone::find(name)?;
             if zone.to_offset(at) != offset {
-                return Err(invalid(format!("the offset of {name} at {instant} is not {offset}")));
+                let local = offset.to_datetime(at).to_zoned(zone).map_err(|_| parse_error())?;
+                return Ok((local, Some(format!("the offset of {name} at {instant} is not {offset}"))));
             }
             zone
         }
     };
-    Ok(at.to_zoned(zone))
+    Ok((at.to_zoned(zone), None))
 }
 
 /// Parses an ISO 8601 duration. Also returns its approximate length in milliseconds.

@@ -11,11 +11,21 @@ use campanile_timer::{Anchors, Calendars, Plan};
 
 use super::calendar_cache::CalendarCache;
 use super::spec_cache::SpecCache;
+use crate::policy::zone_data;
 
 /// A version of a task with its schedules compiled.
 pub struct CompiledTask {
     pub spec: TaskSpec,
     pub plan: Plan,
+    /// When the plan was compiled, the task's next occurrence came from other zone data.
+    has_moved: bool,
+}
+
+impl CompiledTask {
+    /// Returns whether the occurrence of a timer must be checked against the task's row before it fires.
+    pub fn needs_row(&self, stored: Timestamp) -> bool {
+        self.plan.calendar_change().is_some() || self.has_moved || self.plan.is_from_other_zone_data(stored)
+    }
 }
 
 /// Maximum cached plans. Beyond that the least recently used one is evicted.
@@ -86,7 +96,9 @@ impl PlanCache {
         let plan =
             Plan::compile_existing(&spec, Anchors { created_at, version_at, since, spread }).map_err(unusable)?;
         let plan = self.with_calendars(view, &state.namespace, &spec, plan)?.map_err(unusable)?;
-        Ok(CompiledTask { spec, plan: plan.with_covered(&state.details.covered) })
+        let plan = plan.with_covered(&state.details.covered);
+        let has_moved = zone_data::moved(state, &plan, view.restored()).is_some();
+        Ok(CompiledTask { spec, plan, has_moved })
     }
 
     /// Applies the namespace's calendars to the plan of `spec`. Fails with a rejection if one is missing.
@@ -137,7 +149,7 @@ impl PlanCache {
                 let spec = view.spec(task, version)?.ok_or(PlanError::Missing { task, version })?;
                 let empty = Plan::of(&[], Anchors::new(state.version_at, state.spread));
                 let plan = empty.map_err(|_| PlanError::Compile { task, version, source })?;
-                Ok(Arc::new(CompiledTask { spec, plan }))
+                Ok(Arc::new(CompiledTask { spec, plan, has_moved: false }))
             }
             other => other,
         }

@@ -26,6 +26,7 @@ use crate::definition::unify_urls;
 use crate::node_commands::node_commands;
 use crate::policy::attempt::{self, ResultKind, SendResult};
 use crate::policy::occurrence::{count_overdue, covered_after_update, decide, decided_until, uses_up_fires};
+use crate::policy::zone_data;
 use crate::secrets::redact;
 use crate::secrets::vault::Vault;
 
@@ -120,6 +121,10 @@ impl Preparer {
             .or(dropped.map(|(last, _)| last))
             .unwrap_or(current.decided_until)
             .max(decided_until(&current, &proposal.settled));
+        // With new zone data, the last occurrence may come again before the next one.
+        let moved = zone_data::moved(&current, &compiled.plan, proposal.view.restored()).filter(|_| keeps_times);
+        let decided_until =
+            moved.map_or(decided_until, |next| decided_until.max(next.scheduled_at.saturating_sub(Millis(1))));
         let is_used_up = uses_up_fires(&current, &proposal.settled);
         let jittered = pending_occurrence(&current, &compiled, &put.spec, decided_until)
             .filter(|jittered| *jittered <= time && !is_used_up);

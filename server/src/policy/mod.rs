@@ -6,3 +6,4 @@ pub mod attempt;
 mod backoff;
 pub mod occurrence;
 pub(crate) mod placeholders;
+pub mod zone_data;

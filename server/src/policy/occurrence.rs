@@ -11,6 +11,8 @@ use campanile_model::{
 use campanile_seam::{knob, sometimes};
 use campanile_timer::{Plan, following};
 
+use super::zone_data::{self, Occurrences};
+
 /// The occurrences that a change of a task may skip while a restored cluster is held. The scheduler decides none then,
 /// so the change cannot wait for it. They become a single item.
 const SKIPS_WHILE_HELD: usize = 1_000_000;
@@ -34,7 +36,8 @@ pub fn decide(
     level: Level,
 ) -> Decisions {
     let mut occurrences = Vec::new();
-    let rearm = rearm_item(task, plan);
+    let all = Occurrences::new(task, plan, now, restored, level);
+    let rearm = all.correction.and_then(|next| rearm_to(task, plan, Some(next))).or_else(|| rearm_item(task, plan));
     let mut next = rearm.as_ref().map_or(task.next, |item| item.next);
     let paused = task.status == TaskStatus::Paused;
     if paused && let (Some(first), Some(period)) = (next, task.period) {
@@ -51,7 +54,7 @@ pub fn decide(
             break;
         }
         occurrences.push(occurrence);
-        next = plan.next(occurrence.scheduled_at);
+        next = all.after(occurrence.scheduled_at);
     }
     let mut decisions =
         Decisions { lines: rearm.into_iter().collect(), more: next.is_some_and(|next| next.due_at <= now) };
@@ -60,7 +63,7 @@ pub fn decide(
         let after = occurrences.get(position + 1).copied().or(next);
         let reason = if paused {
             Some(Reason::Paused)
-        } else if plan.excludes(occurrence.scheduled_at) {
+        } else if all.excludes(occurrence.scheduled_at) {
             Some(Reason::Calendar)
         } else {
             match restored.and_then(|restored| restored.policy_at(occurrence.due_at, task, spec)) {
@@ -93,14 +96,17 @@ pub fn rearm_item(task: &TaskState, plan: &Plan) -> Option<FireItem> {
     let scheduled_at = task.next?.scheduled_at;
     let next = plan.next(task.decided_until.max(change.at));
     let is_stale = scheduled_at > change.at && next.is_none_or(|next| next.scheduled_at != scheduled_at);
-    let (version, decision, calendars) = (task.version, Decision::Rearm, change.revision);
-    is_stale.then_some(FireItem {
+    if is_stale && zone_data::moved(task, plan, None).is_none() { rearm_to(task, plan, next) } else { None }
+}
+
+fn rearm_to(task: &TaskState, plan: &Plan, next: Option<Next>) -> Option<FireItem> {
+    Some(FireItem {
         task: task.id,
-        version,
-        scheduled_at,
-        decision,
+        version: task.version,
+        scheduled_at: task.next?.scheduled_at,
+        decision: Decision::Rearm,
         next,
-        calendars,
+        calendars: plan.calendar_change().unwrap_or_default().revision,
         covered: Covered::default(),
     })
 }
@@ -455,5 +461,66 @@ mod tests {
         task.id = TaskId(1);
         assert!(!uses_up_fires(&task, &lines), "the fires belong to another task");
         assert_eq!(decided_until(&task, &lines), Timestamp::MIN);
+    }
+
+    /// Runs a cron task for four days, and changes its zone to one with another offset after `hours`. Returns its
+    /// fires, and fails if it skips an occurrence.
+    fn fire_across_new_zone_data(expression: &str, hours: i64, new_zone: &str) -> Vec<Timestamp> {
+        let (mut task, mut spec, _) = every("1s", policy(CatchUpPolicy::Skip));
+        let mut plan_in = |zone: &str| {
+            spec.schedules = vec![campanile_timer::parse_expression(expression, zone, Default::default()).unwrap()];
+            Plan::compile(&spec, Anchors::new(CREATED, 0)).unwrap()
+        };
+        let (old, new) = (plan_in("Asia/Dubai"), plan_in(new_zone));
+        (task.next, task.period) = (old.first(CREATED), None);
+        let mut fires = Vec::new();
+        while let Some(now) = task.next.map(|next| next.due_at).filter(|now| *now < at(4 * 86_400 - 10_800)) {
+            let plan = if now < at(hours * 3600) { &old } else { &new };
+            for item in decide(&task, &spec, plan, now).lines {
+                assert_eq!(Some(item.scheduled_at), task.next.map(|next| next.scheduled_at));
+                assert!(matches!(item.decision, Decision::Fire | Decision::Rearm), "{item:?}");
+                if item.decision == Decision::Fire {
+                    assert!(item.scheduled_at > task.decided_until && item.scheduled_at <= now, "{item:?}");
+                    task.decided_until = item.scheduled_at;
+                    fires.push(item.scheduled_at);
+                }
+                task.next = item.next;
+            }
+        }
+        fires
+    }
+
+    #[test]
+    fn new_zone_data_neither_repeats_nor_drops_an_occurrence() {
+        // Dubai is at +04:00, and the others are an hour behind it, and half an hour and an hour ahead of it.
+        for new_zone in ["Asia/Riyadh", "Asia/Kabul", "Asia/Tashkent"] {
+            for (expression, daily) in
+                [("0 9 * * *", 1), ("0 9,10 * * *", 2), ("0 9,10,12 * * *", 3), ("*/20 9 * * *", 3)]
+            {
+                let right = fire_across_new_zone_data(expression, 0, new_zone);
+                for hours in 0..30 {
+                    let fires = fire_across_new_zone_data(expression, hours, new_zone);
+                    let case = format!("{expression} in {new_zone} after {hours} hours: {fires:?}");
+                    assert_eq!(fires.len(), 4 * daily, "{case}");
+                    assert_eq!(fires[3 * daily..], right[3 * daily..], "{case}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn an_occurrence_that_is_later_now_fires_at_its_new_time() {
+        let fires = fire_across_new_zone_data("0 9 * * *", 0, "Asia/Riyadh");
+        assert_eq!(fires[0].to_string(), "2001-09-09T06:00:00.000Z");
+    }
+
+    #[test]
+    fn an_accepted_repeat_keeps_its_local_time_if_its_offset_is_wrong_now() {
+        let (_, mut spec, _) = every("1s", CatchUp::default());
+        spec.schedules = vec![Schedule::Repeat("R/2001-09-01T09:00:00+04:00[Asia/Riyadh]/P1D".into())];
+        let anchors = Anchors::new(CREATED, 0);
+        assert!(Plan::compile(&spec, anchors).unwrap_err().message.contains("is not +04"));
+        let first = Plan::compile_existing(&spec, anchors).unwrap().first(CREATED).unwrap();
+        assert_eq!(first.scheduled_at.to_string(), "2001-09-09T06:00:00.000Z");
     }
 }

@@ -16,6 +16,7 @@ use crate::definition::plan_cache::PlanCache;
 use crate::definition::{self, Definition, PastInstants};
 use crate::error::unexpected_reply;
 use crate::policy::occurrence::rearm_item;
+use crate::policy::zone_data;
 
 /// The most tasks or jobs of a batch in one proposal, and the approximate limit on their size.
 pub(super) const CHUNK_ITEMS: usize = 500;
@@ -289,6 +290,7 @@ pub(super) fn next_firing(plans: &PlanCache, view: &View, task: &TaskState) -> O
 /// Returns the instant after which a task's remaining occurrences lie.
 pub(super) fn undecided_after(task: &TaskState, plan: &Plan) -> Timestamp {
     let next = rearm_item(task, plan).map_or(task.next, |item| item.next);
+    let next = zone_data::moved(task, plan, None).or(next);
     next.map_or(Timestamp::LAST, |next| next.scheduled_at.saturating_sub(Millis(1)))
 }
 

@@ -45,6 +45,10 @@ impl Cron {
         Ok(cron)
     }
 
+    pub fn zone(&self) -> &TimeZone {
+        &self.zone
+    }
+
     /// Returns the first occurrence strictly after an instant.
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         let second = after.max(YEAR_ONE).as_millis().div_euclid(1000);

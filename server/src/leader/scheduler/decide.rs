@@ -165,7 +165,7 @@ fn decide_without_read(context: &Context, task: TaskId, timer: &TaskTimer) -> Op
         Some(period) => following(timer.next, period),
         None => {
             let compiled = context.plans.cached(task, timer.version);
-            compiled.filter(|compiled| compiled.plan.calendar_change().is_none())?.plan.next(timer.next.scheduled_at)
+            compiled.filter(|compiled| !compiled.needs_row(timer.next.scheduled_at))?.plan.next(timer.next.scheduled_at)
         }
     };
     Some(fire(task, timer, next))
@@ -224,7 +224,7 @@ fn compile_and_decide(
     match context.plans.get(view, &state) {
         Ok(compiled) => {
             let line = fire(task, timer, compiled.plan.next(timer.next.scheduled_at));
-            if compiled.plan.calendar_change().is_none() && is_last_due(&line, now) {
+            if !compiled.needs_row(timer.next.scheduled_at) && is_last_due(&line, now) {
                 return Ok(vec![line]);
             }
             Ok(decide_task(context, view, &state, Some(timer), now)?.lines)

@@ -32,7 +32,7 @@ pub enum Decision {
         count: u64,
         reason: Reason,
     },
-    /// Nothing is decided. A calendar has changed, and the item's `next` replaces the task's next occurrence.
+    /// Nothing is decided. A calendar or the zone data has changed, and the item's `next` replaces the task's next occurrence.
     Rearm,
 }
 
