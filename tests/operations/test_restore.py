@@ -8,6 +8,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 
@@ -137,6 +138,14 @@ class Restore(BackupCase):
         self.put("after")
         self.assertEqual(len(self.names()), len(written) + 1)
 
+        # It also refuses when no node of the new cluster can tell it, and its directory is still a source.
+        for node in self.nodes:
+            node.kill()
+        old.start(BINARY)
+        self.assertNotEqual(old.process.wait(DEADLINE_SECONDS), 0)
+        self.assertIn("campanile restore", old.log.read_text().splitlines()[-1])
+        self.restore_node(self.directory / "data2", "again")
+
     def test_existing_data_and_a_running_source_are_refused(self):
         self.start()
         self.put("first")
@@ -174,6 +183,18 @@ class Restore(BackupCase):
         os.chown(data, 1234, 5678)
         self.restore_node(self.location, data)
         self.assertEqual({(path.stat().st_uid, path.stat().st_gid) for path in data.rglob("*")}, {(1234, 5678)})
+
+    @unittest.skipUnless(os.geteuid() == 0, "only root can give files away")
+    def test_a_backup_and_a_new_directory_of_root_take_the_owner_of_the_location(self):
+        self.start()
+        location = Path(self.location)
+        location.mkdir(exist_ok=True)
+        os.chown(location, 1234, 5678)
+        self.backup()
+        new = self.directory / "new"
+        self.restore_node(self.location, new / "data")
+        written = [*location.rglob("*"), new, *new.rglob("*")]
+        self.assertEqual({(path.stat().st_uid, path.stat().st_gid) for path in written}, {(1234, 5678)})
 
     def test_a_node_does_not_form_an_empty_cluster_inside_a_restored_directory(self):
         self.start()

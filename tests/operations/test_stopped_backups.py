@@ -21,12 +21,23 @@ class StoppedBackups(RoughCase):
         for method, path, body in [
             ("POST", f"runs/{delayed}/reschedule", {"delay": "365d"}),
             ("PUT", "alerts/a", {"when": {"problems": True}}),
+            ("POST", "tasks/b/purge", {}),
         ]:
             self.assertEqual(self.send_as(operator, method, f"{DEFAULT}/{path}", body)[0], 403)
 
         self.node.call("POST", f"{DEFAULT}/workers/node-1/drain")
         waiting = self.node.trigger(DEFAULT, "b")
         self.wait_for_doctor(f"its backup is overdue: run {waiting}", "paused or drained: node-1")
+
+    def test_an_operator_cannot_purge_their_failures(self):
+        self.start()
+        self.put("b", {"backup": {"to": "/proc/no-such-directory"}}, retry={"max_attempts": 1})
+        self.ended("b", "failed")
+        grants = [{"role": "operator", "namespace": "default"}]
+        operator = self.node.call("POST", "/v1/tokens", {"name": "operator", "grants": grants})["secret"]
+        self.assertEqual(self.send_as(operator, "POST", f"{DEFAULT}/queues/@backup/dead/purge", {})[0], 403)
+        self.cli("task", "purge", "b", "--yes")
+        self.assertIn("purge_runs", self.cli("audit", "--in", "default", "--to", "b"))
 
     def test_the_removal_of_their_node_is_named(self):
         self.start_apart(0)

@@ -27,7 +27,7 @@ class WrongClock(RoughCase):
         wrong = self.nodes[2]
         self.lead(self.node)
         self.restart_ahead(wrong)
-        self.wait_for_doctor("its clock is too far from the leader's")
+        self.wait_for_doctor("its clock is too far from the leader's", "no node may fail now")
         wrong.call("GET", f"{DEFAULT}/tasks", headers={"authorization": f"Bearer {token}"})
         made = wrong.call("POST", "/v1/tokens", {"name": "new", "grants": VIEWER, "expires_in": "1h"})
         self.assertLess(datetime.fromisoformat(made["expires_at"]), datetime.now(UTC) + timedelta(hours=2))
@@ -39,6 +39,9 @@ class WrongClock(RoughCase):
         for _ in range(30):
             sent_at = int(received.get(timeout=DEADLINE_SECONDS)["webhook-timestamp"])
             self.assertAlmostEqual(sent_at, time.time(), delta=3600)
+
+        self.node.stop()
+        self.assertRegex(self.node.log.read_text(), "leadership transferred to=2\n")
 
     def restart_all(self, shift):
         for node in self.nodes:

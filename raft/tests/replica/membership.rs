@@ -396,6 +396,51 @@ async fn refuses_to_start_with_data_of_another_node_or_cluster() {
     others.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_went_back_is_refused_also_without_the_leader() {
+    let mut cluster = Cluster::start(3).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let copy = cluster.host(follower).disk.copy();
+    put_on(cluster.replica(leader), "after-the-copy").await;
+    let has_acknowledged = || cluster.replica(leader).status().nodes.iter().all(|node| node.lag == Some(0));
+    wait_until("all nodes have acknowledged the write", has_acknowledged).await;
+    cluster.host(follower).kill().await;
+    cluster.host(follower).disk.go_back_to(&copy);
+    let refused = start_error(cluster.host(follower)).await;
+    assert!(matches!(refused, StartError::LogReverted { .. }), "{refused}");
+
+    cluster.host(leader).kill().await;
+    assert_eq!(start_error(cluster.host(follower)).await.to_string(), refused.to_string());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_cluster_blocks_a_start_only_without_a_majority() {
+    let mut cluster = Cluster::start(3).await;
+    let ours = cluster.replica(2).cluster_id();
+    let founder = cluster.host(1);
+    founder.kill().await;
+    founder.disk = campanile_store::engine::MemDisk::new();
+    founder.config.cluster.retain(|node, _| node.0 == 1);
+    founder.start().await;
+    wait_until("it is called by its old cluster", || cluster.replica(1).status().foreign_caller == ours).await;
+    let names_the_cause = || {
+        let error = cluster.replica(2).status().nodes.swap_remove(0).probe.connect_error;
+        error.is_some_and(|error| error.contains("another cluster"))
+    };
+    wait_until("a probe finds the second cluster", names_the_cause).await;
+
+    cluster.host(2).kill().await;
+    cluster.host(2).start().await;
+    cluster.host(2).kill().await;
+    cluster.host(3).kill().await;
+    let refused = start_error(cluster.host(2)).await;
+    assert!(matches!(refused, StartError::OtherCluster { peer: NodeId(1), .. }), "{refused}");
+    cluster.host(1).kill().await;
+    cluster.host(2).start().await;
+    cluster.stop().await;
+}
+
 async fn start_error(host: &Host) -> StartError {
     let started = campanile_raft::Replica::start(
         host.config.clone(),
