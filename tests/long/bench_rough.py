@@ -12,9 +12,11 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from unittest.mock import patch
 
 import programs
 from harness import BINARY, DEFAULT, HOST, free_ports, wait_for
+from name_server import NameServers, needs_name_server
 from rough import RoughCase
 
 ROUND_TRIP = 0.05
@@ -92,8 +94,40 @@ class Rough(RoughCase):
         with throttled(self.nodes):
             report("throttled_failover", list(self.failovers()))
 
+    def name_links(self):
+        """Gives the links names that need a name server, and returns the servers."""
+        new_link = self.new_link
+
+        def new_named_link(round_trip):
+            link = new_link(round_trip)
+            link.address = f"link-{link.port}.test:{link.port}"
+            return link
+
+        self.new_link = new_named_link
+        names = self.enterContext(NameServers(self.directory))
+        popen = subprocess.Popen
+        self.enterContext(
+            patch("subprocess.Popen", lambda command, **options: popen(names.command(*command), **options))
+        )
+        return names
+
+    @needs_name_server
+    def test_silent_name_server(self):
+        names = self.name_links()
+        self.start_apart(0)
+        names.silence_first()
+        report("silent_dns_failover", list(self.failovers()))
+
+    @needs_name_server
+    def test_silent_name_server_etcd(self):
+        names = self.name_links()
+        self.measure_etcd(0, "silent_dns", names.silence_first)
+
     def test_distant_etcd(self):
-        links = dict(zip(free_ports(3), [self.new_link(ROUND_TRIP) for _ in range(3)], strict=True))
+        self.measure_etcd(ROUND_TRIP, "distant", lambda: None)
+
+    def measure_etcd(self, round_trip, row, begin):
+        links = dict(zip(free_ports(3), [self.new_link(round_trip) for _ in range(3)], strict=True))
         members = ",".join(f"{port}=http://{link.address}" for port, link in links.items())
 
         def start(port):
@@ -115,15 +149,18 @@ class Rough(RoughCase):
             return status["leader"] == status["header"]["member_id"]
 
         processes = {port: start(port) for port in links}
+        for port in links:
+            put(port)
+        begin()
         failovers = []
         for _ in range(KILLS):
             survivor, _, leader = sorted(links, key=leads)
             processes[leader].kill()
             failovers.append(put(survivor))
             processes[leader] = start(leader)
-        report("distant_failover of etcd", failovers)
+        report(f"{row}_failover of etcd", failovers)
         leader = max(links, key=leads)
-        report("distant_submit of etcd", [put(leader) for _ in range(SUBMITS)])
+        report(f"{row}_submit of etcd", [put(leader) for _ in range(SUBMITS)])
 
     def test_large_retry(self):
         self.start()
