@@ -5,6 +5,7 @@ import os
 import re
 import ssl
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeAlias, TypedDict
 from urllib.parse import quote
@@ -86,34 +87,42 @@ class Token:
 
 
 class Tls:
-    """Each process makes its context at first use, because gevent may patch `ssl` after a fork."""
+    """Each new connection reads the CA file again, and gets a new context if the content has changed.
+
+    Each process makes its context at first use, because gevent may patch `ssl` after a fork.
+    """
 
     def __init__(self, ca: str | os.PathLike[str] | ssl.SSLContext, endpoints: list[Endpoint]) -> None:
         self._is_given = isinstance(ca, ssl.SSLContext)
-        self._context: ssl.SSLContext | None = None
         self._file: Path | None = None
-        self._made_in = 0
+        self._current: tuple[ssl.SSLContext | None, int, bytes | None] = None, 0, None
+        """The context, with the process and the content that it was made for. Threads replace them together."""
         if isinstance(ca, ssl.SSLContext):
-            self._context = ca
+            self._current = ca, 0, None
         elif ca and any(endpoint.is_tls for endpoint in endpoints):
             self._file = Path(ca).absolute()
             try:
-                self._context = ssl.create_default_context(cafile=self._file)
+                self._current = ssl.create_default_context(cafile=self._file), 0, None
             except OSError as error:
                 raise ValueError(f"cannot read CA certificates from {ca}: {error}") from error
 
     def context(self) -> ssl.SSLContext:
-        if not self._context or not (self._is_given or self._made_in == os.getpid()):
-            try:
-                self._context = ssl.create_default_context(cafile=self._file)
-            except OSError:
-                # The file may have been temporary, or the process may have dropped its privileges.
-                if not self._context:
-                    raise
-            self._made_in = os.getpid()
+        context, made_in, made_from = self._current
+        if self._file:
+            # The file may be half written or gone, or the process may have dropped its privileges.
+            with suppress(OSError):
+                # A pipe can be read only once.
+                content = self._file.read_bytes() if self._file.is_file() else None
+                if content and (made_in, made_from) != (os.getpid(), content):
+                    context = ssl.create_default_context(cafile=self._file)
+                    self._current = context, os.getpid(), content
+        elif not context or not (self._is_given or made_in == os.getpid()):
+            context = ssl.create_default_context()
+            self._current = context, os.getpid(), None
+        assert context
         # The user's context may offer HTTP/2.
-        self._context.set_alpn_protocols(["http/1.1"])
-        return self._context
+        context.set_alpn_protocols(["http/1.1"])
+        return context
 
 
 def _checked_token(token: str) -> str:
