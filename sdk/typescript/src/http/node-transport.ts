@@ -2,6 +2,7 @@
 // our own, `node:http` or `fetch`. Loading it must load no Node.js module.
 import type * as Http from 'node:http';
 
+import { openCaFile } from './ca-file.js';
 import { awaitConnection, Connections, hostOf, USER_AGENT, type Connect } from './connections.js';
 import { MAX_HEAD_BYTES } from './response-parser.js';
 import { hasActiveSpan } from './trace.js';
@@ -59,11 +60,18 @@ function schemeOf(endpoint: string): string {
 }
 
 /** Returns a transport that trusts only the CAs in a file. Node's `fetch` has no option for that. */
-export async function privateCaTransport(caFile: string): Promise<Transport> {
-  const [https, { readFileSync }] = await Promise.all([import('node:https'), import('node:fs')]);
-  const ca = readFileSync(caFile, 'utf8');
-  if (!ca.includes('-----BEGIN CERTIFICATE-----')) throw new TypeError(`${caFile} has no PEM certificate`);
-  return nodeTransport(https.default, { ...agentOptions, ca });
+export async function privateCaTransport(caFile: string, directory: string): Promise<Transport> {
+  const [{ default: https }, currentCa] = await Promise.all([import('node:https'), openCaFile(caFile, directory)]);
+  const options = { ...agentOptions, ca: currentCa() };
+  const agent = new https.Agent(options);
+  agent.createConnection = (given, ...rest) => {
+    const ca = currentCa();
+    // A resumed TLS session is not verified again, so its key includes the CAs.
+    const key = Reflect.get(given, '_agentKey') as string | undefined;
+    const all = { ...given, ca, _agentKey: key && `${key}:${ca}` };
+    return https.Agent.prototype.createConnection.call(agent, all, ...rest);
+  };
+  return nodeTransport(https, options, agent);
 }
 
 /** Returns a test that looks at each object only once. */
@@ -115,8 +123,7 @@ function needsModule({ request, Agent }: Module): boolean {
   );
 }
 
-function nodeTransport(module: Module, options: typeof agentOptions & { ca?: string }): Transport {
-  const agent = new module.Agent(options) as Http.Agent & { createConnection: Connect };
+function nodeTransport(module: Module, options: typeof agentOptions, agent = new module.Agent(options)): Transport {
   const throughModule = moduleTransport(module, agent);
   if (!process.getBuiltinModule || !isPlainFetch(globalThis.fetch)) return throughModule;
   if (process.getBuiltinModule('http').maxHeaderSize !== MAX_HEAD_BYTES) return throughModule;

@@ -168,7 +168,7 @@ export class Sender {
 
   async #privateCaTransport(ca: string): Promise<Transport> {
     try {
-      return await (this.#privateCa ??= privateCaTransport(ca));
+      return await (this.#privateCa ??= privateCaTransport(ca, this.#settings.directory));
     } catch (cause) {
       this.#privateCa = undefined;
       throw new Error(`cannot use the CA file: ${describe(cause)}`, { cause });

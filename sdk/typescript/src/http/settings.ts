@@ -12,7 +12,10 @@ export interface ClientOptions {
   tokenFile?: string;
   /** Default: `CAMPANILE_NAMESPACE`, or `default`. */
   namespace?: string;
-  /** A PEM file with the CAs to trust instead of the public ones. Default: `CAMPANILE_CA`. */
+  /**
+   * A PEM file with the CAs to trust instead of the public ones. Each new connection reads it again. While it is
+   * missing or invalid, its last valid content applies. Default: `CAMPANILE_CA`.
+   */
   ca?: string;
   /** Recorded in the audit log and in a task's history. Default: `CAMPANILE_REASON`. */
   reason?: string;
@@ -26,6 +29,8 @@ export interface Settings {
   tokenFile: string | undefined;
   namespace: string;
   ca: string | undefined;
+  /** The working directory when the client was made, for a relative `ca`. */
+  directory: string;
   reason: string | undefined;
   timeout: number | undefined;
 }
@@ -36,6 +41,15 @@ const DEFAULT_ENDPOINTS = 'http://127.0.0.1:7701,7702,7703';
 /** An empty variable counts as unset. A browser has no variables. */
 function variable(name: string): string | undefined {
   return globalThis.process?.env[`CAMPANILE_${name}`] || undefined;
+}
+
+/** Returns an empty string if the directory was deleted, or if the runtime has none. */
+function workingDirectory(): string {
+  try {
+    return process.cwd();
+  } catch {
+    return '';
+  }
 }
 
 export function resolveSettings(endpoints: Endpoints | undefined, options: ClientOptions): Settings {
@@ -49,6 +63,7 @@ export function resolveSettings(endpoints: Endpoints | undefined, options: Clien
     tokenFile,
     namespace: namespace ?? variable('NAMESPACE') ?? 'default',
     ca: ca ?? variable('CA'),
+    directory: (ca ?? variable('CA')) ? workingDirectory() : '',
     reason: reason ?? variable('REASON'),
     timeout,
   };
