@@ -33,6 +33,7 @@ type Config struct {
 	// TokenSource replaces Token. It is called before every request, and from several goroutines.
 	TokenSource func(context.Context) (string, error)
 	// CAFile is a PEM file with the CAs to trust instead of the system's. The default is CAMPANILE_CA.
+	// Each new connection reads it again. While it is missing or invalid, its last valid content applies.
 	CAFile string
 	// Timeout limits one call with all its retries. A call keeps trying for all of it. By default, it gives up
 	// after six back-offs or 30 seconds.
@@ -89,28 +90,21 @@ func NewClient(config Config) (*Client, error) {
 		c.token = func(context.Context) (string, error) { return token, nil }
 	}
 	if c.transport == nil {
-		transport, err := newTransport(cmp.Or(config.CAFile, os.Getenv("CAMPANILE_CA")), &c.dialer)
-		if err != nil {
-			return nil, err
+		if path := cmp.Or(config.CAFile, os.Getenv("CAMPANILE_CA")); path == "" {
+			c.transport, c.beatTransport = newTransport(nil, &c.dialer), newTransport(nil, &c.dialer)
+		} else {
+			file, err := readCAFile(path)
+			if err != nil {
+				return nil, err
+			}
+			c.transport, c.beatTransport = newCATransport(file, &c.dialer), newCATransport(file, &c.dialer)
 		}
-		c.transport = transport
-		c.beatTransport = transport.Clone()
 	}
 	return c, nil
 }
 
 // newTransport speaks HTTP/1.1, so that a heartbeat never shares a connection with a stalled request.
-func newTransport(caFile string, dialer *dialer) (*http.Transport, error) {
-	var roots *x509.CertPool
-	if caFile != "" {
-		pem, err := os.ReadFile(caFile)
-		if err != nil {
-			return nil, fmt.Errorf("campanile: cannot read the CA file: %w", err)
-		}
-		if roots = x509.NewCertPool(); !roots.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("campanile: the CA file %s has no certificate in PEM format", caFile)
-		}
-	}
+func newTransport(roots *x509.CertPool, dialer *dialer) *http.Transport {
 	return &http.Transport{
 		Proxy:               http.ProxyFromEnvironment,
 		DialContext:         dialer.dial,
@@ -119,7 +113,7 @@ func newTransport(caFile string, dialer *dialer) (*http.Transport, error) {
 		MaxIdleConnsPerHost: 256,
 		IdleConnTimeout:     25 * time.Second, // Heartbeats are at most 20 seconds apart, and a node waits for 30.
 		DisableCompression:  true,
-	}, nil
+	}
 }
 
 // parseEndpoints returns base URLs. A bare port reuses the rest of the preceding endpoint.
