@@ -13,7 +13,7 @@ import (
 	"campanile"
 )
 
-// The guide quotes these examples. They have no output, so they are only compiled.
+// The guide quotes some of these examples. They have no output, so they are only compiled.
 
 var (
 	ctx    = context.Background()

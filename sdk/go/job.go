@@ -14,6 +14,10 @@ import (
 //
 // It should return soon after ctx is done. [context.Cause] then wraps [ErrCancelled], [ErrLeaseLost] or [ErrShutdown].
 // The deadline of ctx is the attempt's timeout, at which the cause also wraps [context.DeadlineExceeded].
+//
+// If it then returns an ordinary error: after [ErrCancelled], the run ends as the cluster has decided. After
+// [ErrLeaseLost], which means that no node has renewed the lease or that the attempt has reached its timeout, the
+// worker reports nothing, and the cluster ends the attempt with the lease. After [ErrShutdown], the run is released.
 type Handler func(ctx context.Context, job *Job) (any, error)
 
 // Typed returns a handler that decodes the payload first. A payload that does not fit P is left to the queue's other

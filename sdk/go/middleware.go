@@ -41,6 +41,8 @@ func (j *NewJob) Apply(options ...Option) {
 
 // Use adds middleware around each call that enqueues jobs. The first added is outermost. Add it before the client is
 // used. It panics if the middleware is nil, or returns nil.
+//
+// To set the trace context, give next a context from [WithTrace].
 func (c *Client) Use(middleware ...func(next Enqueuer) Enqueuer) {
 	c.middleware = append(c.middleware, middleware...)
 	c.enqueuer = wrap(Enqueuer(sendCall), c.middleware)

@@ -31,6 +31,9 @@ type Triggered struct {
 func (t *Triggered) isComplete() bool { return t.RunID != "" }
 
 // Enqueue submits one job, and returns once the cluster has stored it. The client's retries never store it twice.
+//
+// JSON has only exported fields. So a payload is refused if, at any depth, it has a struct that holds a value and
+// exports no field.
 func (t Task[P, R]) Enqueue(ctx context.Context, c *Client, payload P, options ...Option) (*Triggered, error) {
 	settings := jobSettings{value: payload}
 	settings.apply(options)
@@ -122,6 +125,8 @@ func WithKeyTTL(ttl time.Duration) Option {
 
 // WithEach gives each job of [Task.EnqueueMany] its own options, which win over the common ones. They cannot include
 // [WithKeyTTL].
+//
+// With it, a repeated call recognises a job by its payload and all its options, and otherwise by its payload alone.
 func WithEach(options func(index int) []Option) Option {
 	return func(s *jobSettings) { s.each = options }
 }

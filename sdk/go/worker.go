@@ -40,7 +40,7 @@ type Worker struct {
 	// Default gets the runs that have no other handler. Without it, they are left to other workers.
 	Default Handler
 	// OnError gets the errors of handlers and of calls to the cluster, one at a time. The worker continues. The default
-	// logs a warning with [slog].
+	// logs a warning with [slog]. It gets each message at most once a minute.
 	OnError func(error)
 
 	handlers   map[string]Handler // By the description of the runs that they take.
@@ -49,6 +49,8 @@ type Worker struct {
 }
 
 // Handle sets the handler of a task's runs. It panics if the task has one already.
+//
+// The handler never gets a run by the name of its workflow step.
 func (w *Worker) Handle(task string, handler Handler) { w.add(describeTask(task), handler) }
 
 // HandleStep sets the handler of a workflow's step. It wins over the handler of a task that the step triggers.

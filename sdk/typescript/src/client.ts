@@ -41,7 +41,29 @@ function warnOfNoJob({ name, change }: TaskWritten): void {
   );
 }
 
-/** A client of one namespace. */
+/**
+ * A client of one namespace.
+ *
+ * Each operation of the HTTP API is a method, named by its OpenAPI id. It takes the path's names, the body, and then
+ * options: the query parameters, the operation's headers (`idempotencyKey`, `ifMatch`, `ifNoneMatch`), `signal`,
+ * `timeout` and `headers`. Unknown fields in a response pass through. Events and logs are long polls. Calls that take
+ * an idempotency key get a random one by default, except `triggerTask` and `replayDead`.
+ *
+ * At most 256 calls and 1,000 long polls are in flight. Others wait in order, which does not count toward `timeout`
+ * while the cluster answers. A response may have 512 MiB, and by default 16 KiB of headers.
+ *
+ * On Node.js 20.16 or later, the client speaks HTTP/1.1 on connections of its own, which costs the least processor
+ * time. Mocks, proxies and tracing still see its calls, because it uses:
+ *
+ * - `fetch` in other runtimes, inside an OpenTelemetry span unless the call has a `traceparent`, and if the program has
+ *   replaced `fetch` or set its global dispatcher, as proxy agents and `NODE_USE_ENV_PROXY` do. It never uses `fetch`
+ *   for HTTPS with `ca`.
+ * - `node:http` and `node:https` if the program has replaced their `request`, `addRequest` or `onSocket`, subscribes to
+ *   their diagnostics channels, or sets `--max-http-header-size`.
+ *
+ * Such tools also see a worker's long polls, whose runs then need a heartbeat before they start. They do not see its
+ * heartbeats, logs and results, or the claims that carry results.
+ */
 export class Client extends Operations {
   readonly #waiter: RunWaiter;
   readonly #timeout: number | undefined;
@@ -55,7 +77,11 @@ export class Client extends Operations {
     this.#timeout = settings.timeout;
   }
 
-  /** Creates a task, or replaces its whole definition. */
+  /**
+   * Creates a task, or replaces its whole definition.
+   *
+   * This adds no job: writing a one-time task again replaces it, with a warning.
+   */
   override async putTask(
     name: string,
     task: TaskInput,
@@ -94,6 +120,15 @@ export class Client extends Operations {
   /**
    * Submits one job, with the task's payload unless one is given. With `wait`, the answer comes when the run has ended
    * or that time has passed, and has its `state`.
+   *
+   * A payload has JSON values, and objects with `toJSON` or with fields of their own. Numbers are doubles, so send an
+   * integer above 2^53 as a string. This throws a `TypeError` for a payload that JSON would change: `NaN`, a `bigint`,
+   * a function, a `Map`, a `Set`, a promise, text with an unpaired surrogate, or an opaque object such as an `Error`, a
+   * `RegExp`, a typed array or an invalid `Date`. A `Buffer` has `toJSON`, and passes.
+   *
+   * Concurrent calls share a request if they have the same headers. A call goes alone if it has `wait`,
+   * `idempotencyTtl` or more than 65,536 characters of JSON, or goes through `fetch`. `triggerTask` shares a request
+   * only if it has a key.
    */
   async trigger(
     name: string,
@@ -116,7 +151,11 @@ export class Client extends Operations {
     return new Batch(keyOf(options), send, options.signal, options.timeout ?? this.#timeout).submit(jobs);
   }
 
-  /** Returns the run once it has ended, in whichever state. */
+  /**
+   * Returns the run once it has ended, in whichever state.
+   *
+   * Beyond 64 callers that wait at once, further ones poll, four at a time.
+   */
   waitForRun(id: string, options: WaitOptions = {}): Promise<RunView> {
     return this.#waiter.wait(id, options);
   }

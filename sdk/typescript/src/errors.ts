@@ -9,7 +9,17 @@ export class CampanileError extends Error {
     shareClass(this, 'CampanileError');
   }
   override name = 'CampanileError';
-  /** The API's error code, or one of the client's, such as `unreachable`. */
+  /**
+   * The API's error code, or one of the client's, such as `unreachable`.
+   *
+   * - `unreachable`: no node answered, and nothing was written.
+   * - `outcome_unknown`: the write may have been applied. Repeat it with `idempotencyKey`. Any other last error is the
+   *   `cause`.
+   * - `invalid_response`: something other than a node answered, such as a proxy.
+   * - `token_unavailable`: the token's function or file failed.
+   * - `wait_timeout`: the run outlasted the `timeout` of a wait, and continues. In an outage, the last error is the
+   *   `cause`.
+   */
   readonly code: string;
   readonly detail: string;
   /** The HTTP status, if there was a response. */

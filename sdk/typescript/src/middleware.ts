@@ -1,6 +1,10 @@
 // Runs an action inside middleware. Middleware must never turn a failed, skipped or unfinished action into a success.
 
-/** It calls `next` once, which gives the result or throws the error of what it surrounds. What it returns is ignored. */
+/**
+ * It calls `next` once, which gives the result or throws the error of what it surrounds. What it returns is ignored.
+ *
+ * The outcome is always that of `next`, unless the middleware throws. An error that it swallows still counts.
+ */
 export type Middleware<Context, Result> = (context: Context, next: () => Promise<Result>) => unknown;
 
 /** The first of `chain` is outermost. */

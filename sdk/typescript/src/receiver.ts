@@ -43,6 +43,8 @@ const HMAC = { name: 'HMAC', hash: 'SHA-256' };
 /**
  * Checks that one of `secrets` has signed the request, and returns its contents. `body` must be the bytes as they
  * arrived. `tolerance` is how many seconds the request's timestamp may differ from the clock.
+ *
+ * It reads the first 8 signatures. Express 5 responds with the `status` of the `SignatureError` that it throws.
  */
 export async function verifyWebhook(
   headers: WebhookHeaders,
@@ -121,7 +123,11 @@ async function isSigned(keys: Uint8Array[], header: string, signed: ArrayBuffer)
   return false;
 }
 
-/** Remembers the highest fencing token of the `capacity` most recent runs, in this process's memory. */
+/**
+ * Remembers the highest fencing token of the `capacity` most recent runs, in this process's memory.
+ *
+ * `capacity` is 100,000 by default, and at most 10,000,000.
+ */
 export class FencingGuard {
   readonly #highest = new Map<string, number>();
   readonly #capacity: number;

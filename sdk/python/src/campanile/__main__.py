@@ -1,4 +1,10 @@
-"""`python -m campanile`: runs an app's worker, or syncs its tasks."""
+"""`python -m campanile`: runs an app's worker, or syncs its tasks.
+
+MODULE:APP names a module and its `App`, or a function without arguments that returns one. The current directory is on
+the import path. `sync` exits with status 1 if it skipped a task. Logs go to standard error, unless the app configures
+logging, and the level DEBUG adds a line for each job. `--reload` watches the `.py` files in the current directory and
+in the app's package. After an error, it waits for the next change.
+"""
 
 import os
 import sys

@@ -68,6 +68,8 @@ class App:
 
     The `name` keeps other apps of the namespace from taking its tasks.
     It connects at its first call, so a module may define it at import.
+
+    `client` and `async_client` are its clients. Their calls pass no middleware.
     """
 
     def __init__(
@@ -115,8 +117,8 @@ class App:
         The function also does the runs of the tasks in `former_names`. With `exclude_unset`, a payload leaves out the
         fields that its Pydantic models were not given.
 
-        A `durable` function has `job.steps`. `changed` names the steps that were inserted, removed or given another
-        input since its live runs began.
+        A `durable` function has `job.steps`, and `durable={"calls": [ship, "other"]}` lists the tasks that it may call.
+        `changed` names the steps that were inserted, removed or given another input since its live runs began.
         """
         if isinstance(former_names, str) or not all(isinstance(former, str) and former for former in former_names):
             raise TypeError(f"former_names must be a list of names, got {former_names!r}")
@@ -154,7 +156,11 @@ class App:
         return middleware
 
     def around_enqueue(self, middleware: AroundEnqueue) -> AroundEnqueue:
-        """Adds a context manager, or a generator that yields once, around each enqueue. The first is outermost."""
+        """Adds a context manager, or a generator that yields once, around each enqueue. The first is outermost.
+
+        The same middleware serves plain and async code. With async code it runs on the event loop, so it must not
+        block.
+        """
         self._enqueue_middleware.append(checked_middleware(middleware))
         return middleware
 
@@ -166,6 +172,8 @@ class App:
         It skips a task that another app or something else has written. `force` takes it over, unless it is in a set of
         `apply`. `move` brings live runs to their task's new queue. With `removed`, a named app pauses or prunes its
         tasks that are no longer in the code. `dry_run` writes nothing.
+
+        It also warns of a recurring task whose function needs a payload that the task does not have.
         """
         sync = Sync(self.client, self._name, force, dry_run, move, removed)
         return sync.run(list(self._tasks.values()), {self._queue, *self.queues})

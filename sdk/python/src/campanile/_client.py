@@ -19,7 +19,46 @@ P = ParamSpec("P")
 
 
 class Client(Operations):
-    """A client of one namespace. Threads and forked processes can share it."""
+    """A client of one namespace. Threads and forked processes can share it.
+
+    `endpoints` is a list, or a string with commas, and defaults to CAMPANILE_ENDPOINT or the nodes of `campanile dev`.
+    A bare port is on the host before it, and an endpoint may end in a proxy's path. The options are:
+
+    - `namespace`: by default CAMPANILE_NAMESPACE, or "default".
+    - `token`: text or a plain function, by default CAMPANILE_TOKEN. `token_file` names a file instead. A function or a
+      file is read at first, and again after a 401.
+    - `ca`: a PEM file with the only CAs to trust, by default CAMPANILE_CA. Each new connection reads it again. It may
+      also be an `ssl.SSLContext`, which can hold a client certificate.
+    - `proxy`: a forward proxy, by default CAMPANILE_PROXY. HTTP_PROXY and similar variables are ignored.
+    - `reason`: goes to the audit log and a task's history, by default CAMPANILE_REASON.
+    - `timeout`: the time for one call with all its retries, by default 30 s. It grows by a long poll's `wait`, by 60 s
+      for a membership change, a dump page or a namespace's deletion, and by 2 s for each 1,000 lines of a batch.
+
+    Each operation of the HTTP API is a method, named by its OpenAPI id. It takes the path's names, the body, and then
+    parameters and `headers` as keywords, with `from_` for `from`. Requests and responses are dictionaries, with their
+    types in `campanile.types`, and unknown fields pass through. Events and logs are long polls. Calls inside `with
+    trace_context(traceparent)` send that trace context.
+
+    A duration is text ("1h30m"), seconds or a `timedelta`. A time is RFC 3339 text or a `datetime` with a time zone.
+    Both are rounded to milliseconds, and responses have text. Payloads may have the types that `Task` lists, but the
+    client cannot check them against a task's function.
+
+    A failed call raises a `CampanileError`. An invalid argument raises `ValueError` or `TypeError` before anything is
+    sent. Every call that takes an `idempotency_key` sends a random one by default, except `trigger_task`.
+    `create_batch`, `trigger_batch` and `send_events` return a result for each item, and log a warning if some were
+    refused. They raise `BatchError` if all were, except in a dry run or if the tasks exist already.
+
+    About its connections:
+
+    - At most 32 requests and 100 long polls are in flight. Further calls wait, which does not count toward `timeout`
+      while nodes respond.
+    - Each new connection looks its host up, and then has 2 s to connect. If the lookup fails or takes over half a
+      second, the client uses the addresses of the last one that succeeded.
+    - Each process makes its own TLS context at first use, so a client may be created before a fork or gevent's
+      patching.
+    - It speaks HTTP/1.1 over plain sockets, so tools that mock or instrument an HTTP library see nothing. It follows no
+      redirects. A success that is not a node's answer, such as a maintenance page, counts as a lost response.
+    """
 
     def __init__(self, endpoints: Endpoints = None, **options: Unpack[ClientOptions]) -> None:
         super().__init__(Sender(Settings(endpoints, options)))
@@ -36,7 +75,12 @@ class Client(Operations):
         headers: Mapping[str, str] | None = None,
         **options: Unpack[TaskOptions],
     ) -> types.TaskWritten:
-        """Creates or replaces a task. Keyword arguments replace the fields of `body`."""
+        """Creates or replaces a task. Keyword arguments replace the fields of `body`.
+
+        The keywords are the fields of a definition, and short forms: `queue` or `url` for the target, and `cron` with
+        `time_zone`, `every`, `at` or `delay` for a schedule. This adds no job: writing a one-time task again replaces
+        it, with a warning.
+        """
         fields = definition(body, options)
         written = super().put_task(name, fields, if_match=if_match, if_none_match=if_none_match, headers=headers)
         return warn_of_lost_work(name, fields, written)
@@ -56,6 +100,12 @@ class Client(Operations):
 
         With `wait`, at most a minute, the answer has the run's `state` at its end or after that time. With `app`, the
         node refuses the job if the task belongs to an app of another name.
+
+        The options are `delay` or `at`, `priority` and `labels`. The cluster remembers `idempotency_key` for 10
+        minutes, or for `idempotency_ttl`, at most 30 days.
+
+        Concurrent calls share a request, of up to 512 KiB, if they have the same trace context, `app` and
+        `idempotency_ttl`, and no `wait`. After a 403, 404 or 405 for such a request, they go alone for five minutes.
         """
         body, key = trigger_body(payload, options), key_or_random(idempotency_key)
         if wait is None:
@@ -82,6 +132,8 @@ class Client(Operations):
         """Stores any number of jobs. Raises `BatchError` if some fail.
 
         A job without a `key` gets one from `idempotency_key` and its index.
+
+        Each request carries up to 1,000 jobs. `app` is as in `trigger`.
         """
         return self._sender.run(self._jobs.trigger_many(name, jobs, idempotency_key, idempotency_ttl, app))
 

@@ -15,7 +15,10 @@ from .types import StepContext
 
 
 class FakeJob(Job):
-    """A job that records what its handler reports."""
+    """A job that records what its handler reports.
+
+    `checkpoints` has the saved checkpoints, and `progress` the last progress.
+    """
 
     def __init__(
         self,

@@ -127,7 +127,22 @@ class Job:
 
     @property
     def cancelled(self) -> bool:
-        """Whether the handler should stop."""
+        """Whether the handler should stop.
+
+        It becomes true in four cases:
+
+        - The run was cancelled or timed out, or the lease is lost. An async handler gets `CancelledError` after 2 s,
+          and the handler's result is dropped.
+        - The run was cancelled with a grace period. An async handler gets `CancelledError` just before the period ends.
+          The result is reported, so a return value makes the run succeed.
+        - No heartbeat has succeeded for nine tenths of the lease. An async handler gets `CancelledError` at once. The
+          result is dropped, and the run is retried when its lease ends.
+        - The drain's deadline has passed. An async handler gets `CancelledError` after 2 s. The result is dropped, and
+          the run is released.
+
+        In the last two cases, a handler that never saw the cancellation has done all its work, so its result is
+        reported.
+        """
         if not self._attempt.is_cancelled():
             return False
         self._attempt.has_noticed = True
@@ -176,7 +191,10 @@ class Job:
         self._attempt.set_progress(float(fraction))
 
     def log(self, *values: object, error: bool = False) -> None:
-        """Adds a line to the run's log, with spaces between the values. It never waits, and never raises."""
+        """Adds a line to the run's log, with spaces between the values. It never waits, and never raises.
+
+        `error` marks the line as an error.
+        """
         self._attempt.write_log(" ".join(map(_text, values)), error)
 
     def save_checkpoint(self, value: Any) -> None:

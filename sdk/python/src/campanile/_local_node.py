@@ -33,6 +33,9 @@ class LocalNode:
 
     `arguments` are further flags of `campanile serve`. The data is in a new directory under `directory`, by default
     the temporary one, until `close`.
+
+    The binary is CAMPANILE_BINARY, or else the wheel's, or else the one in PATH. `endpoint` is the node's URL, and
+    `client` a `Client` of its namespace "default". Unlike the fixture `campanile_node`, this class sets no variables.
     """
 
     def __init__(self, *arguments: str, directory: str | os.PathLike[str] | None = None) -> None:
@@ -80,7 +83,10 @@ class LocalNode:
         app.sync()
 
     def run(self, worker: Worker) -> None:
-        """Runs a worker on a thread until `close`, which cancels its handlers."""
+        """Runs a worker on a thread until `close`, which cancels its handlers.
+
+        The handlers then have ten seconds to return.
+        """
         if [endpoint.url for endpoint in worker._settings.endpoints] != [self.endpoint]:
             raise ValueError(f"the worker's endpoint is not {self.endpoint}: call connect(app) before app.worker()")
         thread = threading.Thread(target=worker.run, name="campanile-worker", daemon=True)

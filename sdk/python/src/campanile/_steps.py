@@ -85,6 +85,10 @@ class Steps:
     """The steps of one run, each with a name of its own. An async handler awaits the methods that end in `_async`.
 
     Use one at a time. A stored step returns its result, or raises its `StepFailed`, and does nothing else.
+
+    The wrong form, or a missing `await`, fails the run. To wait, a step raises a `BaseException`, which passes `except
+    Exception` in the function and in middleware. A result is plain JSON if its body has no return annotation, as with a
+    lambda, or if `call` is given a task's name.
     """
 
     def __init__(self, performer: Performer) -> None:

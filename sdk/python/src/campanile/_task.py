@@ -97,7 +97,23 @@ class Run(Generic[R]):
 
 
 class Task(Generic[P, R]):
-    """What `@app.task` makes of a function, whose payload is a `P` and whose result is an `R`."""
+    """What `@app.task` makes of a function, whose payload is a `P` and whose result is an `R`.
+
+    The function takes the payload, the `Job`, both in this order, or nothing. Without an annotation, the job's
+    parameter must be named `job`. Values travel as JSON, and the annotations give their types:
+
+    - A dataclass or a `TypedDict` is an object. Unknown fields are ignored, so newer code may add fields.
+    - A Pydantic 2 model is what it writes with its aliases, and is validated. It arrives with all its fields set,
+      unless the task has `exclude_unset`.
+    - A `list`, `tuple`, `NamedTuple`, `set` or `dict` is an array or an object.
+    - A `datetime`, `date`, `time` or `timedelta` is ISO 8601 text. A `Decimal`, `UUID` or `Path` is text too.
+    - An `Enum` or a `Literal` is its value.
+    - A union is read as the first member that keeps all of the value.
+    - With `Any` or no annotation, the value stays as it was parsed.
+
+    `bytes` and other classes are refused. The worker warns once of a result that would be read as another member of its
+    union, or as a masked secret.
+    """
 
     def __init__(
         self,
@@ -131,7 +147,10 @@ class Task(Generic[P, R]):
     @overload
     def __call__(self, payload: P, /, job: Job = ...) -> Any: ...
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
-        """Calls the function here and now. If it takes a job and gets none, it gets one that no cluster knows."""
+        """Calls the function here and now. If it takes a job and gets none, it gets one that no cluster knows.
+
+        The call passes no middleware. The job that it makes is a `FakeJob` with a random `occurrence`.
+        """
         if not self._takes_job:
             return self.function(*arguments, **keywords)
         given = inspect.signature(self.function).bind_partial(*arguments, **keywords)
@@ -145,7 +164,31 @@ class Task(Generic[P, R]):
     @overload
     def enqueue(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     def enqueue(self, payload: Any = NO_PAYLOAD, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
-        """Stores one job. The options are those of `Client.trigger`."""
+        """Stores one job. The options are those of `Client.trigger`.
+
+        If the run's `deduplicated` is true, it is the run that holds the task's `dedup` key.
+
+        The payload is compared, at any depth, with what the function would get. A dictionary for a class, or text for a
+        date, is converted. `TypeError` is raised for a wrong type, and for:
+
+        - A value that would arrive as another member of its union. Use classes with a field such as `kind:
+          Literal["refund"]`.
+        - A Pydantic secret, which would arrive masked. Pass a reference, or reveal it with a serializer: the cluster
+          stores payloads as plain text.
+        - A value that is written under one alias and read under another.
+        - A value that each trip through JSON converts again, such as by a validator that multiplies it. The worker
+          builds the object again, so validators and `__post_init__` run there too.
+        - NaN, or two keys that are the same in JSON. These may raise `ValueError` instead.
+        - A payload of `None`, if the parameter has another default or the task has a `payload`. The cluster reads
+          `None` as no payload.
+
+        A warning is logged once for:
+
+        - An excluded or private field, or one that only a subclass has. The function does not get it.
+        - An instance of another class, or a field that its class sets each time, such as a timestamp.
+        - A date, `UUID`, `Path` or `Decimal` in a union with `str` that arrives as text, and a tuple in a union with
+          `list` that arrives as a list.
+        """
         app, encoded = self._clients, self._checked(payload)
         if not app._enqueue_middleware:
             return self._run(app.client.trigger(self.name, encoded, app=app._name, **options))
@@ -190,7 +233,10 @@ class Task(Generic[P, R]):
     def enqueue_many(
         self, payloads: Iterable[P], /, *, key: Callable[[P], Key] | None = None, **options: Unpack[EnqueueOptions]
     ) -> list[Run[R]]:
-        """Stores a job for each payload, as `Client.trigger_many` does. `key` returns a payload's idempotency key."""
+        """Stores a job for each payload, as `Client.trigger_many` does. `key` returns a payload's idempotency key.
+
+        A key may be text, an integer or a `UUID`. The other options apply to every job.
+        """
         with self._around_batch(payloads, key, options) as (call, arguments):
             return self._runs(call, self._clients.client.trigger_many(self.name, **arguments))
 

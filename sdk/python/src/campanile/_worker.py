@@ -48,6 +48,25 @@ class Worker:
     seconds handlers have after SIGTERM before they are cancelled; by default they finish. A handler that still runs
     `hung_after` seconds after its attempt has ended is logged, and loses its slot. `name` must be unique among running
     workers; by default each `run()` makes one. The other options are those of `Client`.
+
+    There may be 1 to 16 queues, which need not exist yet. A weight is from 1 to 100, `concurrency` at most 1,000, and
+    `lease` from 1 to 60. With `labels`, the worker also gets the runs of tasks that require them.
+
+    Each plain handler has a thread to itself, and all async handlers share one event loop. Every job starts with empty
+    context variables. What a handler returns is the run's output, and `None` means no output. Its exceptions go to the
+    logger `campanile` and to the run, where messages beyond 1,000 characters and stack traces beyond 16 kB lose their
+    middle. In an exception group, the most severe member decides: `PermanentError`, then any other failure, then
+    `Release`. `sys.exit` in an asyncio task that a job has started raises `RuntimeError` there.
+
+    About threads and processes:
+
+    - Heartbeats have their own thread, so a handler that blocks keeps its lease. They stop when the process is
+      suspended, when the worker's event loop stops, and while native code holds the global interpreter lock. Run such
+      code with `python -m campanile worker --processes`, or choose a lease that is twice its longest call.
+    - A worker that is not running yet works on both sides of a `fork`. Leave out `name`, and each process gets its own.
+    - A handler may fork or use `multiprocessing`. The child sends no heartbeats, has the program's original signal
+      handlers, and can only read the job's attributes.
+    - Under gevent's monkey patching, plain handlers are greenlets. Heartbeats and async handlers have system threads.
     """
 
     def __init__(
@@ -109,11 +128,22 @@ class Worker:
         return self._decorator(*keys, durable=durable, changed=changed)
 
     def step(self, workflow: str, step: str) -> Callable[[H], H]:
-        """Registers the handler of one workflow's step."""
+        """Registers the handler of one workflow's step.
+
+        The run of a step goes to the first of these handlers that the worker has, and else to the default:
+
+        - A `target` step: `step(workflow, step)`, `task(step)`, `task(workflow)`.
+        - A `task` step: `step(workflow, step)`, the handler of the task that it triggers, `task(step)`. The worker
+          warns once if `task(step)` gets a step that triggers another task.
+        """
         return self._decorator(Key("step", step, workflow))
 
     def undo(self, step: str, *, workflow: str = "") -> Callable[[H], H]:
-        """Registers the handler of a step's `undo`, in one workflow or in all."""
+        """Registers the handler of a step's `undo`, in one workflow or in all.
+
+        An undo goes to `undo(step, workflow=…)`, then to the handler of the task that it triggers, if any, then to
+        `undo(step)`, and else to the default.
+        """
         return self._decorator(Key("undo", step, workflow))
 
     def default(self, handler: H) -> H:
@@ -124,12 +154,22 @@ class Worker:
         """Adds middleware: a function of the job that yields once, or returns a context manager.
 
         The first is outermost. It runs on the handler's thread and in its context, and cannot suppress an error.
+
+        With an async handler it runs on the event loop, so it must not block.
         """
         self._handlers.middleware.append(checked_middleware(middleware))
         return middleware
 
     def run(self) -> None:
-        """Works until a drain is complete. SIGTERM and SIGINT start one, and a second SIGINT stops at once."""
+        """Works until a drain is complete. SIGTERM and SIGINT start one, and a second SIGINT stops at once.
+
+        After a second SIGINT, the leases of the running jobs expire.
+
+        The worker stops claiming if ten more handlers are hung than it has slots, or if a hung async handler blocks the
+        event loop. If that lasts three times `hung_after`, this raises `RuntimeError` once the other handlers have
+        ended. If a hung async handler keeps this from returning on the main thread, the process ends with status 1. If
+        handlers must never exceed `concurrency`, set `hung_after=math.inf`.
+        """
 
         def on_signal(number: int) -> None:
             if number == signal.SIGINT and self._control.drain_until is not None:
@@ -167,6 +207,9 @@ class Worker:
         """Stops claiming, so that `run` returns once the handlers have ended. Any thread may call it.
 
         Handlers that still run after `timeout` seconds are cancelled, and their runs are released when they have ended.
+
+        After `hung_after`, the worker logs the handlers that it waits for. A durable function is released at its next
+        step.
         """
         self._control.drain(time.monotonic() + _checked_timeout(timeout))
 

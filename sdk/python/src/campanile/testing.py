@@ -39,7 +39,10 @@ def call(handler: Task[P, R], payload: P, *, job: FakeJob | None = None) -> R: .
 @overload
 def call(handler: Callable[[Job], Any], payload: Any = None, *, job: FakeJob | None = None) -> Any: ...
 def call(handler: Any, payload: Any = NO_PAYLOAD, *, job: FakeJob | None = None) -> Any:
-    """Runs one attempt of a task, or of a handler of `Worker`. Returns its result, or raises what it raises."""
+    """Runs one attempt of a task, or of a handler of `Worker`. Returns its result, or raises what it raises.
+
+    A task runs in the `around_job` middleware of its app. For a durable function, use `crash_test`.
+    """
     return _call(handler, *_prepare(handler, payload, job))
 
 

@@ -36,7 +36,11 @@ export interface AppTaskOptions<Input = unknown, ResultSchema = StandardSchema> 
   TaskInput,
   'name' | 'url' | 'at' | 'delay' | 'durable'
 > {
-  /** The payload of scheduled runs, and of jobs without one. */
+  /**
+   * The payload of scheduled runs, and of jobs without one.
+   *
+   * `sync` warns if a recurring handler takes a payload and has none, unless its parameter starts with `_`.
+   */
   payload?: Input;
   /** Checks and converts the output in `result()`. */
   resultSchema?: ResultSchema;
@@ -73,7 +77,11 @@ function durableField(durable: NonNullable<AppTaskOptions['durable']>): Durable 
   return { calls: names };
 }
 
-/** It connects at its first call, so a module may define it when it loads. */
+/**
+ * It connects at its first call, so a module may define it when it loads.
+ *
+ * Calls of `client` pass no middleware. Warnings go to `process.emitWarning`, with the name `CampanileWarning`.
+ */
 export class App {
   readonly client: Client;
   readonly #endpoints: Endpoints | undefined;
@@ -107,7 +115,12 @@ export class App {
     name: string,
     handler: TaskHandler<Payload, Returned>,
   ): Task<Plain<Payload>, Output<Returned>>;
-  /** Defines a task whose payload `schema` checks, both in `enqueue` and in the worker. */
+  /**
+   * Defines a task whose payload `schema` checks, both in `enqueue` and in the worker.
+   *
+   * `schema` is a Standard Schema, such as one of Zod, and the handler gets its output. The cluster stores its input,
+   * so a transform changes a value once. `enqueue` also calls the transform, on a copy.
+   */
   task<
     Schema extends StandardSchema,
     Returned extends InputOf<ResultSchema>,

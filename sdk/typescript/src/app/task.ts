@@ -14,7 +14,11 @@ import { parse, throughJson, type StandardSchema } from './schema.js';
 export type TaskHandler<Payload, Returned> = (payload: Payload, job: RunningJob) => Returned | Promise<Returned>;
 
 export interface EnqueueManyOptions<Input> extends JobOptions, KeyOptions {
-  /** Returns the options of one job, which win over the common ones. */
+  /**
+   * Returns the options of one job, which win over the common ones.
+   *
+   * With this, a repeated call recognises a job by its payload and all its options.
+   */
   each?: (payload: Input, index: number) => JobOptions & { idempotencyKey?: string };
 }
 
@@ -85,7 +89,24 @@ export class Task<Input = unknown, Result = unknown> {
     taskHandlers.set(this.handler, refusals);
   }
 
-  /** Submits one job. It is stored when the promise resolves. */
+  /**
+   * Submits one job. It is stored when the promise resolves.
+   *
+   * The payload is compared, at any depth, with what the handler will get. This throws a `TypeError` for the values
+   * that `Client.trigger` refuses, and for:
+   *
+   * - A value that loses a field or its class, because another member of a Zod union matches first.
+   * - A secret that `toJSON` masks, as with `***` or `[REDACTED]`.
+   * - A field that `toJSON` renames, so that the schema gives its default.
+   * - A payload of `null` that the schema admits, if the task has a `payload`, which would arrive instead. Without such
+   *   a schema, this warns once.
+   *
+   * It warns once of:
+   *
+   * - A field that the schema or `toJSON` drops, an instance that loses its class, or `undefined` in a list.
+   * - A `Date` or the like that the schema admits, but leaves as text.
+   * - A `Buffer`. It arrives as `{ type, data }`, which `Buffer.from` reads.
+   */
   async enqueue(input: Input, options?: JobOptions & KeyOptions): Promise<Run<Result>> {
     const payload = await this.checkPayload(input);
     if (this.#producer.middleware.length === 0) {

@@ -13,6 +13,8 @@ type JobFields = Partial<Omit<RunningJob, 'payload' | 'cancelled'>>;
 /**
  * Calls the handler of a task or of a worker, and returns its result or throws its error. The payload and the result
  * pass through JSON and the task's schemas, as in a cluster. `fields` replace those of a first attempt's job.
+ *
+ * The call passes no middleware. Steps need a cluster, so test a durable function with `campanile chaos`.
  */
 export function callHandler<Input, Result>(
   task: Task<Input, Result>,

@@ -28,6 +28,10 @@ export interface CallableTask<Input = unknown, Result = unknown> {
 /**
  * The steps of one run, each with a name of its own. Await one at a time. A stored step returns its result, or throws
  * its `StepFailed`, and does nothing else.
+ *
+ * Steps that overlap, are nested or are never awaited fail the run. Their promises never settle, so no `finally` around
+ * them runs. A step throws when the run begins to wait, so await your own async functions that have steps too. A body
+ * that returns after the code has seen a stop (see `Job.signal`) stays in doubt, and runs again.
  */
 export interface Steps {
   /**

@@ -6,7 +6,12 @@ export type Endpoints = string | readonly string[];
 export type TokenFunction = () => string | Promise<string>;
 
 export interface ClientOptions {
-  /** A token, or a function that is called at first and again after a 401. Default: `CAMPANILE_TOKEN`. */
+  /**
+   * A token, or a function that is called at first and again after a 401. Default: `CAMPANILE_TOKEN`.
+   *
+   * The function may return a promise. In a worker, it cannot renew the token while a handler blocks the event loop,
+   * but `tokenFile` can.
+   */
   token?: string | TokenFunction;
   /** A file with the token, which is read at first and again after a 401. */
   tokenFile?: string;
@@ -19,7 +24,12 @@ export interface ClientOptions {
   ca?: string;
   /** Recorded in the audit log and in a task's history. Default: `CAMPANILE_REASON`. */
   reason?: string;
-  /** Seconds for which a call keeps trying. Default: 30, with at most six back-offs. */
+  /**
+   * Seconds for which a call keeps trying. Default: 30, with at most six back-offs.
+   *
+   * It is at most a day, and membership changes get more. A node that is silent for a third of it, and at least 10
+   * seconds, counts as unreachable.
+   */
   timeout?: number;
 }
 

@@ -30,11 +30,24 @@ export interface Job<Payload = unknown, Checkpoint = unknown> {
   readonly tracestate: string | undefined;
   /** The last checkpoint that an earlier attempt saved. */
   readonly checkpoint: Checkpoint | undefined;
-  /** Aborts when the run is cancelled or times out, its lease is lost, or a drain reaches its time limit. */
+  /**
+   * Aborts when the run is cancelled or times out, its lease is lost, or a drain reaches its time limit.
+   *
+   * To stop early, throw. A handler has seen the stop if it then reads `cancelled`, the signal's state or its error, if
+   * it listens to the signal, or if the signal interrupts its `fetch`. If such a handler returns:
+   *
+   * - In an `App`, that counts as throwing the signal's reason. A drain releases the run, and a timeout fails the
+   *   attempt.
+   * - In a plain `Worker`, the run succeeds, with a warning.
+   */
   readonly signal: AbortSignal;
   /** Like `signal.aborted`, but sees a cancellation or a lost lease even while the event loop is blocked. */
   readonly cancelled: boolean;
-  /** Saves a checkpoint for the next attempt. Resolves once the cluster has stored it, or a later one. */
+  /**
+   * Saves a checkpoint for the next attempt. Resolves once the cluster has stored it, or a later one.
+   *
+   * It rejects if the lease ends first. A checkpoint cannot be `null`.
+   */
   saveCheckpoint(checkpoint: Checkpoint): Promise<void>;
   /** Reports a fraction from 0 to 1 with the next heartbeat. */
   setProgress(fraction: number): void;
@@ -52,7 +65,14 @@ export interface RunningJob<Payload = unknown, Checkpoint = unknown> extends Job
   log(...values: unknown[]): void;
 }
 
-/** The result, or that of its promise, is the run's output. */
+/**
+ * The result, or that of its promise, is the run's output.
+ *
+ * A handler is plain or async, but not a generator. The run fails without a retry if the result has `NaN`, a `bigint`,
+ * a function, a `Map`, a `Set`, a promise or a generator. Other opaque objects, such as a `Response`, are only reported
+ * to `onError`. An `AggregateError` counts as its errors if they are all `PermanentError`, or all `RetryLater` or
+ * `Release`.
+ */
 export type JobHandler<Payload = unknown, Checkpoint = unknown> = (job: RunningJob<Payload, Checkpoint>) => unknown;
 
 /** A `JobHandler` that needs only the members of `Job`. */

@@ -34,6 +34,8 @@ export function withLog<Result>(write: Write, handler: () => Result): Result {
 /**
  * Copies what handlers print with `console` to the logs of their runs. It applies to the jobs that start later.
  * Returns a function that undoes it.
+ *
+ * The console still prints. Warnings and errors are marked as errors.
  */
 export function captureConsole(): () => void {
   if (shared.restoreConsole) return shared.restoreConsole;
@@ -54,6 +56,9 @@ export function captureConsole(): () => void {
 /**
  * Returns a stream for a logger such as pino. It adds what a handler writes to the log of its run, and drops the rest.
  * It applies to the jobs that start later. For a transport of winston, give it the `logger`.
+ *
+ * The stream finds the job with `AsyncLocalStorage`, so a logger must write to it at once and on the same thread. While
+ * another transport is slow, winston holds entries back, and a job can end before its last ones arrive.
  */
 export function jobLogStream(logger?: { write(entry: object): unknown }): LogStream {
   const storage = (shared.storage ??= new AsyncLocalStorage<Write>());

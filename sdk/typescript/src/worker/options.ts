@@ -10,25 +10,35 @@ import { WEEK_SECONDS } from './job.js';
 import type { Weights } from './rotation.js';
 
 export interface WorkerOptions extends ClientOptions {
-  /** The queues to claim from, in order of preference. */
+  /** The 1 to 16 queues to claim from, in order of preference. They need not exist yet. */
   queues: readonly string[];
   /** Makes the queues take turns at being first, by weights from 1 to 100. A queue without one has 1. */
   weights?: Weights;
-  /** Seconds for which the worker keeps a run without a successful heartbeat. Default: 30. */
+  /** Seconds for which the worker keeps a run without a successful heartbeat, from 1 to 60. Default: 30. */
   lease?: number;
-  /** The most runs to hold at a time. Default: 1. */
+  /** The most runs to hold at a time, up to 1,000. Default: 1. */
   concurrency?: number;
   /** A name that no other process uses. Default: the host's name, the process id and a random part. */
   name?: string;
   /** The worker also gets the runs of tasks that require these labels. */
   labels?: Record<string, string>;
-  /** Seconds after the start of a drain at which handlers are told to stop. Default: no limit. */
+  /** Seconds after the start of a drain at which handlers are told to stop. Default and maximum: a week. */
   drainTimeout?: number;
   /** Seconds that a handler has to end once its run is cancelled, timed out or lost. Default: 10. */
   hungAfter?: number;
-  /** The signals that start a drain. Default: `SIGTERM` and `SIGINT`. */
+  /**
+   * The signals that start a drain. Default: `SIGTERM` and `SIGINT`.
+   *
+   * Give `[]` to call `drain` yourself. A second signal ends the process at once, but is ignored within a second of the
+   * first, because npm forwards a copy. If something such as an HTTP server keeps the process alive, the signal ends it
+   * 5 seconds after the drain. To decide that yourself, listen for the signal too.
+   */
   signals?: readonly string[];
-  /** Gets the errors of handlers and of calls to the cluster. The worker continues. Default: prints them. */
+  /**
+   * Gets the errors of handlers and of calls to the cluster. The worker continues. Default: prints them.
+   *
+   * It gets each message at most once a minute.
+   */
   onError?: (error: Error) => void;
 }
 

@@ -8,7 +8,14 @@ import type { JobHandler, JobMiddleware } from './job.js';
 import { resolveWorkerSettings, type WorkerOptions, type WorkerSettings } from './options.js';
 import { drainOnSignals } from './signals.js';
 
-/** Claims runs from queues, and passes them to handlers. */
+/**
+ * Claims runs from queues, and passes them to handlers.
+ *
+ * A worker thread sends the heartbeats and results, so a handler that blocks the event loop keeps its lease. Runs that
+ * arrive meanwhile return to their queue, and lose no attempt. If that handler is hung, the worker says so on standard
+ * error. After four times `hungAfter`, and once it holds no other run, it kills the process. In a container, that needs
+ * an init process (`docker run --init`).
+ */
 export class Worker {
   readonly #settings: WorkerSettings;
   readonly #dispatcher: Dispatcher;
@@ -39,7 +46,13 @@ export class Worker {
     return this.#register([{ task: name }, ...(steps ? [{ step: name }, { workflow: name }] : [])], handler, rest);
   }
 
-  /** Handles one step of one workflow. */
+  /**
+   * Handles one step of one workflow.
+   *
+   * A step goes to the first of these that has a handler: its workflow and name together, the task that it triggers,
+   * its name, and for a `target` step its workflow. An app's tasks get no steps by name. The worker warns once if a
+   * step's name alone gives a handler another task's job.
+   */
   step<Payload = unknown, Checkpoint = unknown>(
     workflow: string,
     step: string,
@@ -49,7 +62,11 @@ export class Worker {
     return this.#register([{ step, workflow }], handler, options);
   }
 
-  /** Handles the undo of the step with this name, in `workflow` or else in any workflow. */
+  /**
+   * Handles the undo of the step with this name, in `workflow` or else in any workflow.
+   *
+   * An undo never goes to the handler of its step or its workflow.
+   */
   undo<Payload = unknown, Checkpoint = unknown>(
     step: string,
     handler: JobHandler<Payload, Checkpoint>,
@@ -87,7 +104,12 @@ export class Worker {
     }
   }
 
-  /** Stops claiming. `run` resolves once the running handlers have ended and their results are reported. */
+  /**
+   * Stops claiming. `run` resolves once the running handlers have ended and their results are reported.
+   *
+   * The worker returns the runs that it has not started. It reports a handler that outlasts `drainTimeout` by
+   * `hungAfter`.
+   */
   drain(): void {
     this.#dispatcher.drain();
   }

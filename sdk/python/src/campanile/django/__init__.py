@@ -1,4 +1,20 @@
-"""Campanile for Django: the project's app, jobs on commit, and a backend for Django's tasks API."""
+"""Campanile for Django: the project's app, jobs on commit, and a backend for Django's tasks API.
+
+The setting `CAMPANILE` is read once, at start-up. Its keys are:
+
+- `NAME`, which is required: the app's name.
+- `QUEUE`: the queue of tasks that name none, by default `NAME`.
+- `IMPORTS`: modules with tasks, beside each installed app's `tasks` and what the URLconf imports.
+- `ENDPOINTS`, `NAMESPACE`, `TOKEN`, `TOKEN_FILE`, `CA`, `PROXY`, `REASON` and `TIMEOUT`: the options of `Client`.
+
+Add middleware to `app` in a `tasks` module. `manage.py campanile` runs Django's system checks, and takes the options of
+`python -m campanile`. With DJANGO_SETTINGS_MODULE set, `python -m campanile worker campanile.django:setup` does the
+same. `--reload` watches the current directory.
+
+The first `enqueue` of a task inside `atomic()` logs a warning. If a job leaves an `atomic()` block open, the block is
+rolled back and the attempt fails. Each async job makes its ORM calls on a thread of its own, whose connections are
+closed like those of a request. A thread that you start yourself, also with `asyncio.to_thread`, must close its own.
+"""
 
 from ._app import app, setup
 from ._transactions import enqueue_on_commit

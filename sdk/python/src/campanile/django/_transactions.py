@@ -38,7 +38,11 @@ def enqueue_on_commit(
     robust: bool = False,
     **options: Any,
 ) -> None:
-    """Checks and copies the payload now, and enqueues it once the transaction has committed, or at once without one."""
+    """Checks and copies the payload now, and enqueues it once the transaction has committed, or at once without one.
+
+    It takes the options of `Task.enqueue`, and `using` and `robust` of Django's `on_commit`. If the enqueue fails,
+    `atomic()` raises after its commit, and skips later callbacks. With `robust=True`, the error is only logged.
+    """
     if not isinstance(task, Task):
         raise TypeError(f"enqueue_on_commit takes a task of @app.task(). For Django's @task, use {_DJANGO_FORM}")
     send = task.prepare(payload, **options)

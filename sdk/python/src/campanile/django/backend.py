@@ -25,6 +25,28 @@ _declared: dict[str, Task] = {}
 
 
 class CampanileBackend(BaseTaskBackend):
+    """Runs Django's tasks on Campanile. A payload is `{"args": […], "kwargs": {…}}`, and nothing is ever unpickled.
+
+    - `enqueue` and `aenqueue` store the job at once. In a transaction, use
+      `transaction.on_commit(partial(greet.enqueue, "Ann"))`. Arguments that the function does not take raise
+      `TypeError`.
+    - If a decorator under `@task` has a wrapper that takes only `*args, **kwargs`, the arguments must fit the function
+      that it wraps. The wrapper may add arguments. One that it keeps for itself must be in its own signature.
+    - `priority`, `run_after` and async functions are supported. `run_after` is at most 366 days ahead.
+    - `queue_name` is the queue of that name, and "default" is the app's `QUEUE`. A task has one queue, so `using`
+      refuses another.
+    - With `takes_context`, `context.attempt` counts from 1. The context's result has only this attempt's start, and no
+      earlier errors.
+    - A result's id is the run's. `get_result` and `refresh` need the `read` permission, and work within the task's
+      retention. `started_at` and `last_attempted_at` are None, and only the last of `worker_ids` is a name.
+    - `status` is READY between attempts. A cancelled or missed run is FAILED.
+    - In `errors`, only the latest failure has a full traceback and class path. `exception_class` is `Exception` unless
+      the process has loaded that class.
+    - `task_enqueued` is sent after the job is stored, and `task_started` before each attempt. `task_finished` is sent
+      when the function returns, or raises with no attempt left, but not when the cluster ends the run, as at a timeout.
+    - An error in a receiver of `task_started` fails the attempt. Errors in the other receivers are only logged.
+    """
+
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
