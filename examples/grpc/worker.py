@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """A worker that uses the gRPC API and does one run at a time. Usage: worker.py QUEUE [HOST:PORT]
 
-It counts to the payload's `to`, one number a second. On SIGTERM it finishes its run and exits. docs/guide/grpc.md shows
-how to generate the modules of `campanile.v1`.
+It counts to the payload's `to`, one number a second. On SIGTERM it finishes its run and exits. docs/reference/grpc.md
+shows how to generate the modules of `campanile.v1`.
 """
 
 import json

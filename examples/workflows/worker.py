@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Does the steps of the example workflows. Usage: worker.py [URL]
 
-Its steps are short, so it sends only the first heartbeat. It exits if the node is unreachable. docs/guide/workers.md
-describes what a production worker adds.
+Its steps are short, so it sends only the first heartbeat. It exits if the node is unreachable.
+docs/reference/http-api/worker-protocol.md describes what a production worker adds.
 """
 
 import json

@@ -15,7 +15,7 @@ from harness import DEADLINE_SECONDS, HOST, Unavailable, free_ports, run, unique
 from support import BINARY, QUEUE, Case
 
 ROOT = Path(__file__).resolve().parents[2]
-GUIDE = ROOT / "docs/guide/grpc.md"
+GUIDE = ROOT / "docs/reference/grpc.md"
 STUBS = Path(runs_pb2.__file__).parents[2]
 FILES = [
     importlib.import_module(f"campanile.v1.{path.stem}_pb2").DESCRIPTOR

@@ -1,4 +1,4 @@
-"""The commands in docs/guide/grpc.md and the example worker work as written."""
+"""The commands in docs/reference/grpc.md and the example worker work as written."""
 
 import re
 import subprocess

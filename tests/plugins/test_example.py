@@ -1,4 +1,4 @@
-"""The example works when it is built and used as docs/guide/plugins.md says."""
+"""The example works when it is built and used as docs/reference/plugins.md says."""
 
 import os
 import re
@@ -17,7 +17,7 @@ EXAMPLE = "examples/plugins/word-count"
 
 
 def blocks(language):
-    page = (ROOT / "docs/guide/plugins.md").read_text()
+    page = (ROOT / "docs/reference/plugins.md").read_text()
     return re.findall(rf"^```{language}\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
 
 

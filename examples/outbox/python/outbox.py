@@ -1,4 +1,4 @@
-"""A transactional outbox on SQLite. docs/guide/outbox.md explains it.
+"""A transactional outbox on SQLite. docs/guide/jobs.md explains it.
 
 python -m campanile sync outbox:app
 python outbox.py order ann@example.org

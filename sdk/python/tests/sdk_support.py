@@ -37,10 +37,10 @@ def shared_node():
     return stack.enter_context(running_node())
 
 
-def guide_example(text, files="python*.md"):
+def guide_example(text, files="python.md", language="python"):
     """Returns the one example in the guides that contains this text."""
     pages = "".join(page.read_text() for page in (SDK / "../../docs/guide").glob(files))
-    [example] = [code for code in re.findall(r"```python\n(.*?)```", pages, re.DOTALL) if text in code]
+    [example] = [code for code in re.findall(rf"```{language}\n(.*?)```", pages, re.DOTALL) if text in code]
     return example
 
 

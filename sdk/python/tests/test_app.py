@@ -45,9 +45,12 @@ class Apps(Case):
 
     def test_the_guides_examples(self):
         (self.directory / "shop.py").write_text(guide_example("app = App(").replace(GUIDE_ENDPOINT, self.endpoint))
-        worker = self.spawn("-c", guide_example(".worker(concurrency=8)"))
+        worker = self.spawn(*guide_example("-m campanile worker", language="sh").split()[1:])
         self.output(self.spawn("-c", "from shop import app; app.sync()"))
         self.assertEqual(self.output(self.spawn("-c", guide_example("print(run.result"))), "ann@example.org\n")
+        printed = self.output(self.spawn("-c", guide_example("enqueue_many")))
+        self.assertEqual(printed, "['ann@example.org', 'bob@example.org']\n")
+        self.output(self.spawn("-c", f"from shop import app\n{guide_example('def clean_up')}app.sync()"))
         self.output(self.spawn("-c", guide_example("campanile.testing") + "\ntest_mail()"))
         worker.terminate()
         self.output(worker)
@@ -202,7 +205,7 @@ class Apps(Case):
 
     def test_the_guides_middleware(self):
         app, _ = self.app()
-        exec(guide_example("def pass_tenant", "middleware.md").replace("app = App(", "App("), names := {"app": app})
+        exec(guide_example("def pass_tenant"), names := {"app": app})
         who = app.task("who")(lambda: names["tenant"].get())
         self.assertEqual(call(who, job=FakeJob(labels={"tenant": "a"})), "a")
         self.assertEqual(asyncio.run(call_async(who, job=FakeJob(labels={"tenant": "b"}))), "b")

@@ -34,7 +34,7 @@ class Project:
         with open(self.directory / "shop/tasks.py", "a") as file:
             file.write(example("django.md", "def send_receipt") + example("django.md", "def greet"))
         with open(self.directory / "shop/models.py", "a") as file:
-            file.write(example("outbox.md", "class Outbox"))
+            file.write(example("django.md", "class Outbox"))
         self.database = Postgres()
         stack.callback(self.database.remove)
         self.database.start()

@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from campanile import AsyncClient, PermanentError, Release, RetryLater, Worker, trace_context
+from campanile import App, AsyncClient, Job, PermanentError, Release, RetryLater, Worker, trace_context
 from harness import DEADLINE_SECONDS, wait_for
 from sdk_support import SDK, Case, guide_example, problem, wait
 
@@ -282,20 +282,21 @@ class Handlers(Case):
         self.ended(self.submit())
 
     def test_the_guides_export_resumes_from_its_checkpoint(self):
-        worker, pages, proceed = self.worker(lease=6), [], self.gate()
+        app, pages, proceed = App(self.endpoint, queue="q", **self.options), [], self.gate()
+        self.addCleanup(app.client.close)
 
-        async def export_page(page):
+        def export_page(page):
             pages.append(page)
             if pages == [0, 1, 2]:
-                await asyncio.to_thread(wait, proceed)
+                wait(proceed)
                 raise OSError("the disk is full")
 
-        exec(guide_example("export_page"), {"worker": worker, "export_page": export_page})
-        self.start(worker)
-        run = self.submit("export", {"pages": 4})
+        exec(guide_example("export_page"), {"app": app, "Job": Job, "export_page": export_page})
+        self.start(app.worker(lease=6))
+        run = self.submit("export", 4)
         wait_for("the progress", lambda: self.client.get_run(run).get("progress") == 0.5)
         proceed.set()
-        self.assertEqual(self.ended(run)["output"], {"pages": 4})
+        self.assertEqual(self.ended(run)["output"], 4)
         self.assertEqual(pages, [0, 1, 2, 2, 3])
 
     def test_the_trace_context_passes_through_handlers(self):

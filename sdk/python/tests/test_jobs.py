@@ -9,7 +9,7 @@ from campanile import ApiError, AsyncClient, BatchError, OutcomeUnknownError, Pe
 from campanile._sender import LONG_POLLS
 from campanile._times import seconds
 from harness import wait_for
-from sdk_support import DROP, Case, guide_example, problem
+from sdk_support import DROP, Case, problem
 
 
 class Jobs(Case):
@@ -43,12 +43,14 @@ class Jobs(Case):
         self.assertRaises(ApiError, self.client.trigger, "job", at=at, delay=1)
         self.assertRaisesRegex(TypeError, "dealy", self.client.trigger, "job", dealy=1)
 
-    def test_the_guides_example(self):
+    def test_delayed_jobs_are_rescheduled_and_cancelled(self):
         self.client.put_task("welcome", queue="q")
         self.serve(lambda job: job.payload["to"])
-        names = {"client": self.client, "timedelta": timedelta, "addresses": ["a", "b"], "print": mock.Mock()}
-        exec(guide_example("trigger_many"), names)
-        names["print"].assert_called_once_with("ann@example.org")
+        job = self.client.trigger("welcome", {"to": "ann"}, delay=timedelta(minutes=15), labels={"order": "8812"})
+        self.client.reschedule_run(job["run"], {"delay": 0})
+        self.assertEqual(self.client.wait_for_run(job["run"], timeout=60)["output"], "ann")
+        self.client.trigger_many("welcome", ({"payload": {"to": to}, "delay": "1h", "key": to} for to in "ab"))
+        self.client.cancel_matching(task="welcome", delayed=True)
         states = [run["state"] for run in self.client.list_runs("welcome")["items"]]
         self.assertCountEqual(states, ["succeeded", "cancelled", "cancelled"])
 

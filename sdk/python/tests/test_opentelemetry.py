@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import re
 import threading
 
 from opentelemetry.sdk.trace import TracerProvider
@@ -12,8 +11,8 @@ from opentelemetry.trace import NoOpTracerProvider, SpanKind, StatusCode
 
 from campanile import ApiError, App, Release, trace_context
 from campanile.opentelemetry import instrument
-from harness import DEADLINE_SECONDS, ROOT, wait_for
-from sdk_support import Case, wait
+from harness import DEADLINE_SECONDS, wait_for
+from sdk_support import Case, guide_example, wait
 
 TRACEPARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 
@@ -133,8 +132,8 @@ class Spans(Case):
     def test_the_guides_middleware(self):
         settings = {"endpoint": self.endpoint, **self.options}
         os.environ.update({f"CAMPANILE_{name.upper()}": value for name, value in settings.items()})
-        page, scope = (ROOT / "docs/guide/middleware.md").read_text(), {}
-        exec("".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL)), scope)
+        scope = {"app": App(name="shop", queue="shop")}
+        exec(guide_example("def pass_tenant") + guide_example("instrument(app)"), scope)
         app, tenant = scope["app"], scope["tenant"]
         job = app.task("job")(lambda: tenant.get())
         app.sync()

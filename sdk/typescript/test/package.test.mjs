@@ -15,8 +15,8 @@ import { BINARY, freePort, startNode, stopProcess, waitFor } from './support/nod
 import { seededKey } from './support/seed.mjs';
 
 const SDK = fileURLToPath(new URL('..', import.meta.url));
-const pages = ['typescript.md', 'typescript-worker.md', 'typescript-client.md'];
-const guide = pages.map((page) => readFileSync(join(SDK, '../../docs/guide', page), 'utf8')).join('');
+const pages = ['guide/typescript.md', 'reference/sdks.md'];
+const guide = pages.map((page) => readFileSync(join(SDK, '../../docs', page), 'utf8')).join('');
 const examples = [...guide.matchAll(/^```[jt]s\n(.*?)^```/gms)].map(([, code]) => code);
 assert.equal(examples.length, 7, 'every example of the guide needs a test');
 
@@ -86,9 +86,9 @@ test("the guide's typed examples compile and work", async (t) => {
     await new Client().putTask('a', await new Client().getTask('a'));`;
   const files = {
     'app.ts': examples[1],
-    'middleware.ts': examples[2],
-    'function.ts': examples[3],
-    'worker.ts': examples[4],
+    'worker.ts': examples[2],
+    'middleware.ts': examples[3],
+    'function.ts': examples[4],
     'client.ts': examples[5],
     'mistakes.ts': mistakes,
   };
