@@ -1,5 +1,5 @@
 //! Embeds a node of a Campanile cluster in your own service. It needs no other process and no database, and every
-//! occurrence of a task fires exactly once.
+//! occurrence of a task fires exactly once and is delivered at least once.
 //!
 //! ```no_run
 #![doc = include_str!("../examples/app.rs")]
