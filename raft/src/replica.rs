@@ -226,7 +226,8 @@ impl Replica {
         known.look_up(&identity).await;
         let (cluster, log_check) =
             futures::future::join(known.check_cluster(&identity, &peers), self_check.check()).await;
-        if let Err(error) = log_check.and(cluster) {
+        let lacks_majority = matches!(cluster, Err(StartError::OtherCluster { .. }));
+        if let Err(error) = log_check.and(if lacks_majority { Ok(()) } else { cluster }) {
             // No peer call has been served yet.
             supervisor.begin_shutdown();
             stop.send_replace(true);
@@ -292,7 +293,13 @@ impl Replica {
             drop(running_sender);
         });
         let threads = Threads::current();
-        Ok(Self { node: Arc::new(node), publisher, leadership, peer_addr, stop, threads, running })
+        let replica = Self { node: Arc::new(node), publisher, leadership, peer_addr, stop, threads, running };
+        if lacks_majority && let Err(error) = known.wait_for_majority(&replica.node.identity, &replica.node.peers).await
+        {
+            replica.shutdown().await;
+            return Err(error);
+        }
+        Ok(replica)
     }
 
     /// Commits commands in one log entry, which other proposals may share, and returns one reply for each. Works on any

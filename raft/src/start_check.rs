@@ -1,8 +1,9 @@
-//! Asks the members which cluster they belong to, before a starting node serves any call.
+//! Asks the members which cluster they belong to, before a starting node serves any client.
 //!
 //! - A member's address that names this cluster as replaced is a proof. The node refuses this start and all later ones.
 //! - Any other foreign cluster proves nothing, because either side may have the wrong disk. It blocks only this start,
-//!   and only if no majority of this node's own cluster answers.
+//!   and only if no majority of this node's own cluster answers. The node first serves its peers for a few seconds, or
+//!   members that start together would each find the others silent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,6 +23,8 @@ use crate::types::StoredMembership;
 /// How long a start waits for the lookup of a name that has no earlier answer, and of one that has.
 const FIRST_LOOKUP_WAIT: Duration = Duration::from_secs(15);
 const LOOKUP_WAIT: Duration = Duration::from_millis(100);
+/// How long a node that has met another cluster waits for a majority, in heartbeat intervals: about 5 s.
+const MAJORITY_WAIT: u32 = 32;
 
 /// The nodes that a starting node knows.
 pub struct KnownNodes {
@@ -62,13 +65,33 @@ impl KnownNodes {
         join_all(lookups).await;
     }
 
+    /// Repeats the check while it lacks only a majority.
+    pub async fn wait_for_majority(&self, identity: &Identity, peers: &Peers) -> Result<(), StartError> {
+        let mut deadline = std::pin::pin!(seam::clock::sleep(peers.timing().beat * MAJORITY_WAIT));
+        loop {
+            let result = self.check_cluster(identity, peers).await;
+            if !matches!(result, Err(StartError::OtherCluster { .. })) {
+                return result;
+            }
+            tokio::select! {
+                biased;
+                () = &mut deadline => return result,
+                () = seam::clock::sleep(peers.timing().beat) => {}
+            }
+        }
+    }
+
     pub async fn check_cluster(&self, identity: &Identity, peers: &Peers) -> Result<(), StartError> {
         let Some(ours) = identity.cluster() else { return Ok(()) };
         let hellos = self.others(identity).map(|(node, address)| async move {
             let channel = peers.channel(node, address, Traffic::Control);
             (node, channel.call_empty::<HelloResponse>(wire::HELLO, peers.timing().probe_timeout()).await)
         });
-        let mut answering = BTreeSet::from([identity.node()]);
+        let mut answering = BTreeSet::new();
+        // At another address than the stored one, no member can reach this node.
+        if !self.moved.contains_key(&identity.node()) {
+            answering.insert(identity.node());
+        }
         let mut foreign = None;
         for (peer, hello) in join_all(hellos).await {
             match hello {
