@@ -48,8 +48,9 @@ pub enum StartError {
     OtherCluster { ours: String, peer: NodeId, theirs: String },
     #[error(
         "this data directory belongs to cluster {ours}, which cluster {theirs} at the address of node {peer} has \
-         replaced, so it never starts again; delete it and start with --join under an unused node id, or make a new \
-         cluster from it with `campanile restore`"
+         replaced, so it never starts again. If that cluster was only a trial, stop it, and make a new one from the \
+         newest of these directories with `campanile restore`. Otherwise delete this one, and start with --join under \
+         an unused node id"
     )]
     Replaced { ours: ClusterId, peer: NodeId, theirs: ClusterId },
     /// An earlier start has recorded [`Self::Replaced`] or [`Self::LogReverted`].

@@ -73,6 +73,12 @@ impl Restore {
             ]) + &describe(restored)
         })?;
         output.flush()?;
+        if !dry_run {
+            output.note(
+                "a node of the old cluster stops for good if it finds this one at a member's address; for a trial, use \
+                 other addresses",
+            );
+        }
         if options.members.len() > 1 && !dry_run {
             output.note(
                 "restore the other nodes from the same source with the same options; each must print this fingerprint",
