@@ -43,6 +43,7 @@ impl KeyError {
 
 pub struct Keys {
     pub api: Option<Tls>,
+    api_cert: Option<PathBuf>,
     pub peers: Option<Tls>,
     pub tokens: Option<(PathBuf, FileTokens)>,
     pub issuers: Option<(PathBuf, Issuers)>,
@@ -81,6 +82,7 @@ impl Keys {
             webhook_tls: config.webhook_tls.clone(),
             egress,
             api: tls(&config.tls)?,
+            api_cert: config.tls.as_ref().map(|files| files.cert.clone()),
             peers: tls(&config.peer_tls)?,
             tokens: config.tokens.as_ref().map(read).transpose()?,
             issuers: config.issuers.as_ref().map(issuers).transpose()?,
@@ -120,8 +122,12 @@ impl Keys {
     /// Reloads every file. Returns for each whether it changed, or why it cannot be used. One bad file does not stop
     /// the others from loading.
     fn reload(&self, run_program: bool) -> Vec<Result<bool, KeyError>> {
-        let tls = [&self.api, &self.peers].into_iter().flatten();
-        let mut results: Vec<_> = tls.map(|tls| tls.reload().map_err(KeyError::from)).collect();
+        let reload = |tls: &Tls| tls.reload().map_err(KeyError::from);
+        let mut results = Vec::from_iter(self.peers.as_ref().map(reload));
+        // Only the peers' check can tell that a certificate is bad, and the API may have the same file.
+        if !matches!(&results[..], [Err(error)] if Some(error.path()) == self.api_cert.as_deref()) {
+            results.extend(self.api.as_ref().map(reload));
+        }
         if let Some((path, tokens)) = &self.tokens {
             results.push(read_toml(path).map(|read| tokens.replace(read)));
         }
@@ -246,6 +252,7 @@ mod tests {
         std::fs::write(&webhook_tls, "[\"a.example\"]\n").unwrap();
         let keys = Keys {
             api: None,
+            api_cert: None,
             peers: None,
             tokens: Some((tokens, FileTokens::default())),
             issuers: None,

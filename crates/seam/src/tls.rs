@@ -264,7 +264,13 @@ mod with_rustls {
                 && let Err(why) = loaded.check_as_peer(name)
                 && current.check_as_peer(name).is_ok()
             {
-                return Err(TlsError::Unusable { path: self.0.files.cert.clone(), why });
+                let has_new_certificate = loaded.pems[0] != current.pems[0];
+                return Err(match self.0.files.ca.clone() {
+                    Some(path) if !has_new_certificate => {
+                        TlsError::File { path, why: format!("it does not fit this node's certificate: {why}") }
+                    }
+                    _ => TlsError::Unusable { path: self.0.files.cert.clone(), why },
+                });
             }
             *current = loaded;
             Ok(true)
