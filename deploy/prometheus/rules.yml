@@ -57,7 +57,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot use {{ $labels.file }}, so its next start will fail."
+          summary: "{{ $labels.instance }} cannot use {{ $labels.file }}, so its next start may fail."
       - alert: CampanileIssuerKeysMissing
         expr: campanile_issuer_keys_missing == 1
         for: 5m

@@ -97,6 +97,11 @@ fn check_endpoint(survey: &Survey, Endpoint { url, view }: &Endpoint) -> Option<
         }
         Ok(_) => None,
         Err(why) if why.problem().is_some() => Some(problem(None, format!("the endpoint {url} refuses: {why}"))),
+        // A founder with an empty disk is a healthy cluster of one.
+        Err(_) if survey.endpoints.len() > survey.cluster.nodes.len() => Some(warning(
+            None,
+            format!("the endpoint {url} does not answer, and is no member of this cluster: it may belong to another"),
+        )),
         Err(_) => Some(note(None, format!("the endpoint {url} does not answer"))),
     }
 }

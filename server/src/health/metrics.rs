@@ -20,8 +20,7 @@ pub fn check_metrics(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding
         let (Some(name), Ok(value)) = (name.strip_prefix("campanile_"), value.parse::<f64>()) else { continue };
         match name.split_once('{').unwrap_or((name, "")) {
             ("file_unusable", labels) => {
-                let message =
-                    "the node keeps the previous content, and its next start will fail. Its log has the cause";
+                let message = "the node keeps the previous content, and its next start may fail. Its log has the cause";
                 findings.push(problem(id, format!("cannot use the file {:?}: {message}", label_value(labels))));
             }
             ("events_dropped_total", labels) if value > 0.0 => {
