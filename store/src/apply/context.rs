@@ -38,14 +38,6 @@ pub(super) fn reject<T>(code: Code, message: impl Into<String>) -> ApplyResult<T
     Err(ApplyError::Rejected(Rejection::new(code, message)))
 }
 
-/// The call of a durable function whose run is being started.
-pub(super) struct Call {
-    pub link: campanile_model::CallLink,
-    pub starters: Vec<String>,
-    /// It may exceed the quota of live runs, which parked functions could otherwise fill for ever.
-    pub is_only_child: bool,
-}
-
 /// The context for applying one log entry.
 pub(super) struct Apply<'a> {
     /// The state before this batch.
@@ -70,7 +62,6 @@ pub(super) struct Apply<'a> {
     /// The name of the authenticated caller, for the commands that start or signal runs, or send events.
     pub caller: Option<String>,
     pub notices: Notices,
-    pub call: Option<Call>,
 }
 
 impl<'a> Apply<'a> {
@@ -97,7 +88,6 @@ impl<'a> Apply<'a> {
             is_repeated: false,
             caller: None,
             notices: Notices::new(),
-            call: None,
         }
     }
 

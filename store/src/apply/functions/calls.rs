@@ -5,8 +5,8 @@ use campanile_model::{
     RunContext, RunId, RunPolicy, StepPart, StepState, TaskName, TaskState, WorkCause, WorkState, limits,
 };
 
-use crate::apply::context::{Apply, ApplyError, ApplyResult, Call, reject};
-use crate::apply::runs::{RetryKind, RunInput};
+use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
+use crate::apply::runs::{Call, RetryKind, RunInput};
 use crate::chains::Chains;
 use crate::error::StoreResult;
 use crate::lookups::LENT_PERMIT;
@@ -71,7 +71,8 @@ impl Apply<'_> {
             RunContext { trace, cause, inherited: Some(Box::new(inherited)), ..self.resolve_run_keys(&task, payload)? };
         let mut input = RunInput { payload: payload.cloned(), carried: Some(context), ..RunInput::default() };
         let link = CallLink { journal: journal.id, position: row.position, run: run.id, step: row.name.clone() };
-        self.call = Some(Call { link, starters: run.details.starters.clone(), is_only_child: journal.open.is_empty() });
+        input.call =
+            Some(Call { link, starters: run.details.starters.clone(), is_only_child: journal.open.is_empty() });
         let reply = if let Some(earlier) = earlier {
             input.details.parts =
                 earlier.shards().map(|_| Box::new(PartRecords { keeps_made: true, ..PartRecords::default() }));
@@ -82,7 +83,6 @@ impl Apply<'_> {
             input.details.occurrence = Some(cause.id(task.id));
             self.start_manual_run(task, &input)
         };
-        self.call = None;
         match reply.map_err(for_worker)? {
             Reply::Run(started) => Ok(JournalRow { child: Some(started.run), ..row }),
             _ => reject(Code::Deduplicated, "another run holds the task's dedup key"),

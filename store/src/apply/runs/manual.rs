@@ -41,7 +41,7 @@ impl Apply<'_> {
             return Ok(Reply::Deduplicated(holder));
         }
         let needed = quota_for_run(&task);
-        let has_quota = input.has_quota || self.call.as_ref().is_some_and(|call| call.is_only_child);
+        let has_quota = input.has_quota || input.call.as_ref().is_some_and(|call| call.is_only_child);
         self.check_quota(&task.namespace, if has_quota { Counts { live_runs: 0, ..needed } } else { needed })?;
         let origin = Origin::Manual(task.triggers.wrapping_add(1));
         let start = match task.overlap {

@@ -23,9 +23,9 @@ pub(crate) use retries::RetryKind;
 
 use campanile_model::codec::{Marked, Trailing};
 use campanile_model::{
-    BACKUP_QUEUE, FairnessBucket, FanOut, Json, NodeId, Origin, Parts, QueueBinding, QueuedRun, Rule, Run, RunContext,
-    RunDetails, RunId, RunPolicy, RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskName, TaskState,
-    TaskStatus, Timestamp, Token,
+    BACKUP_QUEUE, CallLink, FairnessBucket, FanOut, Json, NodeId, Origin, Parts, QueueBinding, QueuedRun, Rule, Run,
+    RunContext, RunDetails, RunId, RunPolicy, RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskName,
+    TaskState, TaskStatus, Timestamp, Token,
 };
 use campanile_seam::sometimes;
 
@@ -56,6 +56,16 @@ pub(super) struct RunInput {
     pub takes_no_dedup_key: bool,
     /// The run is a workflow step's, which has already waited for room in the quota of live runs.
     pub has_quota: bool,
+    pub call: Option<Call>,
+}
+
+/// The call of a durable function for which a run starts.
+#[derive(Clone, Debug)]
+pub(crate) struct Call {
+    pub link: CallLink,
+    pub starters: Vec<String>,
+    /// It may exceed the quota of live runs, which parked functions could otherwise fill for ever.
+    pub is_only_child: bool,
 }
 
 /// What distinguishes one new run from another. See [`Apply::new_run`].
@@ -98,7 +108,7 @@ impl Apply<'_> {
     ) -> StoreResult<RunReply> {
         let mut flow = input.policy_for(task).unwrap_or_default();
         flow.dedup.take_if(|_| input.takes_no_dedup_key);
-        if let Some(call) = &self.call {
+        if let Some(call) = &input.call {
             self.borrow_permit(call.link.run, &mut flow)?;
         }
         let is_workflow = flow.is_workflow;
@@ -149,8 +159,8 @@ impl Apply<'_> {
             // The task may be from before level 17.
             self.set_backup_task(task.id, true);
         }
-        if let Some(call) = self.call.take() {
-            details.called_by = Some(Box::new(call.link));
+        if let Some(call) = &input.call {
+            details.called_by = Some(Box::new(call.link.clone()));
         }
         let mut run = Run { retry_of: input.retry_of, details, ..run };
         self.join_journal(&mut run)?;
@@ -186,7 +196,7 @@ impl Apply<'_> {
     /// Returns the [`RunDetails::starters`] of a new run: the first, and the latest of the others.
     fn starters_of(&self, input: &RunInput) -> Vec<String> {
         let mut starters = Vec::new();
-        let of_call = self.call.iter().flat_map(|call| &call.starters);
+        let of_call = input.call.iter().flat_map(|call| &call.starters);
         let all = input.details.starters.iter().chain(&input.workflow.starters).chain(of_call).chain(&self.caller);
         for starter in all.filter(|_| self.level().has(Rule::Approvals)) {
             if !starters.contains(starter) {

@@ -58,7 +58,7 @@ impl Apply<'_> {
         let details = RunDetails { parts: input.details.parts.take(), ..self.inherited_details(&run) };
         (input.retry_of, input.details) = (Some(id), details);
         if has_records {
-            self.plan_retry((&run, newest.as_ref()), &task, &mut input, kind)?;
+            self.plan_retry(&run, newest.as_ref(), &task, &mut input, kind)?;
         }
         let task = self.refresh_part(task)?;
         if input.payload.is_none() && run.own_payload {
@@ -85,7 +85,7 @@ impl Apply<'_> {
         let has_steps = run.is_workflow() && task.flow.as_ref().is_some_and(|flow| flow.is_workflow) && !is_early;
         if has_steps
             && self.level().has(Rule::RetryChains)
-            && let Some(reply) = self.retry_workflow(namespace, &run, input.payload.clone(), kind)?
+            && let Some(reply) = self.retry_workflow(namespace, &run, &input, kind)?
         {
             return Ok(reply);
         }
@@ -108,14 +108,17 @@ impl Apply<'_> {
     /// the run's retries, if none has succeeded.
     fn plan_retry(
         &self,
-        (run, newest): (&Run, Option<&Run>),
+        run: &Run,
+        newest: Option<&Run>,
         task: &TaskState,
         input: &mut RunInput,
         kind: RetryKind,
     ) -> ApplyResult<()> {
         let (read, is_forced) = (self.read(), kind == RetryKind::Forced);
         let (chains, last) = (Chains(&read), newest.unwrap_or(run));
-        if let Some(why) = chains.objection(last, input.payload.as_ref())?.filter(|_| !is_forced && self.call.is_none())
+        if !is_forced
+            && input.call.is_none()
+            && let Some(why) = chains.objection(last, input.payload.as_ref())?
         {
             return Self::refuse_alone(&why);
         }

@@ -27,7 +27,7 @@ impl Apply<'_> {
                 if let Some(reply) = self.stored_reply(namespace, retry.idempotency.as_ref())? {
                     return Ok(reply);
                 }
-                let reply = self.retry_steps(namespace, id, retry)?;
+                let reply = self.retry_steps(namespace, id, retry, None)?;
                 self.store_reply(namespace, retry.idempotency.as_ref(), &reply)?;
                 Ok(reply)
             }

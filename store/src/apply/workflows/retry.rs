@@ -1,13 +1,13 @@
 //! Checks the request to retry a workflow run, and starts the next run of its chain.
 
 use campanile_model::{
-    Chain, Code, Json, Phase, Rejection, Reply, RetryOptions, RetrySource, RetrySteps, Rule, Run, RunContext, RunId,
+    Chain, Code, Phase, Rejection, Reply, RetryOptions, RetrySource, RetrySteps, Rule, Run, RunContext, RunId,
     RunPolicy, RunState, StepKey, StepSet, TaskName, WorkflowRun, templates,
 };
 
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::apply::notice::WorkflowStart;
-use crate::apply::runs::{RetryKind, RunInput};
+use crate::apply::runs::{Call, RetryKind, RunInput};
 use crate::chains::Chains;
 use crate::lookups;
 use crate::schema::{self, GraphId, RunBlob};
@@ -17,8 +17,8 @@ fn invalid<T>(field: &str, message: String) -> ApplyResult<T> {
 }
 
 impl Apply<'_> {
-    /// Starts a run that keeps the results of the finished run `id`.
-    pub fn retry_steps(&mut self, namespace: &str, id: RunId, retry: &RetrySteps) -> ApplyResult {
+    /// Starts a run that keeps the results of the finished run `id`. `call` is set if its durable function asks.
+    pub fn retry_steps(&mut self, namespace: &str, id: RunId, retry: &RetrySteps, call: Option<Call>) -> ApplyResult {
         let (run, task) = self.retryable_run(namespace, id)?;
         let has_records = self.level().has(Rule::WorkRecords);
         if has_records
@@ -39,6 +39,10 @@ impl Apply<'_> {
         let earlier = self.existing_workflow(&run)?;
         self.check_results_stand(&run, &earlier)?;
         self.check_retry_state(&run, &earlier, retry)?;
+        let needs_owner = has_records && !retry.force && !retry.only_undoes && call.is_none();
+        if needs_owner && let Some(why) = Chains(&self.read()).objection(&run, retry.payload.as_ref())? {
+            Self::refuse_alone(&why)?;
+        }
         self.check_payload(namespace, retry.payload.as_ref())?;
         let version = if retry.latest { task.version } else { run.version };
         let spec = schema::required_spec(&self.read(), task.id, version)?;
@@ -89,6 +93,7 @@ impl Apply<'_> {
             version: Some((version, policy)),
             workflow: WorkflowStart { retry: Some(source), chain, options, ..WorkflowStart::default() },
             details,
+            call,
             ..RunInput::default()
         };
         if retry.is_replay
@@ -155,18 +160,13 @@ impl Apply<'_> {
         if state.phase < Phase::Done {
             return reject(Code::RunLive, format!("the steps of run {id} are still being cancelled"));
         }
-        let Some(chains) = chains else { return Ok(()) };
-        if let Some(newest) = self.unsettled_end(run)?.filter(|newest| *newest != id) {
+        if chains.is_some()
+            && let Some(newest) = self.unsettled_end(run)?.filter(|newest| *newest != id)
+        {
             let message = format!("run {id} was retried as run {newest}, whose work is not settled; retry that one");
             return reject(Code::AlreadyRetried, message);
         }
-        match chains
-            .objection(run, retry.payload.as_ref())?
-            .filter(|_| !retry.force && !retry.only_undoes && self.call.is_none())
-        {
-            Some(why) => Self::refuse_alone(&why),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Returns the newest run of a chain that has been retried or is to be repeated, if it knows what a new chain would
@@ -187,22 +187,22 @@ impl Apply<'_> {
         &mut self,
         namespace: &str,
         run: &Run,
-        payload: Option<Json>,
+        input: &RunInput,
         kind: RetryKind,
     ) -> ApplyResult<Option<Reply>> {
         let has_records = self.level().has(Rule::WorkRecords);
-        let retry = RetrySteps { latest: true, payload, ..RetrySteps::default() };
+        let retry = RetrySteps { latest: true, payload: input.payload.clone(), ..RetrySteps::default() };
         if run.state == RunState::Succeeded || kind == RetryKind::Forced {
             let Some(newest) = self.unsettled_end(run)?.filter(|_| has_records) else { return Ok(None) };
             let retry = RetrySteps { repeats_all: true, force: kind == RetryKind::Forced, ..retry };
-            return self.retry_steps(namespace, newest, &retry).map(Some);
+            return self.retry_steps(namespace, newest, &retry, input.call.clone()).map(Some);
         }
         // Only a filter that asks for cancelled runs selects one in that state.
         let only_undoes = has_records
             && kind == RetryKind::Replay
             && run.state != RunState::Cancelled
             && self.existing_workflow(run)?.is_cancelled();
-        self.retry_steps(namespace, run.id, &RetrySteps { only_undoes, ..retry }).map(Some)
+        self.retry_steps(namespace, run.id, &RetrySteps { only_undoes, ..retry }, input.call.clone()).map(Some)
     }
 
     /// Returns the steps that a retry in this version repeats, and what else it asks for.
