@@ -56,8 +56,8 @@ pub use {
     internal::{
         access::*, alert::*, audit::*, backfill::*, calendar::*, cluster::*, codec, command::*, content_keys::*,
         doubt::stopped, doubt::unanswered, event_chain::*, history::*, identity::*, inbox::*, job::*, journal::*,
-        namespace::*, own_event::*, plugin::*, rule::Rule, run::*, secret::*, source::*, state::*, tokens::*, work::*,
-        workflow::*,
+        namespace::*, own_event::*, owner::*, plugin::*, rule::Rule, run::*, secret::*, source::*, state::*, tokens::*,
+        work::*, workflow::*,
     },
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},

@@ -33,16 +33,6 @@ impl Run {
         self.details.work_id.unwrap_or_else(|| self.occurrence())
     }
 
-    /// Returns the workflow run and the step that the run works for, also if a caller has retried it by itself.
-    pub fn for_step(&self) -> Option<(crate::RunId, crate::StepKey)> {
-        self.step().map(|link| (link.run, link.key)).or(self.details.for_step).filter(|_| !self.details.is_detached)
-    }
-
-    /// Returns whether the run works for no other run, as a step, a part or a call.
-    pub fn stands_alone(&self) -> bool {
-        self.for_step().is_none() && self.part().is_none() && self.details.called_by.is_none()
-    }
-
     /// Returns the id and the state of the run's work.
     pub fn work_record(&self) -> crate::WorkRecord {
         crate::WorkRecord { state: self.work_state(), id: Some(self.work_id()), ..Default::default() }

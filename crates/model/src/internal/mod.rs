@@ -23,6 +23,7 @@ pub(crate) mod journal;
 pub(crate) mod level;
 pub(crate) mod namespace;
 pub(crate) mod own_event;
+pub(crate) mod owner;
 pub(crate) mod plugin;
 pub(crate) mod rule;
 pub(crate) mod run;

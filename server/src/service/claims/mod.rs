@@ -562,7 +562,7 @@ fn claimed_run(
     let last_attempt = run.counted_attempts() >= definition.max_attempts;
     let may_outlast = match &run.work {
         // The result is taken only from the worker of a recorded start.
-        Some(work) if definition.may_outlast && run.stands_alone() && !run.details.starts.is_empty() => {
+        Some(work) if definition.may_outlast && run.owner().is_none() && !run.details.starts.is_empty() => {
             view.queue(&work.route.namespace, &work.route.queue)?.is_some_and(|it| it.settings.concurrency.is_none())
         }
         _ => false,

@@ -114,7 +114,7 @@ impl CompleteItem {
         };
         self.outlasts
             && run.state.is_finished()
-            && run.stands_alone()
+            && run.owner().is_none()
             && run.attempts.last().is_some_and(is_unanswered)
             && run.details.starts.last().is_some_and(|start| start.worker == worker)
     }
