@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use campanile_model::api::{PlannedStep, RetryPlan, Warning};
 use campanile_model::{
-    Chain, CompiledStep, EventKey, Join, Json, Plan, RetryOptions, RetrySource, RetrySteps, RunId, RunState, StepKey,
-    StepRow, StepSet, StepState, WorkFacts, WorkKind, WorkState, WorkflowContext, WorkflowRun, limits, plan,
+    Chain, CompiledStep, Earlier, EventKey, Join, Json, NumberedStep, Plan, RetryOptions, RetrySource, RetrySteps,
+    RunId, RunState, StepKey, StepRow, StepSet, StepState, WorkFacts, WorkKind, WorkState, WorkflowContext,
+    WorkflowRun, limits, plan,
 };
 use campanile_store::{Recorded, StoreResult, View};
 
@@ -174,7 +175,7 @@ impl Planner<'_> {
                 is_certain: is_certain && !step.races && needs.iter().all(|need| need.is_certain),
                 newest: needs.iter().filter_map(|need| need.newest).max(),
             };
-            let outlook = self.step(&walk, (number, &step), before)?;
+            let outlook = self.step(&walk, step.numbered(number), before)?;
             walk.steps.insert(step.name, outlook);
             for next in edges.successors {
                 walk.run
@@ -195,23 +196,23 @@ impl Planner<'_> {
     }
 
     /// Plans a step. `outlook` has what its needs decide.
-    fn step(&mut self, walk: &Walk<'_>, step: (u32, &CompiledStep), mut outlook: Outlook) -> StoreResult<Outlook> {
-        let (view, source, name) = (self.view, walk.source, walk.prefix.clone() + &step.1.name);
+    fn step(&mut self, walk: &Walk<'_>, step: NumberedStep<'_>, mut outlook: Outlook) -> StoreResult<Outlook> {
+        let (view, source, name) = (self.view, walk.source, walk.prefix.clone() + &step.name);
         let mut records = Vec::new();
-        if let Some(number) = view.step_number(source, &step.1.name)?
-            && let Some(old) = Some(view.compiled_step(source, number)?).filter(|old| step.1.accepts_result_of(old))
+        if let Some(number) = view.step_number(source, &step.name)?
+            && let Some(old) = Some(view.compiled_step(source, number)?).filter(|old| step.accepts_result_of(old))
         {
-            if outlook.is_copied && self.copy(walk, step, (number, &old), &mut outlook)? {
+            if outlook.is_copied && self.copy(walk, step, old.numbered(number), &mut outlook)? {
                 return Ok(outlook);
             }
-            records = view.chains().records(source, (number, &old))?;
+            records = view.chains().records(source, old.numbered(number))?;
             for (_, found) in &mut records {
-                found.carry_into(&walk.run, step, step.1.expected_input(&old, outlook.is_copied));
+                found.carry_into(&walk.run, step, step.expected_input(&old, outlook.is_copied));
                 found.row.history.newest_before = outlook.newest;
             }
         }
         outlook.is_copied = false;
-        let pieces = self.pieces(walk, step.1, records, &mut outlook)?;
+        let pieces = self.pieces(walk, &step, records, &mut outlook)?;
         let (at, mut lines, mut outputs) = (self.plan.steps.len(), Vec::<PlannedStep>::new(), Some(Vec::new()));
         for piece in pieces {
             let is_dropped = matches!(piece.0, Place::Dropped);
@@ -222,7 +223,7 @@ impl Planner<'_> {
                     all
                 });
             }
-            line.items = step.1.for_each.as_ref().map(|_| 1);
+            line.items = step.for_each.as_ref().map(|_| 1);
             match lines.iter_mut().find(|other| (&other.action, &other.why) == (&line.action, &line.why)) {
                 _ if is_dropped && line.action == "keep" => {}
                 Some(other) => other.items = other.items.map(|count| count + 1),
@@ -233,7 +234,7 @@ impl Planner<'_> {
             lines.push(planned_step(
                 name,
                 if outlook.result.is_some() { "skip" } else { "run" },
-                if step.1.may_have_approval() && !self.stale.is_empty() {
+                if step.may_have_approval() && !self.stale.is_empty() {
                     "unless that lets a stale result past an approval"
                 } else {
                     ""
@@ -242,7 +243,7 @@ impl Planner<'_> {
         }
         self.plan.steps.splice(at..at, lines);
         if let Some(mut outputs) = outputs.filter(|_| outlook.result.is_none() && outlook.is_certain) {
-            let list = step.1.for_each.as_ref().map(|_| Json::list(outputs.iter().map(Option::as_ref)));
+            let list = step.for_each.as_ref().map(|_| Json::list(outputs.iter().map(Option::as_ref)));
             outlook.result = Some((StepState::Succeeded, list.or_else(|| outputs.pop().flatten())));
         }
         Ok(outlook)
@@ -252,21 +253,21 @@ impl Planner<'_> {
     fn copy(
         &mut self,
         walk: &Walk<'_>,
-        step: (u32, &CompiledStep),
-        (number, old): (u32, &CompiledStep),
+        step: NumberedStep<'_>,
+        old: NumberedStep<'_>,
         outlook: &mut Outlook,
     ) -> StoreResult<bool> {
-        let (view, source, key) = (self.view, walk.source, StepKey::whole(number));
+        let (view, source, key) = (self.view, walk.source, StepKey::whole(old.number));
         let row = view.step_row(source.id, key)?;
         let state = row.stage.state();
         let is_unchanged = match old.for_each {
             Some(_) => view.step_row(source.id, key.own_undo())? == StepRow::default(),
             None => {
                 state == StepState::Skipped
-                    || view.chains().recorded(source, old, key, &row)?.keep_in(&walk.run, state, view.level())
+                    || view.chains().recorded(source, &old, key, &row)?.keep_in(&walk.run, state, view.level())
             }
         };
-        if !is_unchanged || !walk.run.ends_alike(step, (source, old), &row) {
+        if !is_unchanged || !walk.run.ends_alike(step, Earlier { run: source, step: &old, row: &row }) {
             return Ok(false);
         }
         let name = walk.prefix.clone() + &old.name;
@@ -335,28 +336,30 @@ impl Planner<'_> {
     fn piece(
         &mut self,
         walk: &Walk<'_>,
-        step: (u32, &CompiledStep),
+        step: NumberedStep<'_>,
         (place, record): Piece,
         outlook: &mut Outlook,
     ) -> StoreResult<(PlannedStep, Option<Option<Json>>)> {
-        let (view, run, name) = (self.view, &walk.run, walk.prefix.clone() + &step.1.name);
+        let (view, run, name) = (self.view, &walk.run, walk.prefix.clone() + &step.name);
         let (key, Recorded { row, child, output, .. }) = record.unwrap_or((StepKey::whole(0), Recorded::default()));
-        let input = match (&place, &step.1.action.with) {
+        let input = match (&place, &step.action.with) {
             (Place::In(item), Some(with)) => {
                 self.evaluate(walk, with, run.input_run(step, &row), item.as_ref())?.map(Some)
             }
             (_, Some(_)) => None,
-            (_, None) => Some(walk.payload.clone().filter(|_| step.1.does_work())),
+            (_, None) => Some(walk.payload.clone().filter(|_| step.does_work())),
         };
         let recorded = row.work.input.unwrap_or_default();
         let hash = input.as_ref().map_or(recorded, |input| EventKey::of(input.as_ref()));
         let is_asked_for = run.recovery.options.resends || run.recovery.options.is_forced;
         let waits_for_person =
-            row.work.is_in_doubt() && !is_asked_for && view.chains().is_at_most_once(run, &step.1.action)?;
+            row.work.is_in_doubt() && !is_asked_for && view.chains().is_at_most_once(run, &step.action)?;
         let facts = |hash| WorkFacts { waits_for_person, ..WorkFacts::of(run, step, &row, hash) };
         let work = facts((!matches!(place, Place::Dropped)).then_some(hash));
-        let moved =
-            view.chains().plan_moved(run, (step.0, &step.1.action), &row)?.filter(|_| !matches!(place, Place::Dropped));
+        let moved = view
+            .chains()
+            .plan_moved(run, (step.number, &step.action), &row)?
+            .filter(|_| !matches!(place, Place::Dropped));
         let planned = if row.history.undoes_first { Plan::UndoFirst } else { moved.unwrap_or_else(|| plan(work)) };
         let mut line = describe(&name, planned, work.state);
         match planned {
@@ -380,12 +383,12 @@ impl Planner<'_> {
             }
             _ => outlook.newest = Some(RETRY),
         }
-        if step.1.races && matches!(planned, Plan::Run | Plan::Resend) {
+        if step.races && matches!(planned, Plan::Run | Plan::Resend) {
             "unless another step is first".clone_into(&mut line.why);
         }
         if let Some(child) = child.filter(|_| planned == Plan::Run && work.kind == WorkKind::Child) {
             "its child workflow goes on".clone_into(&mut line.why);
-            input.map_or(Ok(()), |payload| self.child(walk, (step, &row), (&child, payload), outlook.is_certain))?;
+            input.map_or(Ok(()), |payload| self.child(walk, step, &row, (&child, payload), outlook.is_certain))?;
         }
         Ok((line, None))
     }
@@ -393,7 +396,8 @@ impl Planner<'_> {
     fn child(
         &mut self,
         parent: &Walk<'_>,
-        ((number, step), row): ((u32, &CompiledStep), &StepRow),
+        step: NumberedStep<'_>,
+        row: &StepRow,
         (child, payload): (&WorkflowRun, Option<Json>),
         is_certain: bool,
     ) -> StoreResult<()> {
@@ -403,7 +407,8 @@ impl Planner<'_> {
         else {
             return Ok(());
         };
-        let Ok(request) = chains.child_request((run, number), (task.id, task.version), row.history.is_repeated)? else {
+        let Ok(request) = chains.child_request((run, step.number), (task.id, task.version), row.history.is_repeated)?
+        else {
             return Ok(());
         };
         let seals = row.record.is_sealed || (row.stands() && step.undo.is_some());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use campanile_model::api::StaleResult;
-use campanile_model::{CompiledStep, Json, StepKey, StepRow, StepSet, TaskName, WorkflowRun};
+use campanile_model::{CompiledStep, Json, NumberedStep, StepKey, StepRow, StepSet, TaskName, WorkflowRun};
 use campanile_store::{StoreResult, View};
 
 use crate::expression::{Template, Variable};
@@ -39,7 +39,7 @@ pub fn read_behind(view: &View, run: &WorkflowRun, step: u32) -> StoreResult<Vec
         let items = (0..whole.item_rows()).map(|position| view.step_row(run.id, whole.item_key(step, position)));
         for row in items.chain([Ok(whole.clone())]) {
             let row = row?;
-            if found.len() < MAX_SHOWN && may_be_stale(run, (step, &definition), &row) {
+            if found.len() < MAX_SHOWN && may_be_stale(run, definition.numbered(step), &row) {
                 let mut result = StaleResult::default();
                 (result.step, result.input) = (definition.name.clone(), input_of(view, run, &row)?);
                 found.push(result);
@@ -51,7 +51,7 @@ pub fn read_behind(view: &View, run: &WorkflowRun, step: u32) -> StoreResult<Vec
 }
 
 /// Returns whether skipping a `task` step would let a stale result past an approval in its child workflows.
-pub fn skips_approval(view: &View, run: &WorkflowRun, (number, step): (u32, &CompiledStep)) -> StoreResult<bool> {
+pub fn skips_approval(view: &View, run: &WorkflowRun, step: NumberedStep<'_>) -> StoreResult<bool> {
     let mut names = Vec::from_iter(step.task().filter(|_| run.recovery.options.may_be_stale).map(str::to_owned));
     let mut seen = BTreeSet::new();
     while let Some(name) = names.pop() {
@@ -60,7 +60,7 @@ pub fn skips_approval(view: &View, run: &WorkflowRun, (number, step): (u32, &Com
             continue;
         };
         if view.graph_header(task.id, task.version)?.has_signals {
-            return Ok(!read_behind(view, run, number)?.is_empty());
+            return Ok(!read_behind(view, run, step.number)?.is_empty());
         }
         names.extend(view.calls_of(&task)?);
     }
@@ -68,12 +68,12 @@ pub fn skips_approval(view: &View, run: &WorkflowRun, (number, step): (u32, &Com
 }
 
 /// Returns whether a result is kept from another input, or may be when its step has its turn.
-fn may_be_stale(run: &WorkflowRun, (number, step): (u32, &CompiledStep), row: &StepRow) -> bool {
+fn may_be_stale(run: &WorkflowRun, step: NumberedStep<'_>, row: &StepRow) -> bool {
     if row.stage.state().has_ended() {
         return row.history.is_stale && row.stands();
     }
     let options = &run.recovery.options;
-    let is_accepted = options.keep.contains(number) || options.child_keep.iter().any(|(step, _)| *step == number);
+    let is_accepted = options.keep.contains(step.number) || options.child_keep.iter().any(|(of, _)| *of == step.number);
     let has_other_payload = run.chain.is_some_and(|chain| chain.had_other_payload);
     let is_unchecked = row.record.made_by.is_some() && (step.action.with.is_none() || row.work.input.is_none());
     if row.record.holds_latest {

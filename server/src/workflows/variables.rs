@@ -96,7 +96,9 @@ impl Variables<'_> {
         let (run, view) = (self.run, self.view);
         Ok(match self.key.filter(|_| run.retry.is_some()) {
             Some(key) if key.is_undo() => view.step_row(run.id, key.undone())?.work.run.unwrap_or(run.id),
-            Some(key) => run.input_run((key.step, &view.compiled_step(run, key.step)?), &view.step_row(run.id, key)?),
+            Some(key) => {
+                run.input_run(view.compiled_step(run, key.step)?.numbered(key.step), &view.step_row(run.id, key)?)
+            }
             None => run.id,
         })
     }

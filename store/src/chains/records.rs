@@ -2,8 +2,8 @@
 //! or settled since. A row from below level 18 gets a record from its runs.
 
 use campanile_model::{
-    CompiledStep, EventKey, Json, Phase, Run, RunId, RunState, StepHistory, StepKey, StepRecord, StepRow, StepStage,
-    StepState, WorkRecord, WorkState, WorkflowRun,
+    CompiledStep, EventKey, Json, NumberedStep, Phase, Run, RunId, RunState, StepHistory, StepKey, StepRecord, StepRow,
+    StepStage, StepState, WorkRecord, WorkState, WorkflowRun,
 };
 
 use super::reader::Chains;
@@ -197,17 +197,14 @@ impl Chains<'_> {
     }
 
     /// Reads the records of a step, or of its items.
-    pub fn records(
-        self,
-        run: &WorkflowRun,
-        (number, step): (u32, &CompiledStep),
-    ) -> StoreResult<Vec<(StepKey, Recorded)>> {
-        let (key, whole) = (StepKey::whole(number), schema::step_row(self.0, run.id, StepKey::whole(number))?);
+    pub fn records(self, run: &WorkflowRun, step: NumberedStep<'_>) -> StoreResult<Vec<(StepKey, Recorded)>> {
+        let key = StepKey::whole(step.number);
+        let whole = schema::step_row(self.0, run.id, key)?;
         if step.for_each.is_none() {
-            return Ok(vec![(key, self.recorded(run, step, key, &whole)?)]);
+            return Ok(vec![(key, self.recorded(run, &step, key, &whole)?)]);
         }
-        let read = |key| Ok((key, self.recorded(run, step, key, &schema::step_row(self.0, run.id, key)?)?));
-        (0..whole.item_rows()).map(|position| read(whole.item_key(number, position))).collect()
+        let read = |key| Ok((key, self.recorded(run, &step, key, &schema::step_row(self.0, run.id, key)?)?));
+        (0..whole.item_rows()).map(|position| read(whole.item_key(step.number, position))).collect()
     }
 
     /// Returns how many pieces of a workflow run's work are in doubt. One that has not ended counts as one.
@@ -223,7 +220,7 @@ impl Chains<'_> {
     pub(crate) fn doubts_of(self, run: &WorkflowRun, number: u32) -> StoreResult<u32> {
         let step = schema::compiled_step(self.0, run.version(), number)?;
         let (mut count, mut undos) = (0, 0);
-        for (_, Recorded { row, child, .. }) in self.records(run, (number, &step))? {
+        for (_, Recorded { row, child, .. }) in self.records(run, step.numbered(number))? {
             count += child.map_or(Ok(row.work.is_in_doubt().into()), |child| self.doubts(&child))?;
             undos += u32::from(row.history.undo.is_in_doubt());
         }

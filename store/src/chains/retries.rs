@@ -1,9 +1,9 @@
 //! What the retry of a workflow run takes over before its steps start, and what it decides then.
 
 use campanile_model::{
-    Action, ActionKind, Code, CompiledStep, Delivery, InputChange, Level, Plan, Rejection, RetryOptions, RetrySteps,
-    Rule, Run, RunId, RunState, StepRow, StepSet, StepState, StopReason, TaskName, TaskState, WorkFacts, WorkKind,
-    WorkRecord, WorkState, WorkflowRun, plan,
+    Action, ActionKind, Code, CompiledStep, Delivery, InputChange, Level, NumberedStep, Plan, Rejection, RetryOptions,
+    RetrySteps, Rule, Run, RunId, RunState, StepRow, StepSet, StepState, StopReason, TaskName, TaskState, WorkFacts,
+    WorkKind, WorkRecord, WorkState, WorkflowRun, plan,
 };
 
 use super::reader::Chains;
@@ -155,7 +155,7 @@ impl Chains<'_> {
     pub(crate) fn has_results(self, run: &WorkflowRun) -> StoreResult<bool> {
         for number in 0..run.graph.steps {
             let step = schema::compiled_step(self.0, run.version(), number)?;
-            for (_, Recorded { row, child, .. }) in self.records(run, (number, &step))? {
+            for (_, Recorded { row, child, .. }) in self.records(run, step.numbered(number))? {
                 if child.map_or(Ok(row.stands() && step.does_work()), |child| self.has_results(&child))? {
                     return Ok(true);
                 }
@@ -200,7 +200,7 @@ impl Chains<'_> {
             if new.as_ref().is_some_and(|new| old.undo.is_none() || undo_kind(new) == undo_kind(&old)) {
                 continue;
             }
-            let records = self.records(run, (number, &old))?;
+            let records = self.records(run, old.numbered(number))?;
             let mut has_result = false;
             for (_, Recorded { row, child, .. }) in &records {
                 has_result |= row.stands() && (old.does_work() || (old.undo.is_some() && row.is_undoable()));
@@ -272,16 +272,16 @@ impl Recorded {
 
     /// Makes the record that of a step of the retry `run`, and decides what must happen before any step starts. `input`
     /// is [`InputChange::Changed`] if the step may get another input for the same payload.
-    pub fn carry_into(&mut self, run: &WorkflowRun, step: (u32, &CompiledStep), input: InputChange) -> Plan {
+    pub fn carry_into(&mut self, run: &WorkflowRun, step: NumberedStep<'_>, input: InputChange) -> Plan {
         let (chain, row) = (run.chain.unwrap_or_default(), &mut self.row);
-        let is_accepted = run.recovery.options.keep.contains(step.0);
+        let is_accepted = run.recovery.options.keep.contains(step.number);
         if is_accepted && row.work.state == WorkState::Undone && row.history.event.is_some() {
             (row.record.stands, row.work.state) = (true, WorkState::Made);
         }
         let made_by = self.take_over(run);
         let row = &mut self.row;
         let mut work = WorkFacts::of(run, step, row, Some(row.work.input.unwrap_or_default()));
-        work.is_repeated |= run.retry.as_ref().is_some_and(|source| source.from.contains(step.0));
+        work.is_repeated |= run.retry.as_ref().is_some_and(|source| source.from.contains(step.number));
         work.input = if input == InputChange::Same && made_by.is_some() { InputChange::Changed } else { input };
         let child_owes = row.record.is_own() && self.child.as_ref().is_some_and(|child| child.has_undos);
         work.undo = work.undo.or(child_owes.then_some(WorkState::NotMade));

@@ -35,7 +35,7 @@ impl Chains<'_> {
                 piece
             };
             let mut undo_of_all = None;
-            for (_, Recorded { row, child, .. }) in self.records(run, (number, &step))? {
+            for (_, Recorded { row, child, .. }) in self.records(run, step.numbered(number))? {
                 if found.len() >= max {
                     return Ok(());
                 }

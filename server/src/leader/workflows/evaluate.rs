@@ -123,7 +123,7 @@ impl Batch {
         let holds = condition
             .map(|text| self.with_scope(run, Some(key), "if", &Json::from_value(&text.into()), Scope::is_true));
         if is_unneeded || holds.transpose()? == Some(false) {
-            if stale::skips_approval(&self.view, run, (key.step, &step))? {
+            if stale::skips_approval(&self.view, run, step.numbered(key.step))? {
                 return Ok(StepStart::PassesApproval);
             }
             if step.signal().is_none() || !self.must_ask(run, key, condition.unwrap_or_default())? {
@@ -221,7 +221,7 @@ impl Batch {
             let item = item.as_str().parse().unwrap_or_else(|_| Json::null());
             let mut row = view.carried_row(run.id, key.step, &item)?.unwrap_or_default();
             row.history.newest_before = whole.history.newest_before;
-            run_variable(view, run, run.input_run((key.step, &step), &row), &references)
+            run_variable(view, run, run.input_run(step.numbered(key.step), &row), &references)
         };
         items.map(variable).collect()
     }

@@ -100,7 +100,7 @@ impl Driver<'_, '_> {
         let read = self.apply.read();
         let mut found = Chains(&read).recorded(&source, &old, from, &schema::step_row(&read, source.id, from)?)?;
         let definition = self.definition(step)?;
-        let planned = found.carry_into(&self.run, (step, &definition), input);
+        let planned = found.carry_into(&self.run, definition.numbered(step), input);
         self.release_undone(&mut found)?;
         if old.for_each.is_none() {
             // A signal that has come early is stored where the output would go.

@@ -3,7 +3,7 @@
 //! Before any step starts, results are copied from the roots down. A step is considered only when all its needs are
 //! kept. What this leaves out goes into the chain's record: see [`super::carry`].
 
-use campanile_model::{CompiledStep, Items, RunId, StepKey, StepRow, StepStage, StepState, WorkflowRun};
+use campanile_model::{CompiledStep, Earlier, Items, RunId, StepKey, StepRow, StepStage, StepState, WorkflowRun};
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
@@ -22,7 +22,8 @@ impl Driver<'_, '_> {
         let (mut row, result) = (self.row(key)?, schema::step_row(&self.apply.read(), source.id, from)?);
         let has_undone_items = old.for_each.is_some()
             && schema::step_row(&self.apply.read(), source.id, from.own_undo())? != StepRow::default();
-        if row.is_rejected || has_undone_items || !self.ends_alike(step, (&source, &old), &result)? {
+        let (definition, found) = (self.definition(step)?, Earlier { run: &source, step: &old, row: &result });
+        if row.is_rejected || has_undone_items || !self.run.ends_alike(definition.numbered(step), found) {
             return Ok(());
         }
         let copied = row.items.map_or(0, |items| items.started);
@@ -45,11 +46,6 @@ impl Driver<'_, '_> {
             self.put_value(key, StepValue::Input, &input);
         }
         self.end_as_kept(key, copy)
-    }
-
-    fn ends_alike(&mut self, step: u32, earlier: (&WorkflowRun, &CompiledStep), result: &StepRow) -> StoreResult<bool> {
-        let definition = self.definition(step)?;
-        Ok(self.run.ends_alike((step, &definition), earlier, result))
     }
 
     /// Returns the row for a copy of an ended step or item, or `None` if the step's result has not stayed as it was.

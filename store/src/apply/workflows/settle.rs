@@ -2,7 +2,7 @@
 
 use campanile_model::api::SettleRequest;
 use campanile_model::{
-    Code, CompiledStep, Phase, Reply, Run, RunId, RunState, StepKey, StepSet, StepStage, WorkRecord, WorkState,
+    Code, NumberedStep, Phase, Reply, Run, RunId, RunState, StepKey, StepSet, StepStage, WorkRecord, WorkState,
     WorkflowRun,
 };
 
@@ -92,7 +92,7 @@ impl Apply<'_> {
                 "has items; name one in `item`"
             });
         }
-        let mut found = self.candidates(run, (number, &step), request)?;
+        let mut found = self.candidates(run, step.numbered(number), request)?;
         if found.len() > 1 && !is_for_all {
             return invalid("has had several items at that index; add the `work_id`");
         }
@@ -161,7 +161,7 @@ impl Apply<'_> {
     fn candidates(
         &self,
         run: &WorkflowRun,
-        step: (u32, &CompiledStep),
+        step: NumberedStep<'_>,
         request: &SettleRequest,
     ) -> StoreResult<Vec<(StepKey, Recorded)>> {
         let work = |found: &Recorded| if request.undo { found.row.history.undo } else { found.row.work };
@@ -169,7 +169,7 @@ impl Apply<'_> {
         let mut found = Chains(&self.read()).records(run, step)?;
         found.retain(|(_, found)| {
             let exists = if request.undo {
-                step.1.undo.is_some() && found.row.is_undoable() && !is_final
+                step.undo.is_some() && found.row.is_undoable() && !is_final
             } else {
                 found.row.work.run.is_some() && found.row.work.state != WorkState::Undone
             };
@@ -191,7 +191,7 @@ impl Apply<'_> {
         let mut has_undos = false;
         for number in 0..run.graph.steps {
             let step = schema::compiled_step(&self.read(), run.version(), number)?;
-            for (_, Recorded { row, child, .. }) in Chains(&self.read()).records(&run, (number, &step))? {
+            for (_, Recorded { row, child, .. }) in Chains(&self.read()).records(&run, step.numbered(number))? {
                 has_undos |= step.undo.is_some() && row.is_undoable();
                 if let Some(child) = child {
                     self.recount(child.id)?;

@@ -30,7 +30,7 @@ impl Driver<'_, '_> {
         {
             self.drop_result(row)?;
         }
-        let run = if row.rounds > 0 { row.work.run } else { Some(self.run.input_run((key.step, step), row)) };
+        let run = if row.rounds > 0 { row.work.run } else { Some(self.run.input_run(step.numbered(key.step), row)) };
         let work = self.describe_work((key, row), step, input)?;
         let is_child = work.kind == WorkKind::Child;
         let moved = Chains(&self.apply.read()).plan_moved(&self.run, (key.step, step.action(key.is_undo())), row)?;
@@ -61,7 +61,7 @@ impl Driver<'_, '_> {
             let input = if is_same { InputChange::Same } else { InputChange::Changed };
             WorkFacts { state: row.work.state, input, ..WorkFacts::default() }
         } else {
-            WorkFacts::of(&self.run, (key.step, step), row, Some(input))
+            WorkFacts::of(&self.run, step.numbered(key.step), row, Some(input))
         };
         if let Some(latest) = row.record.latest.filter(|_| row.record.holds_latest && !key.is_undo()) {
             let task = Chains(&read).task_of(self.run.version(), &self.run.context.namespace, action)?;
@@ -135,7 +135,7 @@ impl Driver<'_, '_> {
         }
         let mut worst = Plan::Keep;
         for row in &dropped {
-            let mut work = WorkFacts::of(&self.run, (step, &definition), row, None);
+            let mut work = WorkFacts::of(&self.run, definition.numbered(step), row, None);
             let child_owes = row.record.is_own() && self.child_to_undo(row)?.is_some();
             work.undo = work.undo.or(child_owes.then_some(WorkState::NotMade));
             worst = worst.max(plan(work));

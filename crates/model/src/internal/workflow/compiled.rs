@@ -68,7 +68,26 @@ extended_layout! {
     [is_repeatable]
 }
 
+/// A step with its number in its workflow.
+#[derive(Clone, Copy, Debug)]
+pub struct NumberedStep<'s> {
+    pub number: u32,
+    definition: &'s CompiledStep,
+}
+
+impl std::ops::Deref for NumberedStep<'_> {
+    type Target = CompiledStep;
+
+    fn deref(&self) -> &CompiledStep {
+        self.definition
+    }
+}
+
 impl CompiledStep {
+    pub fn numbered(&self, number: u32) -> NumberedStep<'_> {
+        NumberedStep { number, definition: self }
+    }
+
     /// Returns whether the step's undo runs once for all its items.
     pub fn undoes_items_at_once(&self) -> bool {
         self.for_each.is_some() && self.undo.is_some() && !self.undoes_per_item

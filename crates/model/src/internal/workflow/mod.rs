@@ -1,5 +1,6 @@
 //! The replicated state of workflows: definitions compiled into one row a step, and the state of their runs.
 
+mod alike;
 mod chain;
 mod compiled;
 mod plan;
@@ -8,6 +9,7 @@ mod state;
 mod step;
 mod step_set;
 
+pub use alike::*;
 pub use chain::*;
 pub use compiled::*;
 pub use plan::*;

@@ -1,9 +1,9 @@
 //! Decides what a retry does with one piece of work. Every way of repeating work asks [`plan`], and so does a dry run.
 
-use super::compiled::{ActionKind, CompiledStep};
+use super::compiled::{ActionKind, CompiledStep, NumberedStep};
 use super::record::WorkState;
 use super::state::WorkflowRun;
-use super::step::{StepRow, StepState};
+use super::step::StepRow;
 use crate::{EventKey, RunId};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -130,7 +130,7 @@ impl StopReason {
 
 impl WorkFacts {
     /// Describes a step or an item that would now get the input with this hash. `None` means that it leaves the plan.
-    pub fn of(run: &WorkflowRun, (number, step): (u32, &CompiledStep), row: &StepRow, input: Option<EventKey>) -> Self {
+    pub fn of(run: &WorkflowRun, step: NumberedStep<'_>, row: &StepRow, input: Option<EventKey>) -> Self {
         let (StepRow { record, work, history, .. }, options) = (row, &run.recovery.options);
         let kind = match step.action.kind {
             ActionKind::Signal(_) => WorkKind::Approval,
@@ -160,11 +160,11 @@ impl WorkFacts {
                 Some(_) => InputChange::Same,
             },
             holds_for_any_input: step.action.with.is_none() || work.input.is_none(),
-            is_outdated: (is_dependent && is_older) || options.child_from.iter().any(|(step, _)| *step == number),
+            is_outdated: (is_dependent && is_older) || options.repeats_within(step.number),
             is_repeatable: step.is_repeatable,
             waits_for_person: false,
             is_repeated: history.is_repeated,
-            is_accepted: options.keep.contains(number)
+            is_accepted: options.keep.contains(step.number)
                 || (kind != WorkKind::Child && input.is_some() && history.accepted == input),
         }
     }
@@ -180,42 +180,8 @@ impl CompiledStep {
 }
 
 impl WorkflowRun {
-    /// Returns whether a step whose needs are all kept would end as it did in the retried run, with this `result`. Its
-    /// expressions then need no evaluation. Only this keeps an approval, a skip, or the failure of an optional step.
-    pub fn ends_alike(
-        &self,
-        (number, step): (u32, &CompiledStep),
-        (source, old): (&Self, &CompiledStep),
-        result: &StepRow,
-    ) -> bool {
-        let Some(retry) = self.retry.as_ref().filter(|retry| !retry.from.contains(number)) else { return false };
-        let state = result.stage.state();
-        let is_kept = match state {
-            StepState::Succeeded => !(retry.repeats_optional && result.items.is_some_and(|it| it.counts.failed > 0)),
-            StepState::Skipped => true,
-            StepState::Failed => {
-                step.optional
-                    && !(step.races || retry.repeats_optional || result.is_rejected || source.recovery.is_stopped)
-            }
-            _ => false,
-        };
-        let is_plain = state == StepState::Succeeded
-            && matches!(step.action.kind, ActionKind::Target(_) | ActionKind::Sleep(_))
-            && (&step.condition, &step.for_each, &step.action.with) == (&None, &None, &old.action.with);
-        let is_alike =
-            self.chain.is_none_or(|chain| !chain.has_new_payload) && (is_plain || self.version() == source.version());
-        let has_child = result.history.is_dependent || (step.task().is_some() && !source.has_records());
-        let since = result.work.since.filter(|_| state == StepState::Succeeded).or(Some(source.id));
-        let is_outdated =
-            (step.signal().is_some() || step.is_repeatable || has_child) && since < self.recovery.newest_before;
-        let is_named = self.recovery.options.child_from.iter().any(|(step, _)| *step == number);
-        let is_changed = result.history.is_settled || result.history.undo.is_in_doubt() || result.record.is_shared;
-        // Work that was resent for its undo had a stored input, and not the one that its run would have given it.
-        is_kept && is_alike && !(is_outdated || is_named || is_changed || result.has_lost || result.history.is_resent)
-    }
-
     /// Returns the run whose `run` variables a step or an item sees: the one that made what it may keep or continue.
-    pub fn input_run(&self, step: (u32, &CompiledStep), row: &StepRow) -> RunId {
+    pub fn input_run(&self, step: NumberedStep<'_>, row: &StepRow) -> RunId {
         let work = WorkFacts::of(self, step, row, Some(row.work.input.unwrap_or_default()));
         let goes_on = match work.kind {
             WorkKind::Child => !work.is_repeated,

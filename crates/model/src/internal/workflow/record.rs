@@ -98,6 +98,13 @@ pub struct RetryOptions {
     pub may_be_stale: bool,
 }
 
+impl RetryOptions {
+    /// Returns whether `from` names a step of this step's child workflow.
+    pub fn repeats_within(&self, step: u32) -> bool {
+        self.child_from.iter().any(|(of, _)| *of == step)
+    }
+}
+
 /// What a workflow run records for its retries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Recovery {
