@@ -142,7 +142,7 @@ impl<'a> StepReader<'a> {
                 view.why.into_iter().fold(format!("it was settled as {not}made"), |text, why| format!("{why}; {text}")),
             );
         }
-        view.outcome_unknown = (row.is_unknown || row.work.is_in_doubt()) && state.has_ended();
+        view.outcome_unknown = row.is_in_doubt() && state.has_ended();
         if view.outcome_unknown {
             view.why = Some(format!("{}; whether it had its effect is unknown", view.why.unwrap_or_default()));
         }

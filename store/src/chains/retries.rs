@@ -276,7 +276,7 @@ impl Recorded {
         let (chain, row) = (run.chain.unwrap_or_default(), &mut self.row);
         let is_accepted = run.recovery.options.keep.contains(step.number);
         if is_accepted && row.work.state == WorkState::Undone && row.history.event.is_some() {
-            (row.record.stands, row.work.state) = (true, WorkState::Made);
+            row.take_result_back();
         }
         let made_by = self.take_over(run);
         let row = &mut self.row;

@@ -66,20 +66,15 @@ impl Driver<'_, '_> {
         } else if carrying.step == self.run.graph.steps {
             return Ok(());
         } else {
-            let (is_repeated, source) = (source.from.contains(carrying.step), (source.run, source.version));
-            let next = match self.run.has_records() {
-                true => self.carry_step(carrying.step, carrying.position)?,
-                false if is_repeated => None,
-                false => self.legacy_carry_step(source, carrying.step, carrying.position)?,
-            };
+            let next = self.carry_step(carrying.step, carrying.position)?;
             (carrying.step, carrying.position) = next.map_or((carrying.step + 1, 0), |next| (carrying.step, next));
         }
         self.run.carrying = Some(carrying);
         Ok(())
     }
 
-    /// Copies the record of a step, or of its first item from `position` on. Returns the position of the next item.
-    fn carry_step(&mut self, step: u32, position: u32) -> StoreResult<Option<u32>> {
+    /// See [`Self::carry_step`].
+    pub fn carry_record(&mut self, step: u32, position: u32) -> StoreResult<Option<u32>> {
         let (key, mut row) = (StepKey::whole(step), self.row(StepKey::whole(step))?);
         let is_copied = row.kept && row.stage.state() != StepState::Skipped;
         if is_copied && row.items.is_none() {

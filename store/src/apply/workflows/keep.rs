@@ -12,11 +12,8 @@ use crate::error::StoreResult;
 use crate::schema::{self, StepValue};
 
 impl Driver<'_, '_> {
-    /// Keeps the result of a step whose needs are all kept, if it can. Copies at most one item at a time.
-    pub fn keep_step(&mut self, step: u32) -> StoreResult<()> {
-        if !self.run.has_records() {
-            return self.legacy_keep_step(step);
-        }
+    /// See [`Self::keep_step`].
+    pub fn copy_if_alike(&mut self, step: u32) -> StoreResult<()> {
         let Some((source, earlier, old)) = self.earlier_step(step)? else { return Ok(()) };
         let (key, from) = (StepKey::whole(step), StepKey::whole(earlier));
         let (mut row, result) = (self.row(key)?, schema::step_row(&self.apply.read(), source.id, from)?);

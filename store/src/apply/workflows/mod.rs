@@ -15,6 +15,7 @@ mod definitions;
 mod driver;
 mod evaluations;
 mod events;
+mod generations;
 mod graph;
 mod items;
 mod keep;

@@ -75,11 +75,7 @@ impl Driver<'_, '_> {
         // An undo that is a workflow may have done a part of its work.
         let has_begun = child.as_ref().is_some_and(|child| !child.only_undoes() && child.counts.succeeded > 0);
         row.is_unknown |= key.is_undo() && result.state != StepState::Succeeded && (is_in_doubt || has_begun);
-        let may_retry = if self.run.has_records() {
-            self.record_result((key, &mut row), &result, child.as_ref())?
-        } else {
-            !is_in_doubt
-        };
+        let may_retry = self.note_result(key, &mut row, &result, child.as_ref())?;
         let was_rejected = child.as_ref().is_some_and(|child| !child.rejection.is_empty());
         row.is_rejected = was_rejected && result.state == StepState::Failed && !key.is_undo();
         row.has_lost &= !row.is_rejected;

@@ -127,7 +127,7 @@ impl Apply<'_> {
             row.history.undo = WorkRecord { state: state_of(request), since, ..undo };
             let mut own = schema::step_row(&self.read(), run.id, key.own_undo())?;
             if own.stage != StepStage::Waiting {
-                (own.work, own.is_unknown, own.history.is_settled) = (row.history.undo, false, true);
+                own.settle(row.history.undo);
                 schema::put_step_row(self.overlay, run.id, key.own_undo(), &own);
             }
         } else if let Some(child) = child {
@@ -136,9 +136,9 @@ impl Apply<'_> {
             return invalid("has succeeded; only its output can be supplied");
         } else {
             let since = if recorded.history.undo.is_in_doubt() { recorded.work.since } else { Some(NEXT_RUN) };
-            row.work = WorkRecord { state: state_of(request), since, ..recorded.work };
+            row.settle(WorkRecord { state: state_of(request), since, ..recorded.work });
             row.output_bytes = request.output.as_ref().map_or(0, |output| output.len() as u32);
-            (row.record.output_bytes, row.is_unknown, row.history.is_settled) = (row.output_bytes, false, true);
+            row.record.output_bytes = row.output_bytes;
             request
                 .output
                 .iter()

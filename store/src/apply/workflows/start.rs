@@ -77,11 +77,7 @@ impl Driver<'_, '_> {
         if self.is_out_of_time() {
             return self.end(key, row, StepState::Failed, self.out_of_time());
         }
-        let (planned, started) = match self.run.has_records() {
-            true => self.plan_start((key, &mut row), &definition, payload.as_ref())?,
-            false if self.takes_earlier_result((key, &mut row), action, payload.as_ref())? => (Plan::Keep, row.work),
-            false => (Plan::Run, row.work),
-        };
+        let (planned, started) = self.plan_start(key, &mut row, &definition, payload.as_ref())?;
         match planned {
             Plan::Keep | Plan::KeepStale => return self.end_with_earlier_result(key, row),
             Plan::UndoFirst | Plan::Stop(_) => return self.end_as_stopped(key, row, planned),

@@ -16,10 +16,11 @@ use crate::error::StoreResult;
 use crate::schema::{self, RunBlob, StepValue};
 
 impl Driver<'_, '_> {
-    /// Decides about work that would start with this payload. Also returns the record that it has once it has started.
-    pub fn plan_start(
+    /// See [`Self::plan_start`].
+    pub fn plan_from_record(
         &mut self,
-        (key, row): (StepKey, &mut StepRow),
+        key: StepKey,
+        row: &mut StepRow,
         step: &CompiledStep,
         payload: Option<&Json>,
     ) -> StoreResult<(Plan, WorkRecord)> {
@@ -31,7 +32,7 @@ impl Driver<'_, '_> {
             self.drop_result(row)?;
         }
         let run = if row.rounds > 0 { row.work.run } else { Some(self.run.input_run(step.numbered(key.step), row)) };
-        let work = self.describe_work((key, row), step, input)?;
+        let work = self.describe_work(key, row, step, input)?;
         let is_child = work.kind == WorkKind::Child;
         let moved = Chains(&self.apply.read()).plan_moved(&self.run, (key.step, step.action(key.is_undo())), row)?;
         let planned = moved.unwrap_or_else(|| if is_child && row.rounds > 0 { Plan::Run } else { plan(work) });
@@ -51,7 +52,8 @@ impl Driver<'_, '_> {
 
     fn describe_work(
         &self,
-        (key, row): (StepKey, &StepRow),
+        key: StepKey,
+        row: &StepRow,
         step: &CompiledStep,
         input: EventKey,
     ) -> StoreResult<WorkFacts> {
@@ -144,51 +146,65 @@ impl Driver<'_, '_> {
     }
 
     /// Records how the run of a step, an item or an undo has ended. Returns whether a step's `retry` may repeat it.
+    ///
+    /// For example, a charge times out. It is then in doubt, and its input is stored. A refusal in a later run changes
+    /// neither, because the first request may have arrived. Only a success ends the doubt, and deletes that input.
     pub fn record_result(
         &mut self,
-        (key, row): (StepKey, &mut StepRow),
+        key: StepKey,
+        row: &mut StepRow,
         result: &RunResult,
         child: Option<&WorkflowRun>,
     ) -> StoreResult<bool> {
-        let (id, definition, was_in_doubt) = (self.run.id, self.definition(key.step)?, row.work.is_in_doubt());
+        let definition = self.definition(key.step)?;
         let action = definition.action(key.is_undo());
-        let child_doubts = child.map_or(Ok(0), |child| Chains(&self.apply.read()).doubts(child))?;
-        row.work.state = match child {
-            _ if result.state == StepState::Succeeded => WorkState::Made,
-            _ if was_in_doubt => WorkState::InDoubt,
-            // An undo that is a workflow may have done a part of its work.
-            Some(child) if key.is_undo() && !child.only_undoes() && (row.is_unknown || child_doubts > 0) => {
-                WorkState::InDoubt
-            }
-            // An undo is for the whole step, so some of its parts cannot be taken back.
-            _ if result.has_made_parts && definition.undo.is_some() => WorkState::InDoubt,
-            _ if result.work_state == WorkState::Made => WorkState::NotMade,
-            _ => result.work_state,
+        let has_child_doubts = child.map_or(Ok(0), |child| Chains(&self.apply.read()).doubts(child))? > 0;
+        let was_in_doubt = row.work.is_in_doubt();
+        // An undo that is a workflow may have done a part of its work.
+        let is_partial_undo =
+            key.is_undo() && child.is_some_and(|child| !child.only_undoes()) && (row.is_unknown || has_child_doubts);
+        // An undo is for the whole step, so some of its parts cannot be taken back.
+        let is_partial_step = result.has_made_parts && definition.undo.is_some();
+        let state = if result.state == StepState::Succeeded {
+            WorkState::Made
+        } else if was_in_doubt || is_partial_undo || is_partial_step {
+            WorkState::InDoubt
+        } else if result.work_state == WorkState::Made {
+            // The step has not taken the run's result.
+            WorkState::NotMade
+        } else {
+            result.work_state
         };
-        if !was_in_doubt {
-            row.work.id = (!result.is_workflow).then_some(result.work_id);
-        }
-        row.is_unknown = row.work.is_in_doubt();
-        if row.is_unknown && !was_in_doubt && action.with.is_some() {
+        row.record_outcome(state, (!result.is_workflow).then_some(result.work_id));
+
+        let is_in_doubt = state == WorkState::InDoubt;
+        if is_in_doubt && !was_in_doubt && action.with.is_some() {
             let sent = schema::run_blob(&self.apply.read(), result.run, RunBlob::Payload)?;
             sent.iter().for_each(|sent| self.put_value(key, StepValue::Sent, sent));
-        } else if was_in_doubt && !row.is_unknown {
-            schema::delete_step_value(self.apply.overlay, id, key, StepValue::Sent);
+        } else if was_in_doubt && !is_in_doubt {
+            schema::delete_step_value(self.apply.overlay, self.run.id, key, StepValue::Sent);
         }
-        if (row.is_unknown || child_doubts > 0) && key.step < self.run.graph.steps {
+        if (is_in_doubt || has_child_doubts) && key.step < self.run.graph.steps {
             self.run.recovery.doubtful.insert(key.step);
         }
-        if let Some(child) = child.filter(|_| !key.is_undo()) {
-            row.history.is_stale = child.recovery.has_stale;
-            let options = &child.recovery.options;
-            if !options.keep.is_empty() || !options.child_keep.is_empty() {
-                row.history.accepted = row.work.input;
-            }
-            row.history.is_dependent = child.recovery.is_dependent || child.graph.has_signals;
-            self.run.recovery.is_stopped |= child.recovery.is_stopped;
+        if !key.is_undo()
+            && let Some(child) = child
+        {
+            self.record_child(row, child);
         }
-        let needs_person = row.is_unknown && Chains(&self.apply.read()).is_at_most_once(&self.run, action)?;
+        let needs_person = is_in_doubt && Chains(&self.apply.read()).is_at_most_once(&self.run, action)?;
         Ok(!needs_person && child.is_none_or(|child| !child.recovery.is_stopped))
+    }
+
+    /// Records in a step's row what its child workflow has kept, and whether its plan has stopped it.
+    fn record_child(&mut self, row: &mut StepRow, child: &WorkflowRun) {
+        let options = &child.recovery.options;
+        if !options.keep.is_empty() || !options.child_keep.is_empty() {
+            row.history.accepted = row.work.input;
+        }
+        row.history.is_stale = child.recovery.has_stale;
+        row.history.is_dependent = child.recovery.is_dependent || child.graph.has_signals;
+        self.run.recovery.is_stopped |= child.recovery.is_stopped;
     }
 
     /// Completes the record of a step or an item that is about to end in this state.
@@ -196,7 +212,7 @@ impl Driver<'_, '_> {
         let definition = self.definition(key.step)?;
         let has_items = key.part == StepPart::Whole && definition.for_each.is_some();
         if state == StepState::Succeeded && !row.kept && !has_items {
-            (row.work.state, row.work.since, row.history.was_rejected) = (WorkState::Made, Some(self.run.id), false);
+            row.record_success(self.run.id);
         }
         let recovery = &mut self.run.recovery;
         recovery.has_stale |= row.history.is_stale;

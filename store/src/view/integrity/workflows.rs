@@ -133,6 +133,10 @@ impl View {
                 format!("step {step} of run {id} has {running} running items, but counts {:?}", row.items)
             });
             for part in items.iter().chain([&row, &undo]) {
+                let contradiction = part.contradiction(run.has_records());
+                violations.require(contradiction.is_none(), || {
+                    format!("step {step} of run {id}: {}: {part:?}", contradiction.unwrap_or_default())
+                });
                 let is_live = part.run.is_some_and(|run| self.is_under_way(rows, run));
                 violations.require(is_live || part.stage != StepStage::Started, || {
                     format!("step {step} of run {id} waits for {:?}, which is not live", part.run)

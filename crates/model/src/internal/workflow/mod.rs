@@ -8,6 +8,7 @@ mod record;
 mod state;
 mod step;
 mod step_set;
+mod transitions;
 
 pub use alike::*;
 pub use chain::*;

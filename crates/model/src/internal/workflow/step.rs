@@ -3,7 +3,7 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::record::{StepHistory, WorkRecord, WorkState};
+use super::record::{StepHistory, WorkRecord};
 use crate::internal::codec::{Versioned, extended_layout};
 use crate::{EventKey, RunId, Timestamp};
 
@@ -221,7 +221,7 @@ impl StepStage {
     }
 }
 
-/// The row of a step, an item or an undo. A missing row equals the default.
+/// The row of a step, an item or an undo. A missing row equals the default. `transitions.rs` has its legal states.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StepRow {
     pub stage: StepStage,
@@ -294,28 +294,6 @@ impl StepRow {
     /// Returns whether it has a result that a failure of the run undoes.
     pub fn is_undoable(&self) -> bool {
         self.stands() && self.record.is_own()
-    }
-
-    /// Returns the record that a retry takes over from this row of `step`, as it was before any undo.
-    pub fn carried_record(&self, step: &crate::CompiledStep) -> StepRecord {
-        let (record, has_succeeded) = (&self.record, self.stage.state() == StepState::Succeeded);
-        StepRecord {
-            stands: self.stands(),
-            output_bytes: if has_succeeded { self.output_bytes } else { record.output_bytes },
-            run: self.run.filter(|_| has_succeeded).or(record.run),
-            // A row from below level 17 has no record, and a step that was stopped has not seen the end of its run.
-            latest: record.latest.or(self.run.filter(|_| step.task().is_some() && !self.owns_run)),
-            holds_latest: false,
-            ..record.clone()
-        }
-    }
-
-    /// Gives up the result. Its output stays for the undos of other steps. The caller releases a child workflow.
-    pub fn drop_result(&mut self) {
-        self.record = StepRecord { output_bytes: self.record.output_bytes, ..StepRecord::default() };
-        self.work = WorkRecord { state: WorkState::Undone, id: None, ..self.work };
-        let StepHistory { newest_before, event, item, is_unneeded, .. } = self.history;
-        self.history = StepHistory { newest_before, event, item, is_unneeded, ..StepHistory::default() };
     }
 
     /// Returns how many items of a `for_each` may have a result: those that have started, and the carried ones.
