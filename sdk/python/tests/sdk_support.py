@@ -138,10 +138,12 @@ class Case(unittest.TestCase):
                 def parse(text, has_lines):
                     return list(map(json.loads, text.splitlines())) if has_lines else json.loads(text or "null")
 
-                def forward(path=self.path):
+                def forward(path=self.path, body=None):
+                    sent = content if body is None else json.dumps(body).encode()
+                    headers = {name: value for name, value in self.headers.items() if name.lower() != "content-length"}
                     connection = http.client.HTTPConnection(HOST, port, timeout=DEADLINE_SECONDS)
                     try:
-                        connection.request(self.command, path, content, dict(self.headers))
+                        connection.request(self.command, path, sent, headers)
                         response = connection.getresponse()
                         return response.status, parse(response.read(), is_ndjson and response.status == 200)
                     finally:

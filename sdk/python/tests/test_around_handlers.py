@@ -85,9 +85,7 @@ class AroundHandlers(Case):
         self.start(worker)
         for run in runs:
             self.assertIn("no such channel", self.ended(run, "failed")["stack"])
-        # A refused claim with `confirm` is first repeated without that field.
-        plain = [body for _, body in requests if "'confirm'" not in str(body)]
-        self.assertEqual(str(plain).count("'unreadable': True"), 4)
+        self.assertEqual(str([body for _, body in requests if "'failure'" not in str(body)]).count("'unreadable'"), 1)
 
     def test_a_timeout_is_named(self):
         worker = self.worker()

@@ -202,11 +202,11 @@ class Processes(CommandCase):
 
     def test_a_dead_process_fails_only_its_attempt_and_a_broken_import_none(self):
         self.work("--processes 1 --health 0")
-        self.assertIn("killed by SIGKILL", str(self.ended(self.enqueue("die", -9), "failed")))
+        self.assertIn("killed by SIGKILL", str(self.client.wait_for_run(self.enqueue("die", -9), DEADLINE_SECONDS)))
         self.assertEqual(self.result("version"), 1)
         source = self.source.read_text()
         self.source.write_text("raise ImportError('half deployed')")
-        self.assertIn("exited with status 0", str(self.ended(self.enqueue("die", 0), "failed")))
+        self.assertIn("exited with status 0", str(self.client.wait_for_run(self.enqueue("die", 0), DEADLINE_SECONDS)))
         run = self.enqueue("wait", False)
         self.logged("(?s)half deployed.*could not import jobs:make")
         wait_for("the check", lambda: self.health("/readyz") == (503, "no process has imported the app"))

@@ -214,7 +214,7 @@ class Durable(Case):
         wait_for("the tasks", lambda: len(self.client.list_tasks()["items"]) == 2)
         run = self.client.trigger("parent")["run"]
         self.assertEqual(self.ended(run)["output"], 10)
-        self.assertEqual(self.ended(run)["attempts"][0]["result"], "timed_out")
+        self.assertIn("exited with status 1", self.ended(run)["attempts"][0]["error"])
         key = self.client.list_steps(run)["items"][0]["key"]
         self.assertEqual((self.directory / "keys").read_text().split(), [key, key])
         worker.terminate()

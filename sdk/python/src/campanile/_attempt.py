@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from ._encode import encode_json
 from ._log_buffer import LogBuffer
@@ -25,6 +25,10 @@ INTERRUPT_DELAY = 2.0
 SHORTEST_LEASE = 1.0
 """The cluster grants less only just before the attempt's timeout."""
 
+Failure: TypeAlias = Literal["error", "refused", "unknown", "stopped"]
+"""What a failure says about the work: its own code failed, it never began, it may have had its effect, or the SDK ended
+its function for good."""
+
 
 def timeout_reason(timeout: float) -> str:
     return f"the attempt has reached its timeout of {timeout:g} s"
@@ -37,31 +41,29 @@ def run_item(run: ClaimedRun, fields: bytes = b"") -> bytes:
 
 class Completion(NamedTuple):
     result: str
-    fields: bytes = b""
-    """Empty, or JSON members after a comma."""
-    fallback: "Completion | None" = None
-    """For a cluster that does not know one of the fields."""
-    is_unreadable: bool = False
+    fields: dict[str, bytes] = {}  # noqa: RUF012
+    """The other members of its item, each as JSON."""
+    has_died: bool = False
+    """The handler's process has died."""
 
     def encode(self) -> bytes:
-        encoded = b',"result":"%b"%b' % (self.result.encode(), self.fields)
-        return encoded + b',"unreadable":true' if self.is_unreadable else encoded
+        fields = self.fields
+        if self.has_died and "failure" not in fields:
+            # An older cluster leaves the work in doubt only after a timeout.
+            fields = {**fields, "retry": b'"timed_out"'}
+        members = [b',"%b":%b' % (name.encode(), value) for name, value in fields.items()]
+        return b',"result":"%b"%b' % (self.result.encode(), b"".join(members))
 
     def to_json(self) -> list[Any]:
-        return [self.result, self.fields.decode(), self.fallback and self.fallback.to_json(), self.is_unreadable]
+        return [self.result, {name: value.decode() for name, value in self.fields.items()}]
 
     @classmethod
     def from_json(cls, value: list[Any]) -> "Completion":
-        result, fields, fallback, is_unreadable = value
-        return cls(result, fields.encode(), fallback and cls.from_json(fallback), is_unreadable)
+        result, fields = value
+        return cls(result, {name: text.encode() for name, text in fields.items()})
 
-    def with_tail(self, tail: str) -> "Completion":
-        """A failure carries the end of its attempt's log."""
-        if self.result != "fail":
-            return self
-        return self._replace(
-            fields=self.fields + b',"output_tail":' + encode_json(tail), fallback=self.fallback or self
-        )
+    def adding(self, **fields: object) -> "Completion":
+        return self._replace(fields=self.fields | {name: encode_json(value) for name, value in fields.items()})
 
 
 class Attempt:
@@ -70,6 +72,8 @@ class Attempt:
     log: LogBuffer | None = None
     """Made for the first line."""
     has_timed_out = False
+    failure: Failure = "refused"
+    """What a failure would say now. It is not kept in the error, which middleware may replace."""
 
     def __init__(
         self,

@@ -1,10 +1,9 @@
-"""The completion that each outcome of a handler becomes."""
+"""The completion that each outcome of a handler becomes, and what an older cluster gets instead."""
 
 import traceback
 from pathlib import Path
 
-from ._attempt import Completion
-from ._encode import encode_json
+from ._attempt import Completion, Failure
 from ._job import PermanentError, Release, RetryLater, UnreadablePayload, encode_value
 from ._times import duration
 
@@ -13,28 +12,34 @@ ERROR_CHARACTERS = 1000
 STACK_BYTES = 16_000
 _PACKAGE = Path(__file__).parent
 
+DETAILS = ("stack", "output_tail", "unhandled")
+NEWER_THAN_CARRYING = (("failure",), ("unreadable",))
+"""A cluster may reject these although it takes completions in a claim."""
+NEWER_FIELDS = (*NEWER_THAN_CARRYING, DETAILS)
+"""The fields that each release has added, the newest first. A cluster that rejects some may know all older ones."""
+
 
 def release(delay: float) -> Completion:
-    return Completion("release", b',"delay":' + encode_json(duration(delay)))
+    return RELEASE.adding(delay=duration(delay))
 
 
 SUCCEED = Completion("succeed")
 RELEASE = Completion("release")
 DECLINE = Completion("decline")
-UNHANDLED = Completion("decline", b',"unhandled":true', fallback=release(5))
+UNHANDLED = DECLINE.adding(unhandled=True)
 
 
 def output_completion(output: object) -> Completion:
     if output is None:
         return SUCCEED
     try:
-        return Completion("succeed", b',"output":' + encode_value("the output", output))
+        return Completion("succeed", {"output": encode_value("the output", output)})
     except ValueError as error:
         # The work is done, and a retry would repeat it.
         raise PermanentError(str(error)) from None
 
 
-def error_completion(error: BaseException) -> Completion:
+def error_completion(error: BaseException, failure: Failure) -> Completion:
     """In an exception group, the most severe error decides: a permanent one, then any other failure, then a release."""
     errors = leaves(error)
     failures = [one for one in errors if not isinstance(one, Release)]
@@ -44,16 +49,33 @@ def error_completion(error: BaseException) -> Completion:
     retry = duration(max(delays)) if delays else "auto"
     if any(isinstance(one, PermanentError) for one in failures):
         retry = "never"
-    failure = failure_completion("; ".join(dict.fromkeys(map(describe, failures))), retry)
+    completion = failure_completion(failure, "; ".join(dict.fromkeys(map(describe, failures))), retry)
     stack = _stack(error).encode(errors="replace")
     if len(stack) > STACK_BYTES:
         stack = stack[: STACK_BYTES // 2] + "\n…\n".encode() + stack[-STACK_BYTES // 2 :]
-    fields = failure.fields + b',"stack":' + encode_json(stack.decode(errors="ignore"))
-    return Completion("fail", fields, fallback=failure, is_unreadable=isinstance(error, UnreadablePayload))
+    completion = completion.adding(stack=stack.decode(errors="ignore"))
+    return completion.adding(unreadable=True) if isinstance(error, UnreadablePayload) else completion
 
 
-def failure_completion(message: str, retry: str) -> Completion:
-    return Completion("fail", b',"error":%b,"retry":%b' % (encode_json(shorten(message)), encode_json(retry)))
+def failure_completion(failure: Failure, message: str, retry: str) -> Completion:
+    return Completion("fail").adding(failure=failure, error=shorten(message), retry=retry)
+
+
+def without_fields(completion: Completion, names: tuple[str, ...]) -> Completion:
+    if "unhandled" in names and "unhandled" in completion.fields:
+        return release(5)
+    return completion._replace(fields={name: value for name, value in completion.fields.items() if name not in names})
+
+
+def replace_rejected(completion: Completion, reason: str | None) -> Completion | None:
+    """Returns what to send instead of a completion whose contents the cluster has rejected, if anything."""
+    if completion.result == "succeed":
+        return failure_completion("unknown", f"the output was rejected: {reason}", "never")
+    for names in reversed(NEWER_FIELDS):
+        if completion.fields.keys() & names:
+            return without_fields(completion, names)
+    # The oldest nodes do not know `timed_out`.
+    return completion._replace(has_died=False) if completion.has_died else None
 
 
 def shorten(message: str) -> str:

@@ -79,7 +79,11 @@ class Executor:
         try:
             adopt_trace(job.traceparent, job.tracestate)
             current_job.set(job)
-            output = self._call_in_middleware(attempt, job, handler) if self._handlers.middleware else handler(job)
+            if self._handlers.middleware:
+                output = self._call_in_middleware(attempt, job, handler)
+            else:
+                with _HandlerCall(attempt):
+                    output = handler(job)
             if output is not None and inspect.isawaitable(output):
                 # A plain decorator has wrapped an async function.
                 attempt.thread = None
@@ -92,7 +96,7 @@ class Executor:
         self._on_exit(attempt, completion)
 
     def _call_in_middleware(self, attempt: Attempt, job: Job, handler: Handler) -> Any:
-        with enter_middleware(self._handlers.middleware, job):
+        with enter_middleware(self._handlers.middleware, job), _HandlerCall(attempt):
             output = handler(job)
             # The middleware must end on the thread and in the context where it began.
             return self._wait_for(attempt, output) if inspect.isawaitable(output) else output
@@ -133,16 +137,34 @@ class Executor:
             adopt_trace(job.traceparent, job.tracestate)
             current_job.set(job)
             if self._handlers.middleware:
-                with enter_middleware(self._handlers.middleware, job):
+                with enter_middleware(self._handlers.middleware, job), _HandlerCall(attempt):
                     output = await handler(job)
             else:
-                output = await handler(job)
+                with _HandlerCall(attempt):
+                    output = await handler(job)
             _exit_if_forked(attempt, None)
             return output_completion(output)
         except KeyboardInterrupt:
             raise
         except BaseException as error:
             return _failed(attempt, job, error)
+
+
+class _HandlerCall:
+    """Surrounds a handler, inside its middleware, and notes how far it got."""
+
+    def __init__(self, attempt: Attempt) -> None:
+        self._attempt = attempt
+
+    def __enter__(self) -> None:
+        self._attempt.failure = "error"
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if error is None:
+            # The work is done, whatever fails later.
+            self._attempt.failure = "unknown"
+        elif isinstance(error, UnreadablePayload):
+            self._attempt.failure = "refused"
 
 
 def _failed(attempt: Attempt, job: Job, error: BaseException) -> Completion:
@@ -154,7 +176,7 @@ def _failed(attempt: Attempt, job: Job, error: BaseException) -> Completion:
         log.warning("the worker cannot read the payload of %s, which fails unless another can: %s", attempt, error)
     elif not all(isinstance(leaf, expected) for leaf in leaves(error)):
         log.warning("attempt %d of run %s (%s) failed", job.attempt, job.run_id, job.task, exc_info=error)
-    return error_completion(error)
+    return error_completion(error, attempt.failure)
 
 
 def _exit_if_forked(attempt: Attempt, error: BaseException | None) -> None:

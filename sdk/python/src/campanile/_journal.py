@@ -25,7 +25,7 @@ T = TypeVar("T")
 RETRY_DELAY = 0.25
 OVERLOADED_DELAY = 1.0
 _ANNOUNCEMENT = b'"doubt":"an attempt was lost, and may have sent it"'
-# The cluster looks for these texts in an attempt's error.
+# Older clusters look for these texts in an attempt's error.
 _UNSTORED = "a step's result was not stored"
 _FOR_GOOD = "the function cannot go on"
 
@@ -66,6 +66,8 @@ class StepMisuse(PermanentError):
 
 class Journal:
     def __init__(self, attempt: Attempt, changed: Collection[str], is_draining: Callable[[], bool]) -> None:
+        # The function's code starts only after `load`.
+        attempt.failure = "refused"
         if not (claimed := attempt.run.get("journal")):
             raise StepError(
                 f"the handler is durable, but the task {attempt.run['task']!r} is not durable: sync the app"
@@ -98,6 +100,7 @@ class Journal:
         self._unreached = {
             name: row for name, row in self._rows.items() if _is_final(row) or row.get("outcome_unknown")
         }
+        self._attempt.failure = "error"
 
     def begin(self, asked: Step[Any] | Sequence[Step[Any]], misuse: str = "") -> Work[Any]:
         """Takes the turn at once, so that an operation which is never awaited is noticed."""
@@ -127,7 +130,11 @@ class Journal:
         stop, self.stop = self.stop, Parked()
         if stop is None:
             return
-        note = _UNSTORED if self._unstored else _FOR_GOOD if isinstance(stop, PermanentError) else None
+        note = None
+        if self._unstored:
+            note, self._attempt.failure = _UNSTORED, "unknown"
+        elif isinstance(stop, PermanentError):
+            note, self._attempt.failure = _FOR_GOOD, "stopped"
         if note and isinstance(stop, RetryLater):
             stop.message = f"{note}: {stop}"
         elif note and isinstance(stop, PermanentError | StepError):

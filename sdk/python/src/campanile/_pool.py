@@ -296,9 +296,8 @@ class ProcessPool:
         if process.attempt:
             if not process.completion:
                 log.warning("%s failed: its process %d %s", process.attempt, process.pid, how)
-            # A function may have died in a step. A timeout leaves that step in doubt.
-            retry = "timed_out" if process.attempt.run.get("journal") else "auto"
-            self._finish(process.attempt, process.completion or failure_completion(f"the job's process {how}", retry))
+            died = failure_completion("unknown", f"the job's process {how}", "auto")._replace(has_died=True)
+            self._finish(process.attempt, process.completion or died)
         elif not was_expected and process.pid:
             log.warning("the idle process %d %s", process.pid, how)
         elif not was_expected:

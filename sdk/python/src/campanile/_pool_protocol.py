@@ -64,7 +64,7 @@ class PoolProtocol(Protocol):
         for attempt, timeout in self._timeouts.items():
             if now >= attempt.started_at + timeout:
                 reason = timeout_reason(timeout)
-                self._pool.kill(attempt, reason, failure_completion(reason, "timed_out"))
+                self._pool.kill(attempt, reason, failure_completion("unknown", reason, "timed_out"))
         if self._control.drain_until is None:
             self._pool.fill()
         else:

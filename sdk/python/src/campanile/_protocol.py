@@ -17,7 +17,17 @@ from typing import Any
 
 from ._attempt import SHORTEST_LEASE, Attempt, Completion, run_item
 from ._call import Call, build_call, random_key
-from ._completion import DECLINE, RELEASE, UNHANDLED, failure_completion, release
+from ._completion import (
+    DECLINE,
+    DETAILS,
+    NEWER_FIELDS,
+    NEWER_THAN_CARRYING,
+    RELEASE,
+    UNHANDLED,
+    release,
+    replace_rejected,
+    without_fields,
+)
 from ._encode import encode_json
 from ._errors import REJECTED_BODY, CampanileError
 from ._executor import Executor, Runner
@@ -128,7 +138,8 @@ class Protocol:
         self._heartbeat_route = "heartbeats"
         self._last_errors: dict[str, str] = {}
         self._last_unhandled: deque[str] = deque(maxlen=100)
-        self._is_old_until = -math.inf
+        self._rejected_until = dict.fromkeys(NEWER_FIELDS, -math.inf)
+        """A claim's `handlers` and `grace` count as `DETAILS`, which are as old."""
         self._draining_since = math.inf
 
     async def run(self) -> None:
@@ -275,11 +286,22 @@ class Protocol:
         return self._handlers.claim_fields(time.monotonic() >= self._durable_from)
 
     def _drops_durable(self, error: CampanileError, request: dict[str, object]) -> bool:
-        """It is the newest field of a claim, so it is the first to go."""
+        """It is the newest of a claim's own fields, so it is the first to go."""
         if drops := error.code == "unknown_field" and "durable" in request:
             self._durable_from = time.monotonic() + OLD_CLUSTER_SECONDS
             log.warning("a node is too old for durable functions, so the worker leaves them to others for now")
         return drops
+
+    def _drops_newest(
+        self, code: str | None, attempts: list[Attempt], suspects: Iterable[tuple[str, ...]] = NEWER_FIELDS
+    ) -> bool:
+        """Takes the error code of these completions. Returns whether to send them again without their newest fields."""
+        if code in OLD_CLUSTER:
+            for names in suspects:
+                if any(one.completion and one.completion.fields.keys() & names for one in attempts):
+                    self._rejected_until[names] = time.monotonic() + OLD_CLUSTER_SECONDS
+                    return True
+        return False
 
     async def _wait(self, event: asyncio.Event, will_carry: bool) -> None:
         self._will_carry = will_carry
@@ -304,7 +326,7 @@ class Protocol:
         else:
             wait = CLAIM_WAIT if self._refused == set() else SHORT_CLAIM_WAIT
         request = {**self._claim, "claim_id": self._claim_id, "max": free, "wait": duration(wait)}
-        if started_at >= self._is_old_until:
+        if started_at >= self._rejected_until[DETAILS]:
             request.update(self._newer_fields())
         self._handlers.gets_journals = "durable" in request
         if confirms:
@@ -371,7 +393,7 @@ class Protocol:
                 self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
                 return None
             if error.code in OLD_CLUSTER and ("handlers" in request or "grace" in request):
-                self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
+                self._rejected_until[DETAILS] = time.monotonic() + OLD_CLUSTER_SECONDS
                 return None
             self._refused = self._refused or None
             raise
@@ -388,11 +410,11 @@ class Protocol:
                     self._on_completion(attempt, result["status"], result.get("code"), result.get("detail"))
             return claimed
         except CampanileError as error:
-            if self._drops_durable(error, request):
+            if self._drops_newest(error.code, carried, NEWER_THAN_CARRYING) or self._drops_durable(error, request):
                 return None
             if error.code in OLD_CLUSTER and "confirm" in request:
                 self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
-            elif error.code in OLD_CLUSTER and not _drop_unreadable(carried):
+            elif error.code in OLD_CLUSTER:
                 self._carries_from = self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
             return None
         finally:
@@ -558,7 +580,8 @@ class Protocol:
                     "%s ended after %.3f s: %s", attempt, attempt.ended_at - attempt.started_at, completion.result
                 )
             if attempt.log:
-                completion = completion.with_tail(attempt.log.tail)
+                if completion.result == "fail":
+                    completion = completion.adding(output_tail=attempt.log.tail)
                 self._logs.end(attempt, attempt.log)
             if attempt in self._hung.attempts:
                 self._hung.attempts.remove(attempt)
@@ -587,14 +610,16 @@ class Protocol:
     def _next_completions(self) -> list[Attempt]:
         """Returns as many of the attempts that can be reported as one request takes."""
         batch, budget, awaited = [], ATTACHED_BYTES, self._logs.awaited
+        now = time.monotonic()
+        rejected = [names for names, until in self._rejected_until.items() if now < until]
         for attempt in self._attempts.values():
             # The cluster rejects a checkpoint that arrives after the completion.
             if attempt.completion is None or attempt.checkpoints or attempt.is_reporting or attempt in awaited:
                 continue
-            if time.monotonic() < self._is_old_until:
-                attempt.completion = attempt.completion.fallback or attempt.completion
-            if len(attempt.completion.fields) <= budget:
-                budget -= len(attempt.completion.fields)
+            for names in rejected:
+                attempt.completion = without_fields(attempt.completion, names)
+            if (size := sum(map(len, attempt.completion.fields.values()))) <= budget:
+                budget -= size
                 batch.append(attempt)
                 if len(batch) == self._completion_batch:
                     break
@@ -611,10 +636,7 @@ class Protocol:
             with _reporting(batch):
                 results = await self._post_items("complete", "completions", _completion_items(batch), timeout)
         except CampanileError as error:
-            if error.code in OLD_CLUSTER and _drop_unreadable(batch):
-                return
-            if error.code in OLD_CLUSTER and time.monotonic() >= self._is_old_until:
-                self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
+            if self._drops_newest(error.code, batch):
                 return
             if error.status not in REJECTED_BODY:
                 # A new leader renews the leases, so a result can outlast an outage.
@@ -641,15 +663,10 @@ class Protocol:
         completion = attempt.completion
         assert completion is not None
         self._is_healthy = status == 200
-        if code in OLD_CLUSTER:
-            if _drop_unreadable([attempt]):
-                return
-            self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
-        if completion.fallback and (code in OLD_CLUSTER or status in REJECTED_BODY):
-            attempt.completion = completion.fallback
+        if self._drops_newest(code, [attempt]):
             return
-        if status in REJECTED_BODY and completion.result == "succeed":
-            attempt.completion = failure_completion(f"the output was rejected: {detail}", "never")
+        if status in REJECTED_BODY and (replacement := replace_rejected(completion, detail)):
+            attempt.completion = replacement
             return
         if status != 200 and completion.result in ("succeed", "fail"):
             log.warning("the result of run %s was rejected: %s", attempt.run["run"], detail)
@@ -661,16 +678,6 @@ class Protocol:
             if attempt.completion is not None and not attempt.is_reporting and now >= attempt.expires_at:
                 log.warning("the result of run %s is dropped: no node accepted it in time", attempt.run["run"])
                 self._remove(attempt)
-
-
-def _drop_unreadable(attempts: list[Attempt]) -> bool:
-    """Leaves out the newest field, since a cluster that rejects it may know all others. Returns whether any had it."""
-    found = False
-    for attempt in attempts:
-        if attempt.completion and attempt.completion.is_unreadable:
-            attempt.completion = attempt.completion._replace(is_unreadable=False)
-            found = True
-    return found
 
 
 def _completion_items(attempts: list[Attempt]) -> list[bytes]:

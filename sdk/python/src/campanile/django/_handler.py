@@ -105,6 +105,8 @@ class _Attempt:
             raise
 
     def succeed(self, returned: Any) -> Any:
+        # The task's own code has returned.
+        self._job._attempt.failure = "unknown"
         if roll_back(keep=self._outer_blocks):
             raise left_open()
         try:

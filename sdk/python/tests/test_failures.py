@@ -1,0 +1,154 @@
+"""What a failure says about its work, and what a node gets that does not know the field `failure`."""
+
+from unittest import mock
+
+from campanile import PermanentError, UnreadablePayload
+from harness import wait_for
+from sdk_support import Case, problem
+
+ONCE = {"max_attempts": 1}
+POOL_APP = """
+import os, signal, time, campanile
+app = campanile.App(queue="q")
+app.task("die", retry={"max_attempts": 1})(lambda: os.kill(os.getpid(), signal.SIGKILL))
+app.task("hang", retry={"max_attempts": 1}, timeout=1)(lambda: time.sleep(120))
+"""
+CAUSES = {
+    "raises": (mock.Mock(side_effect=PermanentError("the output is empty")), "error"),
+    "raises-async": (mock.AsyncMock(side_effect=KeyError), "error"),
+    "raises-wrapped": (lambda job: mock.AsyncMock(side_effect=KeyError)(), "error"),
+    "unreadable": (mock.Mock(side_effect=UnreadablePayload), "refused"),
+    "unusable-output": (lambda job: object(), "unknown"),
+    "function-raises": (mock.Mock(side_effect=PermanentError), "error"),
+    "function-misused": (lambda job: job.steps.sleep("", 1), "stopped"),
+    "function-unstored": (lambda job: job.steps.run("a", str), "unknown"),
+}
+
+
+def completions(body):
+    return [item for item in body.get("completions") or body.get("runs", ()) if "result" in item]
+
+
+class Failures(Case):
+    def newer_node(self):
+        """Returns a proxy that takes `failure` and refuses every step, and the failures that it has got, by run."""
+        reports = {}
+
+        def rule(path, body, forward):
+            if path.endswith("/steps"):
+                return problem(403, "forbidden", retryable=False)
+            for item in completions(body or {}):
+                reports[item["run"]] = (item.pop("failure", None), item.get("retry"))
+            return forward(body=body)
+
+        return self.proxy(rule)[0], reports
+
+    def older_node(self, *unknown, code="unknown_field"):
+        """Returns a proxy that rejects the completions with these names or values, and its requests."""
+
+        def rule(path, body, forward):
+            is_rejected = any(repr(name) in str(completions(body or {})) for name in unknown)
+            return problem(400, code, retryable=False) if is_rejected else forward()
+
+        return self.proxy(rule)
+
+    def start_pool(self, endpoint):
+        (self.directory / "pool_app.py").write_text(POOL_APP)
+        self.spawn("-m", "campanile", "worker", "pool_app:app", "--sync", "--processes=1", CAMPANILE_ENDPOINT=endpoint)
+        wait_for("the tasks", lambda: len(self.client.list_tasks()["items"]) == 2)
+
+    def check_kinds(self, cases, middleware=None):
+        endpoint, reports = self.newer_node()
+        worker = self.worker(endpoint)
+        if middleware:
+            worker.around_job(middleware)
+        for task, (handler, _) in cases.items():
+            worker.task(task, durable=task.startswith("function"))(handler)
+        self.start(worker)
+        for task, (_, failure) in cases.items():
+            run = self.submit(task, retry=ONCE, **({"durable": {}} if task.startswith("function") else {}))
+            self.ended(run, "failed")
+            self.assertEqual(reports[run][0], failure, task)
+
+    def test_the_kind_comes_from_the_cause(self):
+        self.check_kinds(CAUSES)
+
+    def test_middleware_that_replaces_the_error_keeps_the_kind(self):
+        def replace(job):
+            try:
+                yield
+            except Exception as error:
+                raise ValueError("the function cannot go on") from error
+
+        self.check_kinds(CAUSES, replace)
+
+    def test_middleware_fails_before_the_work_or_after_it(self):
+        def fail(job):
+            if job.task == "after":
+                yield
+            raise ValueError
+
+        self.check_kinds({"before": (str, "refused"), "after": (str, "unknown")}, fail)
+
+    def test_a_rejected_output_is_unknown(self):
+        endpoint, requests = self.older_node("output", code="limit_exceeded")
+        worker = self.worker(endpoint)
+        worker.default(str)
+        self.start(worker)
+        self.ended(self.submit(), "failed")
+        self.assertIn("'failure': 'unknown'", str(requests))
+
+    def test_a_process_that_died_or_timed_out_is_unknown(self):
+        endpoint, reports = self.newer_node()
+        self.start_pool(endpoint)
+        for task, retry in (("die", "auto"), ("hang", "timed_out")):
+            run = self.client.trigger(task)["run"]
+            self.assertEqual(wait_for("the report", lambda run=run: reports.get(run)), ("unknown", retry))
+
+    def test_a_killed_process_leaves_its_run_in_doubt(self):
+        self.start_pool(self.endpoint)
+        run = self.client.wait_for_run(self.client.trigger("die")["run"], 60)
+        self.assertIn("killed by SIGKILL", run["attempts"][0]["error"])
+        self.assertTrue(run.get("in_doubt"), run)
+
+    def test_older_nodes_get_a_dead_process_as_a_timeout_if_they_know_that(self):
+        def rule(path, body, forward):
+            if any("failure" in item for item in completions(body or {})):
+                return problem(400, "unknown_field", retryable=False)
+            return refusals.pop() if refusals and "timed_out" in str(body) else forward()
+
+        refusals = [problem(400, "invalid_field", retryable=False)]
+        self.start_pool(self.proxy(rule)[0])
+        for state in ("failed", "timed_out"):
+            self.assertIn("killed by SIGKILL", str(self.ended(self.client.trigger("die")["run"], state)))
+
+    def test_a_claim_that_is_rejected_for_the_field_loses_only_that(self):
+        endpoint, requests = self.older_node("failure")
+        self.client.put_task("job", queue="q")
+        runs = self.client.trigger_many("job", [{"payload": n} for n in range(10)])
+        worker = self.worker(endpoint, concurrency=1)
+        worker.task("function", durable=True)(str)
+
+        @worker.task("job")
+        def handle(job):
+            if job.payload > 3:
+                raise UnreadablePayload("a newer format")
+
+        self.start(worker)
+        for run in runs[4:]:
+            self.assertIn("a newer format", self.ended(run["run"], "failed")["stack"])
+        [rejected] = [body for _, body in requests if "'failure'" in str(body)]
+        self.assertIn("completions", rejected)
+        self.assertTrue(all("durable" in body for path, body in requests if path.endswith("/claims")))
+        later = [body for _, body in requests if "'unreadable'" in str(body) and body is not rejected]
+        self.assertTrue(any("confirm" in body for body in later))
+
+    @mock.patch("campanile._protocol.OLD_CLUSTER_SECONDS", 1)
+    def test_the_field_is_tried_again_after_a_time(self):
+        endpoint, requests = self.older_node("failure")
+        worker = self.worker(endpoint)
+        worker.default(mock.Mock(side_effect=PermanentError))
+        self.start(worker)
+        self.ended(self.submit(), "failed")
+        requests.clear()
+        wait_for("the field", lambda: self.ended(self.submit(), "failed") and "'failure'" in str(requests))
