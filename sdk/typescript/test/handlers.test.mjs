@@ -155,7 +155,7 @@ test('an older node gets the calls that it knows, and loses no result', async (t
   }
   const separate = proxy.requests.filter(({ body }) => !body.includes('"completions":'));
   const count = (field) => separate.filter(({ body }) => body.includes(`"${field}":`)).length;
-  assert.deepEqual(['handlers', 'stack', 'unhandled'].map(count), [1, 1, 0]);
+  assert.deepEqual(['handlers', 'failure', 'stack', 'unhandled'].map(count), [1, 1, 2, 0]);
   assert.equal(queue.errors.length, 1);
   queue.work((job) => job.attempt);
   assert.equal((await queue.reach(unhandled, 'succeeded')).output, 1);

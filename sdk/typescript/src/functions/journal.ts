@@ -6,7 +6,7 @@ import { describe } from '../errors.js';
 import type { ClaimedJournal, RunStepsResult, StepReport, StepView } from '../generated/types.js';
 import { toStoredJson } from '../json.js';
 import { PermanentError, Release, RetryLater } from '../worker/job.js';
-import type { StepsAnswer, StepsItem } from '../worker/messages.js';
+import type { Failure, StepsAnswer, StepsItem } from '../worker/messages.js';
 import { requestedResult, shorten } from '../worker/results.js';
 import { takeBatch } from '../worker/step-sender.js';
 import { checkStep, type AskedStep, type CheckedStep, type StepFields } from './input.js';
@@ -18,7 +18,7 @@ const OVERLOADED_DELAY = 1;
 /** Any text of this length fits in 4 KiB. The cluster would shorten a longer one, and a replay would see another reason. */
 const MAX_WHY_LENGTH = 1360;
 const ANNOUNCEMENT = { doubt: 'an attempt was lost, and may have sent it' };
-/** The cluster looks for these texts in an attempt's error. */
+/** Older clusters look for these texts in an attempt's error. */
 const UNSTORED = "a step's result was not stored";
 const FOR_GOOD = 'the function cannot go on';
 
@@ -29,6 +29,8 @@ export interface JournalHost {
   obstacle(): Error | undefined;
   /** Whether the code has learnt that it must stop. */
   hasSeenStop(): boolean;
+  /** Sets what the attempt's failure says about the work. */
+  setFailure(failure: Failure): void;
 }
 
 /** Unwinds the handler. The journal knows why, so catching it changes nothing. */
@@ -67,6 +69,7 @@ export class Journal {
     let after = this.#claimed.rows > 0 ? 0 : undefined;
     while (after !== undefined) after = (await this.#request({ after })).next ?? undefined;
     for (const [name, row] of this.#rows) if (isFinal(row) || row.outcome_unknown) this.#unreached.set(name, row);
+    this.#host.setFailure('error');
   }
 
   /** Does one operation, and returns the result of each of its steps. */
@@ -92,8 +95,13 @@ export class Journal {
 
   /** Returns what ends the attempt, if the function has stopped (rule 7). */
   explainStop(): Error | undefined {
-    if (this.stop && this.#unstored > 0) return within(UNSTORED, this.stop);
-    return this.stop instanceof PermanentError ? within(FOR_GOOD, this.stop) : this.stop;
+    if (this.stop && this.#unstored > 0) {
+      this.#host.setFailure('unknown');
+      return within(UNSTORED, this.stop);
+    }
+    if (!(this.stop instanceof PermanentError)) return this.stop;
+    this.#host.setFailure('stopped');
+    return within(FOR_GOOD, this.stop);
   }
 
   /** Stops the function in the middle of an operation. The bodies that are running still store their results. */

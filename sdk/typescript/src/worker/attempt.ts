@@ -14,7 +14,7 @@ import type { Registered } from './handlers.js';
 import { Release, SHUTTING_DOWN, taskHandlers, type JobHandler, type JobMiddleware, type RunningJob } from './job.js';
 import { formatLine, LogWriter } from './log-writer.js';
 import { withLog } from './loggers.js';
-import { now, type Result, type StepsAnswer, type StepsItem, type ToThread } from './messages.js';
+import { now, type Failure, type Result, type StepsAnswer, type StepsItem, type ToThread } from './messages.js';
 import { abortObserved } from './observed-abort.js';
 import { encodeOutput, failure, requestedResult } from './results.js';
 
@@ -29,6 +29,11 @@ export function encodeCheckpoint(checkpoint: unknown): string {
   } catch (cause) {
     throw new TypeError('invalid checkpoint', { cause });
   }
+}
+
+/** Returns whether a task's handler has refused the job's payload with this error. */
+function isRefusal(error: unknown, handler: JobHandler, job: RunningJob): boolean {
+  return error !== undefined && error === taskHandlers.get(handler)?.get(job);
 }
 
 /** What a durable function needs of its worker. */
@@ -55,6 +60,10 @@ export class Attempt {
   /** Set once the handler has been told to stop. */
   #stopReason: Error | undefined;
   #hasSeenStop = false;
+  /** Whether it was told because of its timeout or the end of its lease. */
+  #hasExpired = false;
+  /** What a failure would say now. It is not kept in the error, which middleware may replace. */
+  #failure: Failure = 'refused';
   #isReleasing = false;
   #hasEnded = false;
   #progress: number | undefined;
@@ -94,7 +103,8 @@ export class Attempt {
   stop(reason: string): void {
     if (this.#hasEnded || this.#stopReason) return;
     const stopAt = this.#stopAt();
-    this.hasTimedOut = stopAt < 0 && now() >= -stopAt;
+    this.#hasExpired = stopAt !== 0n && now() >= Math.abs(Number(stopAt));
+    this.hasTimedOut = stopAt < 0 && this.#hasExpired;
     if (this.hasTimedOut) {
       const elapsedMs = performance.now() - this.#claimedAt - (now() + Number(stopAt));
       reason = `the attempt has reached its timeout, after about ${Math.ceil(elapsedMs / 1000)} s`;
@@ -112,10 +122,8 @@ export class Attempt {
 
   /** Runs the handler inside the middleware. Never rejects. */
   async run(registered: Registered, middleware: readonly JobMiddleware[], channel: StepChannel): Promise<Result> {
-    const { handler, durable } = registered;
-    const call: JobHandler = durable ? (job) => this.#runFunction(registered, job, channel) : handler;
+    const { handler } = registered;
     const report = this.#report;
-    const isBare = middleware.length === 0;
     const job = this.#job();
     const { traceparent, tracestate } = job;
     const trace = traceparent ? { traceparent, tracestate } : undefined;
@@ -127,14 +135,12 @@ export class Attempt {
         traceStorage.run(trace, () =>
           withLog(
             (text, isError) => this.#write(text, isError),
-            () =>
-              isBare ? call(job) : runThrough(middleware, job, async () => this.#checkReturn(handler, await call(job))),
+            () => runThrough(middleware, job, () => this.#call(registered, job, channel)),
           ),
         ),
       );
-      if (isBare) this.#checkReturn(handler, output);
     } catch (error) {
-      if (error && error === taskHandlers.get(handler)?.get(job)) {
+      if (isRefusal(error, handler, job)) {
         report(new Error(`this worker cannot read run ${run} (task "${job.task}"): ${describe(error)}`));
         return { ...failure(error, 'never'), unreadable: true };
       }
@@ -155,6 +161,24 @@ export class Attempt {
       // The work is done, and a retry would repeat it.
       return failure(`invalid output: ${describe(error)}`, 'never');
     }
+  }
+
+  /** Calls the handler, inside the middleware, and notes how far it got. */
+  async #call(registered: Registered, job: RunningJob, channel: StepChannel): Promise<unknown> {
+    const { handler, durable } = registered;
+    let output: unknown;
+    try {
+      if (!durable) this.#failure = 'error';
+      output = await (durable ? this.#runFunction(registered, job, channel) : handler(job));
+    } catch (error) {
+      if (isRefusal(error, handler, job)) this.#failure = 'refused';
+      // The worker has interrupted it, perhaps in the middle of a request.
+      else if (this.#hasExpired && this.#failure === 'error' && !requestedResult(error)) this.#failure = 'unknown';
+      throw error;
+    }
+    // The work may be done, whatever fails later.
+    this.#failure = 'unknown';
+    return this.#checkReturn(handler, output);
   }
 
   #runFunction({ handler, changed }: Registered, job: RunningJob, channel: StepChannel): Promise<unknown> {
@@ -178,6 +202,7 @@ export class Attempt {
         return this.hasTimedOut ? new Error('the attempt has reached its timeout') : new Release();
       },
       hasSeenStop: () => this.#hasSeenStop,
+      setFailure: (failure) => (this.#failure = failure),
     };
   }
 
@@ -192,13 +217,13 @@ export class Attempt {
     return output;
   }
 
-  /** Hands the last lines and the result to the lease thread. A failure carries the end of the log. */
+  /** Hands the last lines and the result to the lease thread. A failure carries its kind and the end of the log. */
   finish(result: Result): void {
     const tail = this.#log?.end();
     this.#post({
       type: 'finish',
       key: this.#key,
-      result: tail && result.result === 'fail' ? { ...result, output_tail: tail } : result,
+      result: result.result === 'fail' ? { ...result, failure: this.#failure, output_tail: tail || undefined } : result,
     });
   }
 

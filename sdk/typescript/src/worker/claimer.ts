@@ -12,7 +12,7 @@ import type { Claimed, CompleteRun } from '../generated/types.js';
 import { formatSeconds } from '../time.js';
 import { now, type FromThread, type HandlerFields, type Polled, type ThreadData } from './messages.js';
 import { rotation } from './rotation.js';
-import { FieldSupport } from './support.js';
+import { FieldSupport, hasAny, NEWER_THAN_CARRYING } from './support.js';
 
 const POLL_WAIT = '20s';
 /** The wait of the first claim, and of claims while a queue is missing: only a new claim notices that it exists. */
@@ -104,7 +104,7 @@ export class Claimer {
         ? this.#clients.once.claim(request, { signal: this.#draining.signal })
         : this.#sendUntilDrain(request));
     } catch (error) {
-      return this.#recover(request, error);
+      return this.#recover(request, (error as CampanileError).code);
     }
     if (claimed?.runs.length === 0) this.pollNotBefore = sentAt + POLL_INTERVAL_MS;
     this.#onPolled(this.#settle(request, sentAt, claimed));
@@ -129,11 +129,12 @@ export class Claimer {
     try {
       return this.#settle(request, sentAt, await this.#clients.once.claim({ ...request, completions }, options));
     } catch (error) {
-      if (request.confirm) return void this.#recover(request, error);
+      // A rejection may be due to a result's field. The results' own call finds that out.
+      const hasNewerField = completions.some((result) => hasAny(result, NEWER_THAN_CARRYING.flat()));
+      const code = hasNewerField ? undefined : (error as CampanileError).code;
+      if (request.confirm) return void this.#recover(request, code);
       this.isHealthy = false;
-      if (!completions.some(({ unreadable }) => unreadable)) {
-        this.#completionsField.isRejectedBy((error as CampanileError).code);
-      }
+      this.#completionsField.isRejectedBy(code);
       // The cluster takes back any runs of this claim, because no heartbeat confirms them.
       return this.#settle(request, sentAt, undefined);
     }
@@ -164,10 +165,10 @@ export class Claimer {
   }
 
   /** Gets the runs that a claim with `confirm` may have taken. Even a node's error does not rule that out. */
-  async #recover(request: ClaimRequest, error: unknown): Promise<void> {
+  async #recover(request: ClaimRequest, code: string | undefined): Promise<void> {
     this.isHealthy = false;
     this.#fullClaims = 0;
-    this.#confirmField.isRejectedBy((error as CampanileError).code);
+    this.#confirmField.isRejectedBy(code);
     const repeat = { ...request, confirm: undefined, wait: undefined };
     const sentAt = now();
     const send = (): Promise<Claimed> => this.#clients.retrying.claim(repeat, { timeout: CONFIRM_TIMEOUT });

@@ -10,17 +10,9 @@ import { parseDuration, pause } from '../time.js';
 import { Claimer, type Answer, type Clients } from './claimer.js';
 import { Lease } from './lease.js';
 import type { LogSender } from './log-sender.js';
-import {
-  now,
-  RELEASE_UNHANDLED,
-  type FromThread,
-  type Permit,
-  type Result,
-  type ThreadData,
-  type ToThread,
-} from './messages.js';
+import { now, type FromThread, type Permit, type Result, type ThreadData, type ToThread } from './messages.js';
 import { StepSender } from './step-sender.js';
-import { FieldSupport, INVALID, isRejectedBody } from './support.js';
+import { FieldSupport, hasAny, INVALID, isRejectedBody, NEWER_FIELDS, without } from './support.js';
 import { Watchdog } from './watchdog.js';
 
 const RETRY_DELAY_MS = 250;
@@ -54,8 +46,7 @@ export class LeaseKeeper {
   readonly #isStarting: Int32Array;
   readonly #post: (message: FromThread) => void;
   readonly #watchdog: Watchdog;
-  readonly #newFields = new FieldSupport();
-  readonly #unreadableField = new FieldSupport();
+  readonly #newerFields = NEWER_FIELDS.map((fields) => ({ fields, support: new FieldSupport() }));
   /** The attempts that occupy a slot, by key. */
   readonly #leases = new Map<number, Lease>();
   #nextKey = 0;
@@ -341,10 +332,9 @@ export class LeaseKeeper {
     const leases: Lease[] = [];
     const runs: CompleteRun[] = [];
     let budget = MAX_ATTACHED_BYTES;
+    const rejected = this.#newerFields.filter(({ support }) => !support.isLikely);
     for (const lease of this.#leases.values()) {
-      if (!this.#newFields.isLikely) lease.result &&= withoutNewFields(lease.result);
-      if (isUnreadable(lease) && !this.#unreadableField.isLikely)
-        lease.result = { ...lease.result, unreadable: undefined } as Result;
+      for (const { fields } of rejected) lease.result &&= without(lease.result, fields);
       const { result } = lease;
       // A pending checkpoint goes first, because the cluster rejects it after the completion.
       if (!result || (lease.checkpoint && result.result !== 'succeed') || this.#logs.holdsBack(lease.key)) continue;
@@ -399,8 +389,8 @@ export class LeaseKeeper {
 
   /** Takes the error code of these results. Returns whether to send them again without their newest field. */
   #dropsField(leases: Lease[], code: string): boolean {
-    if (leases.some(isUnreadable)) return this.#unreadableField.isRejectedBy(code);
-    return leases.some(hasNewFields) && this.#newFields.isRejectedBy(code);
+    const newest = this.#newerFields.find(({ fields }) => leases.some(({ result }) => hasAny(result, fields)));
+    return newest?.support.isRejectedBy(code) ?? false;
   }
 
   /** Returns whether the attempt has ended. Otherwise its result is sent again. */
@@ -422,32 +412,21 @@ export class LeaseKeeper {
   }
 }
 
-/** Returns a result as a cluster below feature level 17 accepts it. It is the same object if that needs no change. */
-function withoutNewFields(result: Result): Result {
-  if (result.result === 'fail' && (result.stack || result.output_tail)) {
-    return { ...result, stack: undefined, output_tail: undefined };
-  }
-  return result.result === 'decline' && result.unhandled ? RELEASE_UNHANDLED : result;
-}
-
-function isUnreadable({ result }: Lease): boolean {
-  return result?.result === 'fail' && result.unreadable === true;
-}
-
-function hasNewFields({ result }: Lease): boolean {
-  return result !== undefined && withoutNewFields(result) !== result;
-}
-
 /**
  * Replaces a result whose contents were rejected, and returns false if nothing can replace it. A failure loses its
- * stack trace and its log's tail. A success becomes a failure, without a retry because that would repeat the work.
+ * stack trace and its log's tail first. A success becomes a failure, without a retry because that would repeat the work.
  */
 function replaceRejected(lease: Lease, reason: string): boolean {
   const { result } = lease;
   if (result?.result === 'succeed') {
-    lease.result = { result: 'fail', error: `the cluster rejected the output: ${reason}`, retry: 'never' };
+    lease.result = {
+      result: 'fail',
+      failure: 'unknown',
+      error: `the cluster rejected the output: ${reason}`,
+      retry: 'never',
+    };
   } else {
-    lease.result &&= withoutNewFields(lease.result);
+    lease.result &&= without(lease.result, NEWER_FIELDS.findLast((fields) => hasAny(result, fields)) ?? []);
   }
   return lease.result !== result;
 }

@@ -21,10 +21,24 @@ export interface ThreadData {
   logBacklog: Int32Array;
 }
 
+/**
+ * What a failure says about the work: its own code failed, it never began, it may have had its effect, or the SDK ended
+ * its function for good.
+ */
+export type Failure = 'error' | 'refused' | 'unknown' | 'stopped';
+
 /** How an attempt ended. `output` is JSON text. */
 export type Result =
   | { result: 'succeed'; output?: string }
-  | { result: 'fail'; error: string; retry: string; stack?: string; output_tail?: string; unreadable?: true }
+  | {
+      result: 'fail';
+      failure?: Failure;
+      error: string;
+      retry: string;
+      stack?: string;
+      output_tail?: string;
+      unreadable?: true;
+    }
   | { result: 'release'; delay?: string }
   | { result: 'decline'; unhandled?: true };
 
