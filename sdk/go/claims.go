@@ -4,6 +4,7 @@ package campanile
 // run still executes here. A claim with Confirm must not be abandoned: its runs would lose an attempt.
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -79,6 +80,10 @@ func (r *claimRequest) dropDurable() {
 	r.Durable = false
 	r.Handlers = r.Handlers[:len(r.Handlers)/2]
 }
+
+// hasNewerResults reports whether a node may refuse the claim for a field of a result, although it knows all of the
+// claim's own. The results' own call finds that out.
+func (r *claimRequest) hasNewerResults() bool { return newestFields(r.Completions) > detailFields }
 
 func (s *session) mayConfirm() bool { return s.isHealthy.Load() && s.confirmField.isLikely() }
 
@@ -161,6 +166,10 @@ func (s *session) postClaim(ctx context.Context, request *claimRequest, post Req
 	post.isClaim = true
 	claimed := &claimResponse{}
 	if err := s.Client.do(ctx, &post, claimed); err != nil {
+		if request.hasNewerResults() {
+			s.isHealthy.Store(false)
+			return nil, err
+		}
 		// It is the newest field, so it is the first to go.
 		if request.Durable && ErrorCode(err) == "unknown_field" {
 			s.durableField.setMissing()
@@ -302,6 +311,7 @@ func (s *session) execute(ctx context.Context, l *lease) {
 		l.stopDeadline()
 		s.logs.flush(&l.log)
 		if result.Result == "fail" {
+			result.Failure = l.failure.Load().(failureKind)
 			result.OutputTail = s.logs.tail(&l.log)
 		}
 		s.mu.Lock()
@@ -320,6 +330,35 @@ func (s *session) execute(ctx context.Context, l *lease) {
 	output, err := l.handler(ctx, l.job)
 	result = s.resultOfAttempt(ctx, l, output, err)
 	hasReturned = true
+}
+
+// notingFailure returns a handler that notes how far this one got. It goes inside the middleware.
+func notingFailure(handler Handler) Handler {
+	return func(ctx context.Context, job *Job) (any, error) {
+		l := job.lease
+		if l == nil {
+			return handler(ctx, job)
+		}
+		// Middleware may stop waiting for the handler, or call it again after a success.
+		if l.failure.Swap(failureUnknown) == failureUnknown {
+			return handler(ctx, job)
+		}
+		kind := failureError
+		defer func() {
+			if l.journal != nil {
+				kind = cmp.Or(l.journal.failure, kind)
+			}
+			l.failure.Store(kind)
+		}()
+		output, err := handler(ctx, job)
+		var requested *outcome
+		if err == nil {
+			kind = failureUnknown // The work is done, whatever fails later.
+		} else if errors.Is(err, errNotDurable) || errors.As(err, &requested) && requested.isUnreadable {
+			kind = failureRefused
+		}
+		return output, err
+	}
 }
 
 // A panicError says that a handler or a step's body did not return.

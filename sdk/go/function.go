@@ -19,6 +19,8 @@ var (
 	parkedBriefly = &outcome{error: ErrParked, result: "release", retry: "1s"}
 )
 
+var errNotDurable = errors.New("not durable")
+
 type journalKey struct{}
 
 // HandleDurable is like [Task.Handle], for a durable function. See [Worker.HandleDurable].
@@ -43,7 +45,7 @@ func (w *Worker) HandleDurable(task string, handler Handler, changed ...string) 
 func durableHandler(handler Handler, changed []string) Handler {
 	return func(ctx context.Context, job *Job) (any, error) {
 		if job.lease == nil || job.lease.journal == nil {
-			return nil, fmt.Errorf("the handler is durable, but the task %q is not durable: add that to its definition", job.Task)
+			return nil, fmt.Errorf("the handler is durable, but the task %q is %w: add that to its definition", job.Task, errNotDurable)
 		}
 		j := job.lease.journal
 		// Middleware that tries again gets the first result.
@@ -68,6 +70,8 @@ func (j *journal) handle(ctx context.Context, job *Job, handler Handler) (output
 	if j.load() {
 		output, err = handler(ctx, job)
 		hasReturned = true
+	} else {
+		j.failure = failureRefused
 	}
 	if errors.As(err, new(*StepFailed)) && !errors.As(err, new(*outcome)) {
 		err = Permanent(err)

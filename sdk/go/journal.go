@@ -19,7 +19,7 @@ import (
 
 const parallelBodies = 16
 
-// The cluster looks for these texts in an attempt's error.
+// Older clusters look for these texts in an attempt's error.
 const (
 	unstoredNote = "a step's result was not stored"
 	forGoodNote  = "the function cannot go on"
@@ -38,9 +38,10 @@ type journal struct {
 	attempt context.Context // The handler may give its steps a context that does not end with the lease.
 	changed []string
 
-	once   sync.Once // Runs the handler, whose result follows.
-	output any
-	err    error
+	once    sync.Once // Runs the handler, whose result follows.
+	output  any
+	err     error
+	failure failureKind // Set if the failure is not the code's own.
 
 	// These belong to the operation that has the turn.
 	reached   map[string]bool
@@ -138,8 +139,10 @@ func (j *journal) explainStop() {
 	switch {
 	case j.stop == nil || severity(j.stop) == releasesRun:
 	case j.hasUnstored:
+		j.failure = failureUnknown
 		j.stop = fmt.Errorf("%s: %w", unstoredNote, j.stop)
 	case severity(j.stop) == failsRun:
+		j.failure = failureStopped
 		j.stop = fmt.Errorf("%s: %w", forGoodNote, j.stop)
 	}
 }

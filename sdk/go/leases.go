@@ -53,7 +53,8 @@ type lease struct {
 	journal  *journal // Only a durable handler has one.
 	progress atomic.Pointer[float64]
 	log      attemptLog
-	wasRead  atomic.Bool // A typed handler has started.
+	wasRead  atomic.Bool  // A typed handler has started.
+	failure  atomic.Value // What a failure would say now. It is not kept in the error, which middleware may replace.
 
 	// These do not change once the handler has started. Nodes of release 0.4 and earlier give no deadline.
 	deadline     time.Time
@@ -78,6 +79,7 @@ func newLease(s *session, job *Job, expiresAt time.Time) *lease {
 	id := attemptID{job.RunID, job.FencingToken}
 	l := &lease{attemptID: id, session: s, job: job, log: attemptLog{attemptID: id}, expiresAt: expiresAt, hasSlot: true}
 	job.Payload, job.Checkpoint, job.lease = withoutNull(job.Payload), withoutNull(job.Checkpoint), l
+	l.failure.Store(failureRefused)
 	return l
 }
 

@@ -36,7 +36,31 @@ type completion struct {
 
 	// Nodes of release 0.4 refuse this.
 	Unreadable bool `json:"unreadable,omitempty"`
+
+	// Nodes of release 0.5 refuse this.
+	Failure failureKind `json:"failure,omitempty"`
 }
+
+// A failureKind is what a failure says about the work.
+type failureKind string
+
+const (
+	failureError   failureKind = "error"   // Its own code has failed.
+	failureRefused failureKind = "refused" // It never began.
+	failureUnknown failureKind = "unknown" // It may have had its effect.
+	failureStopped failureKind = "stopped" // The SDK has ended its function for good.
+)
+
+// A fieldGroup is the fields of a completion that one release has added. A cluster that refuses a group may know all
+// older ones.
+type fieldGroup int
+
+const (
+	detailFields fieldGroup = iota // A cluster that takes completions in a claim knows these.
+	unreadableField
+	failureField
+	fieldGroups
+)
 
 // releaseBriefly gives other workers the time to claim a run.
 var releaseBriefly = completion{Result: "release", Retry: "5s"}
@@ -54,17 +78,30 @@ func shorten(text string, limit int) string {
 	return firstBytes(text, half) + gap + lastBytes(text, half)
 }
 
-func hasUnreadable(items []completion) bool {
-	return slices.ContainsFunc(items, func(c completion) bool { return c.Unreadable })
+// drop leaves out a group of fields, and reports whether there were any.
+func (c *completion) drop(group fieldGroup) (had bool) {
+	switch group {
+	case detailFields:
+		had = c.Stack != "" || c.OutputTail != "" || c.Unhandled
+		if c.Unhandled {
+			*c = releaseBriefly
+		}
+		c.Stack, c.OutputTail = "", ""
+	case unreadableField:
+		had, c.Unreadable = c.Unreadable, false
+	case failureField:
+		had, c.Failure = c.Failure != "", ""
+	}
+	return had
 }
 
-func (c *completion) hasNewFields() bool { return c.Stack != "" || c.OutputTail != "" || c.Unhandled }
-
-func (c *completion) dropNewFields() {
-	if c.Unhandled {
-		*c = releaseBriefly
+// newestFields returns the newest group that any of the items has, or -1.
+func newestFields(items []completion) fieldGroup {
+	group := fieldGroups - 1
+	for group >= 0 && !slices.ContainsFunc(items, func(copied completion) bool { return copied.drop(group) }) {
+		group--
 	}
-	c.Stack, c.OutputTail = "", ""
+	return group
 }
 
 // size is at least that of the variable fields in JSON, where an escape takes up to six bytes.
@@ -123,8 +160,10 @@ func (s *session) takeResults() []*lease {
 func (s *session) complete(ctx context.Context, batch []*lease) (mustPause bool) {
 	items := make([]completion, len(batch))
 	for index, l := range batch {
-		if !s.resultFields.isLikely() {
-			l.result.dropNewFields()
+		for group := range fieldGroups {
+			if !s.resultFields[group].isLikely() {
+				l.result.drop(group)
+			}
 		}
 		items[index] = l.result
 		items[index].attemptID = l.attemptID
@@ -150,10 +189,8 @@ func (s *session) complete(ctx context.Context, batch []*lease) (mustPause bool)
 		switch {
 		case err == nil && answer.Code == "":
 			again = false
-		case answer.isUnsupported() && hasUnreadable(items):
-			l.result.Unreadable = false
-		case answer.isUnsupported() && l.result.hasNewFields():
-			s.resultFields.setMissing()
+		case answer.isUnsupported() && newestFields(items) >= 0:
+			s.resultFields[newestFields(items)].setMissing()
 		case answer.isInvalid() && err != nil && len(batch) > 1:
 			l.goesAlone = true // That finds the result which spoils the request.
 		case answer.isInvalid():
@@ -187,11 +224,15 @@ func (c *completion) replaceRejected(reason string) bool {
 	if c.Result == "succeed" {
 		// The work is done, and a retry would repeat it.
 		*c = failure("the cluster rejected the output: "+reason, "never")
+		c.Failure = failureUnknown
 		return true
 	}
-	hadNewFields := c.hasNewFields()
-	c.dropNewFields()
-	return hadNewFields
+	for group := range fieldGroups {
+		if c.drop(group) {
+			return true
+		}
+	}
+	return false
 }
 
 // completeAndClaim returns nil if the results must go in a call of their own. A claim's error must not hold them back.
@@ -244,7 +285,7 @@ func (s *session) completeAndClaim(ctx context.Context, batch []*lease, items []
 				s.accept(request, claimed)
 			}
 		}()
-	case asError(err).isUnsupported() && !hasUnreadable(items):
+	case asError(err).isUnsupported() && !request.hasNewerResults():
 		s.completionsField.setMissing()
 	}
 	return nil

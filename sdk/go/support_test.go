@@ -255,7 +255,7 @@ func likeRelease03(e *exchange) {
 	case e.route == "logs" || e.route == "trigger:batch":
 		e.refuse(http.StatusNotFound, "not_found")
 	case slices.ContainsFunc([]string{"handlers", "completions", "stack", "output_tail", "unhandled"}, hasField),
-		hasField("confirm"), e.request.URL.Query().Has("wait"):
+		hasField("confirm"), hasField("failure"), e.request.URL.Query().Has("wait"):
 		e.refuse(http.StatusBadRequest, "unknown_field")
 	default:
 		e.forward()

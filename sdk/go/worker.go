@@ -147,8 +147,9 @@ type session struct {
 	errors     chan error
 	isHealthy  atomic.Bool // A result was accepted, and no call has failed since.
 
-	handlersField, completionsField, confirmField, durableField, resultFields feature
-	slotFreed, leasesChanged, resultAdded                                     signal
+	handlersField, completionsField, confirmField, durableField feature
+	resultFields                                                [fieldGroups]feature
+	slotFreed, leasesChanged, resultAdded                       signal
 
 	mu          sync.Mutex
 	freeSlots   int
@@ -186,10 +187,10 @@ func newSession(w Worker) (*session, error) {
 		return nil, err
 	}
 	for runs, handler := range w.handlers {
-		w.handlers[runs] = wrap(handler, w.middleware)
+		w.handlers[runs] = wrap(notingFailure(handler), w.middleware)
 	}
 	if w.Default != nil {
-		w.Default = wrap(w.Default, w.middleware)
+		w.Default = wrap(notingFailure(w.Default), w.middleware)
 	}
 	s := &session{
 		Worker:        w,
