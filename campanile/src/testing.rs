@@ -31,8 +31,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_client::Client;
-use campanile_model::api::{RunView, StepContext};
+use campanile_client::{Client, JobError};
+use campanile_model::api::{FailureKind, RunView, StepContext};
 use campanile_model::{
     HANDLER_QUEUE, Millis, Partition, QueueStage, Run, RunId, RunState, TaskId, Timer, Timestamp, Token, WorkerName,
     node_worker, unanswered,
@@ -244,8 +244,10 @@ impl Cluster {
                 let (work, gateway) = (function(context, payload), gateway.clone());
                 async move {
                     let output = work.await?;
-                    // This error leaves the work in doubt.
-                    if gateway.loses(attempt) { Err(unanswered::SHUT_DOWN.into()) } else { Ok(output) }
+                    if gateway.loses(attempt) {
+                        return Err(JobError::new(unanswered::SHUT_DOWN).with_failure(FailureKind::Unknown));
+                    }
+                    Ok(output)
                 }
             });
         }

@@ -145,8 +145,15 @@ impl OneNode {
 
     /// Commits this outcome for the run's current attempt.
     pub async fn end(&self, run: RunId, result: Outcome) {
-        let item =
-            OutcomeItem { run, token: self.run(run).token, result, status: None, error: String::new(), output: None };
+        let item = OutcomeItem {
+            run,
+            token: self.run(run).token,
+            result,
+            status: None,
+            error: String::new(),
+            output: None,
+            failure: None,
+        };
         let reply = self.write(Command::Outcomes { lines: vec![item] }).await;
         assert_eq!(reply, Reply::Outcomes { accepted: vec![true] });
     }

@@ -64,7 +64,16 @@ fn row(index: u64, fire: u64, state: RunState) -> Event {
 fn second_attempt(result: AttemptResult) -> Event {
     let Event::Run(mut row) = row(7, 5, RunState::Running) else { unreachable!("`row` returns a run row") };
     let (token, node, ended_at) = (row.token, row.owner, row.due_at);
-    row.last = Some(AttemptRecord { number: 1, token, node, ended_at, result, status: None, error: String::new() });
+    row.last = Some(AttemptRecord {
+        number: 1,
+        token,
+        node,
+        ended_at,
+        result,
+        status: None,
+        error: String::new(),
+        failure: None,
+    });
     row.attempt = 2;
     Event::Run(row)
 }

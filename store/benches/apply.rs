@@ -112,7 +112,15 @@ impl Harness {
         let outcomes = effects.into_iter().filter_map(|effect| match effect {
             Effect::AttemptReady { run, .. } => {
                 let (result, status) = (Outcome::Succeeded, Some(200));
-                Some(OutcomeItem { run: run.id, token: run.token, result, status, error: String::new(), output: None })
+                Some(OutcomeItem {
+                    run: run.id,
+                    token: run.token,
+                    result,
+                    status,
+                    error: String::new(),
+                    output: None,
+                    failure: None,
+                })
             }
             _ => None,
         });

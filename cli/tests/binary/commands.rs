@@ -129,7 +129,7 @@ async fn failure_names_why_a_program_cannot_run() {
         ),
     ] {
         match run_to_end(exec, 1002, Millis::from_mins(5), PATIENCE).await.0 {
-            End::Failed(why) => assert!(why.contains(expected), "{why}"),
+            End::Failed(why) | End::NotStarted(why) => assert!(why.contains(expected), "{why}"),
             other => panic!("got {other:?}, expected a failure with {expected}"),
         }
     }
@@ -149,7 +149,7 @@ async fn invalid_executable_is_not_passed_to_a_shell() {
         std::fs::write(&job, content).unwrap();
         let (mut running, _) = start(&commands, program(ExecTarget::new(vec![name.clone()]), mark, LONG), MINUTE);
         let end = tokio::time::timeout(Duration::from_secs(20), running.ended()).await.expect("the program ends");
-        assert!(matches!(&end, End::Failed(why) if why.contains(expected)), "{end:?}");
+        assert!(matches!(&end, End::NotStarted(why) if why.contains(expected)), "{end:?}");
     }
 }
 

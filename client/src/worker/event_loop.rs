@@ -28,7 +28,7 @@ use super::job::{Job, PendingUpdate};
 use super::job_error::JobError;
 use super::lease::Lease;
 use super::log::{AttemptLog, Outbox};
-use super::report::{decline_completion, outcome_completion, release_completion};
+use super::report::{decline_completion, outcome_completion, release_completion, remove_newest_fields};
 use super::steps::{StepRequest, Steps, WorkerTransport};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -528,15 +528,11 @@ impl EventLoop {
         };
         self.completion_batch = MAX_COMPLETION_BATCH;
         self.is_healthy = completed.runs.iter().all(|item_result| item_result.status == 200);
-        for (RunReport { run, token, result, unhandled, unreadable, output_tail, .. }, item_result) in
-            runs.into_iter().zip(completed.runs)
-        {
-            // The node is of release 0.4 or, for the other fields, 0.3.
+        for (RunReport { run, token, result, unhandled, .. }, item_result) in runs.into_iter().zip(completed.runs) {
+            // The node is of an earlier release.
             let is_too_new = item_result.code.as_deref() == Some(Code::UnknownField.as_str());
-            if (unreadable || output_tail.is_some()) && is_too_new {
-                let completion =
-                    self.attempts.get_mut(&Held { run, token }).and_then(|attempt| attempt.completion.as_mut());
-                completion.into_iter().for_each(|it| (it.unreadable, it.output_tail) = (false, None));
+            let completion = self.attempts.get_mut(&Held { run, token }).and_then(|it| it.completion.as_mut());
+            if is_too_new && completion.is_some_and(remove_newest_fields) {
                 continue;
             }
             if unhandled && is_too_new {
@@ -579,7 +575,7 @@ impl EventLoop {
         let held = Held { run: *run, token: *token };
         match self.attempts.get_mut(&held).filter(|_| *result == WorkResult::Succeed) {
             Some(attempt) => {
-                let failed = JobError::new(format!("the cluster rejected the output: {error}")).never();
+                let failed = JobError::unusable_output(format!("the cluster rejected the output: {error}"));
                 attempt.completion = Some(outcome_completion(held, Err(failed)));
             }
             None => drop(self.attempts.remove(&held)),

@@ -324,8 +324,8 @@ fn to_json(value: &impl Serialize) -> Result<Json> {
 /// Converts a handler's return value to the run's output. `()` and other values that serialize to `null` mean no
 /// output.
 pub(crate) fn to_output(value: &impl Serialize) -> std::result::Result<Option<Json>, JobError> {
-    // Do not retry: the work is done, and another attempt would repeat it.
-    let json = to_json(value).map_err(|error| JobError::new(format!("invalid output: {}", error.message())).never())?;
+    let json =
+        to_json(value).map_err(|error| JobError::unusable_output(format!("invalid output: {}", error.message())))?;
     Ok(Some(json).filter(|json| json.as_str() != "null"))
 }
 

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::fmt;
 use std::time::Duration;
 
-use campanile_model::api::RetryAsked;
+use campanile_model::api::{FailureKind, RetryAsked};
 use campanile_model::{Millis, with_causes};
 
 /// The longest retry delay that the cluster accepts.
@@ -26,12 +26,13 @@ pub struct JobError {
     pub(super) retry: RetryAsked,
     /// The run goes back to its queue instead of failing. Without a delay in `retry`, it has not started.
     pub(super) is_release: bool,
+    pub(super) failure: FailureKind,
 }
 
 impl JobError {
     /// Creates an error that follows the task's retry policy.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), retry: RetryAsked::Auto, is_release: false }
+        Self { message: message.into(), retry: RetryAsked::Auto, is_release: false, failure: FailureKind::Error }
     }
 
     /// Gives the run back without counting an attempt. It can be claimed again after this delay (at most a week).
@@ -63,6 +64,23 @@ impl JobError {
     #[doc(hidden)]
     pub fn retry(&self) -> RetryAsked {
         self.retry
+    }
+
+    #[doc(hidden)]
+    pub fn failure(&self) -> FailureKind {
+        self.failure
+    }
+
+    /// For a failure that is not the handler's own word.
+    #[doc(hidden)]
+    pub fn with_failure(self, failure: FailureKind) -> Self {
+        Self { failure, ..self }
+    }
+
+    /// Reports that the work is done, and its output cannot be stored. Another attempt would repeat the work.
+    #[doc(hidden)]
+    pub fn unusable_output(message: impl Into<String>) -> Self {
+        Self::new(message).never().with_failure(FailureKind::Unknown)
     }
 
     pub(super) fn is_permanent(&self) -> bool {

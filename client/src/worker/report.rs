@@ -1,7 +1,7 @@
 //! Builds what a worker reports about a run.
 
 use campanile_model::api::{CompleteRun, Held, RetryAsked, RunReport, WorkResult};
-use campanile_model::{limits, text};
+use campanile_model::{legacy_doubt, limits, text};
 
 use super::attempt::Outcome;
 use super::job_error::JobError;
@@ -15,6 +15,7 @@ pub(super) fn decline_completion(held: Held) -> RunReport {
 }
 
 pub(super) fn outcome_completion(held: Held, outcome: Outcome) -> RunReport {
+    let failure = outcome.as_ref().err().filter(|error| !error.is_release).map(JobError::failure);
     let mut report = RunReport::from(match outcome {
         Ok(output) => CompleteRun { result: WorkResult::Succeed, output, ..release_completion(held) },
         Err(JobError { retry: RetryAsked::Auto, is_release: true, .. }) => return decline_completion(held),
@@ -30,5 +31,18 @@ pub(super) fn outcome_completion(held: Held, outcome: Outcome) -> RunReport {
         }
     });
     report.unreadable = report.retry == Some(RetryAsked::Unreadable);
+    report.failure =
+        failure.filter(|kind| legacy_doubt::is_misread(*kind, report.error.as_deref().unwrap_or_default()));
     report
+}
+
+/// Removes the newest fields that a report has, after a node has refused one of them. Returns false if it has none.
+pub(super) fn remove_newest_fields(report: &mut RunReport) -> bool {
+    if let Some(kind) = report.failure.take() {
+        let error = report.error.as_deref().unwrap_or_default();
+        report.retry = report.retry.map(|retry| legacy_doubt::retry_for_level_18(kind, error, retry));
+        return true;
+    }
+    let was_unreadable = std::mem::take(&mut report.unreadable);
+    report.output_tail.take().is_some() || was_unreadable
 }

@@ -91,13 +91,13 @@ impl Commands {
         let size = program.exec.argv.iter().chain(program.exec.env.values()).map(String::len).sum::<usize>();
         if size > MAX_ARGS_BYTES {
             let reason = format!("the arguments and environment have {size} bytes; the limit is {MAX_ARGS_BYTES}");
-            let _ = ended.send(End::Failed(reason));
+            let _ = ended.send(End::NotStarted(reason));
             return running;
         }
         let is_connected = lock(&connection.running).is_some();
         if !is_connected && let Err(error) = self.connect(&mut connection) {
             let reason = format!("cannot start the command runner {}: {error}", self.0.runner.display());
-            let _ = ended.send(End::Failed(reason));
+            let _ = ended.send(End::NotStarted(reason));
             return running;
         }
         if let Some(waiters) = lock(&connection.running).as_mut() {

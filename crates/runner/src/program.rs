@@ -86,12 +86,13 @@ pub enum End {
     Stopped,
     /// The lease was not renewed in time, or the node exited.
     Abandoned,
-    /// The program did not start, the system killed it for its resource use, or its result is unknown. A retry,
-    /// possibly on another node, may succeed.
+    /// The system killed the program for its resource use, or its result is unknown. A retry may succeed.
     Failed(String),
     /// The program exited with this code, but left processes that outlived their grace period. The runner killed them;
     /// the string names them.
     ExitedLeaving(i32, String),
+    /// The program did not start. A retry, possibly on another node, may succeed.
+    NotStarted(String),
 }
 
 /// Standard output or standard error.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::api::{ClaimedRun, RetryAsked, StepContext};
+use campanile_model::api::{ClaimedRun, FailureKind, RetryAsked, StepContext};
 use campanile_model::{CloudEvent, Completion, ExecTarget, Json, Millis, json, limits};
 
 use crate::program::{ATTEMPT_VAR, End};
@@ -55,9 +55,20 @@ impl End {
             }
             Self::Killed(signal) => failed(format!("ended by signal {signal}"), RetryAsked::Auto),
             Self::TimedOut => failed(format!("the command took longer than {timeout}"), RetryAsked::TimedOut),
-            Self::Failed(error) => failed(error.clone(), RetryAsked::Auto),
+            Self::Failed(error) | Self::NotStarted(error) => failed(error.clone(), RetryAsked::Auto),
             Self::Stopped | Self::Abandoned => return None,
         })
+    }
+
+    /// Returns what is known of the work, if this end is a failure. Only an exit code is the program's own word.
+    pub fn failure(&self) -> FailureKind {
+        match self {
+            Self::Exited(_) | Self::ExitedLeaving(..) => FailureKind::Error,
+            Self::NotStarted(_) => FailureKind::Refused,
+            Self::Killed(_) | Self::TimedOut | Self::Stopped | Self::Abandoned | Self::Failed(_) => {
+                FailureKind::Unknown
+            }
+        }
     }
 
     /// Names the processes that outlived the program and were killed, if there were any.

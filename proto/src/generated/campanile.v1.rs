@@ -3442,6 +3442,9 @@ pub struct Completion {
     /// With `DECLINE`: the worker has no handler for the run, which then waits for a worker with other `handlers`.
     #[prost(bool, tag = "9")]
     pub unhandled: bool,
+    /// With `FAIL`: the work may have had its effect, for example because its process died. It is then in doubt.
+    #[prost(bool, tag = "10")]
+    pub outcome_unknown: bool,
     /// Default: the task's retry policy.
     #[prost(oneof = "completion::Retry", tags = "6, 7")]
     pub retry: ::core::option::Option<completion::Retry>,

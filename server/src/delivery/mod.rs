@@ -431,7 +431,8 @@ impl Dispatcher {
             let error = format!("it was not sent before the run's {field} had passed");
             self.metrics.count_attempt(&result);
             self.reported.insert(run, token);
-            permit.send(OutcomeItem { run, token, result, status: None, error, output: None });
+            let failure = Some(campanile_model::api::FailureKind::Refused);
+            permit.send(OutcomeItem { error, failure, ..OutcomeItem::new(run, token, result) });
         }
     }
 
@@ -526,7 +527,9 @@ impl Dispatcher {
                     })
                 } => ended,
             };
+            let failure = ended.failure();
             let item = policy::attempt::report(&attempt.run, &attempt.spec, ended, clock.now(), random);
+            let item = OutcomeItem { failure, ..item };
             metrics.count_attempt(&item.result);
             // The channel is bounded, so a stalled log slows deliveries instead of growing memory.
             let _ = reports.send(item).await;

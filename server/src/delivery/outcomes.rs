@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::{Command, OutcomeItem, Reply};
+use campanile_model::{Command, OutcomeItem, Reply, Rule};
 use campanile_raft::{Lane, ProposeError, Replica};
 use campanile_seam::{Clock, knob, probe_fill};
 use tokio::sync::{mpsc, oneshot};
@@ -78,7 +78,10 @@ async fn run(mut inbox: mpsc::Receiver<OutcomeItem>, replica: Replica, clock: Cl
     let _ = permits.acquire_many(IN_FLIGHT as u32).await;
 }
 
-async fn commit(items: Vec<OutcomeItem>, replica: &Replica, clock: &Clock, metrics: &Metrics) {
+async fn commit(mut items: Vec<OutcomeItem>, replica: &Replica, clock: &Clock, metrics: &Metrics) {
+    if !replica.levels().current().has(Rule::TypedFailures) {
+        items.iter_mut().for_each(|item| item.failure = None);
+    }
     let command = Command::Outcomes { lines: items };
     loop {
         match replica.propose(Lane::Outcome, vec![command.clone()]).await {
@@ -111,7 +114,7 @@ mod tests {
     async fn report_new_run(node: &OneNode, reports: &mpsc::Sender<OutcomeItem>) -> RunId {
         let run = node.trigger("a").await;
         let (token, result) = (node.run(run).token, Outcome::Succeeded);
-        reports.try_send(OutcomeItem { run, token, result, status: None, error: String::new(), output: None }).unwrap();
+        reports.try_send(OutcomeItem::new(run, token, result)).unwrap();
         run
     }
 
@@ -140,7 +143,7 @@ mod tests {
         node.put("a", webhook(Vec::new())).await;
         let run = node.trigger("a").await;
         let (token, result) = (node.run(run).token, Outcome::Succeeded);
-        let item = OutcomeItem { run, token, result, status: None, error: String::new(), output: None };
+        let item = OutcomeItem::new(run, token, result);
         let metrics = Metrics::default();
         commit(vec![item; 3], &node.replica, &node.clock, &metrics).await;
         assert_eq!(metrics.outcomes_refused.get(), 2, "a run ends once");

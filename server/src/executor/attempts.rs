@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Instant;
 
-use campanile_model::api::RetryAsked;
+use campanile_client::JobError;
+use campanile_model::api::{FailureKind, RetryAsked};
 use campanile_model::{
     BackupTarget, Completion, Delivery, ExecTarget, HandlerTarget, Json, PublishTarget, RunId, WorkerName, limits,
     node_worker, unanswered,
@@ -20,8 +21,9 @@ use campanile_seam::{Clock, Threads, panic_message, sometimes};
 use futures::FutureExt;
 use tokio::sync::{oneshot, watch};
 
+use super::ended::Ended;
 use super::functions::{LocalTransport, call_function};
-use super::handlers::{HandlerContext, HandlerError, Handlers};
+use super::handlers::{HandlerContext, Handlers};
 use super::unrunnable::Unrunnable;
 use crate::events::brokers::Publishers;
 use crate::executor::backups::BackupWriter;
@@ -73,12 +75,12 @@ impl AttemptDeadline {
     }
 
     /// Returns the completion to report for an attempt that ended because it was asked to stop.
-    pub fn stop_completion(&self) -> Completion {
+    pub fn stop_completion(&self) -> Ended {
         if self.is_shutdown {
-            return failed(unanswered::SHUT_DOWN.to_owned(), RetryAsked::Auto);
+            return Ended::failed(FailureKind::Unknown, unanswered::SHUT_DOWN.to_owned(), RetryAsked::Auto);
         }
         // The caller that cancelled the run is waiting for this release.
-        Completion::Released
+        Completion::Released.into()
     }
 }
 
@@ -118,14 +120,14 @@ impl Backends {
         exec: &ExecTarget,
         secrets: Vec<String>,
         mut deadline: watch::Receiver<AttemptDeadline>,
-    ) -> Option<Completion> {
-        let Some((_, commands)) = self.commands().clone() else { return Some(Completion::Released) };
+    ) -> Option<Ended> {
+        let Some((_, commands)) = self.commands().clone() else { return Some(Completion::Released.into()) };
         if let Some(reason) = commands.unrunnable_reason(exec).await {
             let is_for_any_node = claimed.run.work.as_ref().is_some_and(|work| work.route.worker.is_none());
             // Users see this text only if no other node can run the command.
             let reason =
                 if is_for_any_node { format!("no node can run it; the last node reported: {reason}") } else { reason };
-            return Some(self.unrunnable.decline(reason, self.clock.instant()));
+            return Some(self.unrunnable.decline(reason, self.clock.instant()).into());
         }
         self.unrunnable.reset();
         let log = self.logs.begin(claimed.run.id, claimed.run.attempt);
@@ -171,20 +173,18 @@ impl Backends {
         sometimes!(CommandStopped, end == End::Stopped && deadline.is_shutdown);
         sometimes!(CommandAbandoned, end == End::Abandoned);
         let stopped = || (end == End::Stopped).then(|| deadline.stop_completion());
-        match (end.completion(exec, claimed.spec.timeout).or_else(stopped)?, captured) {
-            (Completion::Succeeded { .. }, Some(captured)) => {
-                let mut captured = captured.lock().unwrap_or_else(PoisonError::into_inner);
-                captured.is_text = exec.capture_text;
-                let output = captured.output(secrets, true);
-                Some(output.map_or_else(|error| failed(error, RetryAsked::Never), succeeded))
-            }
-            (completion, _) => {
-                if matches!(completion, Completion::Failed { .. }) {
-                    self.tails().insert(claimed.run.id, log.tail());
-                }
-                Some(completion)
-            }
+        let own = end.completion(exec, claimed.spec.timeout);
+        let ended = own.map(|completion| Ended { completion, failure: Some(end.failure()) }).or_else(stopped)?;
+        if let (Completion::Succeeded { .. }, Some(captured)) = (&ended.completion, captured) {
+            let mut captured = captured.lock().unwrap_or_else(PoisonError::into_inner);
+            captured.is_text = exec.capture_text;
+            let output = captured.output(secrets, true).map_err(JobError::unusable_output);
+            return Some(output.map_or_else(Ended::from, Ended::succeeded));
         }
+        if ended.has_failed() {
+            self.tails().insert(claimed.run.id, log.tail());
+        }
+        Some(ended)
     }
 
     /// Calls a handler. Returns `None` if the lease was lost, so that there is nothing to report.
@@ -195,10 +195,10 @@ impl Backends {
         claimed: &LocalRun,
         target: &HandlerTarget,
         deadline: watch::Receiver<AttemptDeadline>,
-    ) -> Option<Completion> {
-        let Some(handler) = self.handlers.get(&target.name) else { return Some(Completion::Released) };
+    ) -> Option<Ended> {
+        let Some(handler) = self.handlers.get(&target.name) else { return Some(Completion::Released.into()) };
         if handler.durable.is_none() && claimed.run.details.journal.is_some() {
-            return Some(Completion::Unhandled);
+            return Some(Completion::Unhandled.into());
         }
         let steps = handler.durable.clone().map(|changed| {
             let worker = WorkerName { namespace: namespace.to_owned(), name: node_worker(service.node) };
@@ -221,7 +221,9 @@ impl Backends {
             }
         };
         let completion = self.call(claimed, &target.name, call, deadline).await;
-        if let (Some(tail), Some(Completion::Failed { .. })) = (log.end().await, &completion) {
+        if let Some(tail) = log.end().await
+            && completion.as_ref().is_some_and(Ended::has_failed)
+        {
             self.tails().insert(claimed.run.id, tail);
         }
         completion
@@ -234,14 +236,14 @@ impl Backends {
         claimed: &LocalRun,
         target: &PublishTarget,
         deadline: watch::Receiver<AttemptDeadline>,
-    ) -> Option<Completion> {
-        let Some(publishers) = &self.publishers else { return Some(Completion::Released) };
+    ) -> Option<Ended> {
+        let Some(publishers) = &self.publishers else { return Some(Completion::Released.into()) };
         let publishing = publishers.publish(namespace, claimed, target);
         let publish = |mut context: HandlerContext, _| async move {
             tokio::select! {
                 biased;
-                result = publishing => result.map(|()| None).map_err(HandlerError::Failed),
-                () = context.cancelled() => Err(HandlerError::Failed("the broker has not confirmed the message".to_owned())),
+                result = publishing => result.map(|()| None).map_err(JobError::new),
+                () = context.cancelled() => Err(JobError::new("the broker has not confirmed the message")),
             }
         };
         self.call(claimed, "publish", publish, deadline).await
@@ -254,14 +256,14 @@ impl Backends {
         claimed: &LocalRun,
         target: &BackupTarget,
         deadline: watch::Receiver<AttemptDeadline>,
-    ) -> Option<Completion> {
-        let Some(writer) = self.backups.clone() else { return Some(Completion::Released) };
+    ) -> Option<Ended> {
+        let Some(writer) = self.backups.clone() else { return Some(Completion::Released.into()) };
         let (service, target) = (service.clone(), target.clone());
         let write = |mut context: HandlerContext, _| async move {
             tokio::select! {
                 biased;
-                result = service.write_backup(writer, target) => result.map(Some).map_err(HandlerError::Failed),
-                () = context.cancelled() => Err(HandlerError::Failed("the backup was stopped".to_owned())),
+                result = service.write_backup(writer, target) => result.map(Some).map_err(JobError::new),
+                () = context.cancelled() => Err(JobError::new("the backup was stopped")),
             }
         };
         self.call(claimed, "backup", write, deadline).await
@@ -276,7 +278,7 @@ impl Backends {
         claimed: &LocalRun,
         target: &campanile_model::PluginTarget,
         deadline: watch::Receiver<AttemptDeadline>,
-    ) -> Option<Completion> {
+    ) -> Option<Ended> {
         let (plugins, view, plugin) = (self.plugins.clone(), service.view(), (namespace.to_owned(), target.clone()));
         let (input, env) = (runner::input(claimed.payload.as_ref()), variables(service, claimed));
         let call = |mut context: HandlerContext, _| async move {
@@ -286,19 +288,19 @@ impl Backends {
                 () = context.cancelled() => Err("the plug-in was stopped".to_owned()),
             };
             let mut captured = Captured::default();
-            captured.add(&printed.map_err(HandlerError::Failed)?);
-            captured.output(Vec::new(), true).map_err(HandlerError::Refused)
+            captured.add(&printed.map_err(JobError::new)?);
+            captured.output(Vec::new(), true).map_err(JobError::unusable_output)
         };
         self.call(claimed, &target.name, call, deadline).await
     }
 
-    async fn call<F: Future<Output = Result<Option<Json>, HandlerError>> + Send>(
+    async fn call<F: Future<Output = Result<Option<Json>, JobError>> + Send>(
         &self,
         claimed: &LocalRun,
         name: &str,
         handler: impl FnOnce(HandlerContext, Option<Json>) -> F + Send + 'static,
         mut deadline: watch::Receiver<AttemptDeadline>,
-    ) -> Option<Completion> {
+    ) -> Option<Ended> {
         let (cancel_tx, cancel_rx) = watch::channel(false);
         let run = &claimed.run;
         let context = HandlerContext {
@@ -317,7 +319,10 @@ impl Backends {
             steps: None,
         };
         let released = context.released.clone();
-        let release = || released.get().filter(|_| claimed.spec.delivery != Delivery::AtMostOnce).cloned();
+        let release = |error: &JobError| match claimed.spec.delivery {
+            Delivery::AtMostOnce => None,
+            _ => released.get().cloned().map(Ended::from).or_else(|| Ended::delayed_by(error)),
+        };
         let span = tracing::info_span!("attempt", task = claimed.task, run = %run.id, attempt = run.attempt);
         let (own_name, payload) = (name.to_owned(), claimed.payload.clone());
         // Call the handler inside the future: its synchronous part can panic or block too.
@@ -336,7 +341,7 @@ impl Backends {
                 result = work => {
                     let panicked = |panic: Box<dyn Any + Send>| {
                         sometimes!(HandlerPanicked);
-                        Err(HandlerError::Failed(format!("handler {own_name} panicked: {}", panic_message(panic.as_ref()))))
+                        Err(JobError::new(format!("handler {own_name} panicked: {}", panic_message(panic.as_ref()))))
                     };
                     drop(result_tx.send(result.unwrap_or_else(panicked)));
                 }
@@ -345,7 +350,7 @@ impl Backends {
         let clock = &self.clock;
         let (mut abort_tx, mut end_by) = (Some(abort_tx), clock.instant() + claimed.spec.timeout.to_std());
         // The completion to report, once the handler has been asked to stop.
-        let mut stop_result = None;
+        let mut stop_result: Option<Ended> = None;
         loop {
             let current = *deadline.borrow_and_update();
             let AttemptDeadline { lease_end, stop_by, .. } = current;
@@ -360,12 +365,12 @@ impl Backends {
             tokio::select! {
                 biased;
                 result = &mut result_rx => return Some(match (result, stop_result) {
-                    (Ok(Ok(output)), _) => succeeded(output),
-                    (Ok(Err(HandlerError::Refused(error))), _) => failed(error, RetryAsked::Never),
-                    (_, Some(timed_out @ Completion::Failed { retry: RetryAsked::TimedOut, .. })) => timed_out,
-                    (Ok(Err(_)), _) if let Some(release) = release() => release,
+                    (Ok(Ok(output)), _) => Ended::succeeded(output),
+                    (Ok(Err(error)), _) if error.retry() == RetryAsked::Never => error.into(),
+                    (_, Some(stop_result)) if stop_result.has_timed_out() => stop_result,
+                    (Ok(Err(error)), _) if let Some(release) = release(&error) => release,
                     (_, Some(stop_result)) => stop_result,
-                    (Ok(Err(HandlerError::Failed(error))), _) => failed(error, RetryAsked::Auto),
+                    (Ok(Err(error)), _) => error.into(),
                     (Err(_), None) => return None,
                 }),
                 // Another node has the run, or soon will.
@@ -376,7 +381,7 @@ impl Backends {
                         let is_plugin = matches!(claimed.spec.target, campanile_model::Target::Plugin(_));
                         let kind = if is_plugin { "plug-in" } else { "handler" };
                         let error = format!("{kind} {name} took longer than {}", claimed.spec.timeout);
-                        stop_result = Some(failed(error, RetryAsked::TimedOut));
+                        stop_result = Some(Ended::failed(FailureKind::Unknown, error, RetryAsked::TimedOut));
                         end_by = clock.instant() + limits::STOP_WITHIN.to_std();
                         cancel_tx.send_replace(true);
                     } else {
@@ -401,21 +406,6 @@ async fn lease_expired(mut deadline: watch::Receiver<AttemptDeadline>, clock: Cl
             changed = deadline.changed() => if changed.is_err() { return },
         }
     }
-}
-
-fn succeeded(output: Option<Json>) -> Completion {
-    match output {
-        Some(output) if output.len() > limits::OUTPUT_BYTES => {
-            let error =
-                format!("{} {} bytes, the limit is {}", unanswered::LARGE_OUTPUT, output.len(), limits::OUTPUT_BYTES);
-            failed(error, RetryAsked::Never)
-        }
-        output => Completion::Succeeded { output },
-    }
-}
-
-fn failed(error: String, retry: RetryAsked) -> Completion {
-    Completion::Failed { error, retry, prepared: None }
 }
 
 fn program(service: &Service, claimed: &LocalRun, exec: &ExecTarget) -> Program {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use campanile_client::{JobError, StepTransport, Steps};
-use campanile_model::api::{Held, RetryAsked, RunSteps, RunStepsResult};
-use campanile_model::{Completion, Json, Millis, WorkerName};
+use campanile_model::api::{Held, RunSteps, RunStepsResult};
+use campanile_model::{Json, WorkerName};
 use futures::future::BoxFuture;
 
 use super::calls::{CALL_TIMEOUT, RETRY_DELAY, with_timeout};
-use super::handlers::{Handler, HandlerContext, HandlerError};
+use super::handlers::{Handler, HandlerContext};
 use crate::service::{LocalRun, Principal, Service};
 
 /// Connects one attempt's steps to this node.
@@ -51,23 +51,8 @@ pub(super) async fn call_function(
     steps: Result<Steps, JobError>,
     mut context: HandlerContext,
     payload: Option<Json>,
-) -> Result<Option<Json>, HandlerError> {
-    let released = context.released.clone();
-    let result = async move {
-        let steps = steps?;
-        context.steps = Some(steps.clone());
-        steps.drive(async move { (handler.call)(context, payload).await.map_err(JobError::from) }).await
-    };
-    result.await.map_err(|error| {
-        let message = error.message().to_owned();
-        let completion = match error.retry() {
-            RetryAsked::Never => return HandlerError::Refused(message),
-            RetryAsked::After(Millis(0)) if error.is_release() => Completion::Released,
-            RetryAsked::After(delay) if error.is_release() => Completion::Postponed(delay),
-            retry @ RetryAsked::After(_) => Completion::Failed { error: message.clone(), retry, prepared: None },
-            _ => return HandlerError::Failed(message),
-        };
-        released.get_or_init(|| completion);
-        HandlerError::Failed(message)
-    })
+) -> Result<Option<Json>, JobError> {
+    let steps = steps?;
+    context.steps = Some(steps.clone());
+    steps.drive(async move { (handler.call)(context, payload).await }).await
 }

@@ -142,7 +142,7 @@ pub(super) struct Handler {
 }
 
 type HandlerFn =
-    Arc<dyn Fn(HandlerContext, Option<Json>) -> BoxFuture<'static, Result<Option<Json>, HandlerError>> + Send + Sync>;
+    Arc<dyn Fn(HandlerContext, Option<Json>) -> BoxFuture<'static, Result<Option<Json>, JobError>> + Send + Sync>;
 
 /// The handlers of a node. Clones share one registry.
 #[derive(Clone, Default)]
@@ -173,22 +173,22 @@ impl Handlers {
 
     /// Like [`Self::register`]. With `durable`, which names its changed steps, the handler is a durable function.
     #[doc(hidden)]
-    pub fn register_with<P, T, F, Fut>(&self, name: impl Into<String>, durable: Option<&[&str]>, function: F)
+    pub fn register_with<P, T, E, F, Fut>(&self, name: impl Into<String>, durable: Option<&[&str]>, function: F)
     where
         P: DeserializeOwned,
         T: Serialize,
+        E: Into<JobError>,
         F: Fn(HandlerContext, P) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<T, HandlerError>> + Send + 'static,
+        Fut: Future<Output = Result<T, E>> + Send + 'static,
     {
         let call = move |context: HandlerContext, payload: Option<Json>| {
             let text = payload.as_ref().map_or("null", |json| json.as_str());
             let started = serde_json::from_str(text).map(|payload| function(context, payload));
             let future: BoxFuture<'static, _> = Box::pin(async move {
                 let started = started
-                    .map_err(|error| HandlerError::Refused(format!("cannot deserialize the payload: {error}")))?;
-                // The work is done, and another attempt would repeat it.
-                let output = Json::of(&started.await?).map_err(|error| {
-                    HandlerError::Refused(format!("{} no JSON form: {error}", unanswered::LARGE_OUTPUT))
+                    .map_err(|error| JobError::new(format!("cannot deserialize the payload: {error}")).never())?;
+                let output = Json::of(&started.await.map_err(Into::into)?).map_err(|error| {
+                    JobError::unusable_output(format!("{} no JSON form: {error}", unanswered::LARGE_OUTPUT))
                 })?;
                 Ok(Some(output).filter(|output| output.as_str() != "null"))
             });

@@ -7,6 +7,7 @@
 mod attempts;
 pub(crate) mod backups;
 mod calls;
+mod ended;
 mod functions;
 mod handlers;
 pub(crate) mod output;
@@ -23,7 +24,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use campanile_model::api::{BeatRequest, BeatRun, Holding, RetryAsked};
+use campanile_model::api::{BeatRequest, BeatRun, FailureKind, Holding, RetryAsked};
 use campanile_model::{
     Claim, CompleteItem, Completion, DURABLE_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, Millis, NodeId, PLUGIN_QUEUE,
     Rule, RunId, Target, Token, limits, private_queue,
@@ -45,6 +46,7 @@ use crate::telemetry::metrics::Metrics;
 pub use attempts::CommandsConfig;
 use attempts::{AttemptDeadline, Backends};
 use calls::{CALL_TIMEOUT, RETRY_DELAY, retry_if_unknown, with_timeout};
+use ended::Ended;
 pub use handlers::{HandlerContext, HandlerError, Handlers};
 pub use settings::ExecutorSettings;
 use target::filled_target;
@@ -100,7 +102,7 @@ struct ActiveRun {
     next_heartbeat: Instant,
     deadline: watch::Sender<AttemptDeadline>,
     /// The attempt's result, from when it ends until the log has it.
-    completion: Option<Completion>,
+    completion: Option<Ended>,
 }
 
 impl ActiveRun {
@@ -143,10 +145,10 @@ enum CallResult {
 
 /// Turns a panic into a failed attempt. One definition must not harm others, and the node would otherwise send
 /// heartbeats for the run until it timed out.
-async fn catch_panic(work: impl Future<Output = Option<Completion>>) -> Option<Completion> {
+async fn catch_panic(work: impl Future<Output = Option<Ended>>) -> Option<Ended> {
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| {
         let error = "the node panicked while executing this attempt; see its log".to_owned();
-        Some(Completion::Failed { error, retry: RetryAsked::Auto, prepared: None })
+        Some(Ended::failed(FailureKind::Unknown, error, RetryAsked::Auto))
     })
 }
 
@@ -182,8 +184,8 @@ pub struct Executor {
     /// Runs with a completion report in flight.
     reporting: BTreeSet<RunId>,
     calls: FuturesUnordered<BoxFuture<'static, CallResult>>,
-    results_tx: mpsc::Sender<(RunId, Token, Option<Completion>)>,
-    results_rx: mpsc::Receiver<(RunId, Token, Option<Completion>)>,
+    results_tx: mpsc::Sender<(RunId, Token, Option<Ended>)>,
+    results_rx: mpsc::Receiver<(RunId, Token, Option<Ended>)>,
 }
 
 /// Returns whether the executor acts on an effect.
@@ -461,18 +463,19 @@ impl Executor {
     /// Reports the results of finished attempts to the log.
     fn report_results(&mut self) {
         let mut by_namespace: BTreeMap<&str, Vec<CompleteItem>> = BTreeMap::new();
-        let has_tails = self.service.replica.levels().current().has(Rule::WorkerDetails);
+        let level = self.service.replica.levels().current();
         let mut tails = self.backends.tails();
         tails.retain(|run, _| self.running.contains_key(run));
         for (run, running) in &self.running {
-            if let Some(completion) = running.completion.clone().filter(|_| !self.reporting.contains(run)) {
+            if !self.reporting.contains(run)
+                && let Some(ended) = running.completion.clone()
+            {
                 let items = by_namespace.entry(&running.namespace).or_default();
                 if items.len() < limits::CLAIM_RUNS as usize {
-                    let tail = tails.get(run).filter(|_| has_tails && matches!(completion, Completion::Failed { .. }));
-                    items.push(CompleteItem {
-                        output_tail: tail.cloned(),
-                        ..CompleteItem::new(*run, running.token, completion)
-                    });
+                    let has_tail = level.has(Rule::WorkerDetails) && ended.has_failed();
+                    let output_tail = if has_tail { tails.get(run).cloned() } else { None };
+                    let item = CompleteItem { output_tail, ..CompleteItem::new(*run, running.token, ended.completion) };
+                    items.push(item.with_failure(ended.failure, level));
                 }
             }
         }
@@ -575,7 +578,7 @@ impl Executor {
         let slot = SlotKind::of(&queue);
         let (namespace, secret_namespace) = (namespace.to_owned(), namespace.to_owned());
         // The claim was sent before the shutdown, and its response came late.
-        let completion = self.shutting_down.then_some(Completion::Released);
+        let completion = self.shutting_down.then(|| Completion::Released.into());
         self.running.insert(
             run,
             ActiveRun { namespace, token, queue, slot, next_heartbeat: sent_at + expires_in / 3, deadline, completion },
@@ -592,7 +595,7 @@ impl Executor {
                     Err(error) => {
                         let is_permanent = matches!(error, FillError::Value(_));
                         let retry = if is_permanent { RetryAsked::Never } else { RetryAsked::Auto };
-                        return Some(Completion::Failed { error: error.to_string(), retry, prepared: None });
+                        return Some(Ended::failed(FailureKind::Refused, error.to_string(), retry));
                     }
                 };
                 match &target {
@@ -607,7 +610,7 @@ impl Executor {
                         backends.call_plugin(&service, &secret_namespace, &claimed, target, deadline_rx).await
                     }
                     #[cfg(not(feature = "plugins"))]
-                    Target::Plugin(_) => Some(Completion::Released),
+                    Target::Plugin(_) => Some(Completion::Released.into()),
                     Target::Http(_) | Target::Queue(_) | Target::Workflow(_) => None,
                 }
             };
@@ -616,7 +619,7 @@ impl Executor {
         });
     }
 
-    fn on_attempt_ended(&mut self, run: RunId, token: Token, completion: Option<Completion>) {
+    fn on_attempt_ended(&mut self, run: RunId, token: Token, completion: Option<Ended>) {
         let Some(running) = self.running.get_mut(&run).filter(|running| running.token == token) else { return };
         match completion {
             Some(completion) => running.completion = Some(completion),

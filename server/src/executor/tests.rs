@@ -43,8 +43,9 @@ async fn repeated_claim_id_returns_the_same_runs() {
 
 #[tokio::test]
 async fn panic_fails_the_attempt() {
-    let completion = catch_panic(async { panic!("on purpose") }).await;
-    assert!(matches!(completion, Some(Completion::Failed { retry: RetryAsked::Auto, .. })), "{completion:?}");
+    let ended = catch_panic(async { panic!("on purpose") }).await.expect("an end");
+    assert!(matches!(ended.completion, Completion::Failed { retry: RetryAsked::Auto, .. }), "{ended:?}");
+    assert_eq!(ended.failure, Some(FailureKind::Unknown));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,7 +110,7 @@ fn earliest_stop_deadline_wins() {
     }
     deadline.stop_for_shutdown(by(2));
     assert_eq!(
-        (deadline.stop_by, deadline.stop_completion()),
+        (deadline.stop_by, deadline.stop_completion().completion),
         (Some(by(2)), Completion::Released),
         "the attempt was cancelled before the shutdown"
     );
@@ -120,7 +121,7 @@ fn attempt_stopped_by_shutdown_is_retried() {
     let now = seam::clock::instant();
     let mut deadline = AttemptDeadline::new(now);
     deadline.stop_for_shutdown(now);
-    assert!(matches!(deadline.stop_completion(), Completion::Failed { retry: RetryAsked::Auto, .. }));
+    assert!(matches!(deadline.stop_completion().completion, Completion::Failed { retry: RetryAsked::Auto, .. }));
     deadline.cancel(now);
-    assert_eq!(deadline.stop_completion(), Completion::Released, "the attempt was cancelled meanwhile");
+    assert_eq!(deadline.stop_completion().completion, Completion::Released, "the attempt was cancelled meanwhile");
 }

@@ -1,5 +1,6 @@
 //! Decides what follows an attempt: another attempt, or the end of its run.
 
+use campanile_model::api::FailureKind;
 use campanile_model::{
     AttemptAction, Delivery, Lease, Millis, Outcome, OutcomeItem, Run, TaskSpec, Timestamp, limits, text,
 };
@@ -16,12 +17,29 @@ pub struct SendResult {
     pub error: String,
     /// The response body of a webhook with `capture`.
     pub output: Option<campanile_model::Json>,
+    /// Whether the request may have reached its receiver.
+    pub was_sent: bool,
 }
 
 impl SendResult {
+    /// Creates the result of an attempt that has sent nothing.
+    pub fn unsent(kind: ResultKind, error: String) -> Self {
+        Self { was_sent: false, ..Self::without_response(kind, error) }
+    }
+
     /// Creates the result of an attempt that has no status and no output.
     pub fn without_response(kind: ResultKind, error: String) -> Self {
-        Self { kind, status: None, error, output: None }
+        Self { kind, status: None, error, output: None, was_sent: true }
+    }
+
+    /// Returns what a failed webhook says about its work.
+    pub fn failure(&self) -> Option<FailureKind> {
+        match self.status {
+            _ if self.kind == ResultKind::Succeeded => None,
+            Some(status) => Some(FailureKind::of_status(status)),
+            None if self.was_sent => Some(FailureKind::Unknown),
+            None => Some(FailureKind::Refused),
+        }
     }
 }
 
@@ -46,7 +64,7 @@ pub enum ResultKind {
 /// Builds the outcome to report for an attempt that ended at `now`. `random` places the next attempt within the
 /// backoff's jitter.
 pub fn report(run: &Run, spec: &TaskSpec, result: SendResult, now: Timestamp, random: u64) -> OutcomeItem {
-    let SendResult { kind, status, mut error, output } = result;
+    let SendResult { kind, status, mut error, output, .. } = result;
     let result = match kind {
         ResultKind::Succeeded => Outcome::Succeeded,
         ResultKind::Gone => Outcome::Gone,
@@ -70,7 +88,7 @@ pub fn report(run: &Run, spec: &TaskSpec, result: SendResult, now: Timestamp, ra
         }
     };
     let error = text::shorten(error, limits::ERROR_BYTES);
-    OutcomeItem { run: run.id, token: run.token, result, status, error, output }
+    OutcomeItem { run: run.id, token: run.token, result, status, error, output, failure: None }
 }
 
 /// Decides the action for a run whose attempt's owner was lost.
@@ -186,7 +204,7 @@ mod tests {
     }
 
     fn result(attempt: u32, spec: &TaskSpec, kind: ResultKind, at_ms: i64) -> Outcome {
-        let result = SendResult { kind, status: None, error: "why".into(), output: None };
+        let result = SendResult { kind, status: None, error: "why".into(), output: None, was_sent: true };
         report(&run(attempt), spec, result, Timestamp::from_millis(at_ms), 7).result
     }
 
@@ -266,7 +284,7 @@ mod tests {
     #[test]
     fn error_says_when_the_deadline_prevents_a_retry() {
         let outcome = |kind, attempt, spec: &TaskSpec| {
-            let result = SendResult { kind, status: Some(503), error: "busy".into(), output: None };
+            let result = SendResult { kind, status: Some(503), error: "busy".into(), output: None, was_sent: true };
             report(&run(attempt), spec, result, Timestamp::from_millis(501), 7)
         };
         let line = |result, error: &str| OutcomeItem {
@@ -276,6 +294,7 @@ mod tests {
             status: Some(503),
             error: error.into(),
             output: None,
+            failure: None,
         };
         let failed = ResultKind::Failed { wait: None };
         let again = Outcome::Retry { after: Millis(1000), timed_out: false };

@@ -379,7 +379,8 @@ fn completion_item(run: RunReport, level: Level) -> CompleteItem {
         },
     };
     let outlasts = run.outlasts && level.has(Rule::Machines);
-    CompleteItem { run: run.run, token: run.token, result, stack, output_tail, outlasts }
+    CompleteItem { stack, output_tail, outlasts, ..CompleteItem::new(run.run, run.token, result) }
+        .with_failure(run.failure, level)
 }
 
 fn check_blob_size(field: &str, json: Option<&Json>) -> ServiceResult<()> {
@@ -403,6 +404,7 @@ fn check_completion(run: &RunReport) -> ServiceResult<()> {
         result if result != WorkResult::Fail && run.stack.is_some() => invalid("stack", "only with `fail`"),
         result if result != WorkResult::Fail && run.output_tail.is_some() => invalid("output_tail", "only with `fail`"),
         result if result != WorkResult::Fail && run.unreadable => invalid("unreadable", "only with `fail`"),
+        result if result != WorkResult::Fail && run.failure.is_some() => invalid("failure", "only with `fail`"),
         WorkResult::Release | WorkResult::Decline if run.outlasts => {
             invalid("outlasts", "only with `succeed` or `fail`")
         }

@@ -264,8 +264,10 @@ impl<'f, 'h> Tables<'f, 'h> {
     pub fn attempts(&self, run: &RunFacts, index: u64) -> Vec<AttemptRecord> {
         let mut found: Vec<AttemptRecord> = Vec::new();
         for last in run.rows.iter().filter(|row| row.value.index <= index).filter_map(|row| row.value.last.as_ref()) {
-            if found.last() != Some(last) {
-                found.push(last.clone());
+            // The API does not show the kind of a failure.
+            let shown = AttemptRecord { failure: None, ..last.clone() };
+            if found.last() != Some(&shown) {
+                found.push(shown);
             }
         }
         let limit = self.facts.history.header.bound(Bound::AttemptHistory, limits::ATTEMPT_HISTORY as u64);

@@ -101,6 +101,7 @@ pub fn record(row: &RunRow, result: AttemptResult) -> AttemptRecord {
         result,
         status: None,
         error: String::new(),
+        failure: None,
     }
 }
 

@@ -118,7 +118,16 @@ fn leased(confirmed: bool) -> Run {
 fn succeeded() -> Run {
     let Run { token, .. } = leased(true);
     let (node, result) = (NodeId::default(), AttemptResult::Succeeded);
-    let record = AttemptRecord { number: 1, token, node, ended_at: NOW, result, status: None, error: String::new() };
+    let record = AttemptRecord {
+        number: 1,
+        token,
+        node,
+        ended_at: NOW,
+        result,
+        status: None,
+        error: String::new(),
+        failure: None,
+    };
     Run { state: RunState::Succeeded, finished_at: Some(NOW), attempts: vec![record], ..leased(true) }
 }
 

@@ -252,7 +252,8 @@ impl Machine {
     }
 
     pub fn outcome_with(&mut self, run: RunId, token: Token, result: Outcome) -> bool {
-        let item = OutcomeItem { run, token, result, status: Some(200), error: String::new(), output: None };
+        let item =
+            OutcomeItem { run, token, result, status: Some(200), error: String::new(), output: None, failure: None };
         match self.run(Command::Outcomes { lines: vec![item] }) {
             Reply::Outcomes { accepted } => accepted[0],
             reply => panic!("{reply:?}"),

@@ -172,7 +172,15 @@ fn a_tasks_dead_letters_are_found_among_many_others() {
     let failed = started.into_iter().map(|reply| {
         let Reply::Run(RunReply { run, .. }) = reply else { panic!("{reply:?}") };
         let token = view.run(run).unwrap().expect("the run exists").token;
-        OutcomeItem { run, token, result: Outcome::Failed, status: None, error: String::new(), output: None }
+        OutcomeItem {
+            run,
+            token,
+            result: Outcome::Failed,
+            status: None,
+            error: String::new(),
+            output: None,
+            failure: None,
+        }
     });
     m.run(Command::Outcomes { lines: failed.collect() });
     let (few, once) = (m.create("few", manual_task(), None), m.create("once", one_shot(60), next(60)));

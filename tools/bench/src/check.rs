@@ -339,7 +339,16 @@ mod tests {
 
     fn attempt(number: u32, result: AttemptResult) -> AttemptRecord {
         let (token, ended_at) = (Token(u64::from(number)), Timestamp::from_millis(2000));
-        AttemptRecord { number, token, node: NodeId(1), ended_at, result, status: None, error: String::new() }
+        AttemptRecord {
+            number,
+            token,
+            node: NodeId(1),
+            ended_at,
+            result,
+            status: None,
+            error: String::new(),
+            failure: None,
+        }
     }
 
     struct History {

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use campanile_model::api::{ClaimedJournal, Held, RetryAsked, RunSteps, StepReport};
+use campanile_model::api::{ClaimedJournal, FailureKind, Held, RetryAsked, RunSteps, StepReport};
 use campanile_model::{limits, stopped, text};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -166,12 +166,17 @@ impl Steps {
         self.0.journal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps the first reason to stop, with the note that the cluster looks for (rule 7).
+    /// Keeps the first reason to stop. Its note tells a cluster at level 18 what its kind tells a later one.
     fn note_stop(&self, stop: JobError) -> JobError {
-        let is_unstored = self.0.has_unstored.load(Ordering::Relaxed);
-        let note = is_unstored.then_some(stopped::UNSTORED).or(stop.is_permanent().then_some(stopped::FOR_GOOD));
-        let message = note.map_or_else(|| stop.message.clone(), |note| format!("{note}: {}", stop.message));
-        self.0.stop.get_or_init(|| JobError { message, ..stop }).clone()
+        let noted = |note: &str, failure| JobError { message: format!("{note}: {}", stop.message), failure, ..stop };
+        let stop = if self.0.has_unstored.load(Ordering::Relaxed) {
+            noted(stopped::UNSTORED, FailureKind::Unknown)
+        } else if stop.is_permanent() {
+            noted(stopped::FOR_GOOD, FailureKind::Stopped)
+        } else {
+            stop
+        };
+        self.0.stop.get_or_init(|| stop).clone()
     }
 
     async fn halt<T>(&self, stop: JobError) -> T {

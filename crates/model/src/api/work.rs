@@ -330,6 +330,7 @@ impl From<CompleteRun> for RunReport {
             unhandled: false,
             unreadable: false,
             outlasts: false,
+            failure: None,
         }
     }
 }
@@ -370,6 +371,25 @@ pub struct RunReport {
     /// With `succeed` or `fail`, for a run that `may_outlast`: if the lease has ended, the result settles the run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outlasts: bool,
+    /// With `fail`: what is known of the work. Without it, a node goes by the errors of earlier SDKs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<FailureKind>,
+}
+
+/// What is known of the work of an attempt that has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, bincode::Encode, bincode::Decode)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum FailureKind {
+    /// Its own code has reported an error.
+    Error,
+    /// It certainly had no effect: it never began, or it was refused.
+    Refused,
+    /// It may have had its effect: its process died, or its result was lost or unusable.
+    Unknown,
+    /// An SDK has ended a durable function for good, and the function's code could not react.
+    Stopped,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

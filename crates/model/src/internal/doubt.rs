@@ -1,30 +1,27 @@
 //! Judges from a run's attempts whether its work was done, was not done, or is in doubt.
 
-use crate::{AttemptRecord, AttemptResult, OccurrenceId, Run, RunState, WorkState};
+pub mod legacy;
 
-/// How the errors of failed attempts begin that may have had their effect. Every level has stored these texts, and
-/// `apply` reads them, so they must not change.
-pub mod unanswered {
-    pub const CLOSED: &str = "the receiver closed the connection before it answered";
-    pub const BROKEN: &str = "the connection to the receiver broke";
-    pub const UNREADABLE: &str = "cannot parse the receiver's response headers";
-    pub const SHUT_DOWN: &str = "the node shut down before the attempt finished";
-    pub const LARGE_CAPTURE: &str = "the captured output is too large";
-    pub const LARGE_OUTPUT: &str = "the output has";
+use crate::api::FailureKind;
+use crate::{AttemptRecord, AttemptResult, Level, OccurrenceId, Run, RunState, WorkState};
 
-    pub(super) const ALL: [&str; 6] = [CLOSED, BROKEN, UNREADABLE, SHUT_DOWN, LARGE_CAPTURE, LARGE_OUTPUT];
-
-    /// What the SDKs, also the released ones, report when a handler has succeeded and its output cannot be stored.
-    pub(super) const UNUSABLE_OUTPUT: [&str; 4] =
-        ["invalid output: ", "the cluster rejected the output: ", "the output is ", "the output was rejected: "];
+impl FailureKind {
+    /// Returns what the status of a failed webhook says about its work.
+    #[doc(hidden)]
+    pub fn of_status(status: i32) -> Self {
+        match status {
+            400..500 | 503 => Self::Refused,
+            // A success fails only if its output is unusable. A gateway does not know what its receiver did.
+            200..300 | 502 | 504 => Self::Unknown,
+            _ => Self::Error,
+        }
+    }
 }
 
-/// What the error of a durable function's attempt contains if its SDK has stopped it. `apply` reads these texts too.
-pub mod stopped {
-    /// A body has run, and the journal has no row for that.
-    pub const UNSTORED: &str = "a step's result was not stored";
-    /// The run has failed for good, and its code could not react.
-    pub const FOR_GOOD: &str = "the function cannot go on";
+impl AttemptRecord {
+    fn failure_kind(&self) -> FailureKind {
+        self.failure.unwrap_or_else(|| legacy::failure_of(self.status, &self.error, Level::V18))
+    }
 }
 
 impl Run {
@@ -70,12 +67,7 @@ impl Run {
             AttemptResult::Cancelled => {
                 self.flow.as_ref().is_none_or(|flow| flow.cancelled_by <= Some(attempt.ended_at))
             }
-            AttemptResult::Failed => {
-                let mut texts = unanswered::ALL.iter().chain(&unanswered::UNUSABLE_OUTPUT);
-                matches!(attempt.status, Some(200..300 | 502 | 504))
-                    || texts.any(|text| attempt.error.starts_with(text))
-                    || attempt.error.contains(stopped::UNSTORED)
-            }
+            AttemptResult::Failed => attempt.failure_kind() == FailureKind::Unknown,
         }
     }
 
@@ -88,7 +80,7 @@ impl Run {
     pub fn has_given_up(&self) -> bool {
         self.state == RunState::Failed
             && self.details.work_state == Some(WorkState::Refused)
-            && self.attempts.last().is_some_and(|last| !last.error.contains(stopped::FOR_GOOD))
+            && self.attempts.last().is_some_and(|last| last.failure_kind() != FailureKind::Stopped)
     }
 
     /// Returns how many pieces of a finished run's work are in doubt. A retry takes them over.

@@ -197,6 +197,8 @@ rules! {
         FailuresExpireWithSteps,
         /// A delayed job writes no backup if its task wrote none when the job was submitted.
         EarlierJobsSpareBackups,
+        /// A failed attempt records its kind. Work that has an undo, or is one, is in doubt unless it was refused.
+        TypedFailures,
     }
 }
 

@@ -492,7 +492,7 @@ impl RunState {
 }
 
 /// The result of one attempt.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AttemptRecord {
     pub number: u32,
@@ -507,7 +507,13 @@ pub struct AttemptRecord {
     /// What went wrong, at most [`crate::base::limits::ERROR_BYTES`]; empty on success.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub error: String,
+    /// For a failure from level 19 on. The API shows what follows from it, as the run's `in_doubt`.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub failure: Option<crate::api::FailureKind>,
 }
+
+codec::extended_layout! { AttemptRecord, [number, token, node, ended_at, result, status, error], [failure] }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -76,7 +76,7 @@ impl Child {
             return Err(End::Abandoned);
         }
         let spawned = spawn(program, rules).map_err(|error| format!("cannot start a process: {error}"));
-        let (pid, [input, output, error, mut control]) = spawned.map_err(End::Failed)?;
+        let (pid, [input, output, error, mut control]) = spawned.map_err(End::NotStarted)?;
         let mut cgroup = cgroups.create(&program.exec.limits);
         if let Err(error) = cgroup.as_ref().map_or(Ok(()), |cgroup| cgroup.add(pid)) {
             cgroups.record_failure(&error);
@@ -206,7 +206,7 @@ impl Child {
     fn start_failure(&self) -> Option<End> {
         let mut reason = vec![0; CHUNK];
         let length = (&self.control).read(&mut reason).ok().filter(|length| *length > 0)?;
-        Some(End::Failed(String::from_utf8_lossy(&reason[..length]).into_owned()))
+        Some(End::NotStarted(String::from_utf8_lossy(&reason[..length]).into_owned()))
     }
 
     /// Returns a failure if the system killed the program for its memory or CPU use.

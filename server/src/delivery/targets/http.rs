@@ -237,7 +237,8 @@ impl Http {
             let sent = if follows { request.clone() } else { std::mem::take(&mut request) };
             let (status, headers, body) = match self.exchange(client, sent, remaining, target.capture).await {
                 Some(Ok(head)) => head,
-                Some(Err(ended)) => return ended,
+                // A redirect has answered a request that was sent.
+                Some(Err(ended)) => return SendResult { was_sent: ended.was_sent || followed > 0, ..ended },
                 None => {
                     let is_late = timeout < attempt.spec.timeout.to_std();
                     let until = if is_late { ", cut short by the run's deadline" } else { "" };
@@ -257,6 +258,7 @@ impl Http {
                         status: Some(status.as_u16().into()),
                         error,
                         output: None,
+                        was_sent: true,
                     };
                 }
                 Some(Ok(to)) => {
@@ -294,7 +296,8 @@ impl Http {
                 } else {
                     (ResultKind::Failed { wait: None }, "")
                 };
-                return Some(Err(SendResult::without_response(how, describe(&error) + why)));
+                let failure = SendResult::without_response(how, describe(&error) + why);
+                return Some(Err(SendResult { was_sent: !error.is_connect(), ..failure }));
             }
         };
         let (head, body) = response.into_parts();
@@ -346,17 +349,17 @@ impl Http {
         } else {
             (ResultKind::Permanent, describe_status(status))
         };
-        SendResult { kind: how, status: Some(status.as_u16().into()), error, output: None }
+        SendResult { kind: how, status: Some(status.as_u16().into()), error, output: None, was_sent: true }
     }
 }
 
 /// Returns a failure that a later attempt may not have: a missing secret or encryption key may still be added.
 fn retryable(error: String) -> SendResult {
-    SendResult::without_response(ResultKind::Failed { wait: None }, error)
+    SendResult::unsent(ResultKind::Failed { wait: None }, error)
 }
 
 fn permanent(error: String) -> SendResult {
-    SendResult::without_response(ResultKind::Permanent, error)
+    SendResult::unsent(ResultKind::Permanent, error)
 }
 
 /// Returns a value that the connector attached to a request's connection.

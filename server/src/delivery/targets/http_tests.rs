@@ -98,7 +98,13 @@ async fn status_determines_the_outcome() {
         let (ended, _) = receiver.deliver(&attempt, &[&format!("{response}\r\nlocation: /\r\nretry-after: 7")]).await;
         assert_eq!(
             ended,
-            SendResult { kind: how, status: response[..3].parse().ok(), error: error.into(), output: None }
+            SendResult {
+                kind: how,
+                status: response[..3].parse().ok(),
+                error: error.into(),
+                output: None,
+                was_sent: true
+            }
         );
     }
     receiver.node.stop().await;
@@ -154,8 +160,13 @@ async fn malformed_response_headers_are_tolerated() {
 async fn unresponsive_receiver_times_out() {
     let receiver = MockReceiver::start().await;
     let attempt = receiver.attempt(Millis(50), false).await;
-    let timed_out =
-        |error: &str| SendResult { kind: ResultKind::TimedOut, status: None, error: error.into(), output: None };
+    let timed_out = |error: &str| SendResult {
+        kind: ResultKind::TimedOut,
+        status: None,
+        error: error.into(),
+        output: None,
+        was_sent: true,
+    };
     assert_eq!(receiver.targets.deliver(&attempt).await, timed_out("no answer within 50ms"));
     let late = Attempt { ends_by: Some(receiver.node.clock.instant()), ..attempt };
     let too_late = timed_out("no answer within 0s, cut short by the run's deadline");
@@ -239,7 +250,8 @@ async fn redirects_are_followed_up_to_the_limit() {
             kind: ResultKind::Permanent,
             status: Some(302),
             error: "receiver answered 302 Found".into(),
-            output: None
+            output: None,
+            was_sent: true
         }
     );
     receiver.node.stop().await;

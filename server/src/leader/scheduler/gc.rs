@@ -322,7 +322,15 @@ mod tests {
         let lines = started.into_iter().map(|reply| {
             let Reply::Run(started) = reply else { panic!("{reply:?}") };
             let (run, token) = (started.run, node.run(started.run).token);
-            OutcomeItem { run, token, result: Outcome::Succeeded, status: None, error: String::new(), output: None }
+            OutcomeItem {
+                run,
+                token,
+                result: Outcome::Succeeded,
+                status: None,
+                error: String::new(),
+                output: None,
+                failure: None,
+            }
         });
         node.write(Command::Outcomes { lines: lines.collect() }).await;
         node.clock.shift(3_600_000);
@@ -353,7 +361,7 @@ mod tests {
         for runs in runs.chunks(1000) {
             let item = |&run| {
                 let token = node.run(run).token;
-                OutcomeItem { run, token, result, status: None, error: String::new(), output: None }
+                OutcomeItem::new(run, token, result)
             };
             node.write(Command::Outcomes { lines: runs.iter().map(item).collect() }).await;
         }

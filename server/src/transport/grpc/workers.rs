@@ -1,8 +1,8 @@
 //! The service `Workers`.
 
 use campanile_model::api::{
-    BeatRun, BeatenRun, ClaimRequest, ClaimedAttempt, CompleteRun, CompletedRun, Holding, RetryAsked, RunReport,
-    WorkResult,
+    BeatRun, BeatenRun, ClaimRequest, ClaimedAttempt, CompleteRun, CompletedRun, FailureKind, Holding, RetryAsked,
+    RunReport, WorkResult,
 };
 use campanile_model::{Code, Ratio, RunId, Token, WorkerOrder, limits};
 use campanile_proto::v1::{self as pb, completion::Retry, workers_server::Workers};
@@ -120,6 +120,7 @@ fn read_completion(run: RunId, item: &pb::Completion) -> ServiceResult<RunReport
     let (token, error) = (Token(item.fencing_token), optional(item.error.clone()));
     let mut report = RunReport::from(CompleteRun { run, token, result, output, error, retry });
     (report.stack, report.unhandled) = (optional(item.stack.clone()), item.unhandled);
+    report.failure = item.outcome_unknown.then_some(FailureKind::Unknown);
     Ok(report)
 }
 

@@ -7,6 +7,7 @@ use campanile_model::{
 };
 use campanile_seam::sometimes;
 
+use super::AttemptReport;
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::attempt_error::AttemptError;
 use crate::effect::Effect;
@@ -82,7 +83,7 @@ impl Apply<'_> {
             AttemptAction::TimeOut { retry_after } if lost && leased_until.is_some() => {
                 let outcome = retry_after.map_or(Outcome::TimedOut, |after| Outcome::Retry { after, timed_out: true });
                 let error = self.timeout_error(&run);
-                self.finish_attempt(run, None, outcome, None, error)?;
+                self.finish_attempt(run, None, outcome, AttemptReport::error(error))?;
             }
             AttemptAction::TimeOut { retry_after } if self.targets_lost_node(&run) => {
                 self.fail_on_lost_node(run, retry_after)?;
@@ -121,7 +122,7 @@ impl Apply<'_> {
     fn record_lost_attempt(&mut self, run: &mut Run) {
         let lease = run.lease().filter(|_| self.level().has(Rule::WorkerDetails));
         let error = lease.map(|lease| format!("worker lost: {:?} sent no more heartbeats", lease.worker));
-        self.record_attempt(run, AttemptResult::OutcomeUnknown, None, error.unwrap_or_default());
+        self.record_attempt(run, AttemptResult::OutcomeUnknown, AttemptReport::error(error.unwrap_or_default()));
     }
 
     /// Turns a decision about an expired lease into `Cancel` if the run was cancelled after the decision was made: the

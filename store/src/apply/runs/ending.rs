@@ -6,6 +6,7 @@ use campanile_model::{
 };
 use campanile_seam::{knob, sometimes};
 
+use super::AttemptReport;
 use crate::apply::context::{Apply, ApplyResult};
 use crate::apply::notice::Notice;
 use crate::effect::Effect;
@@ -18,7 +19,7 @@ pub(super) const GONE: &str = "the receiver answered 410 Gone";
 impl Apply<'_> {
     /// Appends the result of the current attempt to the run's history, dropping the oldest record if the history is
     /// full.
-    pub fn record_attempt(&mut self, run: &mut Run, result: AttemptResult, status: Option<i32>, error: String) {
+    pub fn record_attempt(&mut self, run: &mut Run, result: AttemptResult, report: AttemptReport) {
         assert!(run.state == RunState::Running, "run {} has no attempt to record: it is {:?}", run.id, run.state);
         if run.attempts.len() >= knob!(AttemptHistory, limits::ATTEMPT_HISTORY) {
             sometimes!(AttemptForgotten);
@@ -28,8 +29,17 @@ impl Apply<'_> {
             }
         }
         let node = run.node().unwrap_or_default();
-        let attempt =
-            AttemptRecord { number: run.attempt, token: run.token, node, ended_at: self.time, result, status, error };
+        let AttemptReport { status, error, failure } = report;
+        let attempt = AttemptRecord {
+            number: run.attempt,
+            token: run.token,
+            node,
+            ended_at: self.time,
+            result,
+            status,
+            error,
+            failure,
+        };
         if run.details.may_send_steps && run.is_unanswered(&attempt) {
             self.keep_for_durable_handlers(run);
         }
@@ -110,7 +120,7 @@ impl Apply<'_> {
             self.emit(Effect::WorkCancelled { worker, run: run.id, token: run.token });
         }
         if run.state == RunState::Running {
-            self.record_attempt(&mut run, AttemptResult::Cancelled, None, String::new());
+            self.record_attempt(&mut run, AttemptResult::Cancelled, AttemptReport::default());
         }
         self.end_run(run, RunState::Cancelled, namespace)
     }

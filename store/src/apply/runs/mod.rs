@@ -4,6 +4,7 @@ pub(crate) mod attempts;
 pub(crate) mod counts;
 mod dead_letters;
 mod delayed;
+mod doubts;
 mod ending;
 mod failures;
 mod index;
@@ -17,6 +18,7 @@ mod retries;
 
 use super::notice::{Notice, WorkflowStart};
 pub use on_end::CALLBACK_LABEL;
+pub(super) use outcomes::AttemptReport;
 pub(super) use overlap::OverlapDecision;
 use overlap::can_track_run;
 pub(crate) use retries::RetryKind;

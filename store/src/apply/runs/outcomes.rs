@@ -1,8 +1,9 @@
 //! Applies `Outcomes`: the results of attempts, reported by the nodes that delivered them.
 
+use campanile_model::api::FailureKind;
 use campanile_model::{
     AttemptResult, Millis, Outcome, OutcomeItem, QueueStage, Reply, Rule, Run, RunId, RunState, TaskId, TaskState,
-    WorkState,
+    WorkState, legacy_doubt,
 };
 use campanile_seam::{planted, sometimes};
 
@@ -10,6 +11,20 @@ use crate::apply::context::{Apply, ApplyResult};
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::schema;
+
+/// What the record of an attempt has besides its result.
+#[derive(Default)]
+pub(crate) struct AttemptReport {
+    pub status: Option<i32>,
+    pub error: String,
+    pub failure: Option<FailureKind>,
+}
+
+impl AttemptReport {
+    pub fn error(error: String) -> Self {
+        Self { error, ..Self::default() }
+    }
+}
 
 impl Apply<'_> {
     pub fn handle_outcomes(&mut self, items: &[OutcomeItem]) -> ApplyResult {
@@ -43,7 +58,10 @@ impl Apply<'_> {
         if let Some(output) = item.output.as_ref().filter(|_| run.may_have_output()) {
             schema::put_run_blob(self.overlay, run.id, schema::RunBlob::Output, output);
         }
-        self.finish_attempt(run, task, item.result, item.status, item.error.clone())?;
+        // The node may not have known yet that the level has risen.
+        let failure = item.failure.unwrap_or_else(|| legacy_doubt::failure_of(item.status, &item.error, self.level()));
+        let report = AttemptReport { status: item.status, error: item.error.clone(), failure: Some(failure) };
+        self.finish_attempt(run, task, item.result, report)?;
         Ok(true)
     }
 
@@ -56,15 +74,15 @@ impl Apply<'_> {
         mut run: Run,
         task: Option<TaskState>,
         outcome: Outcome,
-        status: Option<i32>,
-        error: String,
+        report: AttemptReport,
     ) -> ApplyResult<RunState> {
         let result = match outcome {
             Outcome::Succeeded => AttemptResult::Succeeded,
             Outcome::TimedOut | Outcome::Retry { timed_out: true, .. } => AttemptResult::TimedOut,
             Outcome::Retry { .. } | Outcome::Failed | Outcome::Gone | Outcome::Missed => AttemptResult::Failed,
         };
-        self.record_attempt(&mut run, result, status, error);
+        let failure = if result == AttemptResult::Failed { self.failure_to_store(&run, report.failure)? } else { None };
+        self.record_attempt(&mut run, result, AttemptReport { failure, ..report });
         let is_cancelled = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
         let (state, gone) = match outcome {
             // The worker was asked to stop, so any failure counts as the cancellation.
@@ -150,6 +168,7 @@ mod tests {
             status: None,
             error: String::new(),
             output: None,
+            failure: None,
         });
         let accepted = vec![true, false, true];
         assert_eq!(m.run(Command::Outcomes { lines: lines.to_vec() }), Reply::Outcomes { accepted });
@@ -233,10 +252,19 @@ mod tests {
             let run = m.trigger("a");
             let token = m.get_run(run).token;
             m.now = at(3);
-            let item = OutcomeItem { run, token, result: outcome, status: Some(503), error: "no".into(), output: None };
+            let item = OutcomeItem {
+                run,
+                token,
+                result: outcome,
+                status: Some(503),
+                error: "no".into(),
+                output: None,
+                failure: None,
+            };
             m.run(Command::Outcomes { lines: vec![item] });
             let (ended_at, status, error) = (at(3), Some(503), "no".to_owned());
-            let record = AttemptRecord { number: 1, token, node: NodeId(1), ended_at, result, status, error };
+            let failure = (result == AttemptResult::Failed).then_some(super::FailureKind::Refused);
+            let record = AttemptRecord { number: 1, token, node: NodeId(1), ended_at, result, status, error, failure };
             let (run, is_retrying) = (m.get_run(run), state == RunState::Retrying);
             let (finished_at, retry_at) = ((!is_retrying).then_some(at(3)), is_retrying.then_some(at(8)));
             assert_eq!((run.state, run.finished_at, run.retry_at), (state, finished_at, retry_at), "{outcome:?}");
@@ -264,7 +292,15 @@ mod tests {
         let (status, error) = (None, String::new());
         let lines = runs.map(|run| {
             let token = m.get_run(run).token;
-            OutcomeItem { run, token, result: Outcome::Failed, status, error: error.clone(), output: None }
+            OutcomeItem {
+                run,
+                token,
+                result: Outcome::Failed,
+                status,
+                error: error.clone(),
+                output: None,
+                failure: None,
+            }
         });
         let accepted = vec![false, true, true, true];
         assert_eq!(m.run(Command::Outcomes { lines: lines.to_vec() }), Reply::Outcomes { accepted });

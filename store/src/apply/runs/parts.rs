@@ -12,6 +12,7 @@ use campanile_model::{
 };
 use campanile_seam::{knob, sometimes};
 
+use super::AttemptReport;
 use super::RunInput;
 use crate::apply::context::{Apply, ApplyResult};
 use crate::attempt_error::AttemptError;
@@ -108,7 +109,7 @@ impl Apply<'_> {
                 let after = spec.retry.initial;
                 let retry = Outcome::Retry { after, timed_out: false };
                 let outcome = if run.attempt < spec.retry.max_attempts { retry } else { Outcome::Failed };
-                self.finish_attempt(run, None, outcome, None, error)?;
+                self.finish_attempt(run, None, outcome, AttemptReport::error(error))?;
                 return Ok(());
             }
         };
@@ -378,7 +379,7 @@ impl Apply<'_> {
         (run.state, run.token) = (RunState::Running, Token::at(self.next_log_position()));
         run.attempt += 1;
         let outcome = retry_after.map_or(Outcome::Failed, |after| Outcome::Retry { after, timed_out: false });
-        self.finish_attempt(run, None, outcome, None, error)?;
+        self.finish_attempt(run, None, outcome, AttemptReport::error(error))?;
         Ok(())
     }
 
@@ -431,7 +432,7 @@ impl Apply<'_> {
         } else {
             (Outcome::Failed, self.error_text(AttemptError::TooFewPartsSucceeded { succeeded, total, needed }))
         };
-        self.finish_attempt(parent, None, outcome, None, error)?;
+        self.finish_attempt(parent, None, outcome, AttemptReport::error(error))?;
         Ok(())
     }
 

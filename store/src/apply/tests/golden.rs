@@ -54,7 +54,15 @@ impl Transcript {
 
     fn outcome(&mut self, title: &str, secs: i64, run: RunId, result: Outcome) {
         let token = self.m.get_run(run).token;
-        let item = OutcomeItem { run, token, result, status: Some(503), error: "HTTP 503".into(), output: None };
+        let item = OutcomeItem {
+            run,
+            token,
+            result,
+            status: Some(503),
+            error: "HTTP 503".into(),
+            output: None,
+            failure: None,
+        };
         self.step(title, secs, vec![Command::Outcomes { lines: vec![item] }]);
     }
 

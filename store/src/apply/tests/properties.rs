@@ -321,7 +321,15 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
                 Outcome::Missed,
             ][usize::from(result)];
             let token = Token(run.token.0 - u64::from(stale && run.token.0 > 0));
-            let item = OutcomeItem { run: run.id, token, result, status: None, error: "because".into(), output: None };
+            let item = OutcomeItem {
+                run: run.id,
+                token,
+                result,
+                status: None,
+                error: "because".into(),
+                output: None,
+                failure: None,
+            };
             Command::Outcomes { lines: vec![item.clone(), item] }
         }
         Step::Attempt { pick: number, action, stale } => {

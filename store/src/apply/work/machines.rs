@@ -1,10 +1,10 @@
 //! Machines: records their agents' reports and their last runs, and takes the results of programs that outlasted their
 //! leases.
 
-use campanile_model::api::{MachineReport, SettleRequest};
+use campanile_model::api::{FailureKind, MachineReport, SettleRequest};
 use campanile_model::{
-    CompleteItem, Completion, Json, LeasedRun, Reply, Run, WorkState, WorkerName, WorkerOrder, WorkerState, limits,
-    text,
+    CompleteItem, Completion, Json, LeasedRun, Reply, Rule, Run, WorkState, WorkerName, WorkerOrder, WorkerState,
+    limits, text,
 };
 
 use crate::apply::context::{Apply, ApplyResult};
@@ -75,6 +75,9 @@ impl Apply<'_> {
                     run.details.has_output_tail = true;
                 }
                 schema::put_finished_run(self.overlay, &run);
+                if self.level().has(Rule::TypedFailures) && self.reported_failure(item) == Some(FailureKind::Unknown) {
+                    return Ok(());
+                }
             }
             _ => return Ok(()),
         }

@@ -18,6 +18,7 @@ use campanile_model::{
 use campanile_seam::{knob, planted, sometimes};
 
 use super::context::{Apply, ApplyResult, reject};
+use crate::apply::runs::AttemptReport;
 use crate::attempt_error::AttemptError;
 use crate::duplicate_completion::reply;
 use crate::effect::Effect;
@@ -364,6 +365,9 @@ impl Apply<'_> {
             Completion::Released | Completion::Declined | Completion::Postponed(_) | Completion::Unhandled
                 if run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some()) =>
             {
+                if !is_declined && (run.node().is_some() || self.has_worker_started(&run)) {
+                    self.note_interruption(&mut run)?;
+                }
                 let task = schema::required_task(&self.read(), run.task)?;
                 let run = self.end_stopped_run(run, &task.namespace)?;
                 self.on_run_ended(task, &run, false)?;
@@ -372,7 +376,7 @@ impl Apply<'_> {
             Completion::Released | Completion::Postponed(_) if self.is_started_at_most_once(&run)? => {
                 self.set_work_state(&mut run, WorkState::InDoubt);
                 let error = self.error_text(AttemptError::ReleasedAfterStart);
-                self.finish_attempt(run, task, Outcome::Failed, None, error)?
+                self.finish_attempt(run, task, Outcome::Failed, AttemptReport::error(error))?
             }
             Completion::Released | Completion::Declined | Completion::Postponed(_) | Completion::Unhandled => {
                 let is_from_handler =
@@ -385,6 +389,7 @@ impl Apply<'_> {
                 run.details.starts.last_mut().into_iter().for_each(|start| start.released = has_started);
                 if has_started {
                     self.keep_for_durable_handlers(&mut run);
+                    self.note_interruption(&mut run)?;
                 }
                 if has_started && self.level().has(Rule::CrashLoopGuard) {
                     let restarts = run.details.restarts_of(run.attempt).saturating_add(1);
@@ -403,7 +408,7 @@ impl Apply<'_> {
                 if let Some(output) = output.as_ref() {
                     schema::put_run_blob(self.overlay, run.id, RunBlob::Output, output);
                 }
-                self.finish_attempt(run, task, Outcome::Succeeded, None, String::new())?
+                self.finish_attempt(run, task, Outcome::Succeeded, AttemptReport::default())?
             }
             Completion::Failed { error, retry, prepared } => {
                 let mut store = |kind, text: &Option<String>| {
@@ -422,7 +427,9 @@ impl Apply<'_> {
                     if *retry == RetryAsked::Elsewhere { self.reassign_unrunnable(run)? } else { Some(run) };
                 match not_reassigned {
                     Some(run) => {
-                        self.finish_attempt(run, task, prepared.unwrap_or(Outcome::Failed), None, error.clone())?
+                        let report =
+                            AttemptReport { status: None, error: error.clone(), failure: self.reported_failure(item) };
+                        self.finish_attempt(run, task, prepared.unwrap_or(Outcome::Failed), report)?
                     }
                     None => RunState::Pending,
                 }

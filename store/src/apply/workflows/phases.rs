@@ -5,6 +5,7 @@ use campanile_seam::sometimes;
 
 use super::driver::Driver;
 use crate::apply::context::ApplyError;
+use crate::apply::runs::AttemptReport;
 use crate::error::StoreResult;
 use crate::schema;
 
@@ -103,7 +104,7 @@ impl Driver<'_, '_> {
             _ => AttemptResult::Failed,
         };
         sometimes!(WorkflowSucceeded, state == RunState::Succeeded);
-        self.apply.record_attempt(&mut run, result, None, self.run.error.clone());
+        self.apply.record_attempt(&mut run, result, AttemptReport::error(self.run.error.clone()));
         let task = schema::required_task(&self.apply.read(), run.task)?;
         let run = self.apply.end_run(run, state, &task.namespace)?;
         match self.apply.on_run_ended(task, &run, false) {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use campanile_client::{Job, JobError, JobLog};
-use campanile_model::api::RetryAsked;
+use campanile_model::api::{FailureKind, RetryAsked};
 use campanile_model::{Completion, Json, Millis};
 use campanile_runner::{self as runner, Commands, End, Program, Stream};
 use campanile_server::{Captured, Redactor};
@@ -49,13 +49,14 @@ impl Jobs {
         }
         let _running = self.running.clone();
         let result = run_program(&commands, program, &mut job).await;
-        result.map_err(|(error, retry)| {
-            let masked = Redactor::new(program.secrets.clone()).redact(Stream::Error, error.as_bytes(), true);
+        result.map_err(|failed| {
+            let masked =
+                Redactor::new(program.secrets.clone()).redact(Stream::Error, failed.message().as_bytes(), true);
             let error = String::from_utf8_lossy(&masked).into_owned();
             let attempt = job.attempt();
             tracing::warn!(run = %job.run(), task = job.task(), attempt, error, "a program did not succeed");
-            let error = JobError::new(error);
-            if retry == RetryAsked::Never { error.never() } else { error }
+            let error = JobError::new(error).with_failure(failed.failure());
+            if failed.retry() == RetryAsked::Never { error.never() } else { error }
         })
     }
 }
@@ -74,13 +75,10 @@ impl MaskedLog {
     }
 }
 
-/// Runs a job's program to its end. Returns the run's output, or its error and whether to retry it.
-async fn run_program(
-    commands: &Commands,
-    resolved: &Resolved,
-    job: &mut Job,
-) -> Result<Option<Json>, (String, RetryAsked)> {
-    let exec = with_program_found(&resolved.exec).map_err(|error| (error, RetryAsked::Auto))?;
+/// Runs a job's program to its end. Returns the run's output, or its error with the secrets still in it.
+async fn run_program(commands: &Commands, resolved: &Resolved, job: &mut Job) -> Result<Option<Json>, JobError> {
+    let exec =
+        with_program_found(&resolved.exec).map_err(|error| JobError::new(error).with_failure(FailureKind::Refused))?;
     let mut run_env = runner::variables(job.claimed(), job.cluster_tag());
     run_env.insert("CAMPANILE_QUEUE".to_owned(), job.queue().to_owned());
     let input = runner::input(job.claimed().payload.as_ref());
@@ -123,14 +121,17 @@ async fn run_program(
         (Some(Completion::Succeeded { .. }), Some(captured)) => {
             let mut captured = captured.lock().unwrap_or_else(PoisonError::into_inner);
             captured.is_text = exec.capture_text;
-            captured.output(Vec::new(), true).map_err(|error| (error, RetryAsked::Never))
+            captured.output(Vec::new(), true).map_err(JobError::unusable_output)
         }
         (Some(Completion::Succeeded { output }), None) => Ok(output),
-        (Some(Completion::Failed { error, retry, .. }), _) => Err((error, retry)),
+        (Some(Completion::Failed { error, retry, .. }), _) => {
+            let error = JobError::new(error).with_failure(end.failure());
+            Err(if retry == RetryAsked::Never { error.never() } else { error })
+        }
         _ if end == End::Stopped => {
             let error = "the program was told to stop, so its exit code does not count";
             let _ = writeln!(job.log_writer().errors(), "campanile: {error}");
-            Err((error.to_owned(), RetryAsked::Auto))
+            Err(JobError::new(error).with_failure(end.failure()))
         }
         // Only the cluster knows whether the run has timed out, and it decides when the lease has ended.
         _ => {

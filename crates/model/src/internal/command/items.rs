@@ -49,9 +49,17 @@ pub struct OutcomeItem {
     pub error: String,
     /// The response body of a webhook with `capture`.
     pub output: Option<crate::Json>,
+    /// Needs [`crate::Rule::TypedFailures`].
+    pub failure: Option<crate::api::FailureKind>,
 }
 
-crate::internal::codec::extended_layout! { OutcomeItem, [run, token, result, status, error], [output] }
+crate::internal::codec::extended_layout! { OutcomeItem, [run, token, result, status, error], [output], [failure] }
+
+impl OutcomeItem {
+    pub fn new(run: RunId, token: Token, result: Outcome) -> Self {
+        Self { run, token, result, status: None, error: String::new(), output: None, failure: None }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {

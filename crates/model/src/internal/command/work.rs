@@ -3,9 +3,10 @@
 use bincode::{Decode, Encode};
 
 use super::{Idempotency, Outcome};
-use crate::api::RetryAsked;
+use crate::api::{FailureKind, RetryAsked};
 use crate::internal::codec::extended_layout;
-use crate::{AboutWorker, JobOptions, Json, Level, Millis, RunContext, RunId, Token, WorkerName};
+use crate::internal::doubt::legacy;
+use crate::{AboutWorker, JobOptions, Json, Level, Millis, Rule, RunContext, RunId, Token, WorkerName};
 
 /// Starts a manual run, optionally with its own payload or trace context.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,13 +98,27 @@ pub struct CompleteItem {
     pub output_tail: Option<String>,
     /// See [`crate::api::RunReport::outlasts`].
     pub outlasts: bool,
+    /// See [`Self::with_failure`].
+    pub failure: Option<FailureKind>,
 }
 
-extended_layout! { CompleteItem, [run, token, result], [stack, output_tail], [outlasts] }
+extended_layout! { CompleteItem, [run, token, result], [stack, output_tail], [outlasts], [failure] }
 
 impl CompleteItem {
     pub fn new(run: RunId, token: Token, result: Completion) -> Self {
-        Self { run, token, result, stack: None, output_tail: None, outlasts: false }
+        Self { run, token, result, stack: None, output_tail: None, outlasts: false, failure: None }
+    }
+
+    /// Adds the kind of a failure, as far as the log can hold it at this level.
+    pub fn with_failure(mut self, failure: Option<FailureKind>, level: Level) -> Self {
+        if let (Completion::Failed { error, retry, .. }, Some(kind)) = (&mut self.result, failure) {
+            if level.has(Rule::TypedFailures) {
+                self.failure = failure;
+            } else {
+                *retry = legacy::retry_for_level_18(kind, error, *retry);
+            }
+        }
+        self
     }
 
     /// Returns whether this worker reports the result of a run that has ended for lack of it.
@@ -122,6 +137,7 @@ impl CompleteItem {
     /// Returns the lowest feature level at which the item may be written to the log.
     pub(super) fn since(&self) -> Level {
         match self.result {
+            _ if self.failure.is_some() => Level::V19,
             Completion::Failed { retry: RetryAsked::Unreadable, .. } => Level::V18,
             _ if self.outlasts => Level::V18,
             Completion::Unhandled => Level::V17,

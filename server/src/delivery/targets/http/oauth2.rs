@@ -258,7 +258,7 @@ impl Http {
 /// Returns a failure of the provider that passes without a correction. `asked` is its `Retry-After`.
 fn temporary(error: String, asked: Option<Millis>) -> SendResult {
     let pause = asked.unwrap_or(MIN_PAUSE).clamp(MIN_PAUSE, MAX_PAUSE);
-    SendResult::without_response(ResultKind::Failed { wait: Some(pause) }, error)
+    SendResult::unsent(ResultKind::Failed { wait: Some(pause) }, error)
 }
 
 /// Returns how long to wait, if a failure is temporary.

@@ -178,7 +178,15 @@ impl Order<'_> {
             "answer lost" => (Outcome::TimedOut, None, None),
             _ => (Outcome::Succeeded, Some(200), Some(Json::from_value(&json!(self.books.answers[&id])))),
         };
-        let item = OutcomeItem { run: child.id, token: child.token, result, status, error: String::new(), output };
+        let item = OutcomeItem {
+            run: child.id,
+            token: child.token,
+            result,
+            status,
+            error: String::new(),
+            output,
+            failure: None,
+        };
         self.cluster.run(Command::Outcomes { lines: vec![item] });
         Ok(())
     }

@@ -105,7 +105,8 @@ impl<'o> Order<'o> {
             self.dead_letter = Some(run.id);
         }
         let output = receipt.map(|receipt| Json::from_value(&receipt.into()));
-        let item = OutcomeItem { run: run.id, token: run.token, result, status, error: error.into(), output };
+        let item =
+            OutcomeItem { run: run.id, token: run.token, result, status, error: error.into(), output, failure: None };
         self.cluster.run(Command::Outcomes { lines: vec![item] });
         Ok(())
     }

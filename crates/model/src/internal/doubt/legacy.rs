@@ -1,0 +1,99 @@
+//! Failures without a [`FailureKind`]: those stored below level 19, and those of released workers. Only their wording
+//! tells what they were. Nodes and SDKs still use these texts, for clusters at level 18, so none may change.
+
+use crate::api::{FailureKind, RetryAsked};
+use crate::{Level, Rule};
+
+/// How the errors of failed attempts begin that may have had their effect.
+pub mod unanswered {
+    pub const CLOSED: &str = "the receiver closed the connection before it answered";
+    pub const BROKEN: &str = "the connection to the receiver broke";
+    pub const UNREADABLE: &str = "cannot parse the receiver's response headers";
+    pub const SHUT_DOWN: &str = "the node shut down before the attempt finished";
+    pub const LARGE_CAPTURE: &str = "the captured output is too large";
+    pub const LARGE_OUTPUT: &str = "the output has";
+}
+
+/// What the error of a durable function's attempt contains if its SDK has stopped it.
+pub mod stopped {
+    /// A body has run, and the journal has no row for that.
+    pub const UNSTORED: &str = "a step's result was not stored";
+    /// The run has failed for good, and its code could not react.
+    pub const FOR_GOOD: &str = "the function cannot go on";
+}
+
+const UNANSWERED: [&str; 10] = [
+    unanswered::CLOSED,
+    unanswered::BROKEN,
+    unanswered::UNREADABLE,
+    unanswered::SHUT_DOWN,
+    unanswered::LARGE_CAPTURE,
+    unanswered::LARGE_OUTPUT,
+    "invalid output: ",
+    "the cluster rejected the output: ",
+    "the output is ",
+    "the output was rejected: ",
+];
+
+/// What the Python SDK and the agent of release 0.5 report when a process has died. Level 18 takes it for an error.
+const DIED: [&str; 5] = [
+    "the job's process ",
+    "ended by signal ",
+    "the command exceeded its ",
+    "the command was killed ",
+    "the command runner has exited",
+];
+
+/// Returns the kind of a failure that has none, as this level reads it.
+pub fn failure_of(status: Option<i32>, error: &str, level: Level) -> FailureKind {
+    let begins_with = |texts: &[&str]| texts.iter().any(|text| error.starts_with(text));
+    let has_died = level.has(Rule::TypedFailures) && begins_with(&DIED);
+    if has_died || begins_with(&UNANSWERED) || error.contains(stopped::UNSTORED) {
+        return FailureKind::Unknown;
+    }
+    match status.map_or(FailureKind::Error, FailureKind::of_status) {
+        FailureKind::Error if error.contains(stopped::FOR_GOOD) => FailureKind::Stopped,
+        kind => kind,
+    }
+}
+
+/// Returns whether a worker must send the kind of a failure. Without one, the report is that of a released worker, which
+/// every node accepts.
+pub fn is_misread(kind: FailureKind, error: &str) -> bool {
+    [Level::V18, Level::V19].into_iter().any(|level| failure_of(None, error, level) != kind)
+}
+
+/// Returns the `retry` with which level 18 sees a failure's doubt: it takes any timeout for one.
+pub fn retry_for_level_18(kind: FailureKind, error: &str, retry: RetryAsked) -> RetryAsked {
+    let is_unseen = kind == FailureKind::Unknown && failure_of(None, error, Level::V18) != kind;
+    if is_unseen && retry == RetryAsked::Auto { RetryAsked::TimedOut } else { retry }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_released_workers_dead_process_is_in_doubt_from_level_19_on() {
+        for error in ["the job's process was killed by SIGKILL", "ended by signal 9"] {
+            assert_eq!(failure_of(None, error, Level::V18), FailureKind::Error);
+            assert_eq!(failure_of(None, error, Level::V19), FailureKind::Unknown);
+        }
+    }
+
+    #[test]
+    fn a_kind_is_sent_unless_every_level_reads_it_from_the_text() {
+        assert!(!is_misread(FailureKind::Error, "no such user"));
+        assert!(is_misread(FailureKind::Error, "the output is still missing"));
+        assert!(is_misread(FailureKind::Error, "ended by signal from the user"));
+        assert!(is_misread(FailureKind::Unknown, "ended by signal 9"));
+    }
+
+    #[test]
+    fn only_a_doubt_that_level_18_cannot_read_becomes_a_timeout() {
+        let retry = |kind, error| retry_for_level_18(kind, error, RetryAsked::Auto);
+        assert_eq!(retry(FailureKind::Unknown, "ended by signal 9"), RetryAsked::TimedOut);
+        assert_eq!(retry(FailureKind::Unknown, unanswered::SHUT_DOWN), RetryAsked::Auto);
+        assert_eq!(retry(FailureKind::Error, "exit code 1"), RetryAsked::Auto);
+    }
+}
