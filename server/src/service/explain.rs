@@ -54,6 +54,12 @@ impl Service {
                      heartbeat within {within}"
                 );
             }
+            if row.in_doubt() > 0 || row.owes_undo() {
+                let _ = write!(detail, "; {}", row.describe_unsettled());
+            } else if row.state == RunState::Failed && row.details.retried_as.is_none() && row.owner().is_none() {
+                let noun = if row.is_workflow() { "workflow" } else { "run" };
+                let _ = write!(detail, "; `campanile {noun} retry {run}` tries it again");
+            }
             let is_webhook = row.state == RunState::Running && row.work.is_none() && !row.is_parent();
             Ok((WhyView { state: row.state, why, detail, until }, is_webhook.then_some(row.owner)))
         });

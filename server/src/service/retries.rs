@@ -242,7 +242,7 @@ fn plan_of(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<Retr
 
 fn plan_undos(view: &View, run: &WorkflowRun, resends: bool) -> ServiceResult<Vec<PlannedStep>> {
     let mut steps = Vec::<PlannedStep>::new();
-    for piece in view.chains().unsettled(run, usize::MAX)?.into_iter().rev() {
+    for piece in view.chains().to_undo(run)?.into_iter().rev() {
         let Some(owner) = view.workflow_run(piece.run)? else { continue };
         let Some(number) = view.step_number(&owner, &piece.step)? else { continue };
         let (action, why) = match (piece.undo, piece.in_doubt) {

@@ -163,7 +163,8 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<(
         if is_selected {
             let mut item = SelectedRun::new(run.id);
             let has_failed = run.is_workflow() && run.state == RunState::Failed && view.level().has(Rule::WorkRecords);
-            let was_cancelled = has_failed && view.workflow_run(run.id)?.is_some_and(|state| state.is_cancelled());
+            let was_cancelled =
+                has_failed && view.workflow_run(run.id)?.is_some_and(|state| state.only_undoes_on_replay());
             match refusal(view, action, &run)? {
                 Some(rejection) => leave(&mut item, rejection),
                 None if was_cancelled && filter.states.contains(&RunState::Cancelled) => {

@@ -230,6 +230,11 @@ impl Chains<'_> {
             first = source.run;
         }
         let is_changed = run.version() != retried.version() || run.chain.is_some_and(|chain| chain.has_new_payload);
+        // A change could make the plan undo what was complete. Only `from` asks for that.
+        let repeats_nothing = run.retry.as_ref().is_some_and(|source| source.from.is_empty()) && !run.only_undoes();
+        if let Some(chain) = &mut run.chain {
+            chain.seals |= retried.has_succeeded_steps && is_changed && repeats_nothing;
+        }
         let (own, earlier) = (&mut run.recovery, &retried.recovery);
         (own.first, own.late, own.is_dependent) = (Some(first), own.late.or(earlier.late), earlier.is_dependent);
         own.newest_before = own.newest_before.max(earlier.newest_before).max(is_changed.then_some(run.id));

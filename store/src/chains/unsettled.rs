@@ -17,6 +17,13 @@ impl Chains<'_> {
         Ok(found)
     }
 
+    /// Returns all pieces that a retry from `undo` would meet, also if the run does not owe those undos.
+    pub fn to_undo(self, run: &WorkflowRun) -> StoreResult<Vec<UnsettledWork>> {
+        let mut found = Vec::new();
+        self.add_unsettled(run, run.outcome != Some(RunState::Succeeded), usize::MAX, &mut found)?;
+        Ok(found)
+    }
+
     /// `is_owed` says that the parent has to undo the run's results even if the run has succeeded.
     fn add_unsettled(
         self,
@@ -25,7 +32,7 @@ impl Chains<'_> {
         max: usize,
         found: &mut Vec<UnsettledWork>,
     ) -> StoreResult<()> {
-        let is_owed = is_owed || run.outcome != Some(RunState::Succeeded);
+        let is_owed = is_owed || run.must_undo();
         for number in 0..run.graph.steps {
             let step = schema::compiled_step(self.0, run.version(), number)?;
             let piece = |item, undo, work: WorkRecord| {

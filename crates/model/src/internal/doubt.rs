@@ -97,7 +97,28 @@ impl Run {
     /// Says what a run has left that is [in doubt](Self::in_doubt) or [owes an undo](Self::owes_undo).
     pub fn describe_unsettled(&self) -> String {
         let left = if self.in_doubt() > 0 { "has work in doubt" } else { "owes an undo" };
-        format!("run {0} {left}; `campanile run get {0}` shows it, and a retry or `run settle` ends that", self.id)
+        format!("run {0} {left}, which `campanile run get {0}` shows; {1}", self.id, self.how_to_settle())
+    }
+
+    /// Gives the commands that end what the run has left unsettled, and that repeat nothing else.
+    pub fn how_to_settle(&self) -> String {
+        let id = self.id;
+        let step = if self.is_workflow() || self.details.journal.is_some() { " STEP" } else { "" };
+        let settle = format!("record what happened with `campanile run settle {id}{step} --made` or `--not-made`");
+        match (self.is_workflow(), self.state == RunState::Succeeded) {
+            (true, _) if self.owes_undo() && self.in_doubt() == 0 => {
+                format!("finish the undos with `campanile workflow retry {id} --undo`")
+            }
+            (true, true) => {
+                format!("send only the failed steps again with `campanile workflow retry {id}`, or {settle}")
+            }
+            (true, false) if self.details.owes_undo => {
+                format!("finish the undos with `campanile workflow retry {id} --undo --resend`, or {settle}")
+            }
+            (true, false) => format!("go on with `campanile workflow retry {id}`, or {settle}"),
+            (false, true) => settle,
+            (false, false) => format!("send it again under its id with `campanile run retry {id}`, or {settle}"),
+        }
     }
 
     /// Returns whether a finished workflow run has left an undo that no retry has taken over.

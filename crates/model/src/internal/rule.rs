@@ -199,6 +199,8 @@ rules! {
         EarlierJobsSpareBackups,
         /// A failed attempt records its kind. Work that has an undo, or is one, is in doubt unless it was refused.
         TypedFailures,
+        /// A top-level run owes no undo once all its steps have succeeded, and a success in doubt is not repeated unasked.
+        SuccessesStay,
     }
 }
 

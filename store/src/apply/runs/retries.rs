@@ -122,6 +122,9 @@ impl Apply<'_> {
         {
             return Self::refuse_alone(&why);
         }
+        if !is_forced {
+            self.check_repeat_of_success(last)?;
+        }
         if last.details.work_state == Some(WorkState::Made) && !is_forced {
             return reject(
                 Code::RetryRefused,
@@ -141,10 +144,13 @@ impl Apply<'_> {
         if let Some(end) = end.as_ref().filter(|end| end.in_doubt() > 0 || end.owes_undo())
             && !chains.can_continue(Some(end), Some(task))?
         {
-            return reject(
-                Code::RetryRefused,
-                format!("the task is of another kind now, and {}", end.describe_unsettled()),
+            let left = if end.in_doubt() > 0 { "has work in doubt" } else { "owes an undo" };
+            let message = format!(
+                "the task is of another kind now, and run {0} {left}; `campanile run get {0}` shows it, and a retry or \
+                 `run settle` ends that",
+                end.id
             );
+            return reject(Code::RetryRefused, message);
         }
         let Some(last) = last.filter(|last| !last.is_workflow()) else { return Ok(()) };
         let spec = schema::required_spec(&read, task.id, task.version)?;
@@ -172,6 +178,20 @@ impl Apply<'_> {
             input.retry_of = Some(last.id);
         }
         Ok(())
+    }
+
+    /// Rejects a retry that would repeat all work of a success, if its caller may only want to end a doubt.
+    pub fn check_repeat_of_success(&self, run: &Run) -> ApplyResult<()> {
+        if run.state != RunState::Succeeded || run.in_doubt() == 0 || !self.level().has(Rule::SuccessesStay) {
+            return Ok(());
+        }
+        let message = format!(
+            "run {} has succeeded, and this retry would repeat all its work; to end its doubt, {}; to repeat \
+             everything, use force",
+            run.id,
+            run.how_to_settle()
+        );
+        reject(Code::RetryRefused, message)
     }
 
     /// Rejects the retry of a run that belongs to another.

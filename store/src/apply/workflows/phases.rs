@@ -64,6 +64,7 @@ impl Driver<'_, '_> {
         let has_succeeded = *self.run.outcome.get_or_insert(RunState::Succeeded) == RunState::Succeeded;
         (self.run.phase, self.run.stop_by) = (Phase::Undo(self.run.graph.first_undo.filter(|_| !has_succeeded)), None);
         self.run.recovery.undoes_first = false;
+        self.run.has_succeeded_steps = has_succeeded && self.run.ancestors.is_empty() && self.has(Rule::SuccessesStay);
         self.run.has_undos &= has_succeeded || self.run.failed_undos > 0;
         self.limit_cleanup();
     }
@@ -92,8 +93,8 @@ impl Driver<'_, '_> {
         }
         let state = self.run.outcome.unwrap_or(RunState::Succeeded);
         self.apply.count_doubts(&mut self.run)?;
-        let owes_undo =
-            self.run.has_records() && self.run.has_undos && (self.run.failed_undos > 0 || state != RunState::Succeeded);
+        let has_failed = state != RunState::Succeeded && !self.run.has_succeeded_steps;
+        let owes_undo = self.run.has_records() && self.run.has_undos && (self.run.failed_undos > 0 || has_failed);
         let Some(mut run) = schema::live_run(&self.apply.read(), self.run.id)? else {
             return self.apply.show_unsettled(&self.run, owes_undo);
         };

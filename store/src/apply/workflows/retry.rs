@@ -39,6 +39,9 @@ impl Apply<'_> {
         let earlier = self.existing_workflow(&run)?;
         self.check_results_stand(&run, &earlier)?;
         self.check_retry_state(&run, &earlier, retry)?;
+        if retry.repeats_all && !retry.force {
+            self.check_repeat_of_success(&run)?;
+        }
         let needs_owner = has_records && !retry.force && !retry.only_undoes && call.is_none();
         if needs_owner && let Some(why) = Chains(&self.read()).objection(&run, retry.payload.as_ref())? {
             Self::refuse_alone(&why)?;
@@ -201,7 +204,7 @@ impl Apply<'_> {
         let only_undoes = has_records
             && kind == RetryKind::Replay
             && run.state != RunState::Cancelled
-            && self.existing_workflow(run)?.is_cancelled();
+            && self.existing_workflow(run)?.only_undoes_on_replay();
         self.retry_steps(namespace, run.id, &RetrySteps { only_undoes, ..retry }, input.call.clone()).map(Some)
     }
 

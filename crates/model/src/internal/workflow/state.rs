@@ -104,6 +104,12 @@ pub struct WorkflowRun {
     /// Which step a person has rejected, here or in a child workflow, and why. Empty if none.
     pub rejection: String,
     pub recovery: Recovery,
+    /// For a child workflow: the latest [`crate::WorkRecord::since`] of the steps before it in its parents.
+    pub newest_in_parents: Option<RunId>,
+    /// Whether an earlier run of its chain, or of a parent's, has undone results or has left that to this one.
+    pub follows_undo: bool,
+    /// For a top-level run: all its `steps` have succeeded. It then owes no undo, even if a `finally` step fails.
+    pub has_succeeded_steps: bool,
 }
 
 extended_layout! {
@@ -119,6 +125,7 @@ extended_layout! {
     ],
     [rejection],
     [recovery],
+    [newest_in_parents, follows_undo, has_succeeded_steps],
 }
 
 /// What a workflow run shares about events with its child workflows and its retries.
@@ -224,6 +231,9 @@ impl WorkflowRun {
             events: EventPosition::default(),
             rejection: String::new(),
             recovery: Recovery::default(),
+            newest_in_parents: None,
+            follows_undo: false,
+            has_succeeded_steps: false,
         }
     }
 
@@ -258,6 +268,16 @@ impl WorkflowRun {
     /// Returns whether a caller has cancelled the run, also if it has failed since, or has asked only for its undos.
     pub fn is_cancelled(&self) -> bool {
         self.recovery.is_cancelled || self.only_undoes() || self.forced || self.error.starts_with(Self::CANCELLED)
+    }
+
+    /// Returns whether a bulk retry only finishes the undos of this failed run.
+    pub fn only_undoes_on_replay(&self) -> bool {
+        self.is_cancelled() && !self.has_succeeded_steps
+    }
+
+    /// Returns whether a finished run should have undone its results.
+    pub fn must_undo(&self) -> bool {
+        self.outcome != Some(RunState::Succeeded) && !self.has_succeeded_steps
     }
 
     /// Returns whether results may stand that have an undo. A run from below level 17 does not say.
