@@ -16,7 +16,7 @@ use super::runs::find_run;
 use super::tasks::{check_payload, triggered};
 use super::workflows::{check_output, command};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
-use crate::workflows::retry_plan::{describe, finally_in_doubt, plan_steps, planned_step};
+use crate::workflows::retry_plan::{describe, plan_steps, planned_step};
 
 /// How long the response to a retry waits until the results that it keeps are counted.
 const KEEPING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -195,17 +195,11 @@ fn retry_command(
 /// `apply`, because the request may be a repeat.
 fn needs_plan(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<bool> {
     let is_open = run.details.retried_as.is_none() && request.from != Some(RetryFrom::Undo);
-    let Some(state) = view.chains().workflow(run.id)?.filter(|it| it.phase == Phase::Done && is_open) else {
-        let starts_afresh = request.force || run.state == RunState::Succeeded;
-        return Ok(repeats_parts(run, request) || (starts_afresh && view.chains().is_function(run, view.level())?));
-    };
-    let is_changed = request.payload.is_some() || view.task(run.task)?.is_some_and(|task| task.version != run.version);
-    Ok(is_changed
-        || !state.has_records()
-        || state.recovery.in_doubt > 0
-        || state.recovery.is_stopped
-        || !request.keep.is_empty()
-        || !finally_in_doubt(view, &state)?.is_empty())
+    if is_open && view.chains().workflow(run.id)?.is_some_and(|it| it.phase == Phase::Done) {
+        return Ok(true);
+    }
+    let starts_afresh = request.force || run.state == RunState::Succeeded;
+    Ok(repeats_parts(run, request) || (starts_afresh && view.chains().is_function(run, view.level())?))
 }
 
 /// Returns whether a retry runs all parts of a fan-out, although its caller may only want those that failed.

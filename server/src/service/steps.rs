@@ -9,6 +9,7 @@ use campanile_seam::knob;
 use campanile_store::View;
 
 use super::{ServiceError, ServiceResult};
+use crate::workflows::retry_plan::OUTLIVED;
 
 /// The most needs that are looked up to explain a waiting step, and the most that the explanation names.
 const MAX_NEEDS_READ: usize = 16;
@@ -136,6 +137,9 @@ impl<'a> StepReader<'a> {
         (view.stale, view.work_id) = (row.history.is_stale && state == StepState::Succeeded, row.work.id);
         if view.stale {
             view.why = Some("it keeps a result that was made from another input".to_owned());
+        } else if state == StepState::Succeeded && !key.is_undo() && self.is_outlived(key, &definition, &row)? {
+            view.stale = true;
+            view.why = Some(OUTLIVED.to_owned());
         } else if row.history.is_settled && row.items.is_none() {
             let not = if row.work.state == WorkState::Made { "" } else { "not " };
             view.why = Some(
@@ -144,13 +148,25 @@ impl<'a> StepReader<'a> {
         }
         view.outcome_unknown = row.is_in_doubt() && state.has_ended();
         if view.outcome_unknown {
-            view.why = Some(format!("{}; whether it had its effect is unknown", view.why.unwrap_or_default()));
+            view.why = Some(format!("{}; it is in doubt, and may have had its effect", view.why.unwrap_or_default()));
         }
         view.items = row.items.filter(|_| row.stage != StepStage::Waiting || key.is_undo()).map(|items| items.counts);
         view.awaits_signal = row.stage == StepStage::AwaitingSignal;
         view.signalled_by = row.signalled_by.filter(|caller| !caller.is_empty());
         view.comment = Some(row.comment).filter(|comment| !comment.is_empty());
         Ok(view)
+    }
+
+    /// Returns whether a result, or one of its items, is older than a step before it that was undone.
+    fn is_outlived(&self, key: StepKey, definition: &CompiledStep, row: &StepRow) -> ServiceResult<bool> {
+        let is_outlived = |it: &StepRow| it.stands() && self.run.is_outlived(definition, it, row.history.newest_before);
+        let Some(items) = row.items.filter(|_| self.run.follows_undo) else { return Ok(is_outlived(row)) };
+        for item in 0..items.started {
+            if is_outlived(&self.view.step_row(self.run.id, StepKey::item(key.step, item))?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn why(&self, key: StepKey, view: &StepView, definition: &CompiledStep, row: &StepRow) -> ServiceResult<String> {

@@ -2,16 +2,18 @@
 //!
 //! An expression that reads a step which has yet to run has no value here. What depends on it is never a refusal.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use campanile_model::api::{PlannedStep, RetryPlan, Warning};
+use campanile_model::api::{PlannedStep, RetryPlan};
 use campanile_model::{
-    Chain, CompiledStep, Earlier, EventKey, Join, Json, NumberedStep, Plan, RetryOptions, RetrySource, RetrySteps,
-    RunId, RunState, StepKey, StepRow, StepSet, StepState, WorkFacts, WorkKind, WorkState, WorkflowContext,
-    WorkflowRun, limits, plan,
+    Chain, Earlier, EventKey, Join, Json, NumberedStep, Plan, RetryOptions, RetrySource, RetrySteps, Rule, RunId,
+    RunState, StepKey, StepRow, StepSet, StepState, WorkFacts, WorkKind, WorkState, WorkflowContext, WorkflowRun,
+    limits, plan,
 };
 use campanile_store::{Recorded, StoreResult, View};
 
+use super::matching::{self, EarlierItem};
+use super::plan_warnings::{Notes, read_by_finally};
 use super::variables::run_variable;
 use crate::expression::{Engine, Scope, Template, Variable};
 
@@ -19,8 +21,8 @@ use crate::expression::{Engine, Scope, Template, Variable};
 const RETRY: RunId = RunId(u64::MAX - 1);
 /// Beyond this cost, expressions have no value.
 const MAX_COST: u64 = 10 * limits::EXPRESSION_COST;
-/// The most steps that a warning names.
-const MAX_NAMED: usize = 20;
+/// Why a kept result is stale although its input is the same.
+pub const OUTLIVED: &str = "its result is stale, because a step before it was undone and has run again";
 
 /// Plans the retry of `source` in a version, with the payload that it would have.
 pub fn plan_steps(
@@ -29,49 +31,15 @@ pub fn plan_steps(
     (version, payload): (u32, Option<Json>),
     retry: &RetrySteps,
 ) -> StoreResult<RetryPlan> {
-    let mut planner =
-        Planner { view, engine: Engine::default(), plan: RetryPlan::default(), stale: Vec::new(), cost: 0 };
+    let (engine, plan, notes) = Default::default();
+    let mut planner = Planner { view, engine, plan, notes, cost: 0 };
     let Ok(request) = view.chains().request((source.context.task, version), retry)? else { return Ok(planner.plan) };
     let has_succeeded = source.outcome == Some(RunState::Succeeded);
     let mut walk = Walk::new(view, source, (version, payload), request, has_succeeded)?;
     walk.run.retry.iter_mut().for_each(|it| it.repeats_optional = has_succeeded && retry.from.is_empty());
     planner.walk(walk, true)?;
-    let dropped = view.chains().dropped_steps(source, version)?.into_iter().map(|(name, _)| name).collect();
-    let warnings = [
-        (
-            "stale_results",
-            "these steps keep results that may be from another input; `from` repeats them",
-            planner.stale,
-        ),
-        ("results_dropped", "the results of these steps are dropped, and will never be undone", dropped),
-        (
-            "finally_repeated",
-            "these `finally` steps may have had their effect, and run again under new ids",
-            finally_in_doubt(view, source)?,
-        ),
-    ];
-    for (code, text, mut names) in warnings.into_iter().filter(|(.., names)| !names.is_empty()) {
-        names.dedup();
-        let more = if names.len() > MAX_NAMED {
-            format!(" and {} more", names.split_off(MAX_NAMED).len())
-        } else {
-            String::new()
-        };
-        planner.plan.warnings.push(Warning::new(code, format!("{text}: {}{more}", names.join(", "))));
-    }
+    planner.plan.warnings = planner.notes.warnings(view, source, version)?;
     Ok(planner.plan)
-}
-
-/// Returns the names of the `finally` steps whose answer was lost. Each retry runs them as new work, like those that
-/// succeeded: under the old id, a receiver would drop the `unlock` that follows the retry's `lock`.
-pub fn finally_in_doubt(view: &View, run: &WorkflowRun) -> StoreResult<Vec<String>> {
-    let mut names = Vec::new();
-    for number in run.graph.steps..run.graph.all_steps {
-        if view.step_row(run.id, StepKey::whole(number))?.is_unknown {
-            names.push(view.compiled_step(run, number)?.name);
-        }
-    }
-    Ok(names)
 }
 
 pub fn planned_step(step: String, action: &str, why: impl Into<String>) -> PlannedStep {
@@ -89,7 +57,7 @@ pub fn describe(name: &str, planned: Plan, state: WorkState) -> PlannedStep {
         (Plan::UndoFirst, _) => ("undo_first", "its undo is owed; after that it runs again, if it is still needed"),
         (Plan::Resend, WorkState::InDoubt) => ("resend", "it is in doubt, so it keeps its id and its input"),
         (Plan::Run, WorkState::Made) => ("run", "it was made, and is repeated"),
-        (Plan::Run, WorkState::Undone) => ("run", "it was undone, or is repeated"),
+        (Plan::Run, WorkState::Undone) => ("run", "it has no result that stands"),
         (Plan::Resend | Plan::Run, _) => ("run", ""),
     };
     planned_step(name.to_owned(), action, why)
@@ -100,6 +68,8 @@ pub fn describe(name: &str, planned: Plan, state: WorkState) -> PlannedStep {
 struct Outlook {
     /// Its state and its output, unless it has to run for them.
     result: Option<(StepState, Option<Json>)>,
+    /// The error that goes with a failure in `result`.
+    error: Option<String>,
     /// It ends alike, and so do all steps before it.
     is_copied: bool,
     /// No condition that has no value yet can change whether it is skipped.
@@ -134,7 +104,7 @@ impl<'s> Walk<'s> {
         run.chain = Some(Chain { has_new_payload, seals, only_undoes: false, ..source.chain.unwrap_or_default() });
         run.retry =
             Some(RetrySource { run: source.id, version: source.context.version, from, repeats_optional: false });
-        view.chains().continue_chain(&mut run, source)?;
+        view.chains().continue_chain(&mut run, source, view.level())?;
         Ok(Self { source, run, payload, prefix: String::new(), steps: BTreeMap::new() })
     }
 }
@@ -143,7 +113,8 @@ impl<'s> Walk<'s> {
 enum Place {
     /// It is, with its index and its value if it is an item.
     In(Option<(usize, Json)>),
-    Dropped,
+    /// It is not, and other work may take its place or not.
+    Dropped { may_be_replaced: bool },
     /// Its step's list has no value yet.
     Unknown,
 }
@@ -155,7 +126,7 @@ struct Planner<'v> {
     view: &'v View,
     engine: Engine,
     plan: RetryPlan,
-    stale: Vec<String>,
+    notes: Notes,
     cost: u64,
 }
 
@@ -164,6 +135,7 @@ impl Planner<'_> {
     fn walk(&mut self, mut walk: Walk<'_>, is_certain: bool) -> StoreResult<()> {
         let mut ready: VecDeque<_> = walk.run.graph.roots.iter().map(|step| (step, Join::All)).collect();
         let mut ended_needs = BTreeMap::<u32, u32>::new();
+        let first = self.plan.steps.len();
         while let Some((number, join)) = ready.pop_front() {
             let (step, edges) = (self.view.compiled_step(&walk.run, number)?, self.view.step_edges(&walk.run, number)?);
             let needs: Vec<&Outlook> = edges.needs.iter().filter_map(|need| walk.steps.get(need)).collect();
@@ -171,6 +143,7 @@ impl Planner<'_> {
             let is_skipped = skipped > 0 && (join == Join::Strict || (join == Join::All && skipped == needs.len()));
             let before = Outlook {
                 result: is_skipped.then_some((StepState::Skipped, None)),
+                error: None,
                 is_copied: needs.iter().all(|need| need.is_copied),
                 is_certain: is_certain && !step.races && needs.iter().all(|need| need.is_certain),
                 newest: needs.iter().filter_map(|need| need.newest).max(),
@@ -188,6 +161,12 @@ impl Planner<'_> {
                 ready.extend((*ended == next.needs).then_some((next.step, next.join)));
             }
         }
+        let lines = &self.plan.steps[first..];
+        if lines.iter().any(|line| line.action == "run" || line.action == "resend") {
+            let read = read_by_finally(self.view, walk.source)?.into_iter().map(|name| walk.prefix.clone() + &name);
+            let is_kept = |name: &String| lines.iter().any(|line| line.step == *name && line.action == "keep");
+            self.notes.read_by_finally.extend(read.filter(is_kept));
+        }
         for number in walk.run.graph.steps..walk.run.graph.all_steps {
             let name = walk.prefix.clone() + &self.view.compiled_step(&walk.run, number)?.name;
             self.plan.steps.push(planned_step(name, "run", "it runs last in every retry"));
@@ -198,24 +177,35 @@ impl Planner<'_> {
     /// Plans a step. `outlook` has what its needs decide.
     fn step(&mut self, walk: &Walk<'_>, step: NumberedStep<'_>, mut outlook: Outlook) -> StoreResult<Outlook> {
         let (view, source, name) = (self.view, walk.source, walk.prefix.clone() + &step.name);
-        let mut records = Vec::new();
+        let (mut records, mut has_effect) = (Vec::new(), false);
         if let Some(number) = view.step_number(source, &step.name)?
             && let Some(old) = Some(view.compiled_step(source, number)?).filter(|old| step.accepts_result_of(old))
         {
             if outlook.is_copied && self.copy(walk, step, old.numbered(number), &mut outlook)? {
                 return Ok(outlook);
             }
+            if self.keep_failure(walk, step, number, &mut outlook)? {
+                return Ok(outlook);
+            }
             records = view.chains().records(source, old.numbered(number))?;
+            for (_, found) in &records {
+                has_effect |= view.chains().has_effect(&old, &found.row)?;
+            }
             for (_, found) in &mut records {
                 found.carry_into(&walk.run, step, step.expected_input(&old, outlook.is_copied));
                 found.row.history.newest_before = outlook.newest;
             }
         }
         outlook.is_copied = false;
-        let pieces = self.pieces(walk, &step, records, &mut outlook)?;
+        let pieces = self.pieces(walk, step, records, &mut outlook)?;
+        // `from` has given up the result, and no other takes its place.
+        let is_repeated = walk.run.retry.as_ref().is_some_and(|retry| retry.from.contains(step.number));
+        if has_effect && is_repeated && outlook.result.is_some() && step.undo.is_none() {
+            self.notes.left_out.push(name.clone());
+        }
         let (at, mut lines, mut outputs) = (self.plan.steps.len(), Vec::<PlannedStep>::new(), Some(Vec::new()));
         for piece in pieces {
-            let is_dropped = matches!(piece.0, Place::Dropped);
+            let is_dropped = matches!(piece.0, Place::Dropped { .. });
             let (mut line, output) = self.piece(walk, step, piece, &mut outlook)?;
             if !is_dropped {
                 outputs = outputs.zip(output).map(|(mut all, output)| {
@@ -234,7 +224,7 @@ impl Planner<'_> {
             lines.push(planned_step(
                 name,
                 if outlook.result.is_some() { "skip" } else { "run" },
-                if step.may_have_approval() && !self.stale.is_empty() {
+                if step.may_have_approval() && !self.notes.stale.is_empty() {
                     "unless that lets a stale result past an approval"
                 } else {
                     ""
@@ -247,6 +237,44 @@ impl Planner<'_> {
             outlook.result = Some((StepState::Succeeded, list.or_else(|| outputs.pop().flatten())));
         }
         Ok(outlook)
+    }
+
+    /// Plans an optional step if a result relies on its failure. `earlier` is its number in the retried run.
+    fn keep_failure(
+        &mut self,
+        walk: &Walk<'_>,
+        step: NumberedStep<'_>,
+        earlier: u32,
+        outlook: &mut Outlook,
+    ) -> StoreResult<bool> {
+        let (view, source, key) = (self.view, walk.source, StepKey::whole(earlier));
+        if outlook.result.is_some() || !view.level().has(Rule::GuardedResults) {
+            return Ok(false);
+        }
+        let Some(planned) = view.chains().plan_failure(&walk.run, step.number, source, earlier)? else {
+            return Ok(false);
+        };
+        let row = view.step_row(source.id, key)?;
+        let mut line = describe(&(walk.prefix.clone() + &step.name), planned, row.work.state);
+        if planned == Plan::Keep {
+            "it has failed, and a later result relies on that; `from` tries it again".clone_into(&mut line.why);
+            outlook.result = Some((StepState::Failed, view.step_output(source.id, key, &row)?));
+            outlook.error = Some(row.kept_error().to_owned());
+        } else {
+            self.stop(&mut line, planned, &row.settle_arguments(source.id, &step.name), outlook.is_certain);
+        }
+        outlook.is_copied = false;
+        self.plan.steps.push(line);
+        Ok(true)
+    }
+
+    /// Completes the line of a step that stops the retry. `work` is how `settle` names it.
+    fn stop(&mut self, line: &mut PlannedStep, planned: Plan, work: &str, is_certain: bool) {
+        if let Plan::Stop(reason) = planned
+            && is_certain
+        {
+            self.plan.refusal.get_or_insert(format!("step {:?}: {}{}", line.step, line.why, reason.advice(work)));
+        }
     }
 
     /// Keeps a step whose needs are all kept, if it ends alike. Returns whether it does.
@@ -271,16 +299,20 @@ impl Planner<'_> {
             return Ok(false);
         }
         let name = walk.prefix.clone() + &old.name;
-        self.stale.extend(row.history.is_stale.then(|| name.clone()));
+        self.notes.stale.extend(row.history.is_stale.then(|| name.clone()));
+        let is_outlived = row.stands() && walk.run.is_outlived(&step, &row, outlook.newest);
+        self.notes.outlived.extend(is_outlived.then(|| name.clone()));
         self.plan.steps.push(match state {
+            StepState::Succeeded if is_outlived => planned_step(name, "keep", OUTLIVED),
             StepState::Succeeded => {
                 describe(&name, if row.history.is_stale { Plan::KeepStale } else { Plan::Keep }, WorkState::Made)
             }
             StepState::Skipped => planned_step(name, "skip", ""),
             _ => planned_step(name, "keep", "it has failed, and is optional"),
         });
-        if state != StepState::Failed && self.can_read(row.output_size()) {
+        if self.can_read(row.output_size()) {
             outlook.result = Some((state, view.step_output(source.id, key, &row)?));
+            outlook.error = (state == StepState::Failed).then(|| row.detail.clone());
         }
         outlook.newest = outlook.newest.max(row.work.since);
         Ok(true)
@@ -290,7 +322,7 @@ impl Planner<'_> {
     fn pieces(
         &mut self,
         walk: &Walk<'_>,
-        step: &CompiledStep,
+        step: NumberedStep<'_>,
         mut records: Vec<(StepKey, Recorded)>,
         outlook: &mut Outlook,
     ) -> StoreResult<Vec<Piece>> {
@@ -298,14 +330,17 @@ impl Planner<'_> {
         if let Some(condition) = step.condition.as_deref().filter(|_| outlook.result.is_none() && !was_rejected) {
             match self.evaluate(walk, &Json::from_value(&condition.into()), RETRY, None)?.as_ref().map(Json::as_str) {
                 Some("true") => {}
-                Some("false") if step.signal().is_none() || self.stale.is_empty() => {
+                Some("false") if step.signal().is_none() || self.notes.stale.is_empty() => {
                     outlook.result = Some((StepState::Skipped, None))
                 }
                 _ => outlook.is_certain = false,
             }
         }
         if outlook.result.is_some() {
-            return Ok(records.into_iter().map(|record| (Place::Dropped, Some(record))).collect());
+            return Ok(records
+                .into_iter()
+                .map(|record| (Place::Dropped { may_be_replaced: true }, Some(record)))
+                .collect());
         }
         let Some(for_each) = &step.for_each else { return Ok(vec![(Place::In(None), records.pop())]) };
         let Some(list) =
@@ -314,21 +349,55 @@ impl Planner<'_> {
             outlook.is_certain = false;
             return Ok(records.into_iter().map(|record| (Place::Unknown, Some(record))).collect());
         };
-        let earlier = records.first().map(|(key, _)| self.view.step_input(walk.source.id, key.step)).transpose()?;
-        let (earlier, mut by_value) = (earlier.flatten().map(|list| list.items()).unwrap_or_default(), BTreeMap::new());
+        let pieces = self.items(walk, step, &list.items(), records)?;
+        outlook.is_certain &= !pieces.iter().any(|(place, _)| matches!(place, Place::Unknown));
+        Ok(pieces)
+    }
+
+    /// Gives the items of a list their records.
+    fn items(
+        &mut self,
+        walk: &Walk<'_>,
+        step: NumberedStep<'_>,
+        list: &[Json],
+        records: Vec<(StepKey, Recorded)>,
+    ) -> StoreResult<Vec<Piece>> {
+        let (view, source) = (self.view, walk.source.id);
+        let old_list = records.first().map(|(key, _)| view.step_input(source, key.step)).transpose()?;
+        let old_list = old_list.flatten().map(|list| list.items()).unwrap_or_default();
+        let (mut earlier, mut carried) = (Vec::new(), Vec::new());
         for (key, found) in records {
             let value = match key.item_index() {
-                Some(index) => earlier.get(index as usize).cloned(),
-                None => self.view.carried_item(walk.source.id, key)?,
+                Some(index) => old_list.get(index as usize).cloned(),
+                None => view.carried_item(source, key)?,
             };
-            by_value.entry(EventKey::of(value.as_ref()).0).or_insert_with(VecDeque::new).push_back((key, found));
+            let input = found.row.work.input.filter(|_| found.row.is_worth_carrying());
+            let input = input.map(|input| (input, walk.run.input_run(step, &found.row)));
+            earlier.push(EarlierItem { value: EventKey::of(value.as_ref()), input });
+            carried.push(Some((key, found)));
         }
-        let mut pieces = Vec::new();
-        for (index, item) in list.items().into_iter().enumerate() {
-            let record = by_value.get_mut(&EventKey::of(Some(&item)).0).and_then(VecDeque::pop_front);
-            pieces.push((Place::In(Some((index, item))), record));
+        let mut matched = matching::by_value(list, &earlier);
+        if let Some(with) = step.action.with.as_ref().filter(|_| view.level().has(Rule::GuardedResults)) {
+            let mut is_known = true;
+            let pairs = matching::by_input(&matched, &earlier, usize::MAX, |index, id| {
+                let input = self.evaluate(walk, with, id, Some(&(index, list[index].clone())))?;
+                is_known &= input.is_some();
+                Ok(input)
+            })?;
+            pairs.into_iter().for_each(|(index, position)| matched[index] = Some(position));
+            if !is_known {
+                return Ok(carried.into_iter().map(|record| (Place::Unknown, record)).collect());
+            }
         }
-        pieces.extend(by_value.into_values().flatten().map(|record| (Place::Dropped, Some(record))));
+        let old_values: BTreeSet<_> = old_list.iter().map(|item| EventKey::of(Some(item)).0).collect();
+        let (mut pieces, mut has_new_item) = (Vec::new(), false);
+        for (index, (item, position)) in list.iter().zip(matched).enumerate() {
+            let record = position.and_then(|position| carried[position].take());
+            has_new_item |= record.is_none() && !old_values.contains(&EventKey::of(Some(item)).0);
+            pieces.push((Place::In(Some((index, item.clone()))), record));
+        }
+        let may_be_replaced = has_new_item && !step.is_repeatable;
+        pieces.extend(carried.into_iter().flatten().map(|record| (Place::Dropped { may_be_replaced }, Some(record))));
         Ok(pieces)
     }
 
@@ -355,25 +424,37 @@ impl Planner<'_> {
         let waits_for_person =
             row.work.is_in_doubt() && !is_asked_for && view.chains().is_at_most_once(run, &step.action)?;
         let facts = |hash| WorkFacts { waits_for_person, ..WorkFacts::of(run, step, &row, hash) };
-        let work = facts((!matches!(place, Place::Dropped)).then_some(hash));
-        let moved = view
-            .chains()
-            .plan_moved(run, (step.number, &step.action), &row)?
-            .filter(|_| !matches!(place, Place::Dropped));
+        let is_dropped = matches!(place, Place::Dropped { .. });
+        let mut work = facts((!is_dropped).then_some(hash));
+        let has_effect = view.chains().has_effect(&step, &row)?;
+        let may_be_replaced = matches!(place, Place::Dropped { may_be_replaced: true });
+        work.is_replaced = has_effect && may_be_replaced && view.level().has(Rule::GuardedResults);
+        let moved = view.chains().plan_moved(run, (step.number, &step.action), &row)?.filter(|_| !is_dropped);
         let planned = if row.history.undoes_first { Plan::UndoFirst } else { moved.unwrap_or_else(|| plan(work)) };
         let mut line = describe(&name, planned, work.state);
+        let is_kept = matches!(planned, Plan::Keep | Plan::KeepStale);
+        let is_repeat = planned == Plan::Resend && work.state == WorkState::InDoubt && !work.is_renewed;
+        if !is_dropped && (is_kept || is_repeat) && run.is_outlived(&step, &row, row.history.newest_before) {
+            self.notes.outlived.push(name.clone());
+            if planned == Plan::Keep {
+                OUTLIVED.clone_into(&mut line.why);
+            }
+        }
+        if is_kept && line.why.is_empty() && !outlook.is_certain {
+            "if it is still needed".clone_into(&mut line.why);
+        }
         match planned {
             Plan::Stop(_) if outlook.is_certain => {
-                _ = self.plan.refusal.get_or_insert(format!("step {name:?}: {}", line.why))
+                self.stop(&mut line, planned, &row.settle_arguments(walk.source.id, &step.name), true);
             }
-            _ if matches!(place, Place::Dropped) => {}
+            _ if is_dropped => self.notes.left_out.extend((is_kept && has_effect).then(|| name.clone())),
             Plan::Keep | Plan::KeepStale | Plan::Resend if input.is_none() && work.state != WorkState::NotMade => {
-                self.stale.extend((planned == Plan::KeepStale).then(|| name.clone()));
+                self.notes.stale.extend((planned == Plan::KeepStale).then(|| name.clone()));
                 let otherwise = describe(&name, plan(facts(Some(EventKey(!recorded.0)))), work.state);
                 line.why = format!("if its input stays the same; otherwise {}: {}", otherwise.action, otherwise.why);
             }
             Plan::Keep | Plan::KeepStale => {
-                self.stale.extend((planned == Plan::KeepStale).then_some(name));
+                self.notes.stale.extend((planned == Plan::KeepStale).then_some(name));
                 outlook.newest = outlook.newest.max(row.work.since);
                 let stored = || view.output_to_undo(walk.source.id, key, &row);
                 let output = self
@@ -415,6 +496,8 @@ impl Planner<'_> {
         let mut walk = Walk::new(self.view, child, (task.version, payload), request, seals)?;
         let newest = &mut walk.run.recovery.newest_before;
         *newest = (*newest).max(row.history.newest_before).max(run.recovery.newest_before);
+        walk.run.newest_in_parents = run.newest_for_child(row);
+        walk.run.follows_undo |= walk.run.newest_in_parents.is_some();
         walk.prefix = format!("{}{}/", parent.prefix, step.name);
         let first = self.plan.steps.len();
         self.walk(walk, is_certain)?;
@@ -442,14 +525,15 @@ impl Planner<'_> {
         struct Step<'o> {
             state: StepState,
             output: &'o Option<Json>,
-            error: (),
+            error: &'o Option<String>,
         }
 
         let Some(template) = Template::parse(template).ok().filter(|_| self.cost <= MAX_COST) else { return Ok(None) };
         let references = template.references();
         let known = |name: &String| {
-            let (state, output) = walk.steps.get(name)?.result.as_ref().filter(|_| !references.items.contains(name))?;
-            Some((name.clone(), Json::of(&Step { state: *state, output, error: () }).ok()?))
+            let Outlook { result, error, .. } = walk.steps.get(name)?;
+            let (state, output) = result.as_ref().filter(|_| !references.items.contains(name))?;
+            Some((name.clone(), Json::of(&Step { state: *state, output, error }).ok()?))
         };
         let steps: Option<BTreeMap<_, _>> = references.steps.iter().map(known).collect();
         let Some(steps) = steps.filter(|_| !references.variables.contains(&Variable::First)) else { return Ok(None) };

@@ -98,7 +98,7 @@ fn input_of(view: &View, run: &WorkflowRun, row: &StepRow) -> StoreResult<Option
 }
 
 /// Returns the steps that a step's `if`, `for_each` and `with` read.
-fn reads(view: &View, run: &WorkflowRun, step: u32) -> StoreResult<Vec<u32>> {
+pub(super) fn reads(view: &View, run: &WorkflowRun, step: u32) -> StoreResult<Vec<u32>> {
     let CompiledStep { condition, for_each, action, .. } = view.compiled_step(run, step)?;
     let texts = [condition.map(|text| Json::from_value(&text.into())), for_each.map(|it| it.items), action.with];
     let mut names = Vec::new();

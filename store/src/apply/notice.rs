@@ -75,6 +75,8 @@ pub(crate) struct WorkflowStart {
     pub options: RetryOptions,
     pub newest_before: Option<RunId>,
     pub late: Option<(u64, Late)>,
+    /// See [`campanile_model::WorkflowRun::newest_in_parents`].
+    pub newest_in_parents: Option<RunId>,
 }
 
 /// What a step takes from a finished run.

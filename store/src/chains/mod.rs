@@ -1,6 +1,7 @@
 //! Reads what chains of runs have recorded about their work. `apply`, which retries, and the service, which shows the
 //! plan of a retry, share these reads. Nothing here writes.
 
+mod effects;
 mod jobs;
 mod journals;
 mod reader;

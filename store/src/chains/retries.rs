@@ -223,7 +223,9 @@ impl Chains<'_> {
     }
 
     /// Makes `run`, which has its payload's hash, the next in the chain of `retried`.
-    pub fn continue_chain(self, run: &mut WorkflowRun, retried: &WorkflowRun) -> StoreResult<()> {
+    pub fn continue_chain(self, run: &mut WorkflowRun, retried: &WorkflowRun, level: Level) -> StoreResult<()> {
+        let has_undone = retried.recovery.has_undone || (retried.has_undos && retried.must_undo());
+        run.follows_undo |= level.has(Rule::GuardedResults) && (retried.follows_undo || has_undone);
         let mut first = retried.recovery.first.unwrap_or(retried.id);
         for _ in (0..Self::MAX_RETRIES).take_while(|_| !retried.has_records()) {
             let Some(source) = self.workflow(first)?.and_then(|earlier| earlier.retry) else { break };

@@ -176,8 +176,13 @@ pub(crate) fn put_carried_item(overlay: &mut Overlay, run: RunId, step: StepKey,
     put_step_value(overlay, run, step, StepValue::Input, item);
 }
 
-pub(crate) fn delete_carried_item(overlay: &mut Overlay, run: RunId, step: StepKey, item: &Json) {
+/// Keeps a carried item from being found by this value.
+pub(crate) fn unlist_carried_item(overlay: &mut Overlay, run: RunId, step: StepKey, item: &Json) {
     overlay.delete(STEPS, carried_key(run, item, step));
+}
+
+pub(crate) fn delete_carried_item(overlay: &mut Overlay, run: RunId, step: StepKey, item: &Json) {
+    unlist_carried_item(overlay, run, step, item);
     for kind in [ROW, StepValue::Output as u8, StepValue::Input as u8] {
         overlay.delete(STEPS, key(run, kind, &encode_step(step)));
     }

@@ -201,6 +201,9 @@ rules! {
         TypedFailures,
         /// A top-level run owes no undo once all its steps have succeeded, and a success in doubt is not repeated unasked.
         SuccessesStay,
+        /// Waits run again behind a result that was undone. A retry stops before made work leaves its plan, keeps an
+        /// optional failure that a result relies on, and also matches items by their input.
+        GuardedResults,
     }
 }
 

@@ -3,19 +3,22 @@
 
 use campanile_model::json::Text;
 use campanile_model::{
-    ActionKind, Evaluation, Json, Phase, RunId, StepKey, StepRow, StepStage, StepStart, WorkflowRun, limits,
+    ActionKind, Evaluation, EventKey, Json, Phase, Rule, RunId, StepKey, StepRow, StepStage, StepStart, WorkflowRun,
+    limits,
 };
 use campanile_seam::knob;
 use campanile_store::{StoreError, StoreResult, View};
 
 use super::waits::Waits;
 use crate::expression::{Engine, Scope, Template, Variable};
+use crate::workflows::matching::{self, EarlierItem};
 use crate::workflows::stale;
 use crate::workflows::variables::{Variables, run_variable};
 
 /// The results of one proposal. One step may add as many items again.
 const MAX_RESULTS: usize = 500;
 const MAX_BYTES: usize = 512 << 10;
+const MAX_MATCHING_COST: u64 = 10 * limits::EXPRESSION_COST;
 /// Reading this many bytes of input costs 1.
 const INPUT_BYTES_PER_COST: usize = 8;
 
@@ -97,7 +100,18 @@ impl Batch {
                     let payloads = self.item_payloads(&run, key, &with, &list, items.evaluated)?;
                     Evaluation::Items { step, first: items.evaluated, payloads }
                 }
-                _ => Evaluation::Start { key, result: settle(self.start(&run, key))? },
+                _ => {
+                    let result = settle(self.start(&run, key))?;
+                    let items = match &result {
+                        Ok(StepStart::Items { list, .. }) => self.match_items(&run, key, &row, list)?,
+                        _ => Vec::new(),
+                    };
+                    if items.is_empty() {
+                        Evaluation::Start { key, result }
+                    } else {
+                        Evaluation::Matches { step, items }
+                    }
+                }
             };
             self.push(id, evaluation);
             if self.is_full() {
@@ -148,6 +162,45 @@ impl Batch {
         let (list, total) = self.with_scope(run, Some(key), "for_each", &for_each.items, Scope::list)?;
         let payloads = with.map(|with| self.item_payloads(run, key, with, &list, 0)).transpose()?.unwrap_or_default();
         Ok(StepStart::Items { list, total, payloads })
+    }
+
+    /// Returns carried items that the list has under other values, each with its new value.
+    fn match_items(
+        &mut self,
+        run: &WorkflowRun,
+        key: StepKey,
+        whole: &StepRow,
+        list: &Json,
+    ) -> StoreResult<Vec<(StepKey, Json)>> {
+        let step = self.view.compiled_step(run, key.step)?;
+        let has_records = whole.carried_items > 0 && run.has_records() && self.view.level().has(Rule::GuardedResults);
+        let with = step.action.with.as_ref().filter(|_| has_records);
+        let Some(template) = with.and_then(|with| Template::parse(with).ok()) else { return Ok(Vec::new()) };
+        let carried = |position: usize| StepKey::item(key.step, StepKey::FIRST_CARRIED + position as u32);
+        let mut earlier = Vec::new();
+        for key in (0..whole.carried_items as usize).map(carried) {
+            let mut row = self.view.step_row(run.id, key)?;
+            row.history.newest_before = whole.history.newest_before;
+            let value = EventKey::of(self.view.carried_item(run.id, key)?.as_ref());
+            let input = row.work.input.map(|input| (input, run.input_run(step.numbered(key.step), &row)));
+            earlier.push(EarlierItem { value, input });
+        }
+        let (list, references) = (list.items(), template.references());
+        let mut variables = Variables { view: &self.view, run, key: Some(key), bytes: 0 };
+        let Ok(mut scope) = variables.scope(&self.engine, &references)? else { return Ok(Vec::new()) };
+        let max = knob!(EvaluationsPerEntry, MAX_RESULTS);
+        let pairs = matching::by_input(&matching::by_value(&list, &earlier), &earlier, max, |index, id| {
+            // An item that stays without its record stops the retry.
+            if scope.cost > MAX_MATCHING_COST {
+                return Ok(None);
+            }
+            scope.set(Variable::Run, run_variable(&self.view, run, id, &references)?);
+            scope.set(Variable::Index, Json::from_value(&index.into()));
+            scope.set(Variable::Item, list[index].clone());
+            Ok(scope.evaluate(&template).ok())
+        })?;
+        self.cost += scope.cost;
+        Ok(pairs.into_iter().map(|(index, position)| (carried(position), list[index].clone())).collect())
     }
 
     /// Returns whether an approval is asked for although its `if` or its join skips it.

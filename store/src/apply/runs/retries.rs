@@ -165,10 +165,11 @@ impl Apply<'_> {
             }
             match chains.plan_run(&piece, &spec, payload.as_ref(), is_forced)? {
                 Plan::Stop(reason) => {
-                    return reject(
-                        Code::RetryRefused,
-                        format!("run {} cannot be retried: {}", piece.id, reason.describe("")),
-                    );
+                    let mut message = format!("run {} cannot be retried: {}", piece.id, reason.describe(""));
+                    if self.level().has(Rule::TypedFailures) {
+                        message += &reason.advice(&piece.id.to_string());
+                    }
+                    return reject(Code::RetryRefused, message);
                 }
                 Plan::Resend if piece.id == last.id => input.details.resend(&piece.work_record()),
                 _ => {}

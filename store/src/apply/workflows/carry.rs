@@ -6,7 +6,7 @@
 
 use campanile_model::{
     Carrying, Chain, CompiledStep, EventKey, InputChange, Json, Plan, Rule, RunId, StepKey, StepRecord, StepRow,
-    StepState, StopReason, WorkState, WorkflowRun,
+    StepStage, StepState, StopReason, WorkState, WorkflowRun,
 };
 
 use super::children::is_same;
@@ -45,7 +45,8 @@ impl Apply<'_> {
             (own.first, own.payload, own.options) =
                 (Some(run.id), EventKey::of(payload.as_ref()), start.options.clone());
             (own.newest_before, own.late) = (start.newest_before, start.late.filter(|_| run.events.first.is_some()));
-            retried.map_or(Ok(()), |retried| Chains(&self.read()).continue_chain(run, retried))?;
+            (run.newest_in_parents, run.follows_undo) = (start.newest_in_parents, start.newest_in_parents.is_some());
+            retried.map_or(Ok(()), |retried| Chains(&self.read()).continue_chain(run, retried, self.level()))?;
         }
         Ok(())
     }
@@ -104,7 +105,7 @@ impl Driver<'_, '_> {
             }
             self.adopt((source.id, from), found, (key, &mut row))?;
             self.run.kept += u32::from(row.record.stands && !row.history.undoes_first);
-        } else if found.row.stands() || found.row.record.latest.is_some() || found.row.work.may_be_resent() {
+        } else if found.row.is_worth_carrying() {
             let (to, mut item) = (StepKey::item(step, StepKey::FIRST_CARRIED + row.carried_items), StepRow::default());
             let value = self.item_value(source.id, from)?;
             schema::put_carried_item(self.apply.overlay, self.run.id, to, &value);
@@ -114,7 +115,7 @@ impl Driver<'_, '_> {
         }
         self.put_row(key, &row);
         if planned == Plan::Stop(StopReason::DoubtDropped) && !self.run.only_undoes() {
-            self.stop_retry(step, planned)?;
+            self.stop_retry(step, &row, planned)?;
         }
         Ok(old.for_each.as_ref().map(|_| position + 1))
     }
@@ -212,6 +213,19 @@ impl Driver<'_, '_> {
             schema::put_earlier_payload(self.apply.overlay, self.run.id, earlier, &payload.unwrap_or_else(Json::null));
         }
         Ok(Some(earlier))
+    }
+
+    /// Gives carried items the values by which the step's list now knows them.
+    pub fn rename_carried_items(&mut self, step: u32, items: &[(StepKey, Json)]) -> StoreResult<()> {
+        if self.row(StepKey::whole(step))?.stage != StepStage::Evaluating {
+            return Ok(());
+        }
+        for (key, value) in items {
+            let old = self.item_value(self.run.id, *key)?;
+            schema::unlist_carried_item(self.apply.overlay, self.run.id, *key, &old);
+            schema::put_carried_item(self.apply.overlay, self.run.id, *key, value);
+        }
+        Ok(())
     }
 
     /// Gives an item the record of a carried item with the same value, if there is one.

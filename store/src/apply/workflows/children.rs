@@ -184,6 +184,7 @@ impl Driver<'_, '_> {
         start: &mut WorkflowStart,
     ) -> ApplyResult<()> {
         start.newest_before = row.history.newest_before.max(self.run.recovery.newest_before);
+        start.newest_in_parents = self.run.newest_for_child(row);
         let Some(source) = &mut start.retry else { return Ok(()) };
         let request = Chains(&self.apply.read()).child_request(
             (&self.run, step),

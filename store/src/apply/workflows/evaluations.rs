@@ -48,6 +48,7 @@ impl Driver<'_, '_> {
                 self.begin_undo();
             }
             Evaluation::Output(_) => {}
+            Evaluation::Matches { step, items } => return self.rename_carried_items(step, &items),
             Evaluation::Wait { step, event, is_last } => return self.on_wait_checked(step, event, is_last),
             Evaluation::Round { step, rounds, result } => return self.on_round_checked(step, rounds, result),
         }

@@ -75,17 +75,24 @@ impl Driver<'_, '_> {
         // An undo that is a workflow may have done a part of its work.
         let has_begun = child.as_ref().is_some_and(|child| !child.only_undoes() && child.counts.succeeded > 0);
         row.is_unknown |= key.is_undo() && result.state != StepState::Succeeded && (is_in_doubt || has_begun);
+        let definition = self.definition(key.step)?;
+        let runs_again = self.runs_after_resend(key, &row, &definition);
         let may_retry = self.note_result(key, &mut row, &result, child.as_ref())?;
         let was_rejected = child.as_ref().is_some_and(|child| !child.rejection.is_empty());
         row.is_rejected = was_rejected && result.state == StepState::Failed && !key.is_undo();
         row.has_lost &= !row.is_rejected;
-        let definition = self.definition(key.step)?;
         let action = definition.action(key.is_undo());
         let may_go_on =
             !self.run.is_stopping() && !row.has_lost && !self.is_out_of_time() && may_retry && !row.is_rejected;
         let retry =
             action.retry.filter(|_| !(key.is_undo() && child.as_ref().is_some_and(|child| child.only_undoes())));
         match (result.state, retry) {
+            (StepState::Succeeded, _) if runs_again && may_go_on => {
+                self.drop_result(&mut row)?;
+                row.rounds += 1;
+                row.work.run = Some(self.run.id);
+                return self.delay(key, row, Millis(0), "a step before it was undone".to_owned());
+            }
             (StepState::Succeeded, _) if action.repeat.is_some() && may_go_on => {
                 row.rounds += 1;
                 self.set_timer(key, &mut row, self.run.cleanup_by);

@@ -38,6 +38,9 @@ impl Driver<'_, '_> {
         self.run.active.insert(key.step);
         self.run.permits += 1;
         let (definition, is_undo) = (self.definition(key.step)?, key.is_undo());
+        if definition.optional && self.keep_failure(key, &row)? {
+            return Ok(());
+        }
         let decides =
             !is_undo && (definition.condition.is_some() || definition.for_each.is_some() || row.history.is_unneeded);
         if sends_stored_input(key, &row) || (!decides && definition.action(is_undo).with.is_none()) {
@@ -99,7 +102,9 @@ impl Driver<'_, '_> {
             }
             Err(ApplyError::Failed(error)) => return Err(error),
         };
-        self.release_payload(key, &row, action);
+        if !self.runs_after_resend(key, &row, &definition) {
+            self.release_payload(key, &row, action);
+        }
         if row.stage == StepStage::Delayed {
             (row.detail, row.output_bytes) = (String::new(), 0);
             self.remove_owned_run(row.run.filter(|_| row.owns_run))?;

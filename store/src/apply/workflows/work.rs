@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    CompiledStep, EventKey, InputChange, Json, Phase, Plan, StepKey, StepPart, StepRow, StepState, StopReason,
-    WorkFacts, WorkKind, WorkRecord, WorkState, WorkflowRun, plan,
+    CompiledStep, EventKey, InputChange, Json, Phase, Plan, Rule, StepKey, StepPart, StepRow, StepState, WorkFacts,
+    WorkKind, WorkRecord, WorkState, WorkflowRun, plan,
 };
 use campanile_seam::sometimes;
 
@@ -69,7 +69,7 @@ impl Driver<'_, '_> {
             let task = Chains(&read).task_of(self.run.version(), &self.run.context.namespace, action)?;
             if schema::workflow_run(&read, latest)?.map(|child| child.context.task) != task.map(|task| task.id) {
                 // The step triggers another task now, which knows nothing of the child's work.
-                (work.kind, work.is_outdated) = (WorkKind::Call, false);
+                (work.kind, work.is_outdated, work.is_renewed) = (WorkKind::Call, false, false);
             }
         }
         let options = &self.run.recovery.options;
@@ -77,6 +77,12 @@ impl Driver<'_, '_> {
         work.waits_for_person =
             row.work.is_in_doubt() && !is_asked_for && Chains(&read).is_at_most_once(&self.run, action)?;
         Ok(work)
+    }
+
+    /// Returns whether work in doubt is sent again only to end that doubt, and then runs under a new id.
+    pub fn runs_after_resend(&self, key: StepKey, row: &StepRow, step: &CompiledStep) -> bool {
+        let is_resend = row.work.is_in_doubt() && !key.is_undo() && !row.history.is_resent && !row.record.holds_latest;
+        is_resend && step.undo.is_none() && self.run.renews(step, row, row.history.newest_before)
     }
 
     /// Gives up the result of a step or an item. The caller writes the row.
@@ -95,17 +101,41 @@ impl Driver<'_, '_> {
         self.end(key, row, StepState::Succeeded, "")
     }
 
+    /// Ends an optional step with its earlier failure, if a result relies on that. Returns whether the step has ended.
+    pub fn keep_failure(&mut self, key: StepKey, row: &StepRow) -> StoreResult<bool> {
+        let has_turn = self.run.phase == Phase::Steps && key.part == StepPart::Whole && !row.history.is_unneeded;
+        if !has_turn || !self.run.has_records() || !self.has(Rule::GuardedResults) {
+            return Ok(false);
+        }
+        let Some((source, earlier, _)) = self.earlier_step(key.step)? else { return Ok(false) };
+        match Chains(&self.apply.read()).plan_failure(&self.run, key.step, &source, earlier)? {
+            None => return Ok(false),
+            Some(Plan::Keep) => {
+                let from = StepKey::whole(earlier);
+                let failed = schema::step_row(&self.apply.read(), source.id, from)?;
+                self.copy_output(source.id, (from, &failed), key)?;
+                let row = StepRow { kept: true, output_bytes: failed.output_bytes, ..row.clone() };
+                self.end(key, row, StepState::Failed, failed.kept_error())?;
+            }
+            Some(planned) => self.end_as_stopped(key, row.clone(), planned)?,
+        }
+        Ok(true)
+    }
+
     /// Fails work that its plan does not let go on.
     pub fn end_as_stopped(&mut self, key: StepKey, row: StepRow, planned: Plan) -> StoreResult<()> {
-        let why = self.stop_retry(key.step, planned)?;
+        let why = self.stop_retry(key.step, &row, planned)?;
         self.end(key, row, StepState::Failed, why)
     }
 
     /// Stops the steps, whatever `optional` and the joins say, and returns why.
-    pub fn stop_retry(&mut self, step: u32, planned: Plan) -> StoreResult<String> {
+    pub fn stop_retry(&mut self, step: u32, row: &StepRow, planned: Plan) -> StoreResult<String> {
         let name = self.definition(step)?.name.clone();
         let path = Chains(&self.apply.read()).path(&self.run, name.clone())?;
         let why = match planned {
+            Plan::Stop(reason) if self.has(Rule::TypedFailures) => {
+                reason.describe(&path) + &reason.advice(&row.settle_arguments(self.run.id, &name))
+            }
             Plan::Stop(reason) => reason.describe(&path),
             _ => "its earlier result no longer holds, and has to be undone first; retry again after that".to_owned(),
         };
@@ -119,30 +149,49 @@ impl Driver<'_, '_> {
 
     /// Returns the plan that forbids leaving out a step, or those of its earlier items that `list` lacks.
     pub fn plan_dropped(&mut self, step: u32, row: &StepRow, list: Option<&Json>) -> StoreResult<Option<Plan>> {
-        let may_be_open = self.run.has_undos || self.run.recovery.doubtful.contains(step);
+        let guards_made = self.has(Rule::GuardedResults);
+        let may_be_open = guards_made || self.run.has_undos || self.run.recovery.doubtful.contains(step);
         if !self.run.has_records() || self.run.retry.is_none() || !may_be_open {
             return Ok(None);
         }
-        let mut listed = BTreeMap::<u128, u32>::new();
-        for item in list.map(Json::items).unwrap_or_default() {
-            *listed.entry(EventKey::of(Some(&item)).0).or_default() += 1;
+        let mut unmatched = BTreeMap::<u128, u32>::new();
+        for item in list.filter(|_| row.carried_items > 0).map(Json::items).unwrap_or_default() {
+            *unmatched.entry(EventKey::of(Some(&item)).0).or_default() += 1;
         }
         let definition = self.definition(step)?;
         let mut dropped = Vec::from_iter(definition.for_each.is_none().then(|| row.clone()));
         for key in (0..row.carried_items).map(|item| StepKey::item(step, StepKey::FIRST_CARRIED + item)) {
-            match listed.get_mut(&EventKey::of(Some(&self.item_value(self.run.id, key)?)).0) {
+            match unmatched.get_mut(&EventKey::of(Some(&self.item_value(self.run.id, key)?)).0) {
                 Some(count @ 1..) => *count -= 1,
                 _ => dropped.push(self.row(key)?),
             }
         }
+        let may_be_replaced = match list {
+            _ if !guards_made || dropped.is_empty() => false,
+            Some(_) => !definition.is_repeatable && self.has_new_item(step, unmatched)?,
+            None => true,
+        };
         let mut worst = Plan::Keep;
         for row in &dropped {
             let mut work = WorkFacts::of(&self.run, definition.numbered(step), row, None);
             let child_owes = row.record.is_own() && self.child_to_undo(row)?.is_some();
             work.undo = work.undo.or(child_owes.then_some(WorkState::NotMade));
+            work.is_replaced = may_be_replaced && Chains(&self.apply.read()).has_effect(&definition, row)?;
             worst = worst.max(plan(work));
         }
-        Ok(matches!(worst, Plan::UndoFirst | Plan::Stop(StopReason::DoubtDropped)).then_some(worst))
+        Ok(Some(worst).filter(|worst| *worst != Plan::Keep))
+    }
+
+    /// Returns whether an item that has no record was not in the retried run's list either. `unmatched` counts those
+    /// without a record by their hashes.
+    fn has_new_item(&mut self, step: u32, mut unmatched: BTreeMap<u128, u32>) -> StoreResult<bool> {
+        if let Some((source, earlier, _)) = self.earlier_step(step)? {
+            let list = schema::step_value(&self.apply.read(), source.id, StepKey::whole(earlier), StepValue::Input)?;
+            for item in list.as_ref().map(Json::items).unwrap_or_default() {
+                unmatched.remove(&EventKey::of(Some(&item)).0);
+            }
+        }
+        Ok(unmatched.values().any(|count| *count > 0))
     }
 
     /// Records how the run of a step, an item or an undo has ended. Returns whether a step's `retry` may repeat it.

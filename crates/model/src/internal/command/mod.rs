@@ -382,6 +382,11 @@ impl Command {
             Self::ResumeSkipping(_) | Self::ReplaceFileToken { .. } => Level::V16,
             Self::Workflow(command) => command.action.since(),
             Self::Outcomes { lines } if lines.iter().any(|item| item.failure.is_some()) => Level::V19,
+            Self::Evaluations { items }
+                if items.iter().any(|(_, it)| matches!(it, crate::Evaluation::Matches { .. })) =>
+            {
+                Level::V19
+            }
             Self::Evaluations { .. } => Level::V16,
             Self::PutCalendar { calendar, .. } if !calendar.titles.is_empty() => Level::V17,
             Self::EventAction { action, .. } => action.since(),

@@ -30,6 +30,7 @@ impl WorkflowRun {
         has_final_end(retry, &step, earlier)
             && self.evaluates_alike(&step, earlier)
             && !self.is_outdated(&step, earlier)
+            && !(earlier.row.stands() && self.renews(&step, earlier.row, None))
             && !earlier.row.has_changed_since_its_end()
     }
 

@@ -117,6 +117,18 @@ impl CompiledStep {
         words.any(|word| word == "steps" || word == "first")
     }
 
+    /// Like [`Self::may_read_steps`] for one step. With `only_conditions`, its `with` does not count.
+    pub fn may_read(&self, name: &str, only_conditions: bool) -> bool {
+        let with = self.action.with.iter().filter(|_| !only_conditions);
+        let templates = with.chain(self.for_each.as_ref().map(|for_each| &for_each.items));
+        let mut texts = templates.map(Json::as_str).chain(self.condition.as_deref());
+        let is_word = |c: char| c.is_alphanumeric() || c == '_';
+        texts.any(|text| {
+            let is_whole = |at: usize| !text[..at].ends_with(is_word) && !text[at + name.len()..].starts_with(is_word);
+            text.contains("steps") && text.match_indices(name).any(|(at, _)| is_whole(at))
+        })
+    }
+
     /// Returns the name of the task that the step triggers, if any.
     pub fn task(&self) -> Option<&str> {
         if let ActionKind::Task(name) = &self.action.kind { Some(name) } else { None }

@@ -3,6 +3,7 @@
 mod alike;
 mod chain;
 mod compiled;
+mod outlived;
 mod plan;
 mod record;
 mod state;

@@ -39,6 +39,8 @@ pub struct WorkFacts {
     pub holds_for_any_input: bool,
     /// It depends on all that stands before it, and some of that is newer.
     pub is_outdated: bool,
+    /// It [runs again](WorkflowRun::renews), because a step before it was undone.
+    pub is_renewed: bool,
     pub is_repeatable: bool,
     /// It is `at_most_once`, and nobody has asked to send it again.
     pub waits_for_person: bool,
@@ -46,6 +48,8 @@ pub struct WorkFacts {
     pub is_repeated: bool,
     /// `keep` names it.
     pub is_accepted: bool,
+    /// For work that leaves the plan: it has had an effect, and other work may take its place.
+    pub is_replaced: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +75,9 @@ pub enum StopReason {
     DoubtMoved,
     ChildReplaced,
     PassesApproval,
+    MadeDropped,
+    /// An optional step is in doubt, and a later step was made because it had failed.
+    DoubtReplaced,
 }
 
 /// Returns what a retry does with a piece of work. For work that has left the plan, [`Plan::Keep`] means nothing.
@@ -78,17 +85,23 @@ pub fn plan(work: WorkFacts) -> Plan {
     use InputChange::{Changed, Dropped, Same};
 
     let is_child = work.kind == WorkKind::Child;
-    let is_replaced = (work.is_repeated || work.input == Changed) && !work.is_accepted;
-    let runs_again = is_replaced || (work.is_outdated && !work.is_accepted) || work.kind == WorkKind::Approval;
-    let needs_undo = work.input == Dropped || if is_child { is_replaced } else { runs_again };
+    let has_new_request = (work.is_repeated || work.input == Changed) && !work.is_accepted;
+    let is_outdated = work.is_outdated || work.is_renewed;
+    let runs_again = has_new_request || (is_outdated && !work.is_accepted) || work.kind == WorkKind::Approval;
+    let needs_undo = work.input == Dropped || if is_child { has_new_request } else { runs_again };
     match (work.state, work.input) {
         (WorkState::InDoubt, Dropped) => Plan::Stop(StopReason::DoubtDropped),
         _ if work.undo.is_some_and(|undo| undo == WorkState::InDoubt || needs_undo) => Plan::UndoFirst,
+        (_, Dropped) if work.is_replaced && !work.is_accepted && !work.is_repeated => {
+            Plan::Stop(StopReason::MadeDropped)
+        }
         (_, Dropped) => Plan::Keep,
-        (WorkState::Made, Same) if is_child && !work.is_repeated && !work.is_outdated => Plan::Keep,
+        (WorkState::Made, Same) if is_child && !work.is_repeated && !is_outdated => Plan::Keep,
         _ if is_child => Plan::Run,
         (WorkState::InDoubt, Changed) => Plan::Stop(StopReason::DoubtChanged),
         (WorkState::InDoubt, Same) if work.waits_for_person => Plan::Stop(StopReason::AtMostOnce),
+        // A receiver that failed after its effect would drop the old id as a repeat.
+        (WorkState::NotMade, Same) if work.is_renewed => Plan::Run,
         (WorkState::InDoubt | WorkState::NotMade, Same) => Plan::Resend,
         (WorkState::NotMade | WorkState::Refused | WorkState::Undone, _) => Plan::Run,
         (WorkState::Made, Same) if !runs_again => Plan::Keep,
@@ -124,6 +137,22 @@ impl StopReason {
             Self::AtMostOnce => {
                 format!("it is in doubt, and is at_most_once; {settle}, or send it again with `{resend}`")
             }
+            Self::MadeDropped => format!(
+                "it has made work that this retry would leave out, while other work may take its place; retry as it \
+                 was, or name {name:?} in `keep` to go on and leave its effect as it is"
+            ),
+            Self::DoubtReplaced => format!("it is in doubt, and a later step was made because it had failed; {settle}"),
+        }
+    }
+
+    /// Returns what follows the description of a doubt: how to settle it. `work` is the run, and its step if it has one.
+    pub fn advice(self, work: &str) -> String {
+        match self {
+            Self::InputChanged | Self::ChildReplaced | Self::PassesApproval | Self::MadeDropped => String::new(),
+            _ => format!(
+                ". To settle it, use `campanile run settle {work} --not-made` or `--made`. Work that is refused with a \
+                 permanent error or a 4xx status, such as a declined card, is never in doubt"
+            ),
         }
     }
 }
@@ -161,9 +190,11 @@ impl WorkFacts {
             },
             holds_for_any_input: step.action.with.is_none() || work.input.is_none(),
             is_outdated: (is_dependent && is_older) || options.repeats_within(step.number),
+            is_renewed: run.renews(&step, row, history.newest_before),
             is_repeatable: step.is_repeatable,
             waits_for_person: false,
             is_repeated: history.is_repeated,
+            is_replaced: false,
             is_accepted: options.keep.contains(step.number)
                 || (kind != WorkKind::Child && input.is_some() && history.accepted == input),
         }
@@ -188,5 +219,14 @@ impl WorkflowRun {
             _ => matches!(plan(work), Plan::Keep | Plan::KeepStale),
         };
         row.work.run.filter(|_| goes_on || row.work.is_in_doubt()).unwrap_or(self.id)
+    }
+}
+
+impl StepRow {
+    /// Returns the arguments with which `campanile run settle` names this work of a run.
+    pub fn settle_arguments(&self, run: RunId, step: &str) -> String {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
+        let step = if step.chars().all(is_plain) { step.to_owned() } else { format!("'{step}'") };
+        format!("{run} {step}{}", self.history.item.map(|item| format!(" --item {item}")).unwrap_or_default())
     }
 }

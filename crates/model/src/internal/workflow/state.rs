@@ -322,6 +322,9 @@ pub enum Evaluation {
     /// For a step in [`crate::StepStage::AwaitingEvent`]: its event, if that was accepted before the one that fired the
     /// run. With `is_last`, its time is up, and no source is behind.
     Wait { step: u32, event: Option<(u64, Json)>, is_last: bool },
+    /// For a step with `for_each` in [`crate::StepStage::Evaluating`]: the new values of items of earlier runs that would
+    /// get the same input. The step is then evaluated again.
+    Matches { step: u32, items: Vec<(StepKey, Json)> },
 }
 
 /// What the expressions of a step decide.
@@ -349,6 +352,7 @@ impl Evaluation {
             Self::Start { result: Ok(StepStart::Run(Some(json))), .. } | Self::Output(Ok(json)) => (1, json.len()),
             Self::Start { result: Err(error), .. } | Self::Signal { result: Err(error), .. } => (1, error.len()),
             Self::Wait { event, .. } => (1, event.as_ref().map_or(0, |(_, data)| data.len())),
+            Self::Matches { items, .. } => (items.len(), items.iter().map(|(_, value)| value.len()).sum()),
             Self::Round { result: Err(error), .. } => (1, error.len()),
             Self::Start { .. } | Self::Signal { .. } | Self::Round { .. } | Self::Output(Err(_)) => (1, 0),
         }

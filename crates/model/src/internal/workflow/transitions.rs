@@ -81,6 +81,16 @@ impl StepRow {
         self.history = StepHistory { newest_before, event, item, is_unneeded, ..StepHistory::default() };
     }
 
+    /// Returns whether a retry needs the record of an item.
+    pub fn is_worth_carrying(&self) -> bool {
+        self.stands() || self.record.latest.is_some() || self.work.may_be_resent()
+    }
+
+    /// Returns the error of a step that keeps the failure of this row, or of a run before it.
+    pub fn kept_error(&self) -> &str {
+        if self.stage.state() == StepState::Failed { &self.detail } else { "it failed in an earlier run" }
+    }
+
     /// Says how the fields contradict each other, if they do. `has_records` is [`crate::WorkflowRun::has_records`].
     pub fn contradiction(&self, has_records: bool) -> Option<&'static str> {
         let Self { record, work, history, .. } = self;
