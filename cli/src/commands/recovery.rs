@@ -51,17 +51,19 @@ pub struct Settle {
     /// Settle the undo of the step or the item
     #[arg(long, requires = "step")]
     undo: bool,
-    /// Settle only the work with this id
-    #[arg(long, value_name = "ID")]
+    /// Settle only the work with this id or webhook-id
+    #[arg(long, value_name = "ID", value_parser = OccurrenceId::from_webhook_id)]
     work_id: Option<OccurrenceId>,
 }
 
 impl Settle {
-    pub async fn run(self, client: &Client) -> Result<RunView, Failure> {
+    pub async fn run(self, client: &Client, output: &mut Output) -> Result<RunView, Failure> {
         let mut request = SettleRequest::new(self.made);
         (request.step, request.item, request.undo, request.work_id) = (self.step, self.item, self.undo, self.work_id);
         request.output = self.result.as_deref().map(parse_payload).transpose()?;
-        Ok(client.settle_run(self.id, &request).await?)
+        let run = client.settle_run(self.id, &request).await?;
+        run.warnings.iter().for_each(|warning| output.note(&format!("warning: {}", warning.message)));
+        Ok(run)
     }
 }
 
@@ -73,7 +75,8 @@ pub fn describe_unsettled(run: &RunView) -> String {
             (true, false) => "undo owed",
             (false, _) => "in doubt",
         };
-        vec![state.to_owned(), work.run.to_string(), work.step.clone(), or_dash(work.item), or_dash(work.work_id)]
+        let id = work.webhook_id.clone().unwrap_or_else(|| or_dash(work.work_id));
+        vec![state.to_owned(), work.run.to_string(), work.step.clone(), or_dash(work.item), id]
     };
     let header = ["UNSETTLED", "RUN", "STEP", "ITEM", "WORK ID"];
     if run.unsettled.is_empty() {

@@ -164,7 +164,7 @@ impl Run {
                 let started = recovery::retry(client, (id, &request), runs.dry_run, output).await?;
                 return started.map_or(Ok(()), |started| print_triggered(output, &started));
             }
-            Self::Settle(settle) => settle.run(client).await?,
+            Self::Settle(settle) => settle.run(client, output).await?,
             Self::Follow { task, state, after } => {
                 let mut query = EventQuery { task, state, after };
                 // The first request returns at once, with a position that is valid on every node.
@@ -295,6 +295,7 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         ("task", run.task.clone().unwrap_or_else(|| run.task_id.to_string())),
         ("occurrence", run.occurrence_id.to_string()),
         ("work id", run.work_id.map(|id| id.to_string()).unwrap_or_default()),
+        ("webhook-id", run.webhook_id.clone().unwrap_or_default()),
         ("version", run.version.to_string()),
         ("origin", origin(run)),
         ("state", describe_state(run)),

@@ -12,7 +12,7 @@ use campanile_seam as seam;
 use futures::future::join;
 
 use super::definitions::{CHUNK_BYTES, CHUNK_ITEMS, batch_too_long};
-use super::runs::{check_priority, find_run, output_of, run_view};
+use super::runs::{check_priority, find_run, output_of};
 use super::tasks::{check_payload, triggered};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
 use crate::definition::check_labels;
@@ -263,7 +263,7 @@ impl Service {
             find_run(&self.view(), namespace, run)?;
             self.wait_for_end(run, wait).await;
         }
-        run_view(&self.view(), namespace, run)
+        self.run_with_webhook_ids(namespace, run)
     }
 
     /// Submits many jobs, in order, and returns a result for each. An invalid one never fails the others.

@@ -62,6 +62,7 @@ mod storage;
 mod store_steps;
 mod stuck;
 mod tasks;
+mod unsettled;
 #[cfg(feature = "grpc")]
 pub mod watch;
 mod words;

@@ -118,8 +118,13 @@ impl Service {
         if request.step.is_none() && (request.item.is_some() || request.undo) {
             return Err(ServiceError::field(Code::InvalidField, "step", "an item or an undo needs its step"));
         }
+        let made_step = request.step.clone().filter(|_| request.made && !request.undo);
         self.write(by, command(namespace, run, WorkflowAction::Settle(request))).await?;
-        self.changed_run(by, namespace, run).await
+        let mut settled = self.changed_run(by, namespace, run).await?;
+        if let Some(step) = made_step {
+            settled.warnings.extend(super::unsettled::undone_before(&self.view(), run, &step)?);
+        }
+        Ok(settled)
     }
 
     /// Waits until a retry has copied the results that it keeps, which takes several log entries for a large workflow,

@@ -114,7 +114,7 @@ impl Service {
     /// Reads a run after a change. Omits its payload, output and attempts if the caller may not read the namespace.
     pub(super) async fn changed_run(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<RunView> {
         self.barrier(Consistency::Linearizable).await?;
-        let view = run_view(&self.view(), namespace, run)?;
+        let view = self.run_with_webhook_ids(namespace, run)?;
         if by.may_read(namespace) {
             return Ok(view);
         }

@@ -28,10 +28,7 @@ pub fn read_behind(view: &View, run: &WorkflowRun, step: u32) -> StoreResult<Vec
     for step in behind.iter() {
         read.extend(reads(view, run, step)?);
     }
-    let needs = |step| {
-        view.step_edges(run, step)?.needs.iter().filter_map(|name| view.step_number(run, name).transpose()).collect()
-    };
-    for step in closure(vec![step], needs)?.iter() {
+    for step in ancestors(view, run, step)?.iter() {
         read.extend(view.step_row(run.id, StepKey::whole(step))?.history.accepted.map(|_| step));
     }
     for step in closure(read, |step| reads(view, run, step))?.iter() {
@@ -109,6 +106,13 @@ pub(super) fn reads(view: &View, run: &WorkflowRun, step: u32) -> StoreResult<Ve
         names.extend(references.steps);
     }
     names.iter().filter_map(|name| view.step_number(run, name).transpose()).collect()
+}
+
+/// Returns a step and all that it needs, directly or through others.
+pub fn ancestors(view: &View, run: &WorkflowRun, step: u32) -> StoreResult<StepSet> {
+    closure(vec![step], |step| {
+        view.step_edges(run, step)?.needs.iter().filter_map(|name| view.step_number(run, name).transpose()).collect()
+    })
 }
 
 /// Returns these steps, and all that `next` leads to from them.

@@ -171,6 +171,8 @@ pub fn view(row: &RunRow) -> RunView {
         starts: Vec::new(),
         left_out: None,
         work_id: None,
+        webhook_id: None,
+        warnings: Vec::new(),
         in_doubt: 0,
         undo_owed: false,
         unsettled: Vec::new(),

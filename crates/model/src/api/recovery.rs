@@ -55,6 +55,9 @@ pub struct UnsettledWork {
     /// The id that its target may have seen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub work_id: Option<OccurrenceId>,
+    /// For a webhook: that id as its receiver has seen it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub webhook_id: Option<String>,
 }
 
 /// The body of `POST …/runs/{id}/settle`.
@@ -77,9 +80,15 @@ pub struct SettleRequest {
     /// Settles the undo of the step or the item.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub undo: bool,
-    /// Settles only work with this id. It tells apart items of several lists that had one index.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Settles only work with this id or `webhook-id`. It tells apart items of several lists that had one index.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "work_id")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub work_id: Option<OccurrenceId>,
+}
+
+fn work_id<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<OccurrenceId>, D::Error> {
+    let text = Option::<String>::deserialize(deserializer)?;
+    text.map(|text| OccurrenceId::from_webhook_id(&text)).transpose().map_err(serde::de::Error::custom)
 }
 
 impl SettleRequest {

@@ -124,6 +124,12 @@ pub struct RunView {
     /// The id that the target receives, if it is not `occurrence_id`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub work_id: Option<OccurrenceId>,
+    /// For a webhook in doubt: the `webhook-id` that its receiver may have seen. Only in responses for a single run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub webhook_id: Option<String>,
+    /// In the response to `settle`: what is still to be done.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<super::Warning>,
     /// For a finished run that has no retry: how many pieces of its work may have had their effect.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub in_doubt: u32,
@@ -195,6 +201,8 @@ impl RunView {
             ending: None,
             failed_undos: 0,
             work_id: run.details.work_id,
+            webhook_id: None,
+            warnings: Vec::new(),
             in_doubt: run.in_doubt(),
             undo_owed: run.owes_undo(),
             unsettled: Vec::new(),

@@ -219,6 +219,14 @@ impl fmt::Display for OccurrenceId {
     }
 }
 
+impl OccurrenceId {
+    /// Parses an id that may end in its cluster's tag, as a `webhook-id` does.
+    #[doc(hidden)]
+    pub fn from_webhook_id(text: &str) -> Result<Self, ParseIdError> {
+        text.split_once('_').map_or(text, |(id, _tag)| id).parse()
+    }
+}
+
 impl FromStr for OccurrenceId {
     type Err = ParseIdError;
 

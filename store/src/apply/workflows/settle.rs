@@ -132,6 +132,8 @@ impl Apply<'_> {
             }
         } else if let Some(child) = child {
             return invalid(&format!("is a child workflow; settle the steps of run {}", child.id));
+        } else if row.stands() && request.output.is_none() && recorded.history.undo.is_in_doubt() {
+            return invalid("has succeeded, and its undo is in doubt; add `--undo` to settle that");
         } else if row.stands() && request.output.is_none() {
             return invalid("has succeeded; only its output can be supplied");
         } else {
