@@ -78,10 +78,8 @@ impl Service {
         let filter = filter_of(namespace.clone(), action, selection, after)?;
         self.barrier(Consistency::Linearizable).await?;
         let ((mut items, next), commands) = self.read(&namespace, move |view| select(view, action, &filter)).await?;
-        if dry_run || commands.is_empty() {
-            return Ok((items, next));
-        }
-        let replies = self.write_in_steps(by, commands).await?;
+        let replies =
+            if dry_run || commands.is_empty() { Vec::new() } else { self.write_in_steps(by, commands).await? };
         for (item, reply) in items.iter_mut().filter(|item| item.code.is_none()).zip(replies) {
             match reply {
                 Reply::Run(started) | Reply::Delayed(started, _) => {
@@ -94,8 +92,22 @@ impl Service {
                 other => return Err(unexpected_reply(&other, "a change of a run")),
             }
         }
+        if action == RunAction::Retry && items.iter().any(|item| item.code.is_some()) {
+            // A retry on this page may have taken over the runs of its steps. Without the barrier they count as failures.
+            let _ = self.barrier(Consistency::Linearizable).await;
+            mark_skipped(&self.view(), &mut items)?;
+        }
         Ok((items, next))
     }
+}
+
+/// Marks the runs that were left because another run decides about them.
+fn mark_skipped(view: &View, items: &mut [SelectedRun]) -> ServiceResult<()> {
+    for item in items.iter_mut().filter(|item| item.code.is_some()) {
+        let Some(run) = view.run(item.run)? else { continue };
+        item.skipped = run.details.retried_as.is_some() || view.chains().objection(&run, None)?.is_some();
+    }
+    Ok(())
 }
 
 /// Validates a selection, and converts it.

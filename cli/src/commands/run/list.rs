@@ -62,10 +62,15 @@ impl List {
 fn row(run: &RunView, clocks: &Clocks) -> Vec<String> {
     let task = run.task.clone().unwrap_or_else(|| run.task_id.to_string());
     let clock = clocks.of(&task);
+    let mut state =
+        if run.delayed { "pending (delayed)".into() } else { crate::commands::steps::state_with_doubt(run) };
+    if run.retried_as.is_some() && run.state != campanile_model::RunState::Succeeded {
+        state += ", retried";
+    }
     vec![
         run.id.to_string(),
         crate::commands::steps::task_with_parent(run),
-        if run.delayed { "pending (delayed)".into() } else { crate::commands::steps::state_with_doubt(run) },
+        state,
         clock.local(run.scheduled_at),
         origin(run),
         run.attempt.to_string(),

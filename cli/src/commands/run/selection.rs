@@ -109,15 +109,12 @@ impl Selection {
         let mut items = Vec::new();
         let result = action.apply_to_all(client, selection, &mut items).await;
         let (done, total) = (count_done(&items), items.len() as u64);
+        let failed = items.iter().filter(|item| item.code.is_some() && !item.skipped).count() as u64;
         if result.is_ok() || total > 0 {
             print(output, items, &format!("{past} {done} of {}", plural(total, "run")))?;
         }
         result?;
-        if done == total {
-            Ok(())
-        } else {
-            Err(Failure::failed(format!("could not {verb} {}", plural(total - done, "run"))))
-        }
+        if failed == 0 { Ok(()) } else { Err(Failure::failed(format!("could not {verb} {}", plural(failed, "run")))) }
     }
 }
 

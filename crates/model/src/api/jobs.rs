@@ -164,10 +164,13 @@ pub struct SelectedRun {
     pub code: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
+    /// With `code`: the run was left to the retry of the run that it belongs to. That is no failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skipped: bool,
 }
 
 impl SelectedRun {
     pub fn new(run: RunId) -> Self {
-        Self { run, retried_as: None, code: None, detail: None }
+        Self { run, retried_as: None, code: None, detail: None, skipped: false }
     }
 }
