@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use campanile_model::api::Warning;
 use campanile_model::json::Text;
 use campanile_model::{
-    CalendarSpec, Millis, Overlap, Schedule, TaskChange, TaskReply, TaskSpec, TaskStatus, Timestamp, limits,
+    CalendarSpec, Join, Millis, Overlap, Schedule, Step, TaskChange, TaskReply, TaskSpec, TaskStatus, Timestamp, limits,
 };
 use campanile_timer::Calendar;
 
@@ -25,7 +25,24 @@ pub fn warnings(spec: &TaskSpec) -> Vec<Warning> {
         };
         campanile_timer::cron_warnings(expression).into_iter().map(warning).collect()
     };
-    spec.schedules.iter().enumerate().flat_map(of_schedule).chain(unused_by_workflow(spec)).collect()
+    let of_schedules = spec.schedules.iter().enumerate().flat_map(of_schedule);
+    of_schedules.chain(unused_by_workflow(spec)).chain(races_with_undos(spec)).collect()
+}
+
+/// Warns of a race between steps that have undos: a loser that succeeds too is not undone.
+fn races_with_undos(spec: &TaskSpec) -> Vec<Warning> {
+    let Some(workflow) = spec.target.workflow() else { return Vec::new() };
+    let with_undo: BTreeSet<&String> =
+        workflow.steps.iter().filter(|(_, step)| step.undo.is_some()).map(|(name, _)| name).collect();
+    let warning = |(name, step): &(String, Step)| {
+        let need = step.needs.iter().find(|need| step.join == Join::First && with_undo.contains(need))?;
+        let message = format!(
+            "step {need:?} may succeed although another was first, and a run that succeeds undoes nothing; to take \
+             that back, add a step with an `if` on its state"
+        );
+        Some(Warning::new("loser_not_undone", message).with_field(format!("target.workflow.steps.{name}.join")))
+    };
+    workflow.steps.iter().filter_map(warning).collect()
 }
 
 /// Warns about a calendar whose listed days have run out, or soon will.
