@@ -9,6 +9,7 @@ mod api;
 mod faults;
 mod functions;
 mod guard;
+mod plan;
 mod programs;
 mod proxy;
 mod report;
@@ -33,8 +34,9 @@ use super::failure::Failure;
 use super::output::Output;
 use super::signals::stop_or_hangup_signal;
 use super::terminal::confirm;
-use faults::{Fault, Kind, Plan};
+use faults::{Fault, Kind};
 use guard::Guard;
+use plan::Plan;
 use report::Report;
 use trial::Trial;
 
@@ -194,14 +196,23 @@ impl Chaos {
         let directory = tempfile::Builder::new().prefix("campanile-").tempdir().map_err(to_failure)?;
         let mut cluster = self.start_cluster(directory.path()).await?;
         let mut plan = Plan::new(&self.faults, &self.trial, self.seeds);
-        while let Some(planned) = plan.next_trial() {
-            let number = report.trials.len();
-            let trial = Trial::new(self, inputs, number, &planned, &cluster)?;
-            let outcome = trial.run(&mut cluster).await?;
+        let mut next = plan.next_trial();
+        for namespace in 0.. {
+            let Some(planned) = next.take() else { break };
+            let mut outcome = Trial::new(self, inputs, namespace, &planned, &cluster)?.run(&mut cluster).await?;
+            next = plan.repeat(&planned, &mut outcome);
+            if next.is_some() {
+                continue;
+            }
+            let number = report.trials.len() + 1;
             let line = report.add(&planned, &outcome)?;
-            plan.learn(&planned, &outcome.seen, line.has_passed());
-            output.note(&format!("[{}/{}] {}", number + 1, number + 1 + plan.remaining(), line.progress()));
-            report.not_run = plan.remaining();
+            if line.has_passed() {
+                plan.learn(&planned, &outcome);
+            }
+            let progress = line.progress();
+            next = plan.next_trial();
+            report.not_run = plan.remaining() + usize::from(next.is_some());
+            output.note(&format!("[{number}/{}] {progress}", number + report.not_run));
         }
         Ok(())
     }

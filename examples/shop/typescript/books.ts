@@ -11,8 +11,9 @@ function check(): void {
     const payments = all.filter((payment) => payment.order === order).map((payment) => payment.cents);
     const parcels = Number(shipped.includes(order));
     const mails = values('outbox').filter((mail) => mail.endsWith(`Order ${order} is on its way`)).length;
-    const price = Math.max(0, ...payments);
-    if (payments.sort((a, b) => a - b).join() !== (parcels ? [price] : [-price, price]).join() || mails !== parcels) {
+    // A retry of a refunded order charges it again, so only the sum counts.
+    const paid = payments.reduce((sum, cents) => sum + cents, 0);
+    if (paid !== Math.max(1, ...payments) * parcels || mails !== parcels) {
       console.error(`order ${order} has the payments [${payments.join(', ')}], ${parcels} parcels and ${mails} mails`);
       process.exitCode = 1;
     }

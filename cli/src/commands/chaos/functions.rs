@@ -8,13 +8,13 @@ use std::time::Instant;
 
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use campanile_model::api::{RetryAsked, RunSteps, RunStepsResult, StepReport, StepsRequest, StepsResponse};
+use campanile_model::api::{RunSteps, RunStepsResult, StepReport, StepsRequest, StepsResponse};
 use futures::future::try_join_all;
 use tokio::time::timeout;
 
 use super::faults::{Kind, step_place};
 use super::guard::LONGEST_WAIT;
-use super::proxy::{Error, Proxy};
+use super::proxy::{Error, Proxy, Victim};
 use super::state::{Chosen, Lease, State};
 use super::workers;
 
@@ -33,6 +33,7 @@ pub async fn handle(proxy: &Arc<Proxy>, head: Parts, body: axum::body::Bytes) ->
 
 async fn handle_run(proxy: &Arc<Proxy>, worker: &str, mut item: RunSteps) -> Result<RunStepsResult, Error> {
     let (lease, mut fault, mut has_body) = ((item.run, item.token), None, false);
+    let mut kill = None;
     for step in &mut item.steps {
         let Some(place) = place_of(&proxy.state(), lease, step) else { continue };
         if step.doubt.is_some() && step.took.is_none() {
@@ -48,7 +49,8 @@ async fn handle_run(proxy: &Arc<Proxy>, worker: &str, mut item: RunSteps) -> Res
         } else if step.task.is_some() {
             rule_out_stale(&mut proxy.state(), lease);
         } else {
-            end_body(proxy, (worker, lease), &place, step.doubt.is_none() && step.error.is_none()).await?;
+            kill =
+                end_body(proxy, (worker, lease), &place, step.doubt.is_none() && step.error.is_none()).await?.or(kill);
         }
     }
     let mut response = proxy.client.store_steps(&StepsRequest::new(worker, vec![item])).await?;
@@ -56,6 +58,9 @@ async fn handle_run(proxy: &Arc<Proxy>, worker: &str, mut item: RunSteps) -> Res
     result.announce = true;
     if result.code.as_deref() == Some("lease_lost") {
         proxy.state().workers.attempts.remove(&lease);
+    }
+    if let Some(kill) = kill {
+        proxy.kill(Victim::Command, kill, lease.0).await?;
     }
     if let Some(chosen) = fault {
         if chosen.kind == Kind::Stale {
@@ -119,16 +124,24 @@ fn begin_body(state: &mut State, lease: Lease, place: String, step: &mut StepRep
     chosen
 }
 
-/// Comes between a body's effect and its commit.
-async fn end_body(proxy: &Proxy, (worker, lease): (&str, Lease), place: &str, is_success: bool) -> Result<(), Error> {
+/// Comes between a body's effect and its commit. Returns a kill that follows the commit.
+async fn end_body(
+    proxy: &Proxy,
+    (worker, lease): (&str, Lease),
+    place: &str,
+    is_success: bool,
+) -> Result<Option<Chosen>, Error> {
     let body = proxy.state().workers.attempts.get_mut(&lease).and_then(|attempt| attempt.bodies.remove(place));
-    let Some((since, has_fault)) = body else { return Ok(()) };
+    let Some((since, has_fault)) = body else { return Ok(None) };
     if has_fault {
-        workers::await_kill(proxy, lease, place).await?;
-    } else if is_success && proxy.state().succeed(lease.0, place, since.elapsed()) {
-        workers::fail(proxy, worker, workers::failure(lease, "the result was lost", RetryAsked::TimedOut)).await?;
+        workers::await_kill(proxy, lease, place, since.elapsed()).await?;
+        return Ok(workers::take_kill_after_answer(proxy, lease));
     }
-    Ok(())
+    let lost = if is_success { proxy.state().succeed(lease.0, place, since.elapsed()) } else { None };
+    if let Some(lost) = lost {
+        workers::fail(proxy, worker, workers::loss(lease, lost)).await?;
+    }
+    Ok(None)
 }
 
 fn is_rejected(state: &mut State, lease: Lease, place: String) -> bool {

@@ -31,8 +31,8 @@ enum Verdict {
     Failed,
     /// A fault never took place.
     Incomplete,
-    /// The same for a seed, where one fault can keep the work from reaching another, and for a stale attempt that
-    /// can have no successor.
+    /// The trial has shown nothing, and that is no fault of the test: for example, one of its faults has kept the work
+    /// from reaching another.
     Skipped,
 }
 
@@ -111,12 +111,20 @@ impl Report {
         }
         let is_alone =
             planned.faults.iter().any(|(it, _)| it.kind == Kind::Stale && outcome.exhausted.contains(&it.place));
-        let verdict = match (problems.is_empty(), outcome.absent.is_empty(), planned.seed) {
-            (false, ..) => Verdict::Failed,
-            (true, true, _) if is_alone => Verdict::Skipped,
-            (true, true, _) => Verdict::Passed,
-            (true, false, None) => Verdict::Incomplete,
-            (true, false, Some(_)) => Verdict::Skipped,
+        // So many lost results may use up the attempts that a run needs to take its work back.
+        let is_exhausted = planned.is_combined && planned.seed.is_none() && !outcome.exhausted.is_empty();
+        let reasons_to_skip = [
+            (is_alone, "the stale attempt was the last of its run"),
+            (is_exhausted, "the lost results took all attempts of a run"),
+            (outcome.is_unretried, "the run could not be retried"),
+            (!outcome.seen.missed.is_empty(), "the work had ended before the kill came, also in each repeat"),
+        ];
+        let reason_to_skip = reasons_to_skip.iter().find(|(holds, _)| *holds).map(|(_, why)| (*why).to_owned());
+        let verdict = match (problems.is_empty() || is_exhausted, outcome.absent.is_empty()) {
+            (false, _) => Verdict::Failed,
+            (true, true) if reason_to_skip.is_none() => Verdict::Passed,
+            (true, false) if !planned.is_combined => Verdict::Incomplete,
+            (true, _) => Verdict::Skipped,
         };
         let faults = || planned.faults.iter().map(|(fault, _)| fault);
         let trial = faults().map(ToString::to_string).collect::<Vec<_>>().join(",");
@@ -127,7 +135,7 @@ impl Report {
             None => about,
         };
         if verdict != Verdict::Passed {
-            problems.extend(is_alone.then(|| "the stale attempt was the last of its run".to_owned()));
+            problems.extend(reason_to_skip);
             problems.extend(outcome.absent.iter().map(|fault| format!("this never took place: {}", fault.describe())));
             problems.extend(outcome.spare_problem.clone().filter(|_| !outcome.absent.is_empty()));
             problems.extend(outcome.hit.iter().map(|run| format!("a fault hit {run}")));

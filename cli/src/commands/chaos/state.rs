@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use campanile_model::{RunId, TaskSpec, Token};
 use tokio::sync::{Barrier, oneshot};
 
-use super::faults::{Fault, Kind, Seen};
+use super::faults::{Fault, Kind, Moment, Seen};
 
 /// The place of the tasks that appear during a trial, such as callbacks. Their names may differ in the next.
 pub const OTHERS: &str = "@others";
@@ -26,7 +26,7 @@ pub struct Armed {
 
 impl Armed {
     pub fn wants(&self, run: RunId, place: &str) -> bool {
-        self.fault.place == place && !self.chosen.contains(&run) && self.chosen.len() < self.fault.kind.max_runs()
+        self.fault.place == place && !self.chosen.contains(&run) && self.chosen.len() < self.fault.max_runs()
     }
 }
 
@@ -35,7 +35,14 @@ impl Armed {
 pub struct Chosen {
     pub index: usize,
     pub kind: Kind,
+    pub moment: Moment,
     pub delay: Duration,
+}
+
+impl Chosen {
+    pub fn is_at_answer(self) -> bool {
+        matches!(self.moment, Moment::Lost | Moment::Answer)
+    }
 }
 
 #[derive(Default)]
@@ -77,7 +84,7 @@ impl State {
             self.faults.iter().position(|armed| armed.wants(run, place) && is_due(armed) && fits(armed.fault.kind))?;
         let armed = &mut self.faults[index];
         armed.chosen.push(run);
-        Some(Chosen { index, kind: armed.fault.kind, delay: armed.delay })
+        Some(Chosen { index, kind: armed.fault.kind, moment: armed.fault.moment, delay: armed.delay })
     }
 
     /// Notes an attempt, and returns its fault. A lost result is chosen later, when there is a success.
@@ -87,8 +94,8 @@ impl State {
         self.choose(run, place, |kind| kind != Kind::Lost && fits(kind))
     }
 
-    /// Notes a success, and returns whether it is to be lost.
-    pub fn succeed(&mut self, run: RunId, place: &str, took: Duration) -> bool {
+    /// Notes a success, and returns the fault that loses it, if any.
+    pub fn succeed(&mut self, run: RunId, place: &str, took: Duration) -> Option<Chosen> {
         self.seen.durations.entry(place.to_owned()).or_insert(took);
         let attempt = self.attempt(run, place);
         let earliest = self.seen.succeeds_at.entry(place.to_owned()).or_insert(attempt);
@@ -98,12 +105,22 @@ impl State {
                 .insert(format!("kills and stale attempts in the runs of {place} that need more attempts than others"));
         }
         *earliest = attempt.min(*earliest);
-        self.choose(run, place, |kind| kind == Kind::Lost).map(|chosen| self.hit(chosen.index, run)).is_some()
+        self.lose(run, place)
+    }
+
+    /// Returns the fault that loses a result, if any.
+    pub fn lose(&mut self, run: RunId, place: &str) -> Option<Chosen> {
+        self.choose(run, place, |kind| kind == Kind::Lost).inspect(|chosen| self.hit(chosen.index, run))
     }
 
     /// Notes that a kill has come too late to interrupt the work.
-    pub fn miss(&mut self, place: &str) {
-        self.seen.gaps.insert(format!("a kill inside {place}: its work had ended before one of the kills came"));
+    pub fn miss(&mut self, place: &str, took: Duration) {
+        self.seen.missed.insert(place.to_owned(), took);
+    }
+
+    /// Returns whether a failure on purpose has taken place.
+    pub fn has_failed(&self) -> bool {
+        self.faults.iter().any(|armed| armed.fault.kind == Kind::Fail && !armed.hit.is_empty())
     }
 
     pub fn hit(&mut self, index: usize, run: RunId) {
@@ -121,7 +138,7 @@ pub struct Workers {
     pub spare: Option<String>,
     pub attempts: BTreeMap<Lease, Attempt>,
     /// The results that are lost, also if they are sent again.
-    pub lost: BTreeSet<Lease>,
+    pub lost: BTreeMap<Lease, Chosen>,
     /// The stale attempt whose successor no worker has yet, and its queue.
     pub wanted: Option<(Lease, String)>,
 }
@@ -169,6 +186,8 @@ pub struct Webhooks {
     pub stale: BTreeMap<RunId, oneshot::Sender<()>>,
     /// The runs whose latest attempt got the receiver's own answer.
     pub answered: BTreeSet<RunId>,
+    /// The runs whose last result was lost. Their next attempt is refused, which ends them in doubt.
+    pub ended: BTreeSet<RunId>,
     /// Has a clone for each request that a receiver has yet to answer.
     pub in_flight: Arc<()>,
 }

@@ -1,5 +1,7 @@
 //! One trial: resets the user's data, starts the command, submits the jobs, waits for all runs to end, and checks.
 
+mod retries;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,7 +15,7 @@ use campanile_model::api::RunView;
 use campanile_model::{AttemptRecord, AttemptResult, Millis, RunId, RunState, Target};
 use tokio::time::{sleep, timeout};
 
-use super::faults::{Fault, Kind, Planned, Seen, step_place};
+use super::faults::{Fault, Kind, Moment, Planned, Seen, step_place};
 use super::programs::Program;
 use super::proxy::{Proxy, Victim, Victims};
 use super::state::Armed;
@@ -47,6 +49,8 @@ pub struct Outcome {
     pub failed: BTreeMap<String, Vec<String>>,
     /// The places of the runs whose last attempt a fault took.
     pub exhausted: Vec<String>,
+    /// The trial has ended unchecked, because its run could not be retried.
+    pub is_unretried: bool,
 }
 
 pub struct Trial<'t> {
@@ -54,6 +58,8 @@ pub struct Trial<'t> {
     inputs: &'t Inputs,
     proxy: Arc<Proxy>,
     victims: Option<Victims>,
+    /// See [`Planned::retries`].
+    retries: bool,
     /// The line of each job's run.
     lines: RefCell<BTreeMap<RunId, usize>>,
 }
@@ -84,7 +90,14 @@ impl<'t> Trial<'t> {
         let client = cluster.client().map_err(to_failure)?;
         let (proxy, victims) =
             Proxy::new(options.guard.clone(), &client, format!("trial-{number}"), cluster.endpoints(), faults);
-        Ok(Self { options, inputs, proxy, victims: Some(victims), lines: RefCell::default() })
+        Ok(Self {
+            options,
+            inputs,
+            proxy,
+            victims: Some(victims),
+            retries: planned.retries(),
+            lines: RefCell::default(),
+        })
     }
 
     /// An error means that no trial can be run.
@@ -97,11 +110,9 @@ impl<'t> Trial<'t> {
         if let Some(refusal) = proxy.state().refusal.take() {
             return Err(Failure::usage(format!("a request of your programs was refused: {refusal}")));
         }
-        let mut outcome = result?;
-        self.read_runs(&mut outcome).await?;
+        let outcome = result?;
         proxy.client.delete_namespace(&proxy.namespace, true).await?;
-        let seen = proxy.state().seen.clone();
-        Ok(Outcome { seconds: start.elapsed().as_secs_f64(), seen, ..outcome })
+        Ok(Outcome { seconds: start.elapsed().as_secs_f64(), ..outcome })
     }
 
     async fn play(&self, cluster: &mut ProcessCluster, victims: Victims) -> Result<Outcome, Failure> {
@@ -126,24 +137,53 @@ impl<'t> Trial<'t> {
         proxy.state().has_begun = true;
 
         let command = RefCell::new(command);
-        let work = async {
-            self.submit_jobs().await?;
-            match timeout(options.timeout.to_std(), self.wait_for_runs(&command)).await {
-                Ok(result) => result,
-                Err(_) => Ok(Some(self.describe_live_runs().await? + &command.borrow().tail())),
-            }
-        };
-        let mut problem = tokio::select! {
-            problem = work => problem?,
+        let outcome = tokio::select! {
+            outcome = self.work_and_check(&command) => outcome?,
             Err(failure) = self.kill_victims(victims, &command, cluster) => return Err(failure),
         };
-        if problem.is_none() {
-            problem = self.run_script("--check", &options.check).await.err().map(|it| it.detail().to_owned());
-        }
         let spare_problem = spare
             .and_then(Result::err)
             .map(|it| format!("unless --faults leaves out stale, a second copy must run: {}", it.detail()));
-        Ok(Outcome { problem, spare_problem, ..Outcome::default() })
+        Ok(Outcome { spare_problem, ..outcome })
+    }
+
+    async fn work_and_check(&self, command: &RefCell<Program>) -> Result<Outcome, Failure> {
+        self.submit_jobs().await?;
+        let mut problem = self.finish_jobs(command).await?;
+        // No check can judge work in doubt, so the retry comes first.
+        let retries_first = self.proxy.state().faults.iter().any(|armed| armed.fault.moment == Moment::Last);
+        if problem.is_none() && retries_first {
+            if !self.retry_runs().await? {
+                return Ok(Outcome { is_unretried: true, ..self.read_runs().await? });
+            }
+            problem = self.finish_jobs(command).await?;
+        }
+        if problem.is_none() {
+            problem = self.check().await;
+        }
+        // What the retry of a failure reaches is not known to be reached by the failure.
+        let outcome = self.read_runs().await?;
+        if problem.is_none() && self.retries && !retries_first && self.retry_runs().await? {
+            problem = match self.finish_jobs(command).await? {
+                None => self.check().await,
+                Some(_) if !self.proxy.client.list_approvals(None, None).await?.items.is_empty() => None,
+                unfinished => unfinished,
+            };
+            problem = problem.map(|problem| format!("after a retry of the failed run, {problem}"));
+        }
+        Ok(Outcome { problem, ..outcome })
+    }
+
+    /// Returns why the jobs did not end.
+    async fn finish_jobs(&self, command: &RefCell<Program>) -> Result<Option<String>, Failure> {
+        match timeout(self.options.timeout.to_std(), self.wait_for_runs(command)).await {
+            Ok(result) => result,
+            Err(_) => Ok(Some(self.describe_live_runs().await? + &command.borrow().tail())),
+        }
+    }
+
+    async fn check(&self) -> Option<String> {
+        self.run_script("--check", &self.options.check).await.err().map(|it| it.detail().to_owned())
     }
 
     fn start(&self, argv: &[String]) -> Result<Program, Failure> {
@@ -363,14 +403,20 @@ impl<'t> Trial<'t> {
     }
 
     /// Reads what became of the runs that were hit, and of those that failed.
-    async fn read_runs(&self, outcome: &mut Outcome) -> Result<(), Failure> {
+    async fn read_runs(&self) -> Result<Outcome, Failure> {
+        let mut outcome = Outcome::default();
         let faults: Vec<_> = self.proxy.state().faults.iter().map(|it| (it.fault.clone(), it.hit.clone())).collect();
         let (mut refused, mut parents) = (Vec::new(), Vec::new());
         for (fault, hit) in faults {
-            refused.extend(hit.iter().copied().filter(|_| fault.kind == Kind::Fail));
+            refused.extend(hit.iter().copied().filter(|_| fault.kind == Kind::Fail || fault.moment == Moment::Last));
+            if let Some(run) = hit.first().filter(|_| fault.kind == Kind::Lost)
+                && !self.may_be_retried(*run).await
+            {
+                self.proxy.state().seen.without_retry.insert(fault.place.clone());
+            }
             let all = self.proxy.state().runs.values().filter(|place| **place == fault.place).count();
-            if fault.kind.max_runs() > 1 && all > fault.kind.max_runs() {
-                self.proxy.state().seen.gaps.insert(format!("{fault} beyond {} runs", fault.kind.max_runs()));
+            if fault.max_runs() > 1 && all > fault.max_runs() {
+                self.proxy.state().seen.gaps.insert(format!("{fault} beyond {} runs", fault.max_runs()));
             }
             outcome.absent.extend(hit.is_empty().then_some(fault));
             for run in hit.into_iter().take(DESCRIBED_RUNS) {
@@ -395,6 +441,9 @@ impl<'t> Trial<'t> {
                         && !self.proxy.state().webhooks.answered.contains(&run))
             };
             match view.attempts.last() {
+                Some(last) if view.durable && !self.retries && last.result == AttemptResult::TimedOut => {
+                    outcome.exhausted.push(place);
+                }
                 _ if refused.contains(&run) => {}
                 Some(last) if is_unanswered(last) => outcome.exhausted.push(place),
                 _ => _ = failed.insert(run, place),
@@ -403,7 +452,8 @@ impl<'t> Trial<'t> {
         for (run, place) in failed.into_iter().filter(|(run, _)| !parents.contains(run)) {
             outcome.failed.entry(place).or_default().push(self.describe(run).await);
         }
-        Ok(())
+        outcome.seen = self.proxy.state().seen.clone();
+        Ok(outcome)
     }
 }
 

@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::POLL_INTERVAL;
-use super::faults::{Kind, step_place};
-use super::proxy::{Error, Proxy, Victim};
+use super::faults::{Kind, Moment, step_place};
+use super::proxy::{Error, Proxy, Victim, read};
 use super::state::Chosen;
 
 /// How long a stale request waits for its successor. It then goes on alone.
@@ -84,6 +84,9 @@ impl Webhook {
         }
         proxy.state().webhooks.stale.remove(&run).into_iter().for_each(|stale| _ = stale.send(()));
         let start = Instant::now();
+        if proxy.state().webhooks.ended.contains(&run) {
+            return Ok((StatusCode::BAD_REQUEST, "chaos: the result was lost for good").into_response());
+        }
         let response = match chosen {
             Some(chosen @ Chosen { kind: Kind::Fail, .. }) => {
                 proxy.state().hit(chosen.index, run);
@@ -96,24 +99,37 @@ impl Webhook {
                 proxy.spawn(self.send_stale(chosen, successor));
                 return Ok((StatusCode::GATEWAY_TIMEOUT, "chaos: the attempt is stale, and goes on").into_response());
             }
+            Some(chosen) if chosen.is_at_answer() => {
+                let (head, body) = self.send().await?.into_parts();
+                let response = Response::from_parts(head, read(body).await?.into());
+                proxy.kill(Victim::Command, chosen, run).await?;
+                if chosen.moment == Moment::Lost {
+                    return Err("chaos: the process was killed".into());
+                }
+                Ok(response)
+            }
             Some(chosen @ Chosen { kind: Kind::Kill, .. }) => {
                 let kill = async {
                     sleep(chosen.delay).await;
                     proxy.kill(Victim::Command, chosen, run).await
                 };
-                let (sent, killed) = tokio::join!(self.send(), kill);
+                let (took, killed) = tokio::join!(async { self.send().await.map(|_| start.elapsed()) }, kill);
                 killed?;
-                sent.iter().for_each(|_| proxy.state().miss(&place));
+                took.into_iter().for_each(|took| proxy.state().miss(&place, took));
                 return Err("chaos: the process was killed".into());
             }
             Some(chosen) => tokio::join!(self.send(), proxy.kill(Victim::Leader, chosen, run)).0,
             None => self.send().await,
         };
         let response = response.inspect_err(|_| _ = proxy.state().to_hurry.insert(run))?;
-        if response.status().is_success() && proxy.state().succeed(run, &place, start.elapsed()) {
+        let mut state = proxy.state();
+        if response.status().is_success()
+            && let Some(lost) = state.succeed(run, &place, start.elapsed())
+        {
+            state.webhooks.ended.extend((lost.moment == Moment::Last).then_some(run));
             return Err("chaos: the result was lost".into());
         }
-        proxy.state().webhooks.answered.insert(run);
+        state.webhooks.answered.insert(run);
         Ok(response)
     }
 

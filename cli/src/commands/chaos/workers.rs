@@ -10,12 +10,14 @@ use std::time::{Duration, Instant};
 use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::Response;
-use campanile_model::api::{BeatRequest, BeatRun, CompleteRequest, CompleteRun, RetryAsked, StepContext, WorkResult};
+use campanile_model::api::{
+    BeatRequest, BeatRun, CompleteRequest, CompleteRun, FailureKind, RetryAsked, RunReport, StepContext, WorkResult,
+};
 use campanile_model::{Json, Millis};
 use tokio::sync::Barrier;
 use tokio::time::{sleep, timeout};
 
-use super::faults::{Kind, step_place};
+use super::faults::{Kind, Moment, step_place};
 use super::proxy::{Error, Object, Proxy, Victim, get, read, set};
 use super::state::{Attempt, Chosen, Lease};
 
@@ -31,17 +33,25 @@ fn lease_of(item: &Object) -> Lease {
     (get(item, "run").unwrap_or_default(), get(item, "token").unwrap_or_default())
 }
 
-pub fn failure((run, token): Lease, why: &str, retry: RetryAsked) -> CompleteRun {
+pub fn failure((run, token): Lease, why: &str, retry: RetryAsked) -> RunReport {
     let error = Some(format!("chaos: {why}"));
-    CompleteRun { run, token, result: WorkResult::Fail, output: None, error, retry: Some(retry) }
+    CompleteRun { run, token, result: WorkResult::Fail, output: None, error, retry: Some(retry) }.into()
+}
+
+/// Returns what the cluster is told in place of a result.
+pub fn loss(lease: Lease, lost: Chosen) -> RunReport {
+    let retry = if lost.moment == Moment::Last { RetryAsked::Never } else { RetryAsked::TimedOut };
+    let mut report = failure(lease, "the result was lost", retry);
+    report.failure = Some(FailureKind::Unknown);
+    report
 }
 
 /// Ends an attempt in its worker's name.
-pub async fn fail(proxy: &Proxy, worker: &str, failure: CompleteRun) -> Result<(), Error> {
-    let CompleteRun { run, token, .. } = failure;
+pub async fn fail(proxy: &Proxy, worker: &str, failure: RunReport) -> Result<(), Error> {
+    let RunReport { run, token, .. } = failure;
     let runs = vec![BeatRun { run, token, progress: None, checkpoint: None }];
     proxy.client.heartbeat(&BeatRequest { worker: worker.into(), runs }).await?;
-    proxy.client.complete(&CompleteRequest { worker: worker.into(), runs: vec![failure] }).await?;
+    proxy.client.report(worker, &[failure]).await?;
     proxy.state().to_hurry.insert(run);
     Ok(())
 }
@@ -109,10 +119,17 @@ pub async fn handle(
     }
     let (mut head, body) = response.into_parts();
     let mut answer: Object = serde_json::from_slice(&read(body).await?)?;
-    results.iter().for_each(|result| _ = proxy.state().workers.attempts.remove(&lease_of(result)));
+    let mut kills = Vec::new();
+    for lease in results.iter().map(lease_of) {
+        kills.extend(take_kill_after_answer(proxy, lease).map(|chosen| (chosen, lease.0)));
+        proxy.state().workers.attempts.remove(&lease);
+    }
     if call == "claims" {
         let worker: String = get(&request, "worker").unwrap_or_default();
         answer = edit_runs(proxy, &program, &worker, answer).await?;
+    }
+    for (chosen, run) in kills {
+        proxy.kill(Victim::Command, chosen, run).await?;
     }
     if let Some(mut states) = get::<Vec<Object>>(&answer, heartbeats) {
         for (beat, state) in beats.iter().zip(&mut states) {
@@ -206,7 +223,10 @@ fn take(proxy: &Proxy, program: &str, worker: &str, run: &Object) -> bool {
     let step = get::<StepContext>(run, "workflow").map(|it| step_place(&it.task, &it.step, it.undo));
     let task: String = get(run, "task").unwrap_or_default();
     let place = state.place_of(&task, step);
-    state.seen.ruled_out.extend(is_function.then(|| (place.clone(), Kind::Stale)));
+    if is_function {
+        state.seen.ruled_out.insert((place.clone(), Kind::Stale));
+        state.seen.functions.insert(place.clone());
+    }
     // Runs become stale one after another.
     if !is_idle && !is_spare && state.faults.iter().any(|it| it.fault.kind == Kind::Stale && it.wants(lease.0, &place))
     {
@@ -272,6 +292,7 @@ pub fn begin_fault(proxy: &Arc<Proxy>, lease: Lease) {
     let mut state = proxy.state();
     match state.workers.attempts.get(&lease).and_then(|attempt| attempt.chosen) {
         Some(Chosen { kind: Kind::Stale, index, .. }) => state.hit(index, lease.0),
+        Some(chosen) if chosen.is_at_answer() => {}
         Some(chosen) => {
             let own = proxy.clone();
             proxy.spawn(async move {
@@ -304,17 +325,25 @@ async fn edit_heartbeat(proxy: &Arc<Proxy>, beat: &Object, state: &mut Object) {
     }
 }
 
-/// Keeps the result of quick work from overtaking its kill. Fails if the worker is the victim.
-pub async fn await_kill(proxy: &Proxy, lease: Lease, place: &str) -> Result<(), Error> {
-    let awaits = |kind| proxy.state().workers.attempts.get(&lease).is_some_and(|attempt| attempt.has(kind));
-    let is_doomed = awaits(Kind::Kill);
-    if is_doomed {
-        proxy.state().miss(place);
+/// Returns the kill that follows an attempt's answer once the cluster has that.
+pub fn take_kill_after_answer(proxy: &Proxy, lease: Lease) -> Option<Chosen> {
+    proxy.state().workers.attempts.get_mut(&lease)?.chosen.take_if(|chosen| chosen.moment == Moment::Answer)
+}
+
+/// Keeps a result from overtaking its kill. Fails if the worker is the victim. `took` is the time of the work.
+pub async fn await_kill(proxy: &Proxy, lease: Lease, place: &str, took: Duration) -> Result<(), Error> {
+    let chosen = || proxy.state().workers.attempts.get(&lease).and_then(|attempt| attempt.chosen);
+    let Some(kill) = chosen().filter(|chosen| matches!(chosen.kind, Kind::Kill | Kind::Leader)) else { return Ok(()) };
+    match kill.moment {
+        Moment::Answer => return Ok(()),
+        Moment::Lost => proxy.kill(Victim::Command, kill, lease.0).await?,
+        _ if kill.kind == Kind::Kill => proxy.state().miss(place, took),
+        _ => {}
     }
-    while awaits(Kind::Kill) || awaits(Kind::Leader) {
+    while chosen().is_some() {
         sleep(TICK).await;
     }
-    if is_doomed { Err("the process was killed".into()) } else { Ok(()) }
+    if kill.kind == Kind::Kill { Err("the process was killed".into()) } else { Ok(()) }
 }
 
 async fn edit_result(proxy: &Arc<Proxy>, result: &mut Object) -> Result<(), Error> {
@@ -323,19 +352,22 @@ async fn edit_result(proxy: &Arc<Proxy>, result: &mut Object) -> Result<(), Erro
     if kind == Some(WorkResult::Decline) {
         return Ok(());
     }
-    let took = proxy.state().workers.attempts.get(&lease).map(|attempt| attempt.since.elapsed());
+    let work =
+        proxy.state().workers.attempts.get(&lease).map(|attempt| (attempt.place.clone(), attempt.since.elapsed()));
+    let (place, took) = work.unwrap_or_default();
     start(proxy, lease);
-    let place = proxy.state().workers.attempts.get(&lease).map(|attempt| attempt.place.clone());
-    await_kill(proxy, lease, &place.unwrap_or_default()).await?;
+    await_kill(proxy, lease, &place, took).await?;
     let mut state = proxy.state();
     let attempt = state.workers.attempts.get(&lease).filter(|attempt| !attempt.has(Kind::Stale));
-    let place = attempt.map(|attempt| attempt.place.clone()).filter(|_| kind == Some(WorkResult::Succeed));
-    if place.zip(took).is_some_and(|(place, took)| state.succeed(lease.0, &place, took)) {
-        state.workers.lost.insert(lease);
-    }
-    if state.workers.lost.contains(&lease) {
-        *result =
-            serde_json::from_slice(&serde_json::to_vec(&failure(lease, "the result was lost", RetryAsked::TimedOut))?)?;
+    let lost = match (attempt.map(|attempt| attempt.is_function), kind) {
+        (Some(_), Some(WorkResult::Succeed)) => state.succeed(lease.0, &place, took),
+        // What a function does between its last step and its failure runs again, if that end is lost.
+        (Some(true), Some(WorkResult::Fail)) if state.has_failed() => state.lose(lease.0, &place),
+        _ => None,
+    };
+    state.workers.lost.extend(lost.map(|lost| (lease, lost)));
+    if let Some(lost) = state.workers.lost.get(&lease) {
+        *result = serde_json::from_slice(&serde_json::to_vec(&loss(lease, *lost))?)?;
     }
     Ok(())
 }
