@@ -3,6 +3,7 @@
 mod books;
 mod cluster;
 mod function;
+mod generated;
 mod order;
 
 use campanile_model::{Command, Level, TaskSpec};
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use crate::expression::Engine;
 use books::Verdict;
 use cluster::Cluster;
-use order::{Choose, Graph, Order};
+use order::{Choose, FAULTS, Graph, Order};
 
 fn call(needs: &[&str], with: Value) -> Value {
     json!({"needs": needs, "target": {"http": {"url": "http://shop/", "capture": true}}, "with": with})
@@ -82,13 +83,18 @@ fn table(has_undo: bool) -> Graph {
     graph(&steps, &[("create", true), ("load", has_undo), ("publish", false)])
 }
 
-/// Follows one history. Its first run has the first of the `levels`, and all others have the second.
-fn follow(graph: &Graph, engine: &Engine, levels: [Level; 2], choose: Choose<'_>) -> Verdict {
+/// Follows one history. Its first run has the first of the `levels`, and all others have the second. With
+/// `has_errors`, calls at the second level may be killed, or fail after their effect.
+fn follow(graph: &Graph, engine: &Engine, levels: [Level; 2], has_errors: bool, choose: Choose<'_>) -> Verdict {
     let mut order = Order::place(graph, Cluster::new(levels[0], engine, &graph.tasks));
     let mut play = || {
+        order.has_errors = has_errors && levels[0] == levels[1];
         let first = order.work(choose);
+        order.has_errors = has_errors;
         // Level 17 gives each run of a step's `retry` a new id, and no later level can take that back.
-        if levels[0] < levels[1] && order.story.iter().filter(|line| line.starts_with("pay")).count() > 1 {
+        let calls = |name: &str| order.story.iter().filter(|line| line.starts_with(name)).count();
+        // Nor does a later level know that the steps of an earlier run had all succeeded.
+        if levels[0] < levels[1] && (calls("pay") > 1 || calls("notify") > 0) {
             return Ok(());
         }
         first?;
@@ -107,9 +113,9 @@ fn follow(graph: &Graph, engine: &Engine, levels: [Level; 2], choose: Choose<'_>
 }
 
 /// Follows every history of up to `depth` faults and actions, and returns their number.
-fn enumerate(graph: &Graph, levels: [Level; 2], depth: usize) -> Result<usize, String> {
+fn enumerate(graph: &Graph, levels: [Level; 2], depth: usize, has_errors: bool) -> Result<usize, String> {
     let engine = Engine::default();
-    enumerate_choices(depth, |choose| follow(graph, &engine, levels, choose))
+    enumerate_choices(depth, |choose| follow(graph, &engine, levels, has_errors, choose))
 }
 
 fn enumerate_choices(
@@ -135,15 +141,16 @@ fn enumerate_choices(
     }
 }
 
-/// Follows seeded histories of up to ten faults and actions.
-fn sample(graph: &Graph, count: u64) -> Verdict {
+/// Follows seeded histories of up to ten faults and actions. A quarter of them begin at the level `earlier`.
+fn sample(graph: &Graph, earlier: Level, count: u64) -> Verdict {
     let engine = Engine::default();
     (0..count).try_for_each(|mut state| {
-        let (first, mut used) = (if state % 4 == 0 { Level::V17 } else { Level::NEWEST }, 0);
-        follow(graph, &engine, [first, Level::NEWEST], &mut |options| {
+        let (first, mut used) = (if state % 4 == 0 { earlier } else { Level::NEWEST }, 0);
+        follow(graph, &engine, [first, Level::NEWEST], true, &mut |options| {
             state = xxhash_rust::xxh3::xxh3_64(&state.to_le_bytes());
-            // Only a person has more than five options.
-            let is_taken = used < 10 && (options > 5 || state % 2 == 0);
+            // A person mostly acts, and a call of a longer order fails less often.
+            let is_action = options > 3 && options != FAULTS.len();
+            let is_taken = used < 10 && (is_action || state % graph.effects.len().max(2) as u64 == 0);
             used += usize::from(is_taken);
             if is_taken { 1 + (state >> 8) as usize % (options - 1) } else { 0 }
         })
@@ -151,7 +158,7 @@ fn sample(graph: &Graph, count: u64) -> Verdict {
 }
 
 fn check(graph: &Graph, depth: usize, samples: u64) {
-    let count = sample(graph, samples).and_then(|()| enumerate(graph, [Level::NEWEST; 2], depth));
+    let count = sample(graph, Level::V17, samples).and_then(|()| enumerate(graph, [Level::NEWEST; 2], depth, true));
     let count = count.unwrap_or_else(|problem| panic!("{problem}"));
     assert!(count >= 5_usize.pow(depth as u32), "only {count} histories");
 }
@@ -190,13 +197,16 @@ books! {
 fn work_that_was_resent_for_its_undo_is_not_kept_for_another_payload() {
     // An answer is lost; another payload; `resend`, which is answered; the undo is refused; a retry.
     let mut script = [2, 2, 5, 0, 1, 1].into_iter();
-    assert_eq!(follow(&chain(), &Engine::default(), [Level::NEWEST; 2], &mut |_| script.next().unwrap_or(0)), Ok(()));
+    assert_eq!(
+        follow(&chain(), &Engine::default(), [Level::NEWEST; 2], false, &mut |_| script.next().unwrap_or(0)),
+        Ok(())
+    );
 }
 
 #[test]
 fn the_books_show_the_faults_of_level_17() {
     for graph in [chain(), items(false), child(), approval(), event(), table(false)] {
-        let problem = enumerate(&graph, [Level::V17; 2], 2).unwrap_err();
+        let problem = enumerate(&graph, [Level::V17; 2], 2, false).unwrap_err();
         assert!(!problem.starts_with("no advice"), "{problem}");
     }
 }

@@ -1,6 +1,6 @@
 //! One history of an order: the faults that it meets, what people do about them, and the checks of the books.
 
-use campanile_model::api::{SettleRequest, UnsettledWork};
+use campanile_model::api::{FailureKind, SettleRequest, UnsettledWork};
 use campanile_model::*;
 use serde_json::{Value, json};
 
@@ -19,6 +19,9 @@ pub struct Graph {
 /// Returns an index below the given number of options. Index 0 means no fault and no action.
 pub type Choose<'c> = &'c mut dyn FnMut(usize) -> usize;
 
+pub const FAULTS: [&str; 6] =
+    ["", "refused", "answer lost", "request lost", "cancelled by force", "error after effect"];
+
 pub struct Order<'o> {
     graph: &'o Graph,
     pub cluster: Cluster,
@@ -33,6 +36,12 @@ pub struct Order<'o> {
     dead_letter: Option<RunId>,
     /// The steps that the plan of this run has promised to keep.
     promised: Vec<String>,
+    /// The warnings of all plans.
+    warnings: String,
+    /// Whether a person has accepted that made work is left out.
+    has_accepted: bool,
+    /// Whether calls may be killed, or fail after their effect.
+    pub has_errors: bool,
 }
 
 impl<'o> Order<'o> {
@@ -53,6 +62,9 @@ impl<'o> Order<'o> {
             may_be_stale: false,
             dead_letter: None,
             promised,
+            warnings: String::new(),
+            has_accepted: false,
+            has_errors: true,
         }
     }
 
@@ -61,8 +73,10 @@ impl<'o> Order<'o> {
         (view.run(self.run).unwrap().unwrap(), view.workflow_run(self.run).unwrap().unwrap())
     }
 
+    /// Returns whether all steps have succeeded, whatever became of the `finally` step.
     pub fn has_succeeded(&self) -> bool {
-        self.read().0.state == RunState::Succeeded
+        let (run, state) = self.read();
+        run.state == RunState::Succeeded || state.has_succeeded_steps || state.error.starts_with("step \"notify\"")
     }
 
     fn unsettled(&self) -> Vec<UnsettledWork> {
@@ -82,7 +96,15 @@ impl<'o> Order<'o> {
         let input = self.cluster.view().own_payload(run).unwrap().unwrap();
         let (id, input) = (run.work_id(), serde_json::from_str::<Value>(input.as_str()).unwrap());
         let name = if input.get("undo").is_some() { "undo" } else { run.step().map_or("charge", |link| &link.step) };
-        let fault = ["", "refused", "answer lost", "request lost", "cancelled by force"][choose(5)];
+        let fault = match FAULTS[choose(FAULTS.len())] {
+            "answer lost" if self.has_errors && self.story.len().is_multiple_of(2) => "killed",
+            "error after effect" if !self.has_errors => "answer lost",
+            fault => fault,
+        };
+        // Without an undo, an error counts as not made. Another input or a refusal then gives the work a new id.
+        if fault == "error after effect" && self.graph.effects.contains(&(name, false)) {
+            self.repeats += 1;
+        }
         self.story.push(format!("{name} {input} {fault}"));
         require(!self.promised.iter().any(|kept| kept == name), || format!("the plan said that {name} is kept"))?;
         self.books.receive(id, name, &input)?;
@@ -97,6 +119,8 @@ impl<'o> Order<'o> {
                 return Ok(());
             }
             ("answer lost", _) => (Outcome::Failed, None, unanswered::CLOSED, None),
+            ("killed", _) => (Outcome::Failed, None, "killed", None),
+            ("error after effect", _) => (Outcome::Failed, Some(500), "error", None),
             ("request lost", _) => (Outcome::TimedOut, None, "no answer", None),
             ("", Some(Some(receipt))) => (Outcome::Succeeded, Some(200), "", Some(*receipt)),
             _ => (Outcome::Failed, Some(402), "refused", None),
@@ -105,8 +129,9 @@ impl<'o> Order<'o> {
             self.dead_letter = Some(run.id);
         }
         let output = receipt.map(|receipt| Json::from_value(&receipt.into()));
-        let item =
-            OutcomeItem { run: run.id, token: run.token, result, status, error: error.into(), output, failure: None };
+        let is_typed = result == Outcome::Failed && self.cluster.view().level().has(Rule::TypedFailures);
+        let failure = is_typed.then(|| status.map_or(FailureKind::Unknown, FailureKind::of_status));
+        let item = OutcomeItem { run: run.id, token: run.token, result, status, error: error.into(), output, failure };
         self.cluster.run(Command::Outcomes { lines: vec![item] });
         Ok(())
     }
@@ -181,6 +206,7 @@ impl<'o> Order<'o> {
         self.promised.clear();
         if !retry.only_undoes && self.cluster.view().level().has(Rule::WorkRecords) {
             let plan = plan_steps(&self.cluster.view(), &self.read().1, (1, Some(payload.clone())), &retry).unwrap();
+            self.warnings.extend(plan.warnings.iter().map(|warning| warning.message.as_str()));
             let kept =
                 plan.steps.into_iter().filter(|it| it.action == "keep" && it.why.is_empty() && it.items.is_none());
             self.promised.extend(kept.map(|planned| planned.step));
@@ -205,20 +231,78 @@ impl<'o> Order<'o> {
 
     /// Finishes the order, or undoes it, by what its errors advise. Nothing fails any more.
     pub fn finish(&mut self, undoes: bool) -> Verdict {
-        for round in 0..6 {
+        let mut accepted = Vec::new();
+        for round in 0..8 {
             let left = self.unsettled();
-            if self.has_succeeded() || (undoes && left.is_empty()) {
+            if self.has_succeeded() {
+                return self.finish_success();
+            }
+            if undoes && left.is_empty() {
                 return Ok(());
             }
             self.story.push(format!("-- finish, undoes: {undoes}"));
             left.iter().filter(|piece| piece.in_doubt && round > 0).for_each(|piece| self.settle(piece));
             let error = self.read().1.error;
             let named = error.split("name \"").nth(1).and_then(|rest| rest.split('"').next()).filter(|_| !undoes);
-            let from = Vec::from_iter(named.map(str::to_owned));
-            self.retry(RetrySteps { only_undoes: undoes, resend: undoes, from, ..RetrySteps::default() });
+            let mut retry = RetrySteps { only_undoes: undoes, resend: undoes, ..RetrySteps::default() };
+            if error.contains("leave its effect") {
+                accepted.extend(named.map(str::to_owned));
+                self.has_accepted = true;
+            } else {
+                retry.from.extend(named.map(str::to_owned));
+            }
+            retry.keep.extend(accepted.iter().filter(|name| !retry.from.contains(name)).cloned());
+            self.retry(retry);
             self.work(&mut |_| 0)?;
         }
         Err("no advice leads to an end".to_owned())
+    }
+
+    /// Retries a run that only its `finally` step has failed. That must undo nothing, also with another payload.
+    fn finish_success(&mut self) -> Verdict {
+        if self.read().0.state == RunState::Succeeded {
+            return Ok(());
+        }
+        let standing = |books: &Books| books.standing().filter(|(_, it)| it.name == "reserve").count();
+        let (before, mut payload) = (standing(&self.books), self.payload.clone());
+        if self.story.len().is_multiple_of(2) {
+            payload["note"] = json!("corrected");
+        }
+        self.retry(RetrySteps { payload: Some(Json::from_value(&payload)), ..RetrySteps::default() });
+        let first = self.story.len();
+        self.work(&mut |_| 0)?;
+        let has_undone = self.story[first..].iter().any(|line| line.starts_with("undo"));
+        require(!has_undone && standing(&self.books) == before, || "a complete order is undone".to_owned())
+    }
+
+    /// Checks the effects of one step of an order that has succeeded.
+    fn is_complete(&self, name: &str, has_undo: bool, left: &[UnsettledWork]) -> bool {
+        let books = &self.books;
+        let named = |name: &str| Vec::from_iter(books.standing().map(|(_, it)| it).filter(|it| it.name == name));
+        let (standing, max) = (named(name), if has_undo { 1 } else { 1 + self.repeats });
+        let mut items: Vec<_> = standing.iter().map(|effect| effect.input["item"].clone()).collect();
+        items.sort_by_key(Value::as_u64);
+        match name {
+            "book" => json!(items) == self.payload["items"],
+            "send" => self.payload["items"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .all(|item| (1..=max).contains(&items.iter().filter(|sent| *sent == item).count())),
+            "card" | "invoice" => {
+                let is_known = self.repeats > 0 || self.has_accepted || left.iter().any(|piece| piece.step == "card");
+                let payments = named("card").len() + named("invoice").len();
+                standing.len() <= max && (payments == 1 || (payments > 1 && is_known))
+            }
+            "check" => books.newest("check") > books.newest("reserve"),
+            _ => {
+                let is_current =
+                    standing.last().is_some_and(|last| self.may_be_stale || books.is_current(last, &self.payload));
+                let is_outlived = name == "note" && books.newest(name) < books.newest("reserve");
+                let is_known = self.repeats > 0 || self.warnings.contains("note");
+                is_current && standing.len() <= max && (!is_outlived || is_known)
+            }
+        }
     }
 
     fn check(&mut self) -> Verdict {
@@ -226,21 +310,24 @@ impl<'o> Order<'o> {
         self.story.push(format!("{:?} {}", run.state, state.error));
         let is_shown = left.iter().all(|piece| if piece.in_doubt { run.in_doubt() > 0 } else { run.owes_undo() });
         require(is_shown || !state.has_records(), || format!("the run does not show {left:?}"))?;
+        for name in &self.promised {
+            let view = self.cluster.view();
+            let Some(step) = view.step_number(&state, name).unwrap() else { continue };
+            let is_skipped = view.step_row(run.id, StepKey::whole(step)).unwrap().stage.state() == StepState::Skipped;
+            require(!is_skipped, || format!("the plan said that {name} is kept, and it is skipped"))?;
+        }
+        let has_succeeded = self.has_succeeded();
         for &(name, has_undo) in &self.graph.effects {
             let standing: Vec<_> = books.standing().map(|(_, effect)| effect).filter(|it| it.name == name).collect();
-            let is_right = if run.state != RunState::Succeeded {
-                !has_undo || standing.is_empty() || left.iter().any(|piece| piece.step == name)
-            } else if name == "book" {
-                let mut items: Vec<_> = standing.iter().map(|effect| effect.input["item"].as_u64()).collect();
-                items.sort_unstable();
-                json!(items) == self.payload["items"]
+            let is_right = if has_succeeded {
+                self.is_complete(name, has_undo, &left)
             } else {
-                let is_current =
-                    standing.last().is_some_and(|last| self.may_be_stale || books.is_current(last, &self.payload));
-                is_current && standing.len() <= if has_undo { 1 } else { 1 + self.repeats }
+                !has_undo || standing.is_empty() || left.iter().any(|piece| piece.step == name)
             };
             require(is_right, || format!("the books have {standing:?} for {name}"))?;
         }
-        require(run.state != RunState::Succeeded || left.is_empty(), || format!("a success has left {left:?}"))
+        // Only an optional step may stay in doubt.
+        let is_settled = left.iter().all(|piece| piece.step == "card" && !piece.undo);
+        require(!has_succeeded || is_settled, || format!("a success has left {left:?}"))
     }
 }
