@@ -130,6 +130,7 @@ impl<'l> Finished<'l> {
                 "its result was made from another",
                 "it is in doubt",
                 "it has work in doubt",
+                "it has made work",
                 "its earlier result no longer",
             ]
             .iter()
@@ -149,6 +150,10 @@ impl<'l> Finished<'l> {
         let earlier = retried.and_then(|run| self.log.runs.get(&run.step(&view.step)?.run?)?.data.as_ref());
         let now = step.with.as_ref().and_then(|with| expression::template(&value(Some(with)), &self.scope).ok());
         let Some(((before, _), now)) = earlier.zip(now) else { return Ok(()) };
+        // A failure is kept if a later result relies on it, whatever its input was.
+        if view.kept && view.state == Failed && self.facts.level.has(Rule::GuardedResults) {
+            return Ok(());
+        }
         let blames_input = view.why.as_ref().is_some_and(|why| why.contains("input"));
         let holds = if view.kept { *before == now } else { *before != now || !blames_input };
         require(holds, &format!("its input was {before}, and is {now}"))

@@ -132,6 +132,8 @@ impl Driver {
                     seats.shuffle(&mut self.rng);
                     seats.truncate(self.rng.random_range(2..=3));
                     request.payload = payload(&seats);
+                    // The label of a seat that leaves the order has no undo, and may stop the retry.
+                    request.keep.extend((is_exact && self.rng.random_bool(0.7)).then(|| "pack".to_owned()));
                 }
                 3 => self.retry_step_by_hand(run.id).await?,
                 _ => {}

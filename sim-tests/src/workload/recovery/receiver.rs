@@ -1,13 +1,13 @@
-//! The receiver of the recovery workload: a worker that fails at random, loses answers, and drops repeats by id.
+//! The receiver of the recovery workload: a worker that fails before and after its effects, loses answers, and drops repeats by id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use campanile_model::api::{
-    BeatRequest, BeatRun, ClaimRequest, ClaimedRun, CompleteRun, RetryAsked, RunReport, WorkResult,
+    BeatRequest, BeatRun, ClaimRequest, ClaimedRun, CompleteRun, FailureKind, RetryAsked, RunReport, WorkResult,
 };
-use campanile_model::{Json, Millis, OccurrenceId, RunId};
+use campanile_model::{Json, Millis, OccurrenceId, Rule, RunId};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use serde::Deserialize;
@@ -21,7 +21,7 @@ use crate::workload::recorder::Recorder;
 const NAME: &str = "receiver";
 /// The share of attempts that fail.
 const FAILURES: f64 = 0.25;
-/// The share of runs that have their effect, and of which every attempt times out.
+/// The share of runs that have their effect, and of which every attempt times out or fails.
 const LOST_ANSWERS: f64 = 0.06;
 
 /// The output of each piece of work that was done.
@@ -44,6 +44,7 @@ impl Receiver {
     pub async fn run(mut self, mut nodes: Nodes) {
         let (wait, lease) = (Millis::from_secs(2), Millis::from_secs(3));
         let claim = &ClaimRequest { max: 8, wait, lease, ..ClaimRequest::new(NAME, vec![QUEUE.to_owned()]) };
+        let mut may_fail_late = false;
         loop {
             let Ok(claimed) = nodes.call_once(|client| async move { client.claim(claim).await }).await else {
                 sleep(RETRY_DELAY).await;
@@ -52,6 +53,8 @@ impl Receiver {
             if claimed.runs.is_empty() {
                 continue;
             }
+            // Below that level, an error counts as proof that nothing happened.
+            may_fail_late = may_fail_late || nodes.has(Rule::TypedFailures).await.unwrap_or(false);
             // Work begins only once the cluster knows that it may have.
             let beat = |run: &ClaimedRun| BeatRun { run: run.run, token: run.token, progress: None, checkpoint: None };
             let beat = &BeatRequest { worker: NAME.to_owned(), runs: claimed.runs.iter().map(beat).collect() };
@@ -59,7 +62,7 @@ impl Receiver {
                 continue;
             };
             let held = claimed.runs.iter().zip(held.runs).filter(|(_, held)| held.code.is_none());
-            let reports = &held.filter_map(|(run, _)| self.work(run)).collect::<Vec<_>>();
+            let reports = &held.filter_map(|(run, _)| self.work(run, may_fail_late)).collect::<Vec<_>>();
             if reports.is_empty() {
                 continue;
             }
@@ -73,7 +76,7 @@ impl Receiver {
         }
     }
 
-    fn work(&mut self, claimed: &ClaimedRun) -> Option<RunReport> {
+    fn work(&mut self, claimed: &ClaimedRun, may_fail_late: bool) -> Option<RunReport> {
         let Work { order, pieces } = serde_json::from_str(claimed.payload.as_ref()?.as_str()).ok()?;
         let (run, token, is_undo) =
             (claimed.run, claimed.token, claimed.workflow.as_ref().is_some_and(|step| step.undo));
@@ -84,9 +87,17 @@ impl Receiver {
             self.unanswered.extend(self.rng.random_bool(LOST_ANSWERS).then_some(run));
             self.recorder.record(Event::Order(OrderEvent::Applied { order, pieces, is_undo, run }));
         }
-        let retry = self.unanswered.contains(&run).then_some(RetryAsked::TimedOut);
-        let output = books.get(&claimed.occurrence).filter(|_| retry.is_none()).cloned();
+        let is_unanswered = self.unanswered.contains(&run);
+        let output = books.get(&claimed.occurrence).filter(|_| !is_unanswered).cloned();
         let result = if output.is_some() { WorkResult::Succeed } else { WorkResult::Fail };
-        Some(CompleteRun { run, token, result, output, error: None, retry }.into())
+        let mut report = RunReport::from(CompleteRun { run, token, result, output, error: None, retry: None });
+        match (is_unanswered, self.rng.random_range(0..4)) {
+            (true, 0 | 1) if may_fail_late => report.failure = Some(FailureKind::Error),
+            (true, 2) if may_fail_late => report.failure = Some(FailureKind::Unknown),
+            (true, _) => report.retry = Some(RetryAsked::TimedOut),
+            (false, 1..) if result == WorkResult::Fail => report.failure = Some(FailureKind::Refused),
+            (false, _) => {}
+        }
+        Some(report)
     }
 }
