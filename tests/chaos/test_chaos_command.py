@@ -71,8 +71,31 @@ def test_a_service_that_takes_webhooks(tmp_path, key, kinds, failures):
     arguments += [f"--map=https://pay.invalid=http://{HOST}:{port}", '--signal=t/ask={"ok": true}', f"--faults={kinds}"]
     arguments += ["--reset=rm -rf data; mkdir data", "--check=test $(ls data | wc -l) -le 1"]
     text = chaos(tmp_path, *arguments, "--", "python", "-c", SERVICE, str(port), key, status=min(failures, 1))
-    assert (text.count("FAILED"), len(re.findall("passed: (?!.* [19]0 %)", text))) == (failures, 1 if failures else 6)
+    assert (text.count("FAILED"), len(re.findall("passed: (?!.* [1379]0 %)", text))) == (failures, 1 if failures else 9)
     assert "not exercised: the wait of t/rest" in text
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("effect", "moment"),
+    [
+        ("threading.Timer(0.2, pathlib.Path('data', 'paid').touch).start()", "answer"),
+        ("pathlib.Path('data', str(os.getpid())).touch()", "lost"),
+    ],
+)
+def test_a_service_that_answers_first_or_forgets_its_ids_is_caught(tmp_path, effect, moment):
+    [port] = free_ports(1)
+    arguments = files(tmp_path, target={"http": {"url": f"http://{HOST}:{port}/pay"}})
+    arguments += ["--reset=rm -rf data; mkdir data", "--check=sleep 0.5; test $(ls data | wc -l) = 1", "--faults=kill"]
+    service = ["import os, threading" + re.sub(r"pathlib\.Path.*", effect, SERVICE), str(port)]
+    assert f"kill@{moment}:t" in chaos(tmp_path, *arguments, "--", "python", "-c", *service, status=1)
+
+
+def test_a_key_that_lasts_only_for_one_run_is_caught(tmp_path):
+    arguments = files(tmp_path, handler='open(f"data/{job.run_id}", "w").close()')
+    arguments += ["--reset=rm -rf data; mkdir data", "--check=test $(ls data | wc -l) = 1", "--faults=lost"]
+    text = chaos(tmp_path, *arguments, "--", "python", "worker.py", status=1)
+    assert re.findall("FAILED: (.*)", text) == ["the last result of t is lost, and its run is retried"]
 
 
 @pytest.mark.long
@@ -129,7 +152,7 @@ def test_a_broadcast_gets_no_stale_attempt(tmp_path):
     arguments = files(tmp_path)
     (tmp_path / "tasks.json").write_text(json.dumps({"name": "t", "target": QUEUE, "broadcast": {}}))
     text = chaos(tmp_path, *arguments, "--check=true", "--faults=lost,stale", "--", "python", "worker.py")
-    assert "2 of 2 trials passed" in text and "not exercised: a stale attempt of t" in text
+    assert "3 of 3 trials passed" in text and "not exercised: a stale attempt of t" in text
 
 
 @pytest.mark.long
@@ -137,7 +160,7 @@ def test_an_allowed_command_runs(tmp_path):
     arguments = files(tmp_path, {"name": "u", "target": {"exec": {"argv": ["/bin/mkdir", str(tmp_path / "ran")]}}})
     (tmp_path / "jobs").write_text('{"task": "t", "payload": 1}\n{"task": "u"}\n')
     arguments += ["--allow=command=/bin/mkdir", "--check=rmdir ran", "--faults=lost"]
-    assert "2 of 2 trials passed" in chaos(tmp_path, *arguments, "--", "python", "worker.py")
+    assert "3 of 3 trials passed" in chaos(tmp_path, *arguments, "--", "python", "worker.py")
 
 
 def test_programs_get_only_the_named_variables(tmp_path):

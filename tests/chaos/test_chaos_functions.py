@@ -31,8 +31,8 @@ def fulfil(order: int, job: Job) -> None:
 CHECK = "count() { ls books | grep -cE $1; }; test $(count charge) -le 1 -a $(count charge) = $(count 'ship|refund')"
 
 
-def trials(directory, *flags, status):
-    (directory / "shop.py").write_text(APP)
+def trials(directory, *flags, status, app=APP):
+    (directory / "shop.py").write_text(app)
     (directory / "jobs").write_text('{"task": "fulfil", "payload": 1}\n')
     flags += ("--yes", "--jobs=jobs", PYTHON_PATH, "--signal=fulfil/approve", "--reset=rm -rf books; mkdir books")
     worker = ["python", "-m", "campanile", "worker", "shop:app", "--sync"]
@@ -57,3 +57,10 @@ def test_a_refund_that_ignores_its_key_is_caught_behind_a_rejection(tmp_path):
 def test_a_function_survives_kills_at_a_step(tmp_path):
     text = trials(tmp_path, "--env=BROKEN=", "--trial=kill:fulfil/charge,leader:fulfil/charge", status=0)
     assert "2 of 2 trials passed" in text
+
+
+@pytest.mark.long
+def test_a_refund_outside_a_step_is_caught(tmp_path):
+    app = APP.replace('job.steps.run("refund", book, "refund")', 'book("refund", uuid.uuid4().hex)')
+    text = trials(tmp_path, "--env=BROKEN=", "--trial=fail:ship,lost:fulfil", status=1, app=app)
+    assert "FAILED: ship fails for good, and the result of fulfil is lost" in text

@@ -33,8 +33,11 @@ def broken(shop, old, new, kinds):
 @pytest.mark.long
 def test_the_shop_passes(shop):
     text = chaos(shop, PYTHON_PATH, "--seeds=2", "--junit=result.xml", *shop_arguments(shop))
-    # Four faults at each of four places, a failure of both steps, and the clean trial.
-    assert len(re.findall(r"passed: (?!seed|.* [19]0 %)", text)) == 19 and "seed 2: " in text
+    # Six faults at each of four places, a failure of both steps, and the clean trial.
+    assert (
+        len(re.findall(r"passed: (?!seed|.* [1379]0 %|.*, and the result of (checkout/c|send)|the last)", text)) == 27
+    )
+    assert "seed 2: " in text and "passed: the last result of checkout/charge is lost" in text
     assert "not exercised: expire_order" in text and "not exercised: refund" not in text
     assert ElementTree.parse(shop / "result.xml").find(".//failure") is None
 
@@ -61,3 +64,10 @@ def test_a_second_refund_is_caught(shop):
     text = broken(shop, "job.occurrence, sale.order, -sale.cents", "None, sale.order, -sale.cents", "fail,lost")
     assert re.findall("--trial '?([^' ]*)", text) == ["fail:checkout/ship,lost:checkout/charge@undo"]
     assert re.search(r"\[(\d+), -\1, -\1\]", text)
+
+
+@pytest.mark.long
+def test_a_key_that_outlasts_a_refund_is_caught(shop):
+    text = broken(shop, "job.occurrence, sale.order, sale.cents", "sale.order, sale.order, sale.cents", "fail")
+    assert re.findall("FAILED: (.*)", text) == ["checkout/ship fails for good"]
+    assert "after a retry of the failed run" in text

@@ -1,6 +1,8 @@
-"""Random orders end right in the receiver's books, despite lost answers, retries, cancels and killed leaders.
+"""Random orders end right in the receiver's books, despite lost answers, errors after the effect, killed processes,
+retries, cancels and killed leaders.
 
-`ORDERS` sets their number, and `SEED` their faults and actions.
+`ORDERS` sets their number, and `SEED` their faults and actions. `SETTLES` is how often a person settles work in doubt
+although no retry has asked for that.
 """
 
 import os
@@ -18,11 +20,18 @@ pytestmark = pytest.mark.long
 
 ORDERS = int(os.environ.get("ORDERS", "1000"))
 SEED = os.environ.get("SEED", "1")
+SETTLES = float(os.environ.get("SETTLES", "0.3"))
 KILLS = 3
 FAULTY_RUNS = 5
 """The later runs of an order meet no fault and no cancel, so the order has to end."""
 APPROVAL_ABOVE = 1000
 TWICE = {"max_attempts": 2, "initial": "10ms"}
+COMMAND = """
+set -- -H "webhook-id: $CAMPANILE_OCCURRENCE_ID" -H "campanile-item: $CAMPANILE_ITEM"
+answer=$(curl -s -w '%%{http_code}' "$@" -d @- %s)
+case $answer in *200) printf %%s "${answer%%200}" ;; *502 | *504) kill -9 $$ ;; *) exit 1 ;; esac
+"""
+"""Calls the receiver, and is killed where a webhook's answer would be lost."""
 
 
 class FaultyBooks(Books):
@@ -36,7 +45,7 @@ class FaultyBooks(Books):
         """Gives all attempts at a piece of work in one run the same fault."""
         order = call["input"]["order"]
         draw = random.Random(f"{SEED} {order} {self.retries[order]} {call['name']} {headers['campanile-item']}")
-        [kinds] = draw.choices([("closed", "large", 502, 504), (400, 500), (None,)], [4, 8, 88])
+        [kinds] = draw.choices([("closed", "large", 502, 504), ("error",), (400, 500), (None,)], [4, 4, 8, 84])
         fault = draw.choice(kinds) if self.retries[order] < FAULTY_RUNS else None
         self.calls_by_order[order].append(call)
         self.counts[f"fault {fault}"] += 1
@@ -58,6 +67,7 @@ class Order:
         self.payload = self.new_payload()
         self.approved = set()
         self.history = []
+        self.has_settled = False
 
     def new_payload(self):
         return {"order": self.number, "total": self.draw.randrange(1, 1500), "lines": self.draw.sample(range(4), 2)}
@@ -129,35 +139,43 @@ class Order:
         found = [one for one in self.books.effects_of(self.number) if one["id"].startswith(work["work_id"])]
         body = {name: work[name] for name in ("step", "item", "undo", "work_id") if name in work}
         body["made"] = bool(found)
+        self.books.counts["orders that were settled"] += not self.has_settled
+        self.has_settled = True
         if found and not work.get("undo"):
             body["output"] = found[0]
         # An undo that is settled is no longer owed, so a request that is repeated after a kill gets 400.
         self.send("POST", f"runs/{work['run']}/settle", body, tolerated=[400] if work.get("undo") else [])
 
+    def settle_all(self, view):
+        for work in view.get("unsettled", []):
+            if work.get("in_doubt"):
+                self.settle(work)
+        view = self.send("GET", f"runs/{view['id']}")
+        self.check(view)
+        return view
+
     def retry(self, view, is_faulty):
         """Returns the next run, or `None` if the order is undone and given up."""
         path = f"runs/{view['id']}"
-        if self.draw.random() < 0.3 or not is_faulty:
-            for work in view.get("unsettled", []):
-                if work.get("in_doubt"):
-                    self.settle(work)
-            view = self.send("GET", path)
-            self.check(view)
+        if self.draw.random() < SETTLES or (not is_faulty and "run settle" in str(view["attempts"])):
+            view = self.settle_all(view)
         restart = {"from": ["draft"]}
         requests = [{}, {"from": "failed"}, {"from": "undo", "resend": True}, {"from": "undo"}, {"from": ["charge"]}]
         requests += [{**more, "payload": self.new_payload()} for more in ({}, restart, restart)]
         body = self.draw.choice(requests) if is_faulty else restart
         if body.get("from") == "undo" and not view.get("unsettled"):
             return None
-        answer = self.send("POST", f"{path}/retry", body, tolerated=[400, 409] if is_faulty else [])
+        answer = self.send("POST", f"{path}/retry", body, tolerated=[400, 409] if is_faulty else [409])
         if answer is None:
+            if not is_faulty:
+                self.settle_all(view)
             return view["id"]
         self.payload = body.get("payload", self.payload)
         return answer["run"]
 
     def play(self):
         run = self.send("POST", "tasks/order/trigger", {"payload": self.payload})["run"]
-        for retries in range(FAULTY_RUNS + 3):
+        for retries in range(FAULTY_RUNS + 4):
             view = self.follow(run, retries < FAULTY_RUNS)
             self.check(view)
             self.books.retries[self.number] += 1
@@ -169,6 +187,11 @@ class Order:
 
 class Orders(BooksCase):
     node_count = 3
+    node_arguments = ("--exec-shell",)
+
+    def command(self, name):
+        line = COMMAND % self.books.target(name)["http"]["url"]
+        return {"exec": {"argv": [line], "shell": True, "capture": True}}
 
     def piece(self, name, value, *needs, **fields):
         return self.hook(name, *needs, given={"order": "payload.order", "value": value}, retry=TWICE, **fields)
@@ -179,11 +202,13 @@ class Orders(BooksCase):
     def define(self):
         ship = self.piece("ship", "payload.charge", undo=self.undo("recall", "steps.ship.output"))
         self.put("deliver", workflow({"ship": ship}), overlap="allow")
-        free = self.undo("free", "output", per_item=True)
+        free = self.undo("free", "output", per_item=True, target=self.command("free"))
         refund = self.undo("refund", "steps.charge.output")
         parcel = {"order": "payload.order", "charge": "steps.charge.output.id"}
         steps = {
-            "book": self.piece("book", "item", for_each={"items": "payload.lines"}, undo=free),
+            "book": self.piece(
+                "book", "item", for_each={"items": "payload.lines"}, undo=free, target=self.command("book")
+            ),
             "draft": self.piece("draft", "payload.total"),
             "approve": step("draft", when=f"payload.total > {APPROVAL_ABOVE}", **SIGNAL),
             "charge": self.piece("charge", "steps.draft.output.input.value", "book", "draft", "approve", undo=refund),

@@ -9,7 +9,7 @@ from event_support import EventCase
 from harness import HOST
 
 ONCE = {"max_attempts": 1}
-LOST = ("closed", "silent", "large", 502, 504)
+LOST = ("closed", "silent", "large", "error", 502, 504)
 """The faults that commit the effect and lose the answer. Any other fault is a status, and has no effect."""
 
 
@@ -25,7 +25,7 @@ class Handler(BaseHTTPRequestHandler):
                 self.rfile.read()
             elif fault != "closed":
                 answer = json.dumps("x" * 70_000 if fault == "large" else effect).encode()
-                self.send_response(fault if isinstance(fault, int) else 200)
+                self.send_response(fault if isinstance(fault, int) else 500 if fault == "error" else 200)
                 self.send_header("content-type", "application/json")
                 self.send_header("content-length", str(len(answer)))
                 self.end_headers()

@@ -1,0 +1,127 @@
+"""An error is no proof that nothing happened, and a retry passes over no work that is made.
+
+The books in the server's unit tests cover the rules. These tests show each once, through the API and the command line.
+"""
+
+from books_support import ONCE, BooksCase
+from support import warnings
+from workflow_support import step, workflow
+
+
+class Guards(BooksCase):
+    node_arguments = ("--exec-shell",)
+
+    def reserve(self):
+        return self.hook("reserve", undo=self.hook("free"))
+
+    def test_a_refund_that_failed_after_its_effect_is_finished_before_the_order_ships(self):
+        run = self.failed(self.order(), ship=400, refund="error")
+        [work] = self.get(f"runs/{run}")["unsettled"]
+        self.assertEqual((work["in_doubt"], work["webhook_id"]), (True, self.books.ids("refund")[0]))
+        problem = self.refused(400, "invalid_field", "POST", f"runs/{run}/settle", {"step": "charge", "made": True})
+        self.assertIn("--undo", problem["detail"])
+        self.retried(run, "succeeded")
+        self.expect_effects("charge", "refund", "charge", "ship")
+
+    def test_an_error_stops_another_payload_until_it_is_settled(self):
+        run = self.failed(self.order(), charge=500)
+        reason = self.refusal(run, {"payload": 900})
+        self.assertIn(f"campanile run settle {run} charge --not-made", reason)
+        self.assertIn("permanent error", reason)
+        self.cli("run", "settle", run, "charge", "--not-made", "--work-id", self.books.ids("charge")[0])
+        self.retried(run, "succeeded", payload=900)
+        self.assertEqual(self.books.inputs("charge"), [900])
+
+    def test_a_killed_command_is_in_doubt_and_one_that_fails_is_not(self):
+        for line, in_doubt in (("kill -9 $$", 1), ("exit 1", None)):
+            self.put("job", {"exec": {"argv": [line], "shell": True}}, retry=ONCE)
+            self.assertEqual(self.finished(self.trigger("job"), "failed").get("in_doubt"), in_doubt)
+
+    def fallback(self):
+        invoice = self.hook("invoice", "card", **{"if": "steps.card.state == 'failed'"})
+        card = self.hook("card", "reserve", optional=True)
+        return {
+            "reserve": self.reserve(),
+            "card": card,
+            "invoice": invoice,
+            "ship": self.hook("ship", "card", "invoice"),
+        }
+
+    def test_a_card_is_not_charged_after_its_invoice(self):
+        run = self.failed(self.fallback(), card=503, ship=400)
+        self.assertEqual(self.plan(run), {"reserve": "run", "card": "keep", "invoice": "keep", "ship": "run"})
+        self.retried(run, "succeeded")
+        self.expect_effects("reserve", "invoice", "free", "reserve", "ship")
+
+    def test_a_card_in_doubt_stops_the_retry_after_its_invoice(self):
+        self.assertIn("card --not-made", self.refusal(self.failed(self.fallback(), card=504, ship=400)))
+
+    def test_a_payload_that_takes_the_other_branch_needs_keep(self):
+        steps = {name: self.hook(name, **{"if": f"payload == '{name}'"}) for name in ("air", "sea")}
+        run = self.failed({**steps, "mail": self.hook("mail", "air", "sea")}, "air", mail=400)
+        self.assertIn('"air" in `keep`', self.refusal(run, {"payload": "sea"}))
+        self.assertEqual(warnings(self.retry(run, payload="sea", keep=["air"])), ["results_dropped"])
+
+    def test_items_are_matched_by_their_input(self):
+        pay = self.hook("pay", given="item.id", for_each={"items": "payload", "parallel": 1})
+        run = self.failed({"pay": pay, "mail": self.hook("mail", "pay")}, [{"id": 1}, {"id": 2}], mail=400)
+        self.assertIn("`keep`", self.refusal(run, {"payload": [{"id": 2}, {"id": 3}]}))
+        self.retried(run, "succeeded", payload=[{"id": number, "seen": True} for number in (3, 2, 1)])
+        self.assertEqual(self.books.inputs("pay"), [1, 2, 3])
+
+    def test_work_behind_an_undone_step_is_stale_or_runs_again(self):
+        steps = {
+            "reserve": self.reserve(),
+            "note": self.hook("note", "reserve"),
+            "rest": step("note", sleep="1ms"),
+            "load": self.hook("load", "rest", repeatable=True),
+        }
+        started = self.retry(self.failed(steps, load="closed"))
+        self.assertEqual(warnings(started), ["stale_results"])
+        shown = self.steps(self.finished(started["run"], "succeeded")["id"])
+        self.assertEqual([name for name, one in shown.items() if one.get("stale") or one.get("kept")], ["note"])
+        self.assertTrue(shown["note"]["stale"])
+        self.expect_effects("reserve", "note", "load", "free", "reserve", "load")
+
+    def test_the_plain_retry_of_a_success_in_doubt_is_refused(self):
+        self.books.faults = {"mail": 504}
+        steps = {**self.order(), "mail": self.hook("mail", "ship", optional=True)}
+        run = self.finished(self.begin(steps, 5), "succeeded")["id"]
+        self.assertRegex(self.refusal(run), f"campanile workflow retry {run}.*force")
+        self.books.faults = {}
+        self.retried_by_cli(run, "succeeded")
+        self.expect_effects("charge", "ship", "mail")
+
+    def test_a_failed_notice_owes_no_refund_but_can_be_undone(self):
+        self.books.faults = {"notice": 500}
+        self.put("w", workflow(self.order(), {"notice": self.hook("notice")}))
+        view = self.finished(self.trigger("w", 5), "failed")
+        self.assertFalse(view.keys() & {"undo_owed", "unsettled"})
+        self.assertIn("charge", self.refusal(view["id"], {"payload": 6}))
+        self.assertEqual(self.plan(view["id"], {"from": "undo"}), {"charge": "undo"})
+        self.retried(view["id"], "cancelled", "undo")
+        self.expect_effects("charge", "ship", "refund")
+
+    def test_settling_names_what_was_undone(self):
+        run = self.failed(self.order(), ship=504)
+        [warning] = self.call("POST", f"runs/{run}/settle", {"step": "ship", "made": True})["warnings"]
+        self.assertRegex(warning["message"], f"charge.*campanile workflow retry {run}")
+
+    def test_a_plan_warns_of_a_newer_version_and_of_what_finally_has_read(self):
+        steps = {"up": self.hook("up"), "test": self.hook("test", "up")}
+        last = {"down": self.hook("down", given="steps.up.output")}
+        self.books.faults = {"test": 400}
+        self.put("w", workflow(steps, last))
+        run = self.finished(self.trigger(), "failed")["id"]
+        self.put("w", workflow(steps, last, parallel=1))
+        self.assertEqual(warnings(self.retry(run)), ["finally_read_result", "newer_version"])
+
+    def test_a_race_between_steps_with_undos_is_warned_of(self):
+        steps = {"reserve": self.reserve(), "other": self.hook("other"), "go": step("reserve", "other", join="first")}
+        self.assertEqual(warnings(self.put("w", workflow(steps))), ["loser_not_undone"])
+
+    def test_a_bulk_retry_leaves_a_steps_run_to_its_workflow(self):
+        self.put("ship", **self.hook("ship"))
+        self.failed({"reserve": self.reserve(), "ship": step("reserve", task="ship")}, ship=400)
+        self.cli("run", "retry", "--since", "1h", "--yes")
+        self.assertIn("failed, retried", self.cli("run", "list"))
