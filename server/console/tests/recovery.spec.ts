@@ -1,3 +1,7 @@
+import { once } from 'node:events';
+import { createServer } from 'node:http';
+import type { AddressInfo } from 'node:net';
+
 import type { Schemas } from './support/cluster';
 import { button, card, confirm, expect, expectAccessible, rows, test } from './support/fixtures';
 import { HOSTILE, SHOWN } from './support/hostile';
@@ -80,6 +84,48 @@ test('a step in doubt is resent for its undo, and settled by a caller who may wr
   await page.getByLabel('it had its effect').check();
   await confirm(page, 'Settle');
   await expect(work).toBeHidden();
+});
+
+test('a webhook in doubt shows the id that was sent, and settling it names what was undone', async ({
+  page,
+  ns,
+  open,
+}) => {
+  let seenId = 'none';
+  const receiver = createServer((request) => {
+    seenId = String(request.headers['webhook-id']);
+    request.socket.destroy();
+  });
+  await once(receiver.listen(0, '127.0.0.1'), 'listening');
+  try {
+    const url = `http://127.0.0.1:${(receiver.address() as AddressInfo).port}/ship`;
+    await ns.putWorkflow('order', { ...ORDER, ship: { needs: ['charge'], target: { http: { url } } } });
+    const id = await ns.trigger('order');
+    await ns.work();
+    await ns.work();
+    await open(`runs/${id}`);
+  } finally {
+    receiver.close();
+  }
+  await expect(card(page, 'Steps').getByRole('button', { name: /^charge Undone/ })).toBeVisible();
+  await expect(card(page, 'Step ship')).toContainText('In doubt');
+  await expect(card(page, 'Unsettled work')).toContainText(seenId);
+  await button(page, 'Settle').click();
+  await page.getByLabel('it had its effect').check();
+  await confirm(page, 'Settle');
+  await expect(card(page, 'Unsettled work')).toBeHidden();
+  await expect(page.getByRole('alert')).toContainText(/were undone: .*charge/);
+});
+
+test('the retry of a success with a step in doubt resends only that step', async ({ page, ns, open }) => {
+  await ns.putWorkflow('order', { ship: { target: QUEUE }, mail: { needs: ['ship'], target: QUEUE, optional: true } });
+  const id = await ns.trigger('order');
+  await ns.work();
+  await ns.work(UNANSWERED);
+  await open(`runs/${id}`);
+  await button(page, 'Retry').click();
+  await confirm(page, 'Retry');
+  expect((await ns.run(await ns.work())).workflow?.step).toBe('mail');
 });
 
 test('a job in doubt is marked in lists, says why it is not replayed, and is settled', async ({ page, ns, open }) => {

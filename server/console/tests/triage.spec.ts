@@ -47,6 +47,7 @@ test('a retried run names its retry, shows its chain, and asks before another', 
     `Retried as ${second}. The newest retry, ${third}, has succeeded.`,
   );
   await expect(rows(card(page, 'Retries'))).toContainText([SHOWN, 'still no disk', 'Succeeded']);
+  await expect(rows(card(page, 'Retries')).first()).toContainText(/Failed\s*Retried/);
   await expect(page.getByRole('button', { name: /^Retry/ })).toHaveCount(0);
   await expectSound(page);
   await link(card(page, 'Retries'), third).click();

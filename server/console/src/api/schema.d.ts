@@ -3523,6 +3523,8 @@ undo_owed?: boolean;
 unsettled?: components["schemas"]["UnsettledWork"][];
 /** Format: int64 */
 version: number;
+warnings?: components["schemas"]["Warning"][];
+webhook_id?: string | null;
 work_id?: null | components["schemas"]["OccurrenceId"];
 worker?: string | null;
 workflow?: null | components["schemas"]["StepContext"];
@@ -3564,6 +3566,7 @@ code?: string | null;
 detail?: string | null;
 retried_as?: null | components["schemas"]["RunId"];
 run: components["schemas"]["RunId"];
+skipped?: boolean;
 };
 SelectedRuns: {
 next_page_token?: string | null;
@@ -4158,6 +4161,7 @@ item?: number | null;
 run: components["schemas"]["RunId"];
 step: string;
 undo?: boolean;
+webhook_id?: string | null;
 work_id?: null | components["schemas"]["OccurrenceId"];
 };
 VersionInfo: {

@@ -23,7 +23,9 @@
   const isWorkflow = untrack(() => !!run.steps);
   const isFunction = untrack(() => !!run.durable);
   const hasSteps = isWorkflow || isFunction;
-  const canKeep = untrack(() => hasSteps && !run.settled_as_made && (!!step || run.state !== 'succeeded'));
+  // A workflow may succeed with an optional step in doubt. Its retry then resends only what failed.
+  const hasWorkLeft = untrack(() => run.state !== 'succeeded' || (isWorkflow && !!run.in_doubt));
+  const canKeep = untrack(() => hasSteps && !run.settled_as_made && (!!step || hasWorkLeft));
   let text = $state(original);
   let keepsResults = $state(canKeep);
   let usesLatest = $state(false);
@@ -46,7 +48,7 @@
     const payload = text === original ? undefined : parseField(text, 'payload');
     if (isFunction) return { payload, force: (canKeep && !keepsResults) || resend };
     if (!isWorkflow) return { payload, from: hasFailedParts && !repeatsParts ? 'failed' : undefined, force: resend };
-    // Without `force`, a workflow that did not succeed would keep its results.
+    // Without `force`, a workflow that did not succeed would keep its results, and one in doubt would be refused.
     if (!keepsResults) return { payload, force: canKeep || undefined, resend };
     const chosen = (choice: string): string[] | undefined => {
       const names = [...choices.keys()].filter((name) => choices.get(name) === choice);
@@ -110,7 +112,7 @@
         />Run it again all the same
       </label>
     {/if}
-  {:else if run.state === 'succeeded' && !step && !hasFailedParts}
+  {:else if run.state === 'succeeded' && !canKeep && !step && !hasFailedParts}
     <p class="notice" data-tone="warning">This run has succeeded. A retry does its work again.</p>
   {/if}
   {#if run.steps && !step && run.state !== 'succeeded' && (run.undo_owed || run.in_doubt || onlyUndoes)}
@@ -137,10 +139,11 @@
   {:else if run.parts && (repeatsParts || !hasFailedParts)}
     <p class="notice" data-tone="warning">Every part runs again, also those that succeeded.</p>
   {/if}
-  {#if hasPlans && ((run.in_doubt && !isFunction) || run.settled_as_made || resends)}
+  {#if hasPlans && ((run.in_doubt && !(isFunction && hasWorkLeft)) || run.settled_as_made || resends)}
     <label class="check">
       <input type="checkbox" bind:checked={resends} />
       {#if run.settled_as_made}Repeat the work, although it was settled as made
+      {:else if isFunction}Repeat every step, although the run has succeeded
       {:else if onlyUndoes}Resend work in doubt, and then undo it
       {:else}Resend work in doubt even if its delivery is at most once{/if}
     </label>

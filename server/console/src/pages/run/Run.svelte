@@ -50,7 +50,6 @@
 
 <PageHeader title="Run {id}" {parents}>
   {#if data.value}<Badge state={stateOf(data.value.run)} /><WorkBadges run={data.value.run} />{/if}
-  {#if nextId}<Badge state="retried" />{/if}
   {#snippet actions()}{#if data.value}<RunActions {path} run={data.value.run} />{/if}{/snippet}
 </PageHeader>
 

@@ -101,9 +101,9 @@
         <dt>Node</dt>
         <dd>{run.node}</dd>
       </div>{/if}
-    {#if run.work_id}<div>
-        <dt>Work id</dt>
-        <dd class="mono">{run.work_id}</dd>
+    {#if run.webhook_id ?? run.work_id}<div>
+        <dt>{run.webhook_id ? 'Webhook id' : 'Work id'}</dt>
+        <dd class="mono">{run.webhook_id ?? run.work_id}</dd>
       </div>{/if}
     {#if run.priority}<div>
         <dt>Priority</dt>

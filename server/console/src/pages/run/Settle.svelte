@@ -17,25 +17,28 @@
   import { parseField } from '../../format/json';
   import { route } from '../../state/route.svelte';
 
-  let { work, isFanOut, onclose }: { work: Work; isFanOut: boolean; onclose: () => void } = $props();
+  type Props = { work: Work; isFanOut: boolean; onwarnings: (all: Schemas['Warning'][]) => void; onclose: () => void };
+  let { work, isFanOut, onwarnings, onclose }: Props = $props();
 
   let made = $state<boolean>();
   let text = $state('');
+  const seenId = $derived(work.webhook_id ?? work.work_id);
   const hasOutput = $derived(made && !work.undo && !isFanOut);
 
   async function submit(): Promise<string> {
     const { run: id, step, item, undo, work_id } = work;
     const output = hasOutput ? parseField(text, 'output') : undefined;
     const body = { made: !!made, output, step, item, undo, work_id };
-    await call(api.POST('/v1/namespaces/{ns}/runs/{id}/settle', { params: { path: { ns: route.ns, id } }, body }));
+    const params = { path: { ns: route.ns, id } };
+    const { warnings } = await call(api.POST('/v1/namespaces/{ns}/runs/{id}/settle', { params, body }));
+    onwarnings(warnings ?? []);
     return `Settled ${nameOf(work)} as ${made ? 'made' : 'not made'}.`;
   }
 </script>
 
 <Dialog title="Settle {nameOf(work)}" action="Settle" disabled={made === undefined} {submit} {onclose}>
   <p>
-    Check at the receiver what happened{#if work.work_id}&nbsp;to <code>{work.work_id}</code>{/if}. Retries rely on your
-    answer.
+    Check at the receiver what happened{#if seenId}&nbsp;to <code>{seenId}</code>{/if}. Retries rely on your answer.
     {#if isFanOut}It applies to every part that is in doubt.{/if}
   </p>
   <label class="check"><input type="radio" name="made" value={true} bind:group={made} />Made: it had its effect</label>

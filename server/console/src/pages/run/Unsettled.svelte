@@ -15,11 +15,17 @@
     // A step is settled in its workflow run or its function. A function's lost attempt may have no step to name.
     const isSettledByStep = run.durable ? run.unsettled?.length : run.steps || run.called_by;
     if (isSettledByStep || run.workflow || !run.in_doubt) return run.unsettled ?? [];
-    return [{ run: run.id, in_doubt: true, work_id: run.parts ? undefined : (run.work_id ?? run.occurrence_id) }];
+    const ids = run.parts ? {} : { work_id: run.work_id ?? run.occurrence_id, webhook_id: run.webhook_id };
+    return [{ run: run.id, in_doubt: true, ...ids }];
   });
   let settling = $state.raw<Work>();
+  /** Only the response to `settle` has these, so they stay until the page is left. */
+  let warnings = $state.raw<Schemas['Warning'][]>([]);
 </script>
 
+{#each warnings as { message }, index (index)}
+  <p class="notice strong" data-tone="warning" role="alert"><Text value={message} /></p>
+{/each}
 {#if pieces.length}
   <Card title="Unsettled work" table>
     {#snippet actions()}
@@ -36,7 +42,7 @@
               <a href={route.to(['runs', work.run], { step: work.step })}><Text value={nameOf(work)} clip={46} /></a>
               {#if work.run !== run.id}<span class="muted">in {work.run}</span>{/if}
             </td>
-            <td class="mono wide-only">{work.work_id}</td>
+            <td class="mono wide-only">{work.webhook_id ?? work.work_id}</td>
             <td>
               <div class="row">
                 <Badge state={work.in_doubt ? 'in_doubt' : 'undo_owed'} tone="warning" />
@@ -49,4 +55,11 @@
     </table>
   </Card>
 {/if}
-{#if settling}<Settle work={settling} isFanOut={!!run.parts} onclose={() => (settling = undefined)} />{/if}
+{#if settling}
+  <Settle
+    work={settling}
+    isFanOut={!!run.parts}
+    onwarnings={(more) => (warnings = [...warnings, ...more])}
+    onclose={() => (settling = undefined)}
+  />
+{/if}

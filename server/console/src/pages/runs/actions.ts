@@ -76,7 +76,10 @@ export async function preview(action: RunAction, ns: string, filter: RunFilter, 
 
 /** Like a retry by filter, this neither repeats a retry nor cancels another run. A plain retry may do both. */
 async function retry(path: RunPath): Promise<unknown> {
-  const run = await call(api.GET('/v1/namespaces/{ns}/runs/{id}', { params: { path } }));
+  const read = (id: string) => call(api.GET('/v1/namespaces/{ns}/runs/{id}', { params: { path: { ...path, id } } }));
+  const run = await read(path.id);
+  // A step's run is left to the retry of its workflow run. That is no failure.
+  if (run.workflow && (await read(run.workflow.run)).retried_as) return;
   if (run.retried_as) throw new Error(`It has been retried meanwhile, as ${run.retried_as}.`);
   if (!run.steps && run.state !== 'cancelled') return replay({ ns: path.ns, name: run.queue ?? '@http' }, run.id);
   const params = { path: { ns: path.ns, name: run.task_id } };

@@ -56,7 +56,7 @@
   {#snippet actions()}
     <Badge state={stateOf(step)} tone={toneOfStep(step)} />
     {#if step.stale}<Badge state="stale" tone="warning" />{/if}
-    {#if step.outcome_unknown && !step.kind}<Badge state="outcome_unknown" />{/if}
+    {#if step.outcome_unknown && !step.kind}<Badge state="in_doubt" tone="warning" />{/if}
     {#if session.may('run') && step.awaits_signal}
       <button class="small danger" onclick={() => (dialog = 'Reject')}>Reject</button>
       <button class="small primary" onclick={() => (dialog = 'Approve')}>Approve</button>
@@ -145,10 +145,10 @@
         <a
           class="legend"
           data-tone={toneOfStep(item)}
-          title={item.why ?? item.state}
+          title={item.why ?? stateOf(item)}
           href={item.run ? route.to(['runs', item.run]) : undefined}
         >
-          Item {item.item} <span class="visually-hidden">{item.state}</span>
+          Item {item.item} <span class="visually-hidden">{stateOf(item).replace('_', ' ')}</span>
         </a>
       {/each}
     </div>

@@ -3,9 +3,10 @@ import { toneOf, type Tone } from '../../format/states';
 
 export type Step = Schemas['StepView'];
 
-/** Returns a step's state, with states of their own for the kinds of waits and of a function's failures. */
+/** Returns a step's state, with states of their own for undone work, the kinds of waits and a function's failures. */
 export function stateOf(step: Step): string {
   if (step.awaits_signal) return 'awaiting_signal';
+  if (step.state === 'succeeded' && step.undo?.state === 'succeeded') return 'undone';
   if (step.kind) {
     if (step.outcome_unknown) return 'in_doubt';
     if (step.handled) return 'handled';
@@ -17,7 +18,7 @@ export function stateOf(step: Step): string {
 
 export function toneOfStep(step: Step): Tone {
   if (['awaiting_signal', 'in_doubt'].includes(stateOf(step))) return 'warning';
-  return step.handled || step.state === 'blocked' ? 'neutral' : toneOf(step.state);
+  return step.handled || ['blocked', 'undone'].includes(stateOf(step)) ? 'neutral' : toneOf(step.state);
 }
 
 const URGENT_STATES = ['awaiting_signal', 'in_doubt', 'failed', 'running', 'awaiting_event', 'sleeping'];
