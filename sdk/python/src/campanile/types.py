@@ -921,6 +921,7 @@ class CompleteRun(TypedDict):
 
     error: NotRequired[str | None]
     """With `fail`: what went wrong."""
+    failure: NotRequired[FailureKind | None]
     outlasts: NotRequired[bool]
     """With `succeed` or `fail`, for a run that `may_outlast`: if the lease has ended, the result settles the
     run."""
@@ -2653,6 +2654,11 @@ class RunView(TypedDict):
     """The first 100 of those pieces and undos of a workflow run. Present only in responses for a single run."""
     version: int
     """The version of the task that fired the run."""
+    warnings: NotRequired[list[Warning]]
+    """In the response to `settle`: what is still to be done."""
+    webhook_id: NotRequired[str | None]
+    """For a webhook in doubt: the `webhook-id` that its receiver may have seen. Only in responses for a single
+    run."""
     work_id: NotRequired[OccurrenceId | None]
     worker: NotRequired[str | None]
     """The worker that holds the run, or held it last, or that a part of a broadcast is for."""
@@ -2706,6 +2712,8 @@ class SelectedRun(TypedDict):
     detail: NotRequired[str | None]
     retried_as: NotRequired[RunId | None]
     run: RunId
+    skipped: NotRequired[bool]
+    """With `code`: the run was left to the retry of the run that it belongs to. That is no failure."""
 
 
 class SelectedRuns(TypedDict):
@@ -2741,7 +2749,8 @@ class SettleRequest(TypedDict):
     """For a workflow run: the step."""
     undo: NotRequired[bool]
     """Settles the undo of the step or the item."""
-    work_id: NotRequired[OccurrenceId | None]
+    work_id: NotRequired[str | None]
+    """Settles only work with this id or `webhook-id`. It tells apart items of several lists that had one index."""
 
 
 class Settled(TypedDict):
@@ -3577,6 +3586,8 @@ class UnsettledWork(TypedDict):
     step: str
     undo: NotRequired[bool]
     """This is about the step's undo."""
+    webhook_id: NotRequired[str | None]
+    """For a webhook: that id as its receiver has seen it."""
     work_id: NotRequired[OccurrenceId | None]
 
 
@@ -3796,6 +3807,9 @@ BrokerKind: TypeAlias = Literal["nats", "kafka", "amqp", "mqtt"] | str
 SaslMechanism: TypeAlias = Literal["plain", "scram-sha-256", "scram-sha-512"] | str
 
 CatchUpPolicy: TypeAlias = Literal["fire_once", "fire_all", "skip"] | str
+
+FailureKind: TypeAlias = Literal["error", "refused", "unknown", "stopped"] | str
+"""What is known of the work of an attempt that has failed."""
 
 WorkResult: TypeAlias = Literal["succeed", "fail", "release", "decline"] | str
 

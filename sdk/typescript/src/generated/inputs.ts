@@ -89,6 +89,7 @@ export type ClaimRequest = {
 export type CompleteRequest = { runs: CompleteRun[]; worker: string };
 export type CompleteRun = {
   error?: string | null;
+  failure?: null | T.FailureKind;
   outlasts?: boolean;
   output?: null | T.Json;
   output_tail?: string | null;

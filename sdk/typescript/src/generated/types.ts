@@ -316,6 +316,7 @@ export type ClusterView = {
 export type CompleteRequest = { runs: CompleteRun[]; worker: string };
 export type CompleteRun = {
   error?: string | null;
+  failure?: null | FailureKind;
   outlasts?: boolean;
   output?: null | Json;
   output_tail?: string | null;
@@ -411,6 +412,7 @@ export type ExecTarget = {
   user?: string | null;
   vars?: Record<string, string>;
 };
+export type FailureKind = 'error' | 'refused' | 'unknown' | 'stopped' | (string & {});
 export type FailureRate = { ratio: Ratio; runs?: number };
 export type Finding = { code: string; field?: string | null; message: string; kind: string; name: string };
 export type FinishSignIn = {
@@ -935,6 +937,8 @@ export type RunView = {
   undo_owed?: boolean;
   unsettled?: UnsettledWork[];
   version: number;
+  warnings?: Warning[];
+  webhook_id?: string | null;
   work_id?: null | OccurrenceId;
   worker?: string | null;
   workflow?: null | StepContext;
@@ -954,7 +958,13 @@ export type Schedule =
     }
   | { except_in?: null | string | string[]; only_in?: null | string | string[]; repeat: string; shift?: null | Shift };
 export type SecretView = { changed_at: Timestamp; hosts?: string[]; name: string; old_until?: null | Timestamp };
-export type SelectedRun = { code?: string | null; detail?: string | null; retried_as?: null | RunId; run: RunId };
+export type SelectedRun = {
+  code?: string | null;
+  detail?: string | null;
+  retried_as?: null | RunId;
+  run: RunId;
+  skipped?: boolean;
+};
 export type SelectedRuns = { next_page_token?: string | null; runs: SelectedRun[] };
 export type Session = {
   authentication: boolean;
@@ -969,7 +979,7 @@ export type SettleRequest = {
   output?: null | Json;
   step?: string | null;
   undo?: boolean;
-  work_id?: null | OccurrenceId;
+  work_id?: string | null;
 };
 export type Settled = { done: number; left: Record<string, number>; next_page_token?: string | null };
 export type ShardMap = { owners: NodeId[] };
@@ -1309,6 +1319,7 @@ export type UnsettledWork = {
   run: RunId;
   step: string;
   undo?: boolean;
+  webhook_id?: string | null;
   work_id?: null | OccurrenceId;
 };
 export type VersionInfo = {

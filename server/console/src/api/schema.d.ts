@@ -2337,6 +2337,7 @@ worker: string;
 };
 CompleteRun: {
 error?: string | null;
+failure?: null | components["schemas"]["FailureKind"];
 outlasts?: boolean;
 output?: null | components["schemas"]["Json"];
 output_tail?: string | null;
@@ -2523,6 +2524,8 @@ vars?: {
 [key: string]: string;
 };
 };
+/** @enum {string} */
+FailureKind: "error" | "refused" | "unknown" | "stopped";
 FailureRate: {
 ratio: components["schemas"]["Ratio"];
 /** Format: int64 */
@@ -2875,6 +2878,7 @@ api: string;
 asks_callers?: boolean | null;
 /** Format: double */
 clock_skew_ms?: number | null;
+connect_error?: string | null;
 distrust?: string | null;
 id: components["schemas"]["NodeId"];
 /** Format: int64 */
@@ -3586,7 +3590,7 @@ made: boolean;
 output?: null | components["schemas"]["Json"];
 step?: string | null;
 undo?: boolean;
-work_id?: null | components["schemas"]["OccurrenceId"];
+work_id?: string | null;
 };
 Settled: {
 /** Format: int64 */
