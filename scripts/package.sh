@@ -41,6 +41,7 @@ python3 "$repo/scripts/notices.py" --simulator | put share/doc/campanile/THIRD-P
 [[ -z $manual ]] || cp -r --no-preserve=mode "$manual" usr/share/doc/campanile/manual
 install -D -m 644 -t usr/lib/systemd/system "$repo"/deploy/systemd/*.service
 install -D -t usr/share/campanile/agent "$repo"/examples/agent/*.sh
+install -D -m 644 -t usr/share/campanile/handover "$repo/examples/handover/split.py"
 "$repo/scripts/install-simulator.sh" "$simulator" usr
 install -m 644 "$repo/deploy/systemd/campanile.toml" etc/campanile/
 

@@ -1,11 +1,12 @@
 """The steps of the guide to scaling move a namespace's schedules between two clusters."""
 
 import re
+import shutil
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
 import campanile
-from harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, highest_level, wait_for
+from harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, ROOT, free_ports, highest_level, wait_for
 from scaling_support import block, shell
 from support import QUEUE, Case
 
@@ -24,7 +25,7 @@ class Handover(Case):
         self.old = self.node
         level = highest_level(BINARY)
         wait_for("the new cluster", lambda: self.new.get("/v1/cluster")["level"] == level)
-        (self.directory / "split.py").write_text(block("The script"))
+        shutil.copy(ROOT / "examples/handover/split.py", self.directory)
 
     def steps(self, *numbers):
         script = block("1.").replace("=shop", f"={self.namespace}") + f"T={self.instant.isoformat()}\n"

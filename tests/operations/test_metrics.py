@@ -213,8 +213,8 @@ class Cluster(WorkflowCase):
         variables = [variable["query"] for variable in dashboard["templating"]["list"]]
         named = set(re.findall(r"\b(?:campanile|process)_\w+", " ".join(panels + rules + variables)))
         self.assertEqual(named - set(server.get("/api/v1/label/__name__/values")["data"]), NEEDS_MORE_SETUP)
-        guide = (ROOT / "docs/guide/monitoring.md").read_text()
-        self.assertEqual([name for name in NEEDS_MORE_SETUP if f"| `{name}{{" not in guide], [])
+        page = (ROOT / "docs/reference/metrics.md").read_text()
+        self.assertEqual([name for name in NEEDS_MORE_SETUP if f"| `{name}{{" not in page], [])
 
 
 @pytest.mark.long

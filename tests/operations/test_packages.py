@@ -121,6 +121,7 @@ class Packages(Case):
         self.assertIn(f"\nExecStart={prefix}/bin/campanile worker run $AGENT_ARGUMENTS\n", unit)
         for recipe in ("docker-run.sh", "kubernetes-job.sh"):
             self.assertTrue(os.access(root / "share/campanile/agent" / recipe, os.X_OK), recipe)
+        self.assertTrue((root / "share/campanile/handover/split.py").is_file())
         simulator = (root / "bin/campanile-sim").resolve(strict=True)
         self.assertTrue(simulator.is_relative_to(root.resolve()) and os.access(simulator, os.X_OK), simulator)
         self.assertEqual(simulator.with_suffix(".commit").read_text(), "abc1234\n")

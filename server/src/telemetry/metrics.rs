@@ -472,7 +472,7 @@ mod tests {
     fn the_guide_lists_every_metric_with_its_kind() {
         use campanile_store::engine::{Disk, FsDisk, Purpose};
 
-        let guide = include_str!("../../../docs/guide/monitoring.md");
+        let guide = include_str!("../../../docs/reference/metrics.md");
         let directory = tempfile::tempdir().unwrap();
         let database = FsDisk::open(directory.path()).unwrap().open("state", Purpose::State, &[]).unwrap();
         let databases = [("log", database.statistics()), ("state", database.statistics())];
@@ -483,7 +483,7 @@ mod tests {
             let (name, kind) = line.split_once(' ').unwrap();
             let suffix = if kind == "counter" { "_total" } else { "" };
             let (plain, labelled) = (format!("| `{name}{suffix}` | {kind} |"), format!("| `{name}{suffix}{{"));
-            assert!(guide.contains(&plain) || guide.contains(&labelled), "docs/guide/monitoring.md lacks {plain}");
+            assert!(guide.contains(&plain) || guide.contains(&labelled), "docs/reference/metrics.md lacks {plain}");
         }
         assert!(text.ends_with("# EOF\n"), "{text}");
     }
