@@ -2,7 +2,7 @@
 //!
 //! A mutant is a small generated code change. One that no seed or test detects shows a gap in the checks. All mutants
 //! go into one build of a copy of the tree, each behind a runtime switch, so the real source stays untouched and one
-//! build serves them all (see `docs/decisions.md`).
+//! build serves them all (see `sim-tests/README.md`).
 //!
 //! 1. [`generate`] finds the mutants, [`instrument`] inserts them, and [`build`] drops those that do not compile.
 //! 2. [`trial`] first runs each seed without a mutant. It must pass, and is then used only for mutants that it reaches.
