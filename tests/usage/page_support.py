@@ -4,11 +4,21 @@ import os
 import re
 import subprocess
 
-from harness import BINARY, DEADLINE_SECONDS, HOST, Node, environment, free_ports, wait_for
+from harness import BINARY, DEADLINE_SECONDS, HOST, ROOT, Node, environment, free_ports, wait_for
 from support import Case
 
 # An error response fails the script, and each response ends with a line break.
 PRELUDE = 'curl() { command curl --disable --silent --show-error --fail-with-body "$@" && echo; }\n'
+# Besides words with a digit or an ellipsis, these depend on the moment or the machine.
+VARYING = {"now", "ago", "in", "ms", "root@vm", "/dev/vda", "Mon"}
+
+
+def page(name):
+    return (ROOT / f"docs/guide/{name}.md").read_text()
+
+
+def words(text):
+    return {word.strip("(),.:") for word in text.split() if not re.search(r"\d|…", word)} - VARYING
 
 
 def blocks(text, language="sh"):
@@ -59,3 +69,9 @@ class PageCase(Case):
         result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False, **options)
         self.assertEqual(result.returncode, 0, script + result.stdout + result.stderr)
         return result.stdout
+
+    def session(self, block, status=0):
+        """Runs the commands of a `console` block. Each must print every word that the block shows below it."""
+        for command, shown in re.findall(r"^\$ (.*)\n((?:[^$].*\n|\n)*)", block, re.MULTILINE):
+            printed = self.shell(f"status=0; {command} 2>&1 || status=$?; [ $status = {status} ]")
+            self.assertEqual(words(shown) - words(printed), set(), printed)

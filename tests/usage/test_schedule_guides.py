@@ -9,29 +9,13 @@ import re
 import subprocess
 from urllib.parse import urlsplit
 
-from harness import DEADLINE_SECONDS, DEFAULT, ROOT, wait_for
-from page_support import PageCase, blocks
+from harness import DEADLINE_SECONDS, DEFAULT, wait_for
+from page_support import PageCase, blocks, page
 
-# Besides words with a digit, these depend on the moment or the machine.
-VARYING = {"now", "ago", "in", "ms", "root@vm", "/dev/vda", "Mon"}
 HOLIDAYS = {"0326": "Good Friday", "0329": "Easter Monday", "0509": "Mother's Day", "1225": "Christmas Day"}
 
 
-def page(name):
-    return (ROOT / f"docs/guide/{name}.md").read_text()
-
-
-def words(text):
-    return {word.strip("(),.:") for word in text.split() if not re.search(r"\d", word)} - VARYING
-
-
 class ScheduleGuides(PageCase):
-    def session(self, block, status=0):
-        """Runs the commands of a `console` block. Each must print every word that the block shows below it."""
-        for command, shown in re.findall(r"^\$ (.*)\n((?:[^$].*\n|\n)*)", block, re.MULTILINE):
-            printed = self.shell(f"status=0; {command} 2>&1 || status=$?; [ $status = {status} ]")
-            self.assertEqual(words(shown) - words(printed), set(), printed)
-
     def test_getting_started(self):
         _install, update = blocks(page("getting-started"))
         start, create, look, explain, submit, cancel = blocks(page("getting-started"), "console")
