@@ -63,6 +63,8 @@ impl End {
     /// Returns what is known of the work, if this end is a failure. Only an exit code is the program's own word.
     pub fn failure(&self) -> FailureKind {
         match self {
+            // A shell exits with 128 plus the signal that has ended its program. Some programs use 129 for a wrong flag.
+            Self::Exited(130..160) | Self::ExitedLeaving(130..160, _) => FailureKind::Unknown,
             Self::Exited(_) | Self::ExitedLeaving(..) => FailureKind::Error,
             Self::NotStarted(_) => FailureKind::Refused,
             Self::Killed(_) | Self::TimedOut | Self::Stopped | Self::Abandoned | Self::Failed(_) => {
