@@ -33,7 +33,7 @@ class Guards(BooksCase):
         self.assertEqual(self.books.inputs("charge"), [900])
 
     def test_a_killed_command_is_in_doubt_and_one_that_fails_is_not(self):
-        for line, in_doubt in (("kill -9 $$", 1), ("exit 1", None)):
+        for line, in_doubt in (("kill -9 $$", 1), ("sh -c 'kill -9 $$'; exit $?", 1), ("exit 1", None)):
             self.put("job", {"exec": {"argv": [line], "shell": True}}, retry=ONCE)
             self.assertEqual(self.finished(self.trigger("job"), "failed").get("in_doubt"), in_doubt)
 
@@ -55,6 +55,58 @@ class Guards(BooksCase):
 
     def test_a_card_in_doubt_stops_the_retry_after_its_invoice(self):
         self.assertIn("card --not-made", self.refusal(self.failed(self.fallback(), card=504, ship=400)))
+
+    def test_a_card_is_not_charged_while_its_invoice_is_in_doubt(self):
+        self.retried(self.failed(self.fallback(), card=503, invoice=504), "succeeded")
+        self.expect_effects("reserve", "invoice", "free", "reserve", "ship")
+
+    def test_settling_a_card_as_made_warns_of_its_invoice(self):
+        run = self.failed(self.fallback(), card=504, ship=400)
+        settled = self.call("POST", f"runs/{run}/settle", {"step": "card", "made": True})
+        self.assertIn("made_twice", warnings(settled))
+
+    def test_repeating_a_card_warns_of_its_invoice(self):
+        run = self.failed(self.fallback(), card=503, ship=400)
+        self.assertIn("results_dropped", warnings(self.retry(run, ["card"])))
+
+    def test_a_required_card_stops_before_it_is_charged_beside_its_invoice(self):
+        invoice = self.hook("invoice", "card", join="always", **{"if": "steps.card.state == 'failed'"})
+        run = self.failed({"card": self.hook("card"), "invoice": invoice}, card=503)
+        self.assertIn('"invoice" in `keep`', self.refusal(run))
+        self.retried(run, "succeeded", keep=["invoice"])
+
+    def test_an_item_that_was_invoiced_is_not_charged(self):
+        card = self.hook("card", given="item", for_each={"items": "payload.ids", "max_failures": 1})
+        failed = "steps.card.items.filter(one, one.state == 'failed').map(one, one.item)"
+        steps = {"card": card, "invoice": self.hook("invoice", "card", given="item", for_each={"items": failed})}
+        run = self.failed({**steps, "ship": self.hook("ship", "invoice")}, {"ids": [1]}, card=400, ship=400)
+        self.retried(run, "succeeded", payload={"ids": [1], "note": "corrected"})
+        self.expect_effects("invoice", "ship")
+
+    def test_the_loser_of_a_race_does_not_run_beside_a_kept_winner(self):
+        steps = {name: self.hook(name, given="1") for name in ("air", "sea")}
+        run = self.failed({**steps, "mail": self.hook("mail", "air", "sea", join="first")}, air=503, mail=400)
+        self.retried(run, "succeeded", payload="corrected")
+        self.expect_effects("sea", "mail")
+
+    def test_an_optional_childs_refund_is_not_forgotten(self):
+        self.put("pay", workflow(self.order()))
+        invoice = self.hook("invoice", "card", **{"if": "steps.card.state == 'failed'"})
+        steps = {"card": step(task="pay", optional=True), "invoice": invoice, "mail": self.hook("mail", "invoice")}
+        run = self.failed(steps, ship=400, refund=503, mail=400)
+        child = self.steps(run)["card"]["run"]
+        self.assertIn(f"campanile workflow retry {child} --undo", self.refusal(run))
+        self.retried(child, "cancelled", "undo")
+        self.retried(run, "succeeded")
+        self.expect_effects("charge", "invoice", "refund", "mail")
+
+    def test_work_in_doubt_goes_to_another_host_only_with_resend(self):
+        steps = self.order()
+        run = self.failed(steps, charge=504)
+        steps["charge"]["target"]["http"]["url"] = "http://127.0.0.1:9/charge"
+        self.put("w", workflow(steps))
+        self.assertIn("another host", self.refusal(run))
+        self.assertEqual(self.plan(run, {"from": "failed", "version": "latest", "resend": True})["charge"], "resend")
 
     def test_a_payload_that_takes_the_other_branch_needs_keep(self):
         steps = {name: self.hook(name, **{"if": f"payload == '{name}'"}) for name in ("air", "sea")}

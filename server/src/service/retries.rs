@@ -123,6 +123,7 @@ impl Service {
         let mut settled = self.changed_run(by, namespace, run).await?;
         if let Some(step) = made_step {
             settled.warnings.extend(super::unsettled::undone_before(&self.view(), run, &step)?);
+            settled.warnings.extend(super::unsettled::replaced_meanwhile(&self.view(), run, &step)?);
         }
         Ok(settled)
     }

@@ -73,3 +73,17 @@ pub(super) fn undone_before(view: &View, id: RunId, step: &str) -> StoreResult<O
         Warning::new("undone_before", message)
     }))
 }
+
+/// Warns if a later step has decided by the failure of one that is now settled as made, and has had an effect.
+pub(super) fn replaced_meanwhile(view: &View, id: RunId, step: &str) -> StoreResult<Option<Warning>> {
+    let Some(run) = view.chains().workflow(id)? else { return Ok(None) };
+    let Some(number) = view.step_number(&run, step)? else { return Ok(None) };
+    let is_replaced = view.chains().is_relied_on(&run, number, |later| later.may_read(step, true))?;
+    Ok(is_replaced.then(|| {
+        let message = format!(
+            "step {step:?} is made, but later steps have run because it seemed to have failed; if they did the same work, \
+             take one of the two back at its receiver. `campanile workflow show {id}` lists them"
+        );
+        Warning::new("made_twice", message)
+    }))
+}

@@ -38,7 +38,7 @@ impl Notes {
                 self.outlived,
             ),
             ("results_dropped", "the results of these steps are dropped, and will never be undone", dropped),
-            ("results_dropped", "work that these steps have made is left out, and is not undone", self.left_out),
+            ("results_dropped", "work that these steps have made may be left out, and is not undone", self.left_out),
             (
                 "finally_repeated",
                 "these `finally` steps may have had their effect, and run again under new ids",

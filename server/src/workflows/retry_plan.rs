@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use campanile_model::api::{PlannedStep, RetryPlan};
 use campanile_model::{
     Chain, Earlier, EventKey, Join, Json, NumberedStep, Plan, RetryOptions, RetrySource, RetrySteps, Rule, RunId,
-    RunState, StepKey, StepRow, StepSet, StepState, WorkFacts, WorkKind, WorkState, WorkflowContext, WorkflowRun,
-    limits, plan,
+    RunState, StepKey, StepRow, StepSet, StepState, StopReason, WorkFacts, WorkKind, WorkState, WorkflowContext,
+    WorkflowRun, limits, plan,
 };
-use campanile_store::{Recorded, StoreResult, View};
+use campanile_store::{Recorded, Replaced, StoreResult, View};
 
 use super::matching::{self, EarlierItem};
 use super::plan_warnings::{Notes, read_by_finally};
@@ -23,6 +23,8 @@ const RETRY: RunId = RunId(u64::MAX - 1);
 const MAX_COST: u64 = 10 * limits::EXPRESSION_COST;
 /// Why a kept result is stale although its input is the same.
 pub const OUTLIVED: &str = "its result is stale, because a step before it was undone and has run again";
+
+const RELIED_ON: &str = "it has failed, and a later result relies on that";
 
 /// Plans the retry of `source` in a version, with the payload that it would have.
 pub fn plan_steps(
@@ -184,7 +186,7 @@ impl Planner<'_> {
             if outlook.is_copied && self.copy(walk, step, old.numbered(number), &mut outlook)? {
                 return Ok(outlook);
             }
-            if self.keep_failure(walk, step, number, &mut outlook)? {
+            if self.replaced(walk, step, number, &mut outlook)? {
                 return Ok(outlook);
             }
             records = view.chains().records(source, old.numbered(number))?;
@@ -198,9 +200,11 @@ impl Planner<'_> {
         }
         outlook.is_copied = false;
         let pieces = self.pieces(walk, step, records, &mut outlook)?;
-        // `from` has given up the result, and no other takes its place.
+        // `from` has given up the result, and no other may take its place.
         let is_repeated = walk.run.retry.as_ref().is_some_and(|retry| retry.from.contains(step.number));
-        if has_effect && is_repeated && outlook.result.is_some() && step.undo.is_none() {
+        let may_be_skipped = outlook.result.is_some() || (step.condition.is_some() && !outlook.is_certain);
+        let is_undone = step.undo.is_some() && walk.run.chain.is_none_or(|chain| !chain.seals);
+        if has_effect && is_repeated && may_be_skipped && !is_undone {
             self.notes.left_out.push(name.clone());
         }
         let (at, mut lines, mut outputs) = (self.plan.steps.len(), Vec::<PlannedStep>::new(), Some(Vec::new()));
@@ -239,8 +243,8 @@ impl Planner<'_> {
         Ok(outlook)
     }
 
-    /// Plans an optional step if a result relies on its failure. `earlier` is its number in the retried run.
-    fn keep_failure(
+    /// Plans a step if other work has taken its place. `earlier` is its number in the retried run.
+    fn replaced(
         &mut self,
         walk: &Walk<'_>,
         step: NumberedStep<'_>,
@@ -251,18 +255,27 @@ impl Planner<'_> {
         if outlook.result.is_some() || !view.level().has(Rule::GuardedResults) {
             return Ok(false);
         }
-        let Some(planned) = view.chains().plan_failure(&walk.run, step.number, source, earlier)? else {
-            return Ok(false);
+        let line = match view.chains().plan_replaced(&walk.run, step.number, source, earlier)? {
+            None => return Ok(false),
+            Some(Replaced::Failed) => {
+                let row = view.step_row(source.id, key)?;
+                outlook.result = Some((StepState::Failed, view.step_output(source.id, key, &row)?));
+                outlook.error = Some(row.kept_error().to_owned());
+                planned_step(walk.prefix.clone() + &step.name, "keep", RELIED_ON)
+            }
+            Some(Replaced::Lost) => planned_step(walk.prefix.clone() + &step.name, "skip", "another step was first"),
+            Some(Replaced::Stop(number, reason)) => {
+                let (name, planned) = (view.compiled_step(&walk.run, number)?.name, Plan::Stop(reason));
+                let mut line = describe(&(walk.prefix.clone() + &name), planned, WorkState::NotMade);
+                self.stop(
+                    &mut line,
+                    planned,
+                    &StepRow::default().settle_arguments(source.id, &name),
+                    outlook.is_certain,
+                );
+                line
+            }
         };
-        let row = view.step_row(source.id, key)?;
-        let mut line = describe(&(walk.prefix.clone() + &step.name), planned, row.work.state);
-        if planned == Plan::Keep {
-            "it has failed, and a later result relies on that; `from` tries it again".clone_into(&mut line.why);
-            outlook.result = Some((StepState::Failed, view.step_output(source.id, key, &row)?));
-            outlook.error = Some(row.kept_error().to_owned());
-        } else {
-            self.stop(&mut line, planned, &row.settle_arguments(source.id, &step.name), outlook.is_certain);
-        }
         outlook.is_copied = false;
         self.plan.steps.push(line);
         Ok(true)
@@ -295,7 +308,7 @@ impl Planner<'_> {
                     || view.chains().recorded(source, &old, key, &row)?.keep_in(&walk.run, state, view.level())
             }
         };
-        if !is_unchanged || !walk.run.ends_alike(step, Earlier { run: source, step: &old, row: &row }) {
+        if !is_unchanged || !walk.run.ends_alike(step, Earlier { run: source, step: &old, row: &row }, view.level()) {
             return Ok(false);
         }
         let name = walk.prefix.clone() + &old.name;
@@ -371,7 +384,7 @@ impl Planner<'_> {
                 Some(index) => old_list.get(index as usize).cloned(),
                 None => view.carried_item(source, key)?,
             };
-            let input = found.row.work.input.filter(|_| found.row.is_worth_carrying());
+            let input = found.row.work.input.filter(|_| found.row.is_worth_carrying(&step, view.level()));
             let input = input.map(|input| (input, walk.run.input_run(step, &found.row)));
             earlier.push(EarlierItem { value: EventKey::of(value.as_ref()), input });
             carried.push(Some((key, found)));
@@ -430,10 +443,16 @@ impl Planner<'_> {
         let may_be_replaced = matches!(place, Place::Dropped { may_be_replaced: true });
         work.is_replaced = has_effect && may_be_replaced && view.level().has(Rule::GuardedResults);
         let moved = view.chains().plan_moved(run, (step.number, &step.action), &row)?.filter(|_| !is_dropped);
-        let planned = if row.history.undoes_first { Plan::UndoFirst } else { moved.unwrap_or_else(|| plan(work)) };
+        let guard = if is_dropped { None } else { self.guard(walk, step, &row)? };
+        if guard == Some(Plan::Keep) {
+            return Ok((planned_step(name, "keep", RELIED_ON), None));
+        }
+        let planned =
+            if row.history.undoes_first { Plan::UndoFirst } else { moved.or(guard).unwrap_or_else(|| plan(work)) };
         let mut line = describe(&name, planned, work.state);
         let is_kept = matches!(planned, Plan::Keep | Plan::KeepStale);
-        let is_repeat = planned == Plan::Resend && work.state == WorkState::InDoubt && !work.is_renewed;
+        let is_repeat =
+            planned == Plan::Resend && work.state == WorkState::InDoubt && !run.runs_after_resend(step, &row);
         if !is_dropped && (is_kept || is_repeat) && run.is_outlived(&step, &row, row.history.newest_before) {
             self.notes.outlived.push(name.clone());
             if planned == Plan::Keep {
@@ -472,6 +491,17 @@ impl Planner<'_> {
             input.map_or(Ok(()), |payload| self.child(walk, step, &row, (&child, payload), outlook.is_certain))?;
         }
         Ok((line, None))
+    }
+
+    /// Returns the plan for an item whose place other work has taken, or for work in doubt whose host has changed.
+    fn guard(&self, walk: &Walk<'_>, step: NumberedStep<'_>, row: &StepRow) -> StoreResult<Option<Plan>> {
+        if !self.view.level().has(Rule::GuardedResults) {
+            return Ok(None);
+        }
+        let chains = self.view.chains();
+        let replaced = chains.plan_replaced_item(&walk.run, step, walk.source, row)?;
+        let is_redirected = chains.is_redirected(&walk.run, &step, false, row)?;
+        Ok(replaced.or(is_redirected.then_some(Plan::Stop(StopReason::DoubtRedirected))))
     }
 
     fn child(

@@ -1,10 +1,29 @@
 //! Finds made work that a retry must not pass over: no undo takes it back, and other work would take its place.
 
-use campanile_model::{CompiledStep, Plan, StepKey, StepRow, StepSet, StepState, StopReason, WorkState, WorkflowRun};
+use campanile_model::{
+    CompiledStep, Join, NumberedStep, Plan, StepKey, StepRow, StepSet, StepState, StopReason, WorkflowRun,
+};
 
 use super::reader::Chains;
 use crate::error::StoreResult;
 use crate::schema;
+
+/// What becomes of a step whose place other work has taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replaced {
+    /// It keeps its failure.
+    Failed,
+    /// It is skipped, because another step was first.
+    Lost,
+    /// The retry stops for the step with this number.
+    Stop(u32, StopReason),
+}
+
+/// Returns whether a person has asked to try a step again, by name or by a rejection.
+fn is_asked_for(run: &WorkflowRun, number: u32) -> bool {
+    let is_named = run.retry.as_ref().is_some_and(|retry| retry.from.contains(number));
+    is_named || run.recovery.options.repeats_within(number) || run.recovery.was_rejected
+}
 
 impl Chains<'_> {
     /// Returns whether the work of a step or an item has had an effect that stands, also in part.
@@ -20,50 +39,142 @@ impl Chains<'_> {
         }
     }
 
-    /// Returns what the retry `run` does instead of trying an optional step again, if a result relies on its failure.
+    /// Returns what the retry `run` does instead of trying a step again, if other work has taken its place.
     ///
     /// For example, `invoice` was made because `card` had failed. To charge the card now would make the customer pay twice.
     /// `number` is the step's in `run`, and `earlier` is the same in `source`.
-    pub fn plan_failure(
+    pub fn plan_replaced(
         self,
         run: &WorkflowRun,
         number: u32,
         source: &WorkflowRun,
         earlier: u32,
-    ) -> StoreResult<Option<Plan>> {
-        let Some(retry) = &run.retry else { return Ok(None) };
+    ) -> StoreResult<Option<Replaced>> {
         let step = schema::compiled_step(self.0, run.version(), number)?;
-        let is_asked_for = retry.from.contains(number) || run.recovery.options.repeats_within(number);
-        let was_rejected = run.recovery.was_rejected;
-        if !step.optional || step.races || !step.does_work() || is_asked_for || was_rejected {
+        if !step.does_work() || is_asked_for(run, number) {
             return Ok(None);
         }
-        if !self.has_failed(source, earlier)? || !self.is_relied_on(source, earlier, retry.repeats_optional)? {
+        if step.races {
+            return Ok(self.has_lost_race(run, source, earlier)?.then_some(Replaced::Lost));
+        }
+        if !step.optional {
+            return self.stop_for_fallback(run, source, earlier);
+        }
+        let only_conditions = run.retry.as_ref().is_some_and(|retry| retry.repeats_optional);
+        if !self.has_failed(source, earlier)?
+            || !self.is_relied_on(source, earlier, |later| later.may_read(&step.name, only_conditions))?
+        {
             return Ok(None);
         }
-        let is_in_doubt = self.doubts_of(source, earlier)? > 0;
-        Ok(Some(if is_in_doubt { Plan::Stop(StopReason::DoubtReplaced) } else { Plan::Keep }))
+        let old = schema::compiled_step(self.0, source.version(), earlier)?;
+        let mut plan = Plan::Keep;
+        for (_, found) in self.records(source, old.numbered(earlier))? {
+            plan = plan.max(self.plan_failure(&found.row)?);
+        }
+        Ok(Some(if let Plan::Stop(reason) = plan { Replaced::Stop(number, reason) } else { Replaced::Failed }))
+    }
+
+    /// Like [`Self::plan_replaced`], for an item whose failure its step tolerates. `row` has the item's record.
+    pub fn plan_replaced_item(
+        self,
+        run: &WorkflowRun,
+        step: NumberedStep<'_>,
+        source: &WorkflowRun,
+        row: &StepRow,
+    ) -> StoreResult<Option<Plan>> {
+        if !step.tolerates_failures() || !row.has_failed() || is_asked_for(run, step.number) {
+            return Ok(None);
+        }
+        let Some(earlier) = schema::step_number(self.0, source.version(), &step.name)? else { return Ok(None) };
+        let is_replaced = self.is_relied_on(source, earlier, |later| later.may_read_failed_items(&step.name))?;
+        is_replaced.then(|| self.plan_failure(row)).transpose()
+    }
+
+    /// Keeps a failure that other work has replaced, unless it may have left an effect of its own.
+    fn plan_failure(self, row: &StepRow) -> StoreResult<Plan> {
+        let latest = row.record.latest.filter(|_| row.record.holds_latest && !row.stands());
+        let child = latest.map(|id| self.workflow(self.newest(id)?.0)).transpose()?.flatten();
+        let is_in_doubt = child.as_ref().map_or(Ok(row.work.is_in_doubt().into()), |child| self.doubts(child))? > 0;
+        Ok(match child {
+            Some(child) if child.has_undos && child.must_undo() => Plan::Stop(StopReason::UndoReplaced(child.id)),
+            _ if is_in_doubt => Plan::Stop(StopReason::DoubtReplaced),
+            _ => Plan::Keep,
+        })
+    }
+
+    /// Returns whether a step before `join: first` has had no effect, while a rival has a result that the retry keeps.
+    fn has_lost_race(self, run: &WorkflowRun, source: &WorkflowRun, earlier: u32) -> StoreResult<bool> {
+        if self.may_have_effect(source, earlier)? {
+            return Ok(false);
+        }
+        let successors = schema::step_edges(self.0, source.version(), earlier)?.successors;
+        for race in successors.iter().filter(|next| next.join == Join::First) {
+            for name in schema::step_edges(self.0, source.version(), race.step)?.needs {
+                let old = schema::step_number(self.0, source.version(), &name)?;
+                let Some((old, new)) = old.zip(schema::step_number(self.0, run.version(), &name)?) else { continue };
+                let rival = schema::compiled_step(self.0, source.version(), old)?;
+                let records = self.records(source, rival.numbered(old))?;
+                let has_won = !records.is_empty() && records.iter().all(|(_, found)| found.row.stands());
+                if has_won && !is_asked_for(run, new) && self.may_have_effect(source, old)? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Stops before a step that is not optional, if its success would leave out work that its failure has led to.
+    fn stop_for_fallback(self, run: &WorkflowRun, source: &WorkflowRun, earlier: u32) -> StoreResult<Option<Replaced>> {
+        let successors = schema::step_edges(self.0, source.version(), earlier)?.successors;
+        for next in successors.iter().filter(|next| !matches!(next.join, Join::All | Join::Strict)) {
+            let name = schema::compiled_step(self.0, source.version(), earlier)?.name;
+            let later = schema::compiled_step(self.0, source.version(), next.step)?;
+            let Some(number) = schema::step_number(self.0, run.version(), &later.name)? else { continue };
+            if later.condition.is_none() || !later.may_read(&name, true) || !self.has_failed(source, earlier)? {
+                continue;
+            }
+            if self.doubts_of(source, next.step)? > 0 {
+                return Ok(Some(Replaced::Stop(number, StopReason::DoubtDropped)));
+            }
+            let is_accepted = run.recovery.options.keep.contains(number) || is_asked_for(run, number);
+            if !is_accepted && later.undo.is_none() && self.may_have_effect(source, next.step)? {
+                return Ok(Some(Replaced::Stop(number, StopReason::MadeDropped)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether a step or one of its items has an effect, or is in doubt.
+    fn may_have_effect(self, run: &WorkflowRun, number: u32) -> StoreResult<bool> {
+        let step = schema::compiled_step(self.0, run.version(), number)?;
+        for (_, found) in self.records(run, step.numbered(number))? {
+            if found.row.work.is_in_doubt() || self.has_effect(&step, &found.row)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns whether a step failed when it last ran, in this run or an earlier one.
     fn has_failed(self, run: &WorkflowRun, number: u32) -> StoreResult<bool> {
         let step = schema::compiled_step(self.0, run.version(), number)?;
         let rows: Vec<StepRow> = self.records(run, step.numbered(number))?.into_iter().map(|(_, it)| it.row).collect();
-        let is_failure =
-            |row: &&StepRow| !row.stands() && row.work.run.is_some() && row.work.state != WorkState::Undone;
         let tolerated = step.for_each.as_ref().map_or(0, |for_each| for_each.max_failures as usize);
         Ok(match schema::step_row(self.0, run.id, StepKey::whole(number))?.stage.state() {
             StepState::Succeeded | StepState::Skipped => false,
             // Its expressions may have failed. If it has results, a plan has stopped it.
             StepState::Failed if !rows.iter().any(StepRow::stands) => true,
-            _ => rows.iter().filter(is_failure).count() > tolerated,
+            _ => rows.iter().filter(|row| row.has_failed()).count() > tolerated,
         })
     }
 
-    /// Returns whether a later step has read this one and has run, and it or a step behind it has an effect.
-    /// With `only_conditions`, a step counts only if it decided by what it read.
-    fn is_relied_on(self, run: &WorkflowRun, number: u32, only_conditions: bool) -> StoreResult<bool> {
-        let name = schema::compiled_step(self.0, run.version(), number)?.name;
+    /// Returns whether a later step that `reads` this one has run, and it or a step behind it may have an effect.
+    pub fn is_relied_on(
+        self,
+        run: &WorkflowRun,
+        number: u32,
+        reads: impl Fn(&CompiledStep) -> bool,
+    ) -> StoreResult<bool> {
         let mut seen = [StepSet::default(), StepSet::default()];
         let mut open = vec![(number, false)];
         while let Some((need, is_behind_reader)) = open.pop() {
@@ -75,10 +186,10 @@ impl Chains<'_> {
                 seen.insert(next.step);
                 let step = schema::compiled_step(self.0, run.version(), next.step)?;
                 let mut relies = is_behind_reader;
-                if relies || step.may_read(&name, only_conditions) {
+                if relies || reads(&step) {
                     for (_, found) in self.records(run, step.numbered(next.step))? {
                         relies |= found.row.work.run.is_some();
-                        if self.has_effect(&step, &found.row)? {
+                        if found.row.work.is_in_doubt() || self.has_effect(&step, &found.row)? {
                             return Ok(true);
                         }
                     }

@@ -9,6 +9,7 @@ mod records;
 mod retries;
 mod unsettled;
 
+pub use effects::Replaced;
 pub use jobs::EarlierPart;
 pub(crate) use jobs::part_name;
 pub use reader::Chains;

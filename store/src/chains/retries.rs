@@ -2,13 +2,14 @@
 
 use campanile_model::{
     Action, ActionKind, Code, CompiledStep, Delivery, InputChange, Level, NumberedStep, Plan, Rejection, RetryOptions,
-    RetrySteps, Rule, Run, RunId, RunState, StepRow, StepSet, StepState, StopReason, TaskName, TaskState, WorkFacts,
-    WorkKind, WorkRecord, WorkState, WorkflowRun, plan,
+    RetrySteps, Rule, Run, RunId, RunState, StepRow, StepSet, StepState, StopReason, Target, TaskName, TaskSpec,
+    TaskState, WorkFacts, WorkKind, WorkRecord, WorkState, WorkflowRun, plan,
 };
 
 use super::reader::Chains;
 use super::records::Recorded;
 use crate::error::StoreResult;
+use crate::lookups;
 use crate::schema::{self, GraphId};
 
 impl Chains<'_> {
@@ -125,6 +126,37 @@ impl Chains<'_> {
             }
             _ => None,
         })
+    }
+
+    /// Returns whether a webhook in doubt would now go to another host, and nobody has asked to send it again.
+    pub fn is_redirected(
+        self,
+        run: &WorkflowRun,
+        step: &CompiledStep,
+        is_undo: bool,
+        row: &StepRow,
+    ) -> StoreResult<bool> {
+        let options = &run.recovery.options;
+        if !row.work.is_in_doubt() || row.record.holds_latest || options.resends || options.is_forced {
+            return Ok(false);
+        }
+        let spec_of = |(task, version)| schema::required_spec(self.0, task, version);
+        let action = step.action(is_undo);
+        let now = match self.task_of(run.version(), &run.context.namespace, action)? {
+            Some(task) => Some(spec_of((task.id, task.version))?),
+            None => action.spec().cloned(),
+        };
+        let before = if let Some(latest) = row.record.latest {
+            lookups::run(self.0, latest)?.map(|sent| spec_of((sent.task, sent.version))).transpose()?
+        } else if let Some(sender) = row.work.run.map(|id| self.workflow(id)).transpose()?.flatten()
+            && let Some(number) = schema::step_number(self.0, sender.version(), &step.name)?
+        {
+            schema::compiled_step(self.0, sender.version(), number)?.action(is_undo).spec().cloned()
+        } else {
+            None
+        };
+        let hosts = before.as_ref().and_then(webhook_host).zip(now.as_ref().and_then(webhook_host));
+        Ok(hosts.is_some_and(|(before, now)| !before.eq_ignore_ascii_case(now)))
     }
 
     /// Returns whether a step's work was that of a durable function, whose journal a run of `task` cannot continue.
@@ -248,6 +280,12 @@ impl Chains<'_> {
         own.spent_events.clone_from(&earlier.spent_events);
         Ok(())
     }
+}
+
+/// Returns the host and the port of a webhook.
+fn webhook_host(spec: &TaskSpec) -> Option<&str> {
+    let Target::Http(http) = &spec.target else { return None };
+    http.url.split_once("://")?.1.split(['/', '?', '#']).next()?.rsplit('@').next()
 }
 
 impl Recorded {

@@ -106,13 +106,16 @@ impl Run {
         let step = if self.is_workflow() || self.details.journal.is_some() { " STEP" } else { "" };
         let settle = format!("record what happened with `campanile run settle {id}{step} --made` or `--not-made`");
         match (self.is_workflow(), self.state == RunState::Succeeded) {
-            (true, _) if self.owes_undo() && self.in_doubt() == 0 => {
+            (true, true) if self.in_doubt() == 0 => {
+                "finish it in the run of the child workflow, with `campanile workflow retry CHILD --undo`".to_owned()
+            }
+            (true, false) if self.in_doubt() == 0 => {
                 format!("finish the undos with `campanile workflow retry {id} --undo`")
             }
             (true, true) => {
                 format!("send only the failed steps again with `campanile workflow retry {id}`, or {settle}")
             }
-            (true, false) if self.details.owes_undo => {
+            (true, false) if self.details.owes_undo || self.state == RunState::Cancelled => {
                 format!("finish the undos with `campanile workflow retry {id} --undo --resend`, or {settle}")
             }
             (true, false) => format!("go on with `campanile workflow retry {id}`, or {settle}"),

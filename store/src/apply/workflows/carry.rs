@@ -105,7 +105,7 @@ impl Driver<'_, '_> {
             }
             self.adopt((source.id, from), found, (key, &mut row))?;
             self.run.kept += u32::from(row.record.stands && !row.history.undoes_first);
-        } else if found.row.is_worth_carrying() {
+        } else if found.row.is_worth_carrying(&definition, self.apply.level()) {
             let (to, mut item) = (StepKey::item(step, StepKey::FIRST_CARRIED + row.carried_items), StepRow::default());
             let value = self.item_value(source.id, from)?;
             schema::put_carried_item(self.apply.overlay, self.run.id, to, &value);

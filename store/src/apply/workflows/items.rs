@@ -126,7 +126,7 @@ impl Driver<'_, '_> {
             self.find_carried_item(key, &mut item)?;
         }
         item.history.newest_before = row.history.newest_before;
-        if self.keep_item(key, &item)? {
+        if self.keep_item(key, &item)? || self.end_item_if_replaced(key, &item)? {
             return Ok(());
         }
         match std::mem::take(&mut item.detail) {

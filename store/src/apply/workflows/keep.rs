@@ -20,7 +20,10 @@ impl Driver<'_, '_> {
         let has_undone_items = old.for_each.is_some()
             && schema::step_row(&self.apply.read(), source.id, from.own_undo())? != StepRow::default();
         let (definition, found) = (self.definition(step)?, Earlier { run: &source, step: &old, row: &result });
-        if row.is_rejected || has_undone_items || !self.run.ends_alike(definition.numbered(step), found) {
+        if row.is_rejected
+            || has_undone_items
+            || !self.run.ends_alike(definition.numbered(step), found, self.apply.level())
+        {
             return Ok(());
         }
         let copied = row.items.map_or(0, |items| items.started);

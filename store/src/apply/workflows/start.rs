@@ -38,7 +38,7 @@ impl Driver<'_, '_> {
         self.run.active.insert(key.step);
         self.run.permits += 1;
         let (definition, is_undo) = (self.definition(key.step)?, key.is_undo());
-        if definition.optional && self.keep_failure(key, &row)? {
+        if self.end_if_replaced(key, &row)? {
             return Ok(());
         }
         let decides =

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    CompiledStep, EventKey, InputChange, Json, Phase, Plan, Rule, StepKey, StepPart, StepRow, StepState, WorkFacts,
-    WorkKind, WorkRecord, WorkState, WorkflowRun, plan,
+    CompiledStep, EventKey, InputChange, Json, Phase, Plan, Rule, StepKey, StepPart, StepRow, StepState, StopReason,
+    WorkFacts, WorkKind, WorkRecord, WorkState, WorkflowRun, plan,
 };
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
 use super::events::add_events;
+use super::graph::LOST;
 use crate::apply::notice::RunResult;
-use crate::chains::Chains;
+use crate::chains::{Chains, Replaced};
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob, StepValue};
 
@@ -35,6 +36,9 @@ impl Driver<'_, '_> {
         let work = self.describe_work(key, row, step, input)?;
         let is_child = work.kind == WorkKind::Child;
         let moved = Chains(&self.apply.read()).plan_moved(&self.run, (key.step, step.action(key.is_undo())), row)?;
+        let is_redirected = self.has(Rule::GuardedResults)
+            && Chains(&self.apply.read()).is_redirected(&self.run, step, key.is_undo(), row)?;
+        let moved = moved.or(is_redirected.then_some(Plan::Stop(StopReason::DoubtRedirected)));
         let planned = moved.unwrap_or_else(|| if is_child && row.rounds > 0 { Plan::Run } else { plan(work) });
         match planned {
             Plan::Keep if !is_child => row.history.is_stale = false,
@@ -82,7 +86,7 @@ impl Driver<'_, '_> {
     /// Returns whether work in doubt is sent again only to end that doubt, and then runs under a new id.
     pub fn runs_after_resend(&self, key: StepKey, row: &StepRow, step: &CompiledStep) -> bool {
         let is_resend = row.work.is_in_doubt() && !key.is_undo() && !row.history.is_resent && !row.record.holds_latest;
-        is_resend && step.undo.is_none() && self.run.renews(step, row, row.history.newest_before)
+        is_resend && self.run.runs_after_resend(step.numbered(key.step), row)
     }
 
     /// Gives up the result of a step or an item. The caller writes the row.
@@ -101,21 +105,44 @@ impl Driver<'_, '_> {
         self.end(key, row, StepState::Succeeded, "")
     }
 
-    /// Ends an optional step with its earlier failure, if a result relies on that. Returns whether the step has ended.
-    pub fn keep_failure(&mut self, key: StepKey, row: &StepRow) -> StoreResult<bool> {
+    /// Ends a step without running it, if other work has taken its place. Returns whether the step has ended.
+    pub fn end_if_replaced(&mut self, key: StepKey, row: &StepRow) -> StoreResult<bool> {
         let has_turn = self.run.phase == Phase::Steps && key.part == StepPart::Whole && !row.history.is_unneeded;
-        if !has_turn || !self.run.has_records() || !self.has(Rule::GuardedResults) {
+        if !has_turn || !self.run.has_records() || self.run.retry.is_none() || !self.has(Rule::GuardedResults) {
             return Ok(false);
         }
         let Some((source, earlier, _)) = self.earlier_step(key.step)? else { return Ok(false) };
-        match Chains(&self.apply.read()).plan_failure(&self.run, key.step, &source, earlier)? {
+        match Chains(&self.apply.read()).plan_replaced(&self.run, key.step, &source, earlier)? {
             None => return Ok(false),
-            Some(Plan::Keep) => {
+            Some(Replaced::Failed) => {
                 let from = StepKey::whole(earlier);
                 let failed = schema::step_row(&self.apply.read(), source.id, from)?;
                 self.copy_output(source.id, (from, &failed), key)?;
                 let row = StepRow { kept: true, output_bytes: failed.output_bytes, ..row.clone() };
                 self.end(key, row, StepState::Failed, failed.kept_error())?;
+            }
+            Some(Replaced::Lost) => {
+                self.end(key, StepRow { has_lost: true, ..row.clone() }, StepState::Skipped, LOST)?
+            }
+            Some(Replaced::Stop(step, reason)) => {
+                let why = self.stop_retry(step, &StepRow::default(), Plan::Stop(reason))?;
+                self.end(key, row.clone(), StepState::Failed, why)?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Like [`Self::end_if_replaced`], for an item that has its record.
+    pub fn end_item_if_replaced(&mut self, key: StepKey, row: &StepRow) -> StoreResult<bool> {
+        if !row.has_failed() || !self.has(Rule::GuardedResults) {
+            return Ok(false);
+        }
+        let Some((source, ..)) = self.earlier_step(key.step)? else { return Ok(false) };
+        let step = self.definition(key.step)?;
+        match Chains(&self.apply.read()).plan_replaced_item(&self.run, step.numbered(key.step), &source, row)? {
+            None => return Ok(false),
+            Some(Plan::Keep) => {
+                self.end(key, StepRow { kept: true, ..row.clone() }, StepState::Failed, row.kept_error())?
             }
             Some(planned) => self.end_as_stopped(key, row.clone(), planned)?,
         }

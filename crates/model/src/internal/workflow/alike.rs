@@ -11,6 +11,7 @@
 use super::compiled::{ActionKind, CompiledStep, NumberedStep};
 use super::state::{RetrySource, WorkflowRun};
 use super::step::{StepRow, StepState};
+use crate::{Level, Rule};
 
 /// A step as the retried run has it.
 #[derive(Clone, Copy, Debug)]
@@ -22,12 +23,13 @@ pub struct Earlier<'e> {
 
 impl WorkflowRun {
     /// Returns whether a step whose needs are all kept would end as it did in the retried run.
-    pub fn ends_alike(&self, step: NumberedStep<'_>, earlier: Earlier<'_>) -> bool {
+    pub fn ends_alike(&self, step: NumberedStep<'_>, earlier: Earlier<'_>, level: Level) -> bool {
         let Some(retry) = &self.retry else { return false };
         if retry.from.contains(step.number) || self.recovery.options.repeats_within(step.number) {
             return false;
         }
         has_final_end(retry, &step, earlier)
+            && !(level.has(Rule::GuardedResults) && may_owe_undo(earlier))
             && self.evaluates_alike(&step, earlier)
             && !self.is_outdated(&step, earlier)
             && !(earlier.row.stands() && self.renews(&step, earlier.row, None))
@@ -72,6 +74,12 @@ fn has_final_end(retry: &RetrySource, step: &CompiledStep, earlier: Earlier<'_>)
         StepState::Failed => step.optional && !step.races,
         _ => false,
     }
+}
+
+/// Returns whether the step has a failure that may be that of a child workflow which has left an undo.
+fn may_owe_undo(Earlier { run, step, row }: Earlier<'_>) -> bool {
+    let has_failure = row.stage.state() == StepState::Failed || row.items.is_some_and(|items| items.counts.failed > 0);
+    has_failure && step.task().is_some() && run.failed_undos > 0
 }
 
 impl StepRow {

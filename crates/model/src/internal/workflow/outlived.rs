@@ -10,7 +10,7 @@
 //! | Is any other call | Keeps it, and shows it as stale |
 //! | Takes an event or a signal | Follows its own rules |
 
-use super::compiled::{ActionKind, CompiledStep};
+use super::compiled::{ActionKind, CompiledStep, NumberedStep};
 use super::state::WorkflowRun;
 use super::step::StepRow;
 use crate::RunId;
@@ -30,6 +30,14 @@ impl WorkflowRun {
     /// Returns the [`Self::newest_in_parents`] of a step's child workflow, if an undo may lie behind it.
     pub fn newest_for_child(&self, row: &StepRow) -> Option<RunId> {
         if self.follows_undo { row.history.newest_before.max(self.newest_in_parents) } else { None }
+    }
+
+    /// Returns whether outlived work in doubt runs under a new id, once its old id has had an answer.
+    pub fn runs_after_resend(&self, step: NumberedStep<'_>, row: &StepRow) -> bool {
+        let newest_before = row.history.newest_before;
+        let is_named = self.retry.as_ref().is_some_and(|retry| retry.from.contains(step.number));
+        let is_repeated = is_named && self.is_outlived(&step, row, newest_before);
+        step.undo.is_none() && (is_repeated || self.renews(&step, row, newest_before))
     }
 
     /// Returns whether outlived work runs again. Work that still owes its undo is kept instead.

@@ -78,6 +78,10 @@ pub enum StopReason {
     MadeDropped,
     /// An optional step is in doubt, and a later step was made because it had failed.
     DoubtReplaced,
+    /// The same, and this run of its child workflow owes an undo.
+    UndoReplaced(RunId),
+    /// Work in doubt would go to another host.
+    DoubtRedirected,
 }
 
 /// Returns what a retry does with a piece of work. For work that has left the plan, [`Plan::Keep`] means nothing.
@@ -142,13 +146,25 @@ impl StopReason {
                  was, or name {name:?} in `keep` to go on and leave its effect as it is"
             ),
             Self::DoubtReplaced => format!("it is in doubt, and a later step was made because it had failed; {settle}"),
+            Self::UndoReplaced(child) => format!(
+                "it has made work that is not undone, and a later step was made because it had failed; finish the undo \
+                 with `campanile workflow retry {child} --undo`"
+            ),
+            Self::DoubtRedirected => format!(
+                "it is in doubt, and would go to another host, which may not know its id; {settle}, or send it there with \
+                 `{resend}`"
+            ),
         }
     }
 
     /// Returns what follows the description of a doubt: how to settle it. `work` is the run, and its step if it has one.
     pub fn advice(self, work: &str) -> String {
         match self {
-            Self::InputChanged | Self::ChildReplaced | Self::PassesApproval | Self::MadeDropped => String::new(),
+            Self::InputChanged
+            | Self::ChildReplaced
+            | Self::PassesApproval
+            | Self::MadeDropped
+            | Self::UndoReplaced(_) => String::new(),
             _ => format!(
                 ". To settle it, use `campanile run settle {work} --not-made` or `--made`. Work that is refused with a \
                  permanent error or a 4xx status, such as a declined card, is never in doubt"

@@ -23,6 +23,7 @@
 use super::compiled::CompiledStep;
 use super::record::{StepHistory, WorkRecord, WorkState};
 use super::step::{StepRecord, StepRow, StepState};
+use crate::{Level, Rule};
 use crate::{OccurrenceId, RunId};
 
 impl StepRow {
@@ -82,8 +83,14 @@ impl StepRow {
     }
 
     /// Returns whether a retry needs the record of an item.
-    pub fn is_worth_carrying(&self) -> bool {
-        self.stands() || self.record.latest.is_some() || self.work.may_be_resent()
+    pub fn is_worth_carrying(&self, step: &CompiledStep, level: Level) -> bool {
+        let may_keep_failure = level.has(Rule::GuardedResults) && step.tolerates_failures() && self.has_failed();
+        self.stands() || self.record.latest.is_some() || self.work.may_be_resent() || may_keep_failure
+    }
+
+    /// Returns whether the work was tried, and has had no result since.
+    pub fn has_failed(&self) -> bool {
+        !self.stands() && self.work.run.is_some() && self.work.state != WorkState::Undone
     }
 
     /// Returns the error of a step that keeps the failure of this row, or of a run before it.
