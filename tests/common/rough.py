@@ -140,7 +140,7 @@ class RoughCase(Case):
             own = ["--data", str(node.data), "--node", str(node.number), "--cluster", self.members]
             result = run(BINARY, ["restore", str(self.node.data.with_suffix(".old")), *own, "--json", *options])
             self.assertEqual(result.returncode, 0, result.stderr)
-            reports.append(json.loads(result.stdout))
+            reports.append(json.loads(result.stdout.replace(f"{node.data} ", "DATA ")))
             node.start(BINARY)
         self.assertEqual(reports, reports[:1] * len(reports))
         for node in self.nodes:

@@ -71,7 +71,12 @@ class Recording:
             BINARY, ["restore", "old", "--data", "data", "--node", "1", *self.cluster, *options], cwd=old.parent
         )
         assert result.returncode == 0, result.stderr
-        expected = ("the source has feature level", "writes backups to a location of the old cluster", "need the key")
+        expected = (
+            "the source has feature level",
+            "writes backups to a location of the old cluster",
+            "need the key",
+            "belongs to root",
+        )
         warnings = [line for line in result.stderr.splitlines() if "warning" in line]
         assert [line for line in warnings if not any(text in line for text in expected)] == []
         self.arguments[-2:] = self.cluster

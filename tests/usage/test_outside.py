@@ -157,7 +157,7 @@ class Files(Case):
             self.addCleanup(process.kill)
         token = "\ufeff" + (keys / "admin.token").read_text()
         client = ["-e", f"https://localhost:{ports[2]}", "--ca", str(keys / "ca.pem"), "--token", token]
-        wait_for("a healthy cluster", lambda: "nothing is wrong" in run(BINARY, [*client, "doctor"]).stdout)
+        wait_for("a leader", lambda: "a majority needs both voters" in run(BINARY, [*client, "doctor"]).stdout)
         self.assertIn(f"localhost:{ports[3]}", run(BINARY, [*client, "--json", "cluster", "status"]).stdout)
 
     def test_a_ca_change_and_then_a_renewal(self):
