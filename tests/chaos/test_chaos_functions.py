@@ -55,7 +55,7 @@ def test_a_refund_that_ignores_its_key_is_caught_behind_a_rejection(tmp_path):
 
 
 def test_a_function_survives_kills_at_a_step(tmp_path):
-    text = trials(tmp_path, "--env=BROKEN=", "--trial=kill:fulfil/charge,leader:fulfil/charge", status=0)
+    text = trials(tmp_path, "--env=BROKEN=", "--trial=kill@lost:fulfil/charge,leader:fulfil/charge", status=0)
     assert "2 of 2 trials passed" in text
 
 

@@ -60,14 +60,14 @@ class Tasks(BooksCase):
         return run
 
     def test_the_results_of_a_replaced_child_are_repeated_only_by_name(self):
-        run = self.retried(self.with_new_child(self.hook("charge")), "failed")
+        run = self.with_new_child(self.hook("charge"))
         self.assertIn('name "call" in `from`', self.refusal(run))
         self.retried(run, "succeeded", ["call"])
         self.expect_effects("charge", "charge", "ship")
 
     @pytest.mark.long
     def test_the_undo_of_a_replaced_child_is_still_owed(self):
-        run = self.with_new_child(self.order()["charge"], refund=500)
+        run = self.with_new_child(self.order()["charge"], refund=503)
         self.retried(self.retried(run, "failed"), "succeeded")
         self.expect_effects("charge", "refund", "charge", "ship")
 

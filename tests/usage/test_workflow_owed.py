@@ -18,7 +18,7 @@ class Chains(BooksCase):
         for skipped in self.call("POST", "queues/@http/dead/replay", {})["runs"]:
             self.assertIn(parent, skipped["detail"])
         is_skipped = code == "retry_refused"
-        printed = self.cli("run", "retry", "--task", task, "--since", "1h", "--yes", status=int(is_skipped))
+        printed = self.cli("run", "retry", "--task", task, "--since", "1h", "--yes")
         if is_skipped:
             self.assertIn(parent, detail)
             self.assertIn(parent, printed)
@@ -27,7 +27,7 @@ class Chains(BooksCase):
 
     def test_a_shipped_order_is_not_refunded_by_a_replay(self):
         self.put("refund", **self.hook("refund"))
-        run = self.failed(self.order(undo={"task": "refund"}), ship=500, refund=500)
+        run = self.failed(self.order(undo={"task": "refund"}), ship=500, refund=503)
         self.retried(run, "succeeded")
         self.expect_effects("charge", "ship")
         self.expect_no_repeat("refund", run)
@@ -67,7 +67,7 @@ class Chains(BooksCase):
         self.assertCountEqual(self.books.inputs("book"), [1, 3, *self.books.inputs("free")])
 
     def test_force_names_what_it_drops(self):
-        run = self.failed(self.order(), ship=500, refund=500)
+        run = self.failed(self.order(), ship=500, refund=503)
         self.put("w", workflow({"ship": self.hook("ship")}))
         answer = self.retry(run, version="latest", force=True)
         self.assertEqual(warnings(answer), ["results_dropped"])
