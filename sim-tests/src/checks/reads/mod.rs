@@ -98,7 +98,8 @@ struct ReadChecker<'a, 'f, 'h> {
     tables: &'a Tables<'f, 'h>,
     tasks: page::Pages<tasks::Key>,
     runs: page::Pages<std::cmp::Reverse<runs::LedgerKey>>,
-    ledgers: page::Pages<runs::LedgerKey>,
+    /// By task, because a name may pass to a new task between two pages, whose ledger is then listed from its start.
+    ledgers: std::collections::BTreeMap<campanile_model::TaskId, page::Pages<runs::LedgerKey>>,
     timelines: LazyTimelines<'h>,
 }
 
@@ -119,7 +120,7 @@ impl<'h> ReadChecker<'_, '_, 'h> {
                 runs::check_page(read, &mut self.runs, name, *state, page, items, next_page_token.is_some())
             }
             (Action::Ledger { name, filter, page }, Outcome::Ledger { ledger }) => {
-                ledger::check_page(read, &mut self.ledgers, name, filter, page, ledger)
+                ledger::check_page(read, self.ledgers.entry(ledger.task_id).or_default(), name, filter, page, ledger)
             }
             (Action::Preview { name, count, after }, Outcome::Preview { items }) => {
                 let timelines = self.timelines.get(self.tables.facts);
