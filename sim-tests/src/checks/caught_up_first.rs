@@ -9,7 +9,7 @@ use campanile_model::NodeId;
 
 use super::index::{At, Facts, FenceFact, ReplicaEvent};
 use super::report::Report;
-use crate::history::Event;
+use crate::history::{Event, NodeEvent};
 use crate::verdict::Finding;
 
 /// A node's components may run for this many microseconds before its start is recorded.
@@ -36,6 +36,12 @@ pub fn check(facts: &Facts) -> Finding {
                 continue;
             }
             let Some(last) = required_index(facts, *node, before) else { continue };
+            // The next process replays entries before its start is recorded.
+            let has_caught_up =
+                before.iter().any(|event| matches!(event.value, ReplicaEvent::Apply { index, .. } if index >= last));
+            if has_caught_up && is_stopped(facts, *node, row.t) {
+                continue;
+            }
             let mut same_process = after.iter().take_while(|event| !matches!(event.value, ReplicaEvent::StartOrStop));
             let missing = same_process.find_map(|event| match event.value {
                 ReplicaEvent::Apply { index, .. } if index <= last => Some(index),
@@ -56,6 +62,16 @@ fn is_for_previous_process(row: &FenceFact, next: Option<&FenceFact>, after: &[A
     let ends =
         after.iter().find(|event| matches!(event.value, ReplicaEvent::StartOrStop)).map_or(u64::MAX, |event| event.t);
     next.is_some_and(|next| next.up && next.incarnation != row.incarnation && next.t < ends)
+}
+
+/// Returns whether the node had no process at this time.
+fn is_stopped(facts: &Facts, id: NodeId, t: u64) -> bool {
+    let earlier = facts.history.events.iter().take_while(|timed| timed.t <= t);
+    let last = earlier.fold(None, |last, timed| match &timed.event {
+        Event::Node { node, what } if *node == id => Some(what),
+        _ => last,
+    });
+    matches!(last, Some(NodeEvent::Stopped { .. } | NodeEvent::Killed | NodeEvent::PowerCut))
 }
 
 /// Returns the last entry that the node must have applied before it is marked up.
