@@ -160,9 +160,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The page size for reading the final state. It is small, so that lists span several pages.
 const FINAL_PAGE_SIZE: usize = 7;
 
-/// How many times to check whether a workload has finished, `RETRY_DELAY` apart. The total is more than twice as long
-/// as the worker workload waits for its runs.
-const WORKLOAD_POLLS: u32 = 110;
+/// How many times to check whether a workload has finished, `RETRY_DELAY` apart. The total covers the worker
+/// workload's wait for its runs, and its clean-up in a world in which each write takes half a second.
+const WORKLOAD_POLLS: u32 = 300;
 
 /// The wait between convergence and the final phase, in which the last effects of the faults wear off.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
