@@ -111,7 +111,7 @@ impl Report {
         }
         let is_alone =
             planned.faults.iter().any(|(it, _)| it.kind == Kind::Stale && outcome.exhausted.contains(&it.place));
-        // So many lost results may use up the attempts that a run needs to take its work back.
+        // Several lost results can exhaust the attempts of a run before its undo has run.
         let is_exhausted = planned.is_combined && planned.seed.is_none() && !outcome.exhausted.is_empty();
         let reasons_to_skip = [
             (is_alone, "the stale attempt was the last of its run"),
