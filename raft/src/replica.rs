@@ -226,14 +226,16 @@ impl Replica {
         known.look_up(&identity).await;
         let (cluster, log_check) =
             futures::future::join(known.check_cluster(&identity, &peers), self_check.check()).await;
-        let lacks_majority = matches!(cluster, Err(StartError::OtherCluster { .. }));
-        if let Err(error) = log_check.and(if lacks_majority { Ok(()) } else { cluster }) {
-            // No peer call has been served yet.
-            supervisor.begin_shutdown();
-            stop.send_replace(true);
-            drop(raft.shutdown().await);
-            return Err(error);
-        }
+        let refusal = match log_check.and(cluster) {
+            Ok(refusal) => refusal,
+            Err(error) => {
+                // No peer call has been served yet.
+                supervisor.begin_shutdown();
+                stop.send_replace(true);
+                drop(raft.shutdown().await);
+                return Err(error);
+            }
+        };
         supervisor.start("heartbeats", heartbeats.clone().run(stopping.clone()));
         supervisor.spawn("catch-up", heartbeats.clone().catch_up(reads.clone(), stopping.clone()));
         let (bootstrapping, mut stopped) = (bootstrap.clone().run(stopping.clone()), stopping.clone());
@@ -294,7 +296,8 @@ impl Replica {
         });
         let threads = Threads::current();
         let replica = Self { node: Arc::new(node), publisher, leadership, peer_addr, stop, threads, running };
-        if lacks_majority && let Err(error) = known.wait_for_majority(&replica.node.identity, &replica.node.peers).await
+        if let Some(refusal) = refusal
+            && let Err(error) = known.wait_for_majority(&replica.node.identity, &replica.node.peers, refusal).await
         {
             replica.shutdown().await;
             return Err(error);

@@ -34,6 +34,13 @@ pub struct KnownNodes {
     moved: BTreeMap<NodeId, String>,
 }
 
+/// What the other nodes have said to a starting node.
+#[derive(Default)]
+struct Answers {
+    has_majority: bool,
+    other_cluster: Option<StartError>,
+}
+
 impl KnownNodes {
     /// The configuration's list counts only until the node has stored a membership.
     pub fn new(stored: &StoredMembership, listed: &BTreeMap<NodeId, String>) -> Self {
@@ -65,24 +72,34 @@ impl KnownNodes {
         join_all(lookups).await;
     }
 
-    /// Repeats the check while it lacks only a majority.
-    pub async fn wait_for_majority(&self, identity: &Identity, peers: &Peers) -> Result<(), StartError> {
+    /// Waits for a majority, after the check has met another cluster. Returns `refusal` if none answers, even if that
+    /// cluster has missed a call since.
+    pub async fn wait_for_majority(
+        &self,
+        identity: &Identity,
+        peers: &Peers,
+        refusal: StartError,
+    ) -> Result<(), StartError> {
         let mut deadline = std::pin::pin!(seam::clock::sleep(peers.timing().beat * MAJORITY_WAIT));
-        loop {
-            let result = self.check_cluster(identity, peers).await;
-            if !matches!(result, Err(StartError::OtherCluster { .. })) {
-                return result;
-            }
+        while !self.greet_all(identity, peers).await?.has_majority {
             tokio::select! {
                 biased;
-                () = &mut deadline => return result,
+                () = &mut deadline => return Err(refusal),
                 () = seam::clock::sleep(peers.timing().beat) => {}
             }
         }
+        Ok(())
     }
 
-    pub async fn check_cluster(&self, identity: &Identity, peers: &Peers) -> Result<(), StartError> {
-        let Some(ours) = identity.cluster() else { return Ok(()) };
+    /// Fails if a member's address names this cluster as replaced. Returns a refusal that a majority can still lift, if
+    /// one has any other cluster.
+    pub async fn check_cluster(&self, identity: &Identity, peers: &Peers) -> Result<Option<StartError>, StartError> {
+        let answers = self.greet_all(identity, peers).await?;
+        Ok(if answers.has_majority { None } else { answers.other_cluster })
+    }
+
+    async fn greet_all(&self, identity: &Identity, peers: &Peers) -> Result<Answers, StartError> {
+        let Some(ours) = identity.cluster() else { return Ok(Answers::default()) };
         let hellos = self.others(identity).map(|(node, address)| async move {
             let channel = peers.channel(node, address, Traffic::Control);
             (node, channel.call_empty::<HelloResponse>(wire::HELLO, peers.timing().probe_timeout()).await)
@@ -92,7 +109,7 @@ impl KnownNodes {
         if !self.moved.contains_key(&identity.node()) {
             answering.insert(identity.node());
         }
-        let mut foreign = None;
+        let mut other_cluster = None;
         for (peer, hello) in join_all(hellos).await {
             match hello {
                 Err(CallError::Replaced(theirs)) => {
@@ -102,17 +119,13 @@ impl KnownNodes {
                     answering.insert(peer);
                 }
                 Ok(HelloResponse { cluster: Some(theirs), empty: false, .. }) => {
-                    foreign.get_or_insert((peer, ClusterId(theirs)));
+                    let (ours, theirs) = (ours.to_string(), ClusterId(theirs).to_string());
+                    other_cluster.get_or_insert(StartError::OtherCluster { ours, peer, theirs });
                 }
                 Ok(_) | Err(_) => {}
             }
         }
         let has_majority = self.voters.intersection(&answering).count() > self.voters.len() / 2;
-        match foreign {
-            Some((peer, theirs)) if !has_majority => {
-                Err(StartError::OtherCluster { ours: ours.to_string(), peer, theirs: theirs.to_string() })
-            }
-            _ => Ok(()),
-        }
+        Ok(Answers { has_majority, other_cluster })
     }
 }

@@ -436,6 +436,8 @@ async fn a_second_cluster_blocks_a_start_only_without_a_majority() {
     cluster.host(3).kill().await;
     let refused = start_error(cluster.host(2)).await;
     assert!(matches!(refused, StartError::OtherCluster { peer: NodeId(1), .. }), "{refused}");
+    // The process ends with its refusal, which closes the databases.
+    cluster.host(2).disk.power_off();
     // Members that start together find each other.
     futures::future::join_all(cluster.hosts.values_mut().skip(1).map(Host::start)).await;
     cluster.host(3).kill().await;
