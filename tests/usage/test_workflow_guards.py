@@ -65,9 +65,11 @@ class Guards(BooksCase):
         settled = self.call("POST", f"runs/{run}/settle", {"step": "card", "made": True})
         self.assertIn("made_twice", warnings(settled))
 
-    def test_repeating_a_card_warns_of_its_invoice(self):
+    def test_a_card_is_tried_again_only_if_its_invoice_is_accepted(self):
         run = self.failed(self.fallback(), card=503, ship=400)
-        self.assertIn("results_dropped", warnings(self.retry(run, ["card"])))
+        self.assertIn('"invoice" in `keep`', self.refusal(run, {"from": ["card"]}))
+        self.retried(run, "succeeded", ["card"], keep=["invoice"])
+        self.expect_effects("reserve", "invoice", "free", "reserve", "card", "ship")
 
     def test_a_required_card_stops_before_it_is_charged_beside_its_invoice(self):
         invoice = self.hook("invoice", "card", join="always", **{"if": "steps.card.state == 'failed'"})
@@ -80,6 +82,7 @@ class Guards(BooksCase):
         failed = "steps.card.items.filter(one, one.state == 'failed').map(one, one.item)"
         steps = {"card": card, "invoice": self.hook("invoice", "card", given="item", for_each={"items": failed})}
         run = self.failed({**steps, "ship": self.hook("ship", "invoice")}, {"ids": [1]}, card=400, ship=400)
+        self.assertIn('"invoice" in `keep`', self.refusal(run, {"from": ["card"]}))
         self.retried(run, "succeeded", payload={"ids": [1], "note": "corrected"})
         self.expect_effects("invoice", "ship")
 

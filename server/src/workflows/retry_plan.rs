@@ -34,7 +34,7 @@ pub fn plan_steps(
     retry: &RetrySteps,
 ) -> StoreResult<RetryPlan> {
     let (engine, plan, notes) = Default::default();
-    let mut planner = Planner { view, engine, plan, notes, cost: 0 };
+    let mut planner = Planner { view, retry, engine, plan, notes, failures: Vec::new(), cost: 0 };
     let Ok(request) = view.chains().request((source.context.task, version), retry)? else { return Ok(planner.plan) };
     let has_succeeded = source.outcome == Some(RunState::Succeeded);
     let mut walk = Walk::new(view, source, (version, payload), request, has_succeeded)?;
@@ -124,11 +124,21 @@ enum Place {
 /// A step or an item, with its key in the retried run and its record, if it has one.
 type Piece = (Place, Option<(StepKey, Recorded)>);
 
+/// A step that has failed, and that `from` tries again.
+struct Failure {
+    /// As in `from`.
+    name: String,
+    /// The step itself has not failed, but some of its items have.
+    is_tolerated: bool,
+}
+
 struct Planner<'v> {
     view: &'v View,
+    retry: &'v RetrySteps,
     engine: Engine,
     plan: RetryPlan,
     notes: Notes,
+    failures: Vec<Failure>,
     cost: u64,
 }
 
@@ -180,6 +190,7 @@ impl Planner<'_> {
     fn step(&mut self, walk: &Walk<'_>, step: NumberedStep<'_>, mut outlook: Outlook) -> StoreResult<Outlook> {
         let (view, source, name) = (self.view, walk.source, walk.prefix.clone() + &step.name);
         let (mut records, mut has_effect) = (Vec::new(), false);
+        let is_repeated = walk.run.retry.as_ref().is_some_and(|retry| retry.from.contains(step.number));
         if let Some(number) = view.step_number(source, &step.name)?
             && let Some(old) = Some(view.compiled_step(source, number)?).filter(|old| step.accepts_result_of(old))
         {
@@ -193,17 +204,27 @@ impl Planner<'_> {
             for (_, found) in &records {
                 has_effect |= view.chains().has_effect(&old, &found.row)?;
             }
+            if is_repeated && records.iter().any(|(_, found)| found.row.has_failed()) {
+                let is_tolerated = !view.chains().has_failed(source, number)?;
+                self.failures.push(Failure { name: name.clone(), is_tolerated });
+            }
             for (_, found) in &mut records {
                 found.carry_into(&walk.run, step, step.expected_input(&old, outlook.is_copied));
                 found.row.history.newest_before = outlook.newest;
             }
         }
         outlook.is_copied = false;
+        let is_undone = step.undo.is_some() && walk.run.chain.is_none_or(|chain| !chain.seals);
+        if has_effect && !is_undone && self.is_unaccepted_fallback(walk, step) {
+            let planned = Plan::Stop(StopReason::MadeDropped);
+            let mut line = describe(&name, planned, WorkState::Made);
+            self.stop(&mut line, planned, "", true);
+            self.plan.steps.push(line);
+            return Ok(outlook);
+        }
         let pieces = self.pieces(walk, step, records, &mut outlook)?;
         // `from` has given up the result, and no other may take its place.
-        let is_repeated = walk.run.retry.as_ref().is_some_and(|retry| retry.from.contains(step.number));
         let may_be_skipped = outlook.result.is_some() || (step.condition.is_some() && !outlook.is_certain);
-        let is_undone = step.undo.is_some() && walk.run.chain.is_none_or(|chain| !chain.seals);
         if has_effect && is_repeated && may_be_skipped && !is_undone {
             self.notes.left_out.push(name.clone());
         }
@@ -241,6 +262,24 @@ impl Planner<'_> {
             outlook.result = Some((StepState::Succeeded, list.or_else(|| outputs.pop().flatten())));
         }
         Ok(outlook)
+    }
+
+    /// Returns whether a step depends on a failure that `from` tries again, and the request does not say what becomes
+    /// of it. For example, `from` names `card`, after whose failure `invoice` was made.
+    fn is_unaccepted_fallback(&self, walk: &Walk<'_>, step: NumberedStep<'_>) -> bool {
+        let is_named = self.retry.from.iter().any(|name| name.strip_prefix(&walk.prefix) == Some(&step.name));
+        if is_named
+            || walk.run.recovery.options.keep.contains(step.number)
+            || self.retry.force
+            || self.retry.repeats_all
+        {
+            return false;
+        }
+        self.failures.iter().any(|failure| match failure.name.strip_prefix(&walk.prefix) {
+            Some(name) if failure.is_tolerated => step.may_read_failed_items(name),
+            Some(name) => step.may_read(name, true),
+            None => false,
+        })
     }
 
     /// Plans a step if other work has taken its place. `earlier` is its number in the retried run.

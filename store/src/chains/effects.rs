@@ -156,7 +156,7 @@ impl Chains<'_> {
     }
 
     /// Returns whether a step failed when it last ran, in this run or an earlier one.
-    fn has_failed(self, run: &WorkflowRun, number: u32) -> StoreResult<bool> {
+    pub fn has_failed(self, run: &WorkflowRun, number: u32) -> StoreResult<bool> {
         let step = schema::compiled_step(self.0, run.version(), number)?;
         let rows: Vec<StepRow> = self.records(run, step.numbered(number))?.into_iter().map(|(_, it)| it.row).collect();
         let tolerated = step.for_each.as_ref().map_or(0, |for_each| for_each.max_failures as usize);
