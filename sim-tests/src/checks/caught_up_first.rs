@@ -144,6 +144,18 @@ mod tests {
     }
 
     #[test]
+    fn replay_of_the_next_process_is_no_lag() {
+        // The node dies before the entry that marks it up, and replays its log before its start is recorded.
+        let replayed = |applied| {
+            let down = joined(5).apply(4, 7, 0).killed(4).at(5_000).entry(8).node_row(8, 4, 9, 8, false).entry(9);
+            let dead = down.at(21_000).started(4).apply(4, applied, 0).killed(4).at(21_001).entry(10);
+            dead.node_row(10, 4, 10, 10, true).at(21_002).apply(4, 8, 0)
+        };
+        accepts(NAME, replayed(9));
+        refuses(NAME, replayed(8));
+    }
+
+    #[test]
     fn founding_nodes_need_no_catch_up() {
         let founded = Script::new().started(1).started(2).at(100).entry(2).node_row(2, 2, 9, 2, true);
         not_applicable(NAME, founded.at(200).apply(2, 2, 0));

@@ -453,6 +453,34 @@ fn ledger_may_be_filtered_and_paged() {
     refuses(NAME, ledger(default(), vec![fired_entry(&running()), skipped_entry(4, 4, 1, Reason::Coalesced)], true));
 }
 
+#[test]
+fn ledger_starts_again_only_if_its_name_has_passed_to_a_new_task() {
+    let second_page = |script: Script, task_id| {
+        let counted = Tally { fired: 1, paused: 2, coalesced: 1, ..Tally::default() };
+        let (until, tally) = if task_id == TASK { (4, counted) } else { (0, Tally::default()) };
+        let mut entry = skipped_entry(2, 2, 1, Reason::Paused);
+        entry.occurrence_id.as_mut().unwrap().task = task_id;
+        let ledger = LedgerView {
+            task_id,
+            decided_until: Some(second(until)),
+            tally,
+            folded: Tally::default(),
+            items: vec![entry],
+            next_page_token: None,
+        };
+        let action = Action::Ledger { name: name(), filter: LedgerFilter::default(), page: paging(2, Some(1)) };
+        script.at(8000).invoke(2, action).at(9000).returned(2, Outcome::Ledger { ledger: Box::new(ledger) })
+    };
+    let items = || vec![fired_entry(&running()), skipped_entry(2, 3, 2, Reason::Paused)];
+    let first_page = || ledger(LedgerFilter::default(), items(), true);
+    refuses(NAME, second_page(first_page(), TASK));
+
+    let (task, at) = (campanile_model::TaskId(TASK.0 + 1), second(2));
+    let skipped = Event::Skipped { index: 9, task, version: 1, first: at, last: at, count: 1, reason: Reason::Paused };
+    let replaced = first_page().at(7000).entry(9).other_task(1, "a", 9, TaskStatus::Active).event(skipped);
+    accepts(NAME, second_page(replaced, task));
+}
+
 fn occurrences(times: &[(i64, i64)]) -> Vec<NextView> {
     times.iter().map(|(at, due)| NextView { scheduled_at: millis(*at), due_at: millis(*due) }).collect()
 }
