@@ -48,12 +48,12 @@ SHORT_STAGES := format short-build unit-short pytest-short
 SHORT_BESIDE := sim-short-build simulate sim-short
 # `make test FULL=1` has a test of every promise, route, verb and SDK.
 FULL_STAGES := lint test-build unit doc-tests pytest
-FULL_BESIDE := lint-sim sim-build stories scenarios sweep-short sim-usage cost
+FULL_BESIDE := lint-sim sim-build stories scenarios-short sweep-short sim-usage cost
 # `make test-long` has volume and variants.
 RELEASES := e1d1429 2f2ea2f 330acc1 a1c7896
 LONG_STAGES := test-build unit-long books properties rustdoc $(RELEASES:%=compat-%) \
 	pytest-long operations-long brokers-long kubernetes month orders check-macos arm64
-LONG_BESIDE := sim-build sim-usage-long sim-unit regressions hunt sweep-1 sweep-2 sweep-3
+LONG_BESIDE := sim-build sim-usage-long sim-unit scenarios regressions hunt sweep-1 sweep-2 sweep-3
 
 .PHONY: $(SHORT_STAGES) $(SHORT_BESIDE) $(FULL_STAGES) $(FULL_BESIDE) $(LONG_STAGES) $(LONG_BESIDE) \
 	build install install-sim docs package demo check check-sim test test-long usage jobs brokers operations openapi sdks \
@@ -307,6 +307,13 @@ stories: sim-build
 # day.
 SCENARIOS = $(filter-out %/default.toml %/a-year-of-leader-deaths.toml,$(wildcard sim-tests/scenarios/*.toml)) \
 	target/sim/a-day.toml
+
+# These take three quarters of the time.
+LONG_SCENARIOS := a-day five-nodes-double-failure membership-under-load power-cut rolling-restart slow-disk \
+	thundering-herd-at-midnight zone-outage
+
+scenarios-short: sim-build
+	"$(SIMULATOR)" play $(filter-out $(LONG_SCENARIOS:%=\%/%.toml),$(SCENARIOS))
 
 scenarios: sim-build
 	@sed 's/^span = .*/span = "1d"/' sim-tests/scenarios/a-year-of-leader-deaths.toml > target/sim/a-day.toml
