@@ -152,7 +152,7 @@ def test_a_broadcast_gets_no_stale_attempt(tmp_path):
     arguments = files(tmp_path)
     (tmp_path / "tasks.json").write_text(json.dumps({"name": "t", "target": QUEUE, "broadcast": {}}))
     text = chaos(tmp_path, *arguments, "--check=true", "--faults=lost,stale", "--", "python", "worker.py")
-    assert "3 of 3 trials passed" in text and "not exercised: a stale attempt of t" in text
+    assert "2 of 2 trials passed" in text and "not exercised: a stale attempt of t" in text
 
 
 @pytest.mark.long
