@@ -40,6 +40,8 @@ pub struct Order<'o> {
     warnings: String,
     /// Whether a person has accepted that made work is left out.
     has_accepted: bool,
+    /// Whether an earlier run has completed the order, which then has to stay complete.
+    was_complete: bool,
     /// Whether calls may be killed, or fail after their effect.
     pub has_errors: bool,
 }
@@ -64,6 +66,7 @@ impl<'o> Order<'o> {
             promised,
             warnings: String::new(),
             has_accepted: false,
+            was_complete: false,
             has_errors: true,
         }
     }
@@ -76,7 +79,8 @@ impl<'o> Order<'o> {
     /// Returns whether all steps have succeeded, whatever became of the `finally` step.
     pub fn has_succeeded(&self) -> bool {
         let (run, state) = self.read();
-        run.state == RunState::Succeeded || state.has_succeeded_steps || state.error.starts_with("step \"notify\"")
+        let has_succeeded_steps = state.has_succeeded_steps || state.error.starts_with("step \"notify\"");
+        self.was_complete || run.state == RunState::Succeeded || has_succeeded_steps
     }
 
     fn unsettled(&self) -> Vec<UnsettledWork> {
@@ -263,6 +267,7 @@ impl<'o> Order<'o> {
         if self.read().0.state == RunState::Succeeded {
             return Ok(());
         }
+        self.was_complete = true;
         let standing = |books: &Books| books.standing().filter(|(_, it)| it.name == "reserve").count();
         let (before, mut payload) = (standing(&self.books), self.payload.clone());
         if self.story.len().is_multiple_of(2) {
