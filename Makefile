@@ -11,7 +11,7 @@ SIM_CRATES := campanile-model campanile-seam campanile-timer campanile-client ca
 SIM_PACKAGES := $(addprefix -p ,$(SIM_CRATES))
 # With CARGO_INCREMENTAL=1, the optimised simulator also compiles in many small units.
 SIM_INCREMENTAL := codegen-units=256 package.campanile-server.codegen-units=256
-sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false \
+sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" \
 	cargo $(if $(filter 1,$(CARGO_INCREMENTAL)),$(SIM_INCREMENTAL:%=--config profile.release.%))
 # Whether a switch such as FULL=1 is on.
 on = $(filter-out 0 no false,$1)
