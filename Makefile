@@ -11,8 +11,10 @@ SIM_CRATES := campanile-model campanile-seam campanile-timer campanile-client ca
 SIM_PACKAGES := $(addprefix -p ,$(SIM_CRATES))
 # With CARGO_INCREMENTAL=1, the optimised simulator also compiles in many small units.
 SIM_INCREMENTAL := codegen-units=256 package.campanile-server.codegen-units=256
+# A seed has the same outcome in both profiles, so neither has openraft's assertions.
 sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" \
-	cargo $(if $(filter 1,$(CARGO_INCREMENTAL)),$(SIM_INCREMENTAL:%=--config profile.release.%))
+	cargo --config profile.dev.package.openraft.debug-assertions=false \
+	$(if $(filter 1,$(CARGO_INCREMENTAL)),$(SIM_INCREMENTAL:%=--config profile.release.%))
 # Whether a switch such as FULL=1 is on.
 on = $(filter-out 0 no false,$1)
 # Many tests wait for nodes, so more of them run at once than there are cores.
