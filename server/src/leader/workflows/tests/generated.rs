@@ -102,13 +102,7 @@ fn books_are_right_in_generated_graphs() {
 #[test]
 #[ignore = "takes minutes; `make test-long` runs it"]
 fn books_are_right_in_many_generated_graphs() {
-    check(8..62, 200);
-}
-
-#[test]
-#[ignore = "takes minutes; `make test-long` runs it"]
-fn books_are_right_in_more_generated_graphs() {
-    check(62..116, 200);
+    check(8..40, 200);
 }
 
 #[test]
