@@ -119,7 +119,8 @@ class Runbooks(Site):
         self.addCleanup(receiver.shutdown)
         self.found(1, 2, 3)
         url = f"http://receiver.test:{receiver.server_port}/"
-        self.cli("task", "create", "hook", "--url", url, "--max-attempts", "1")
+        # The first attempt may go to the dead leader.
+        self.cli("task", "create", "hook", "--url", url, "--max-attempts", "2")
         leader = self.leader()
         # The command line uses the address, for which the certificates are valid too.
         for machine in self.machines:
