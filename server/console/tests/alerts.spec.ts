@@ -58,7 +58,7 @@ test("a hook's refusal fires an alert that leads to the reason @long", async ({ 
   await expect(card(page, 'Hooks')).toContainText(/Stripe.*no stripe-signature header/s);
 });
 
-test('a firing rule is followed from the overview, silenced, and listed first', async ({ page, ns, open }) => {
+test('a firing rule is followed from the overview, silenced, and listed first @long', async ({ page, ns, open }) => {
   await ns.send('PUT', 'alerts/a-quiet', { when: { node_down: '1d' } });
   await ns.send('PUT', 'alerts/failing', { when: { consecutive_failures: 1 } });
   for (const index of [1, 2, 3, 4, 5, 6]) {

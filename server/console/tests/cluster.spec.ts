@@ -69,7 +69,7 @@ test('the shard map moves when the leader is killed @long', async ({ page, clust
   await expect(page.getByRole('alert')).toBeHidden();
 });
 
-test('a page says that its node is gone, keeps its data, and goes on when the node is back', async ({
+test('a page says that its node is gone, keeps its data, and goes on when the node is back @long', async ({
   page,
   cluster,
   ns,

@@ -107,7 +107,7 @@ test('the console reads a text as apply does', async ({ ns }) => {
   expect((await ns.task('same')).payload).toEqual(JSON.parse(payload));
 });
 
-test('the editor refuses what apply refuses, and takes a definition file', async ({ page, ns, open }) => {
+test('the editor refuses what apply refuses, and takes a definition file @long', async ({ page, ns, open }) => {
   await ns.put('report', { labels: { 'campanile/set': 'billing' } });
   await open('new-task');
   await field(page, 'Name').fill('copy');
@@ -194,7 +194,7 @@ test('an edit outlasts a change or a deletion by someone else @long', async ({ p
   expect(await ns.task('report')).toMatchObject({ version: 1, payload: 'theirs' });
 });
 
-test('the form writes schedules, targets and retries into the text', async ({ page, ns, open }) => {
+test('the form writes schedules, targets and retries into the text @long', async ({ page, ns, open }) => {
   await open('new-task');
   await field(page, 'Name').fill('report');
   await editor(page).fill('# Keep me\npayload: 1.50 # And me\ntarget: {queue: {name: jobs, fair_key: a}}');
@@ -274,7 +274,7 @@ test('the editor completes fields and values from the schema @long', async ({ pa
   await expect(editor(page)).toHaveCSS('white-space', 'break-spaces');
 });
 
-test('a workflow is drawn before it is saved, and for a viewer', async ({ page, ns, open }) => {
+test('a workflow is drawn before it is saved, and for a viewer @long', async ({ page, ns, open }) => {
   await ns.putWorkflow('flow', { first: { target: QUEUE } });
   await open('tasks/flow?tab=definition');
   const steps = card(page, 'Steps').getByRole('button');

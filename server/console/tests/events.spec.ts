@@ -79,7 +79,7 @@ test('an event is sent, listed, and followed to its run', async ({ page, ns, ope
   await expect(fact(page, 'Event', 'id')).toHaveText('order-17');
 });
 
-test('a task says why events did not fire it, and an edit keeps its triggers', async ({ page, ns, open }) => {
+test('a task says why events did not fire it, and an edit keeps its triggers @long', async ({ page, ns, open }) => {
   const triggers = [
     { event: { type: 'doc.edited', if: 'event.data.size > 0' }, debounce: { wait: '1h' } },
     { event: { type: 'order.placed', source: '/shop' }, delay: '30m', unless: { type: 'order.paid' } },

@@ -106,7 +106,7 @@ test('a run shows its wait, and every start with its worker @long', async ({ pag
   await expect(card(page, 'Summary')).toContainText(/Waited\s*11m\s*Started/);
 });
 
-test('a broadcast names its machines and those left out, and its parts count as no tasks', async ({
+test('a broadcast names its machines and those left out, and its parts count as no tasks @long', async ({
   page,
   ns,
   open,

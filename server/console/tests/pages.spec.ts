@@ -91,7 +91,7 @@ test.describe('on a phone, in the dark theme', () => {
   });
 });
 
-test('empty pages say how to begin', async ({ page, open }) => {
+test('empty pages say how to begin @long', async ({ page, open }) => {
   for (const [path, text] of Object.entries({
     '': 'campanile task create',
     tasks: 'Create the first task',

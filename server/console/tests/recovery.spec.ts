@@ -86,7 +86,7 @@ test('a step in doubt is resent for its undo, and settled by a caller who may wr
   await expect(work).toBeHidden();
 });
 
-test('a webhook in doubt shows the id that was sent, and settling it names what was undone', async ({
+test('a webhook in doubt shows the id that was sent, and settling it names what was undone @long', async ({
   page,
   ns,
   open,

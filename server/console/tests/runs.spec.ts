@@ -143,7 +143,7 @@ test('Reject fails a step that takes any signal, and the next step never runs @l
   ]);
 });
 
-test('approvals are counted, show what they ask, and keep a comment', async ({ page, cluster, ns, open }) => {
+test('approvals are counted, show what they ask, and keep a comment @long', async ({ page, cluster, ns, open }) => {
   const approve = {
     signal: { prompt: HOSTILE, fail_unless: 'output.ok' },
     with: { note: 'payload.note' },
@@ -230,7 +230,7 @@ test('an approval fits its condition, and a rejection is seen by everyone after 
   await expect(dialog.getByRole('alert')).toContainText('The step has your answer, and failed');
 });
 
-test('a failed undo is retried, and an earlier run leads to the newest retry', async ({ page, ns, open }) => {
+test('a failed undo is retried, and an earlier run leads to the newest retry @long', async ({ page, ns, open }) => {
   await ns.putWorkflow('order', {
     charge: { target: QUEUE, undo: { target: QUEUE, retry: NO_RETRY } },
     ship: { needs: ['charge'], target: QUEUE },

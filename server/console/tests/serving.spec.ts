@@ -61,7 +61,7 @@ test('it works behind a proxy that adds a prefix and replaces the host', async (
   }
 });
 
-test('the time format and the theme are remembered', async ({ page, ns, open }) => {
+test('the time format and the theme are remembered @long', async ({ page, ns, open }) => {
   await ns.put('launch', { schedules: [{ at: '2031-05-04T03:02:01Z' }] });
   await open('tasks');
   await expect(page.locator('time')).toHaveText(/^in \d+d/);

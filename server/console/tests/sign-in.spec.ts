@@ -79,7 +79,7 @@ test('a viewer of a public client only reads, and is signed out at the provider 
   await expect(page.getByText('Goodbye')).toBeVisible();
 });
 
-test('a session is renewed in two tabs, outlasts an outage, and ends with its role', async ({
+test('a session is renewed in two tabs, outlasts an outage, and ends with its role @long', async ({
   page,
   context,
   cluster,

@@ -16,7 +16,7 @@ test('the overview shows a failure as it happens, and its counts lead to their l
   await expect(rows(card(page, 'Tasks'))).toHaveText([/broken/]);
 });
 
-test('a search by keyboard is part of the URL', async ({ page, ns, open }) => {
+test('a search by keyboard is part of the URL @long', async ({ page, ns, open }) => {
   await ns.put('daily-report', { schedules: [{ cron: '30 2 * * mon-fri', time_zone: 'Europe/Berlin' }] });
   await ns.put('report-weekly');
   await ns.put('cleanup');
@@ -131,7 +131,7 @@ test('large numbers keep their digits in the editor and in a trigger', async ({ 
   expect((await ns.task('order')).payload).toMatchObject({ size: 'm' });
 });
 
-test('the timeline says why occurrences did not fire', async ({ page, ns, open }) => {
+test('the timeline says why occurrences did not fire @long', async ({ page, ns, open }) => {
   await ns.put('ticks', { schedules: [{ every: '1s' }], overlap: 'skip' });
   await open('tasks/ticks');
   await expect(card(page, 'Occurrences')).toContainText('An earlier run had not ended.');

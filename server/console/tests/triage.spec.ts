@@ -257,7 +257,7 @@ test('a preview that was cut short says so, and so does its result @long', async
   await expect(page.getByText('Retried 2 runs. Left out 1 run. The search was cut short')).toBeVisible();
 });
 
-test('a log is searched and downloaded', async ({ page, ns, open }) => {
+test('a log is searched and downloaded @long', async ({ page, ns, open }) => {
   await ns.put('job');
   await ns.trigger('job');
   const claim = { worker: 'w', queues: ['jobs'], max: 1, wait: '30s', lease: '60s' };
@@ -290,7 +290,11 @@ test('a log is searched and downloaded', async ({ page, ns, open }) => {
   }
 });
 
-test('findings lead to a calendar, whose year has the days on which the node fires', async ({ page, ns, open }) => {
+test('findings lead to a calendar, whose year has the days on which the node fires @long', async ({
+  page,
+  ns,
+  open,
+}) => {
   await ns.send('PUT', 'calendars/shop', {
     time_zone: 'America/New_York',
     weekdays: ['Saturday-tue'],
