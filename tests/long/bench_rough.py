@@ -120,6 +120,8 @@ class Rough(RoughCase):
 
     @needs_name_server
     def test_silent_name_server_etcd(self):
+        # Its installation needs the real name servers.
+        programs.require("etcd")
         names = self.name_links()
         self.measure_etcd(0, "silent_dns", names.silence_first)
 
