@@ -16,7 +16,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, Notify, oneshot};
 
 use super::wire::{
     Call, HEADER_AUTH_ENABLED, HEADER_CLUSTER, HEADER_FROM, HEADER_LEVELS, HEADER_PARTITION, HEADER_REPLACED_BY,
@@ -79,7 +79,7 @@ struct Inner {
     to: NodeId,
     address: String,
     keep_alive: Duration,
-    link: Mutex<Link>,
+    link: Arc<Mutex<Link>>,
     /// Notified when the connection is abandoned.
     abandoned: Notify,
     round_trip: Latency,
@@ -104,7 +104,7 @@ struct Link {
 
 impl Channel {
     pub fn new(identity: Identity, metrics: Arc<Metrics>, to: NodeId, address: String, keep_alive: Duration) -> Self {
-        let (link, abandoned, last_response) = (Mutex::default(), Notify::new(), std::sync::Mutex::new(instant()));
+        let (link, abandoned, last_response) = (Arc::default(), Notify::new(), std::sync::Mutex::new(instant()));
         let (last_tls_error, may_be_rejected) = (std::sync::Mutex::default(), AtomicBool::new(false));
         let auth_enabled = std::sync::Mutex::default();
         let inner = Inner {
@@ -252,7 +252,7 @@ impl Channel {
 
     /// Returns the connection, and opens one if needed.
     async fn connected(&self) -> Result<SendRequest<Body>, CallError> {
-        let mut link = self.inner.link.lock().await;
+        let mut link = self.inner.link.clone().lock_owned().await;
         if let Some(sender) = link.sender.as_ref().filter(|sender| !sender.is_closed()) {
             return Ok(sender.clone());
         }
@@ -262,6 +262,14 @@ impl Channel {
                 self.inner.address, link.last_error
             )));
         }
+        // The attempt outlasts this call. Otherwise, after an outage, each waiting call could get its turn just before
+        // its timeout, and none would finish the handshake with a distant peer.
+        let (channel, (sender, opened)) = (self.clone(), oneshot::channel());
+        seam::spawn(async move { drop(sender.send(channel.open(&mut link).await)) });
+        opened.await.unwrap_or_else(|_| Err(CallError::Unreachable("the node is stopping".to_owned())))
+    }
+
+    async fn open(&self, link: &mut Link) -> Result<SendRequest<Body>, CallError> {
         let began = instant();
         match self.connect().await {
             Ok(sender) => {
@@ -443,21 +451,37 @@ mod tests {
         (rcgen::Issuer::new(params, key), pem)
     }
 
+    fn tls_for(directory: &std::path::Path, ca: &str, issuer: &rcgen::Issuer<'_, rcgen::KeyPair>, node: u64) -> Tls {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let cert = rcgen::CertificateParams::new(vec![node_name(node)]).unwrap().signed_by(&key, issuer).unwrap();
+        let files = [("cert", cert.pem()), ("key", key.serialize_pem()), ("ca", ca.to_owned())];
+        let [cert, key, ca] = files.map(|(name, text)| {
+            let path = directory.join(format!("{node}-{name}"));
+            std::fs::write(&path, text).unwrap();
+            path
+        });
+        Tls::load(TlsFiles { cert, key, ca: Some(ca), are_mutual: true }).unwrap()
+    }
+
+    #[tokio::test]
+    async fn an_attempt_to_connect_outlasts_the_call_that_began_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let (issuer, ca) = authority("ours");
+        let listener = seam::Listener::bind("127.0.0.1:0").await.unwrap();
+        let [ours, theirs] = [1, 2].map(|node| tls_for(directory.path(), &ca, &issuer, node));
+        let channel = channel(Some(ours), listener.local_addr().unwrap().to_string());
+        let stream = tokio::select! {
+            _ = channel.call_empty::<HelloResponse>(HELLO, TIMEOUT) => panic!("the handshake has no answer yet"),
+            accepted = listener.accept() => accepted.unwrap().0,
+        };
+        theirs.accept(stream).await.expect("the handshake goes on");
+    }
+
     #[tokio::test]
     async fn a_call_waits_for_tls_acceptance_only_after_a_failure() {
         let directory = tempfile::tempdir().unwrap();
         let ((ours, ca), (theirs, _)) = (authority("ours"), authority("theirs"));
-        let tls_for = |issuer: &rcgen::Issuer<'_, rcgen::KeyPair>, node: u64| {
-            let key = rcgen::KeyPair::generate().unwrap();
-            let cert = rcgen::CertificateParams::new(vec![node_name(node)]).unwrap().signed_by(&key, issuer).unwrap();
-            let files = [("cert", cert.pem()), ("key", key.serialize_pem()), ("ca", ca.clone())];
-            let [cert, key, ca] = files.map(|(name, text)| {
-                let path = directory.path().join(format!("{node}-{name}"));
-                std::fs::write(&path, text).unwrap();
-                path
-            });
-            Tls::load(TlsFiles { cert, key, ca: Some(ca), are_mutual: true }).unwrap()
-        };
+        let tls_for = |issuer, node| tls_for(directory.path(), &ca, issuer, node);
         let listener = seam::Listener::bind("127.0.0.1:0").await.unwrap();
         let (server_tls, address) = (tls_for(&ours, 2), listener.local_addr().unwrap().to_string());
         // This server never writes first.
