@@ -509,6 +509,20 @@ mod tests {
     }
 
     #[test]
+    fn an_hourly_window_goes_on_with_each_occurrence_of_the_new_zone_data() {
+        for new_zone in ["Asia/Riyadh", "Asia/Tashkent"] {
+            let right = fire_across_new_zone_data("0 9-17 * * *", 0, new_zone);
+            for hours in 30..35 {
+                let fires = fire_across_new_zone_data("0 9-17 * * *", hours, new_zone);
+                let later = |fires: &[Timestamp]| -> Vec<Timestamp> {
+                    fires.iter().copied().filter(|fire| *fire >= at(hours * 3600)).collect()
+                };
+                assert_eq!(later(&fires), later(&right), "{new_zone} after {hours} hours");
+            }
+        }
+    }
+
+    #[test]
     fn an_occurrence_that_is_later_now_fires_at_its_new_time() {
         let fires = fire_across_new_zone_data("0 9 * * *", 0, "Asia/Riyadh");
         assert_eq!(fires[0].to_string(), "2001-09-09T06:00:00.000Z");
