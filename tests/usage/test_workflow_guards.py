@@ -77,14 +77,33 @@ class Guards(BooksCase):
         self.assertIn('"invoice" in `keep`', self.refusal(run))
         self.retried(run, "succeeded", keep=["invoice"])
 
+    def items_and(self, later, condition, max_failures=1, **more):
+        items = f"steps.card.items.filter(one, {condition}).map(one, one.item)"
+        return {
+            "card": self.hook("card", given="item", for_each={"items": "payload.ids", "max_failures": max_failures}),
+            later: self.hook(later, "card", given="item", for_each={"items": items}, **more),
+        }
+
     def test_an_item_that_was_invoiced_is_not_charged(self):
-        card = self.hook("card", given="item", for_each={"items": "payload.ids", "max_failures": 1})
-        failed = "steps.card.items.filter(one, one.state == 'failed').map(one, one.item)"
-        steps = {"card": card, "invoice": self.hook("invoice", "card", given="item", for_each={"items": failed})}
+        steps = self.items_and("invoice", "!(one.state == 'succeeded')")
         run = self.failed({**steps, "ship": self.hook("ship", "invoice")}, {"ids": [1]}, card=400, ship=400)
         self.assertIn('"invoice" in `keep`', self.refusal(run, {"from": ["card"]}))
-        self.retried(run, "succeeded", payload={"ids": [1], "note": "corrected"})
+        run = self.retried(run, "succeeded", payload={"ids": [1], "note": "corrected"})
+        self.assertIn('"invoice" in `keep`', self.refusal(run, {"from": "failed"}))
         self.expect_effects("invoice", "ship")
+
+    def test_a_required_item_that_was_invoiced_is_not_charged(self):
+        steps = self.items_and("invoice", "one.output == null", max_failures=0, join="always")
+        self.assertIn('"invoice" in `keep`', self.refusal(self.failed(steps, {"ids": [1]}, card=400)))
+
+    def test_a_failed_item_is_tried_again_beside_work_for_the_others(self):
+        steps = self.items_and("label", "one.state != 'failed'")
+        self.books.fault_of = lambda call, _: 400 if call["input"] == 2 else None
+        run = self.begin(steps, {"ids": [1, 2]})
+        self.finished(run, "succeeded")
+        del self.books.fault_of
+        self.retried(run, "succeeded")
+        self.assertEqual((self.books.inputs("card"), self.books.inputs("label")), ([1, 2], [1, 2]))
 
     def test_the_loser_of_a_race_does_not_run_beside_a_kept_winner(self):
         steps = {name: self.hook(name, given="1") for name in ("air", "sea")}

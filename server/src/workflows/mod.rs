@@ -1,5 +1,6 @@
 //! What the expressions of workflows see and decide, for the leader and for the service. Nothing here writes.
 
+mod fallbacks;
 pub(crate) mod matching;
 pub mod plan_warnings;
 pub(crate) mod retry_plan;

@@ -12,6 +12,7 @@ use campanile_model::{
 };
 use campanile_store::{Recorded, Replaced, StoreResult, View};
 
+use super::fallbacks::may_replace_failed_items;
 use super::matching::{self, EarlierItem};
 use super::plan_warnings::{Notes, read_by_finally};
 use super::variables::run_variable;
@@ -124,7 +125,7 @@ enum Place {
 /// A step or an item, with its key in the retried run and its record, if it has one.
 type Piece = (Place, Option<(StepKey, Recorded)>);
 
-/// A step that has failed, and that `from` tries again.
+/// A step that has failed, and that the request tries again.
 struct Failure {
     /// As in `from`.
     name: String,
@@ -189,7 +190,7 @@ impl Planner<'_> {
     /// Plans a step. `outlook` has what its needs decide.
     fn step(&mut self, walk: &Walk<'_>, step: NumberedStep<'_>, mut outlook: Outlook) -> StoreResult<Outlook> {
         let (view, source, name) = (self.view, walk.source, walk.prefix.clone() + &step.name);
-        let (mut records, mut has_effect) = (Vec::new(), false);
+        let (mut records, mut has_effect, mut is_fallback) = (Vec::new(), false, false);
         let is_repeated = walk.run.retry.as_ref().is_some_and(|retry| retry.from.contains(step.number));
         if let Some(number) = view.step_number(source, &step.name)?
             && let Some(old) = Some(view.compiled_step(source, number)?).filter(|old| step.accepts_result_of(old))
@@ -204,9 +205,14 @@ impl Planner<'_> {
             for (_, found) in &records {
                 has_effect |= view.chains().has_effect(&old, &found.row)?;
             }
-            if is_repeated && records.iter().any(|(_, found)| found.row.has_failed()) {
+            if has_effect || records.iter().any(|(_, found)| found.row.work.is_in_doubt()) {
+                is_fallback = self.is_unaccepted_fallback(walk, step, old.numbered(number))?;
+            }
+            if records.iter().any(|(_, found)| found.row.has_failed()) {
                 let is_tolerated = !view.chains().has_failed(source, number)?;
-                self.failures.push(Failure { name: name.clone(), is_tolerated });
+                if is_repeated || (is_tolerated && walk.run.repeats_optional()) {
+                    self.failures.push(Failure { name: name.clone(), is_tolerated });
+                }
             }
             for (_, found) in &mut records {
                 found.carry_into(&walk.run, step, step.expected_input(&old, outlook.is_copied));
@@ -215,7 +221,7 @@ impl Planner<'_> {
         }
         outlook.is_copied = false;
         let is_undone = step.undo.is_some() && walk.run.chain.is_none_or(|chain| !chain.seals);
-        if has_effect && !is_undone && self.is_unaccepted_fallback(walk, step) {
+        if is_fallback && !is_undone {
             let planned = Plan::Stop(StopReason::MadeDropped);
             let mut line = describe(&name, planned, WorkState::Made);
             self.stop(&mut line, planned, "", true);
@@ -264,22 +270,31 @@ impl Planner<'_> {
         Ok(outlook)
     }
 
-    /// Returns whether a step depends on a failure that `from` tries again, and the request does not say what becomes
-    /// of it. For example, `from` names `card`, after whose failure `invoice` was made.
-    fn is_unaccepted_fallback(&self, walk: &Walk<'_>, step: NumberedStep<'_>) -> bool {
+    /// Returns whether a step depends on a failure that the request tries again, and the request does not say what
+    /// becomes of it. For example, `from` names `card`, after whose failure `invoice` was made.
+    fn is_unaccepted_fallback(
+        &self,
+        walk: &Walk<'_>,
+        step: NumberedStep<'_>,
+        old: NumberedStep<'_>,
+    ) -> StoreResult<bool> {
         let is_named = self.retry.from.iter().any(|name| name.strip_prefix(&walk.prefix) == Some(&step.name));
         if is_named
             || walk.run.recovery.options.keep.contains(step.number)
             || self.retry.force
             || self.retry.repeats_all
         {
-            return false;
+            return Ok(false);
         }
-        self.failures.iter().any(|failure| match failure.name.strip_prefix(&walk.prefix) {
-            Some(name) if failure.is_tolerated => step.may_read_failed_items(name),
-            Some(name) => step.may_read(name, true),
-            None => false,
-        })
+        for failure in &self.failures {
+            let Some(name) = failure.name.strip_prefix(&walk.prefix) else { continue };
+            if old.may_read(name, true)
+                && (!failure.is_tolerated || may_replace_failed_items(self.view, &self.engine, walk.source, old, name)?)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Plans a step if other work has taken its place. `earlier` is its number in the retried run.

@@ -40,6 +40,15 @@ impl StepVariable {
         let error = (state == StepState::Failed).then(|| row.detail.clone());
         Self { state, output, error, items: None, item: None, index: None }
     }
+
+    fn fail_items(&mut self) {
+        self.output = Some(Json::list([]));
+        for item in self.items.iter_mut().flatten() {
+            item.state = StepState::Failed;
+            item.output = None;
+            item.error.get_or_insert_default();
+        }
+    }
 }
 
 fn to_json(value: &impl Serialize) -> Json {
@@ -49,6 +58,16 @@ fn to_json(value: &impl Serialize) -> Json {
 impl Variables<'_> {
     /// Builds the scope of expressions that have these references. The inner error is for too much input.
     pub fn scope(&mut self, engine: &Engine, references: &References) -> StoreResult<Result<Scope, String>> {
+        self.scope_assuming(engine, references, None)
+    }
+
+    /// Like [`Self::scope`], as if all items of the step `failed` had failed.
+    pub fn scope_assuming(
+        &mut self,
+        engine: &Engine,
+        references: &References,
+        failed: Option<&str>,
+    ) -> StoreResult<Result<Scope, String>> {
         let reads = |variable| references.variables.contains(&variable);
         let payload = if reads(Variable::Payload) { self.view.payload_for(self.run, self.key)? } else { None };
         self.bytes += payload.as_ref().map_or(0, Json::len) as u64;
@@ -65,12 +84,15 @@ impl Variables<'_> {
                 }
                 None => self.step(step, with_items)?,
             };
-            let Some(value) = value else {
+            let Some(mut value) = value else {
                 let max = limits::EXPRESSION_INPUT_BYTES;
                 return Ok(Err(format!(
                     "with the output of step {name:?} it reads too much: the limit is {max} bytes"
                 )));
             };
+            if failed == Some(name) {
+                value.fail_items();
+            }
             steps.insert(name.clone(), to_json(&value));
         }
         let mut scope = Scope::new(engine, steps);

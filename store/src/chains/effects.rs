@@ -60,7 +60,7 @@ impl Chains<'_> {
         if !step.optional {
             return self.stop_for_fallback(run, source, earlier);
         }
-        let only_conditions = run.retry.as_ref().is_some_and(|retry| retry.repeats_optional);
+        let only_conditions = run.repeats_optional();
         if !self.has_failed(source, earlier)?
             || !self.is_relied_on(source, earlier, |later| later.may_read(&step.name, only_conditions))?
         {
@@ -75,6 +75,8 @@ impl Chains<'_> {
     }
 
     /// Like [`Self::plan_replaced`], for an item whose failure its step tolerates. `row` has the item's record.
+    ///
+    /// The retry of a run that has succeeded is a request to try such items again. Its dry run refuses it if necessary.
     pub fn plan_replaced_item(
         self,
         run: &WorkflowRun,
@@ -82,11 +84,12 @@ impl Chains<'_> {
         source: &WorkflowRun,
         row: &StepRow,
     ) -> StoreResult<Option<Plan>> {
-        if !step.tolerates_failures() || !row.has_failed() || is_asked_for(run, step.number) {
+        if !step.tolerates_failures() || !row.has_failed() || is_asked_for(run, step.number) || run.repeats_optional() {
             return Ok(None);
         }
         let Some(earlier) = schema::step_number(self.0, source.version(), &step.name)? else { return Ok(None) };
-        let is_replaced = self.is_relied_on(source, earlier, |later| later.may_read_failed_items(&step.name))?;
+        let is_replaced = self.is_relied_on(source, earlier, |later| later.may_read(&step.name, false))?
+            && !self.has_failed(source, earlier)?;
         is_replaced.then(|| self.plan_failure(row)).transpose()
     }
 
@@ -130,7 +133,7 @@ impl Chains<'_> {
             let name = schema::compiled_step(self.0, source.version(), earlier)?.name;
             let later = schema::compiled_step(self.0, source.version(), next.step)?;
             let Some(number) = schema::step_number(self.0, run.version(), &later.name)? else { continue };
-            if later.condition.is_none() || !later.may_read(&name, true) || !self.has_failed(source, earlier)? {
+            if !later.may_read(&name, true) || !self.has_failed(source, earlier)? {
                 continue;
             }
             if self.doubts_of(source, next.step)? > 0 {

@@ -134,14 +134,6 @@ impl CompiledStep {
         self.for_each.as_ref().is_some_and(|for_each| for_each.max_failures > 0)
     }
 
-    /// Returns whether the step's `if` or its list may pick out the failed items of another step.
-    pub fn may_read_failed_items(&self, name: &str) -> bool {
-        let list = self.for_each.as_ref().map(|for_each| for_each.items.as_str());
-        let picks_failures =
-            |text: &str| text.contains("items") && ["failed", "error", "!="].iter().any(|word| text.contains(word));
-        self.may_read(name, true) && list.into_iter().chain(self.condition.as_deref()).any(picks_failures)
-    }
-
     /// Returns the name of the task that the step triggers, if any.
     pub fn task(&self) -> Option<&str> {
         if let ActionKind::Task(name) = &self.action.kind { Some(name) } else { None }

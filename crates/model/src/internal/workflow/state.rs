@@ -186,6 +186,11 @@ impl WorkflowRun {
     /// The error of a cancelled run.
     pub const CANCELLED: &str = "the run was cancelled";
 
+    /// See [`RetrySource::repeats_optional`].
+    pub fn repeats_optional(&self) -> bool {
+        self.retry.as_ref().is_some_and(|retry| retry.repeats_optional)
+    }
+
     /// Creates the state of a run that has no ready step yet.
     pub fn new(id: RunId, context: WorkflowContext, graph: GraphHeader) -> Self {
         Self {
