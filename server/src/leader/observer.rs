@@ -135,7 +135,8 @@ fn export_spans(
         for row in view.chains().rows(&view.chains().journal(&run)?.unwrap_or_default(), 0) {
             let row = row?;
             // A call has the span of its own run.
-            if let Some(end) = row.finished_at.filter(|_| row.run == run.id && row.child.is_none()) {
+            if let Some(end) = row.finished_at.filter(|_| row.run == run.id && row.child.is_none() && !row.is_message())
+            {
                 let mut span =
                     child(&format!("step {}", row.name), tracer.step_span(&run, row.position), (row.started_at, end));
                 span.attributes.push(("campanile.step", row.name.into()));

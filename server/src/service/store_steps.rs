@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use campanile_model::api::{ClaimedJournal, RunSteps, RunStepsResult, StepReport, StepsResponse};
 use campanile_model::{
-    Code, Command, Json, Millis, Reply, Run, RunId, StepChange, StepWrite, StepsReply, StoreSteps, WorkState,
-    WorkerName, limits, parse_node_worker, text,
+    Code, Command, Json, Level, Millis, Reply, Rule, Run, RunId, StepChange, StepWrite, StepsReply, StoreSteps,
+    WorkState, WorkerName, limits, parse_node_worker, text,
 };
 use campanile_raft::Lane;
 use campanile_seam::knob;
@@ -61,7 +61,11 @@ impl Service {
                 (Ok(_), None) => {
                     let names: Vec<String> = item.steps.iter().map(|report| report.step.clone()).collect();
                     let mut steps = Vec::new();
-                    let invalid = item.steps.into_iter().try_for_each(|it| checked(it).map(|it| steps.push(it))).err();
+                    let invalid = item
+                        .steps
+                        .into_iter()
+                        .try_for_each(|it| checked(it, view.level()).map(|it| steps.push(it)))
+                        .err();
                     commands.push(Command::StoreSteps(Box::new(StoreSteps {
                         worker: worker.clone(),
                         run,
@@ -94,6 +98,7 @@ impl Service {
         let mut claimed = ClaimedJournal::default();
         claimed.seed =
             format!("{}/{}", self.replica.cluster_id().map(|id| id.tag()).unwrap_or_default(), run.work_id());
+        claimed.first_run = Some(run.details.journal.map_or(run.id, |link| link.id));
         claimed.rows = view.chains().journal(run)?.map_or(0, |journal| journal.rows);
         claimed.attempts_left = max_attempts.saturating_sub(run.counted_attempts());
         // A lost attempt may have sent a step, which only the next attempt can name.
@@ -143,6 +148,8 @@ fn read_page(view: &View, run: &Run, after: u32, room: &mut u64) -> StoreResult<
         }
     }
     let next = rows.last().map(|last| last.position + 1).filter(|next| *next < journal.rows);
+    // A worker would take a message for a step that its code has not reached.
+    rows.retain(|row| !row.is_message());
     let mut result = result_of(run.id, view.chains().steps_reply(run, &journal, rows)?, None);
     result.next = next;
     Ok(result)
@@ -174,10 +181,13 @@ fn naming(step: Option<&String>, error: ServiceError) -> ServiceError {
     ServiceError::new(error.0.code, format!("step {step:?}: {}", error.detail()))
 }
 
-fn checked(report: StepReport) -> ServiceResult<StepWrite> {
+fn checked(report: StepReport, level: Level) -> ServiceResult<StepWrite> {
     let StepReport { step, key, output, error, doubt, took, sleep, signal, timeout, task, payload, .. } = report;
     let invalid = |field, message: &str| Err(ServiceError::field(Code::InvalidField, field, message));
-    for (field, text, max) in [("step", &step, limits::STEP_NAME_BYTES), ("key", &key, limits::STEP_KEY_BYTES)] {
+    let queue = signal.as_ref().and_then(|signal| signal.name.as_ref());
+    let names = [("step", &step, limits::STEP_NAME_BYTES), ("key", &key, limits::STEP_KEY_BYTES)];
+    for (field, text, max) in names.into_iter().chain(queue.map(|name| ("signal.name", name, limits::STEP_NAME_BYTES)))
+    {
         check_bytes(field, text, max)?;
         if text.trim_matches('.').is_empty() || text.contains(char::is_control) {
             return invalid(field, "it must not be empty, have only dots, or have control characters");
@@ -205,7 +215,16 @@ fn checked(report: StepReport) -> ServiceResult<StepWrite> {
         (None, None, None, Some(span), None, None) => StepChange::Sleep(span),
         (None, None, None, None, Some(signal), None) => {
             check_bytes("signal.prompt", signal.prompt.as_deref().unwrap_or_default(), limits::APPROVAL_TEXT_BYTES)?;
-            StepChange::Wait { prompt: signal.prompt, data: payload, timeout }
+            match signal.name {
+                None => StepChange::Wait { prompt: signal.prompt, data: payload, timeout },
+                Some(queue) if level.has(Rule::JournalSignals) => {
+                    StepChange::Listen { queue, prompt: signal.prompt, data: payload, timeout }
+                }
+                Some(_) => {
+                    let message = format!("it needs feature level {}, and the cluster is at {level}", Level::V19);
+                    return Err(ServiceError::field(Code::LevelTooLow, "signal.name", message));
+                }
+            }
         }
         (None, None, None, None, None, Some(task)) => {
             check_bytes("task", &task, limits::NAME_BYTES)?;

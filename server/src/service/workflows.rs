@@ -1,9 +1,12 @@
 //! Operations on workflow runs: list their steps, signal or reject a step, pause, resume, and cancel by force.
 
 use campanile_model::api::{RunView, SignalRequest, StepView};
-use campanile_model::{Code, Command, Json, RunId, StepKey, WorkflowAction, WorkflowCommand, limits, text};
+use campanile_model::{
+    Code, Command, Json, Right, RunId, SentSignal, StepKey, WorkflowAction, WorkflowCommand, limits, text,
+};
 
 use super::admission::check_page_size;
+use super::field_checks::check_bytes;
 use super::runs::find_run;
 use super::steps::{StepQuery, StepReader};
 use super::tasks::Listed;
@@ -69,20 +72,23 @@ impl Service {
         request: SignalRequest,
     ) -> ServiceResult<StepView> {
         self.authorize(&op::SIGNAL_STEP, by, Some(namespace)).await?;
-        let SignalRequest { output, comment, .. } = request;
+        let SignalRequest { output, comment, key, .. } = request;
         if comment.len() > limits::APPROVAL_TEXT_BYTES {
             let message =
                 format!("the comment has {} bytes, the limit is {}", comment.len(), limits::APPROVAL_TEXT_BYTES);
             return Err(ServiceError::field(Code::LimitExceeded, "comment", message));
         }
         check_output(output.as_ref())?;
-        let action = if comment.is_empty() {
-            WorkflowAction::Signal { step: step.clone(), output }
-        } else {
-            WorkflowAction::SignalWithComment { step: step.clone(), output, comment }
+        check_bytes("key", key.as_deref().unwrap_or_default(), limits::IDEMPOTENCY_KEY_BYTES)?;
+        let signal = SentSignal { name: &step, key: key.as_deref(), answer: Ok((output.as_ref(), &comment)) };
+        let (step, output, comment) = (step.clone(), output.clone(), comment.clone());
+        let action = match key.clone() {
+            Some(key) => WorkflowAction::SignalWithKey { step, output, comment, key },
+            None if comment.is_empty() => WorkflowAction::Signal { step, output },
+            None => WorkflowAction::SignalWithComment { step, output, comment },
         };
         self.write(by, command(namespace, run, action)).await?;
-        self.answered_step(by, namespace, run, step).await
+        self.answered_step(by, namespace, run, signal).await
     }
 
     /// Fails a step that takes a signal, and returns the step.
@@ -96,8 +102,29 @@ impl Service {
     ) -> ServiceResult<StepView> {
         self.authorize(&op::REJECT_STEP, by, Some(namespace)).await?;
         let reason = text::shorten(reason, limits::ERROR_BYTES);
-        self.write(by, command(namespace, run, WorkflowAction::Reject { step: step.clone(), reason })).await?;
-        self.answered_step(by, namespace, run, step).await
+        let signal = SentSignal { name: &step, key: None, answer: Err(&reason) };
+        let (step, reason) = (step.clone(), reason.clone());
+        let action = if self.may_fail_step(by, namespace, run, &step).await? {
+            WorkflowAction::FailStep { step, reason }
+        } else {
+            WorkflowAction::Reject { step, reason }
+        };
+        self.write(by, command(namespace, run, action)).await?;
+        self.answered_step(by, namespace, run, signal).await
+    }
+
+    /// Returns whether a rejection decides what a function's retry does, which needs the permission to settle.
+    async fn may_fail_step(&self, by: &Principal, namespace: &str, run: RunId, step: &str) -> ServiceResult<bool> {
+        if by.check(Right::Write, Some(namespace)).is_err() {
+            return Ok(false);
+        }
+        self.barrier(Consistency::Linearizable).await?;
+        let view = self.view();
+        let Ok((run, _)) = find_run(&view, namespace, view.chains().signalled_run(run, namespace, view.level())?)
+        else {
+            return Ok(false);
+        };
+        Ok(journals::has_ended_without_answer(&view, &run, step)?)
     }
 
     async fn answered_step(
@@ -105,17 +132,17 @@ impl Service {
         by: &Principal,
         namespace: &str,
         run: RunId,
-        step: String,
+        signal: SentSignal<'_>,
     ) -> ServiceResult<StepView> {
         // The same signal can be sent again, so an error from here on is safe to retry.
         self.barrier(Consistency::Linearizable).await?;
-        let view = self.view();
-        let (run, _) = find_run(&view, namespace, run)?;
+        let (view, step) = (self.view(), signal.name);
+        let (run, _) = find_run(&view, namespace, view.chains().signalled_run(run, namespace, view.level())?)?;
         let signalled = if run.details.journal.is_some() {
-            journals::step(&view, &run, &step)?
+            journals::signalled(&view, &run, signal)?
         } else {
             let steps = StepReader::new(&view, &run)?;
-            steps.view(StepKey::whole(steps.number(&step)?))?
+            steps.view(StepKey::whole(steps.number(step)?))?
         };
         Ok(if by.may_read(namespace) { signalled } else { StepView::new(step, signalled.state) })
     }

@@ -351,6 +351,7 @@ fn accepted_signal(command: &Command, reply: &Reply) -> Option<(RunId, String)> 
     match &command.action {
         WorkflowAction::Signal { step, .. }
         | WorkflowAction::SignalWithComment { step, .. }
+        | WorkflowAction::SignalWithKey { step, .. }
         | WorkflowAction::Reject { step, .. } => Some((command.run, step.clone())),
         _ => None,
     }

@@ -109,12 +109,15 @@ fn accepted_request(command: &Command, reply: &Reply) -> Option<WorkflowEvent> {
             (WorkflowAction::Pause, _) => (command.run, RunRequest::Pause),
             (WorkflowAction::Resume, _) => (command.run, RunRequest::Resume),
             (WorkflowAction::ForceCancel, _) => (command.run, RunRequest::ForceCancel),
-            (WorkflowAction::Signal { step, output } | WorkflowAction::SignalWithComment { step, output, .. }, _) => {
-                (command.run, RunRequest::Signal { step, output })
-            }
+            (
+                WorkflowAction::Signal { step, output }
+                | WorkflowAction::SignalWithComment { step, output, .. }
+                | WorkflowAction::SignalWithKey { step, output, .. },
+                _,
+            ) => (command.run, RunRequest::Signal { step, output }),
             (WorkflowAction::Retry(retry), Reply::Run(new)) => (new.run, RunRequest::Retry { from: retry.from }),
             (WorkflowAction::Reject { step, .. }, _) => (command.run, RunRequest::Reject { step }),
-            (WorkflowAction::Retry(_) | WorkflowAction::Settle(_), _) => return None,
+            (WorkflowAction::Retry(_) | WorkflowAction::Settle(_) | WorkflowAction::FailStep { .. }, _) => return None,
         },
         _ => return None,
     };

@@ -1,6 +1,8 @@
 //! Reads the journal that the runs of a durable function share.
 
-use campanile_model::{Journal, JournalRow, Json, Level, Rule, Run, RunState, StepsReply, TaskSpec, WorkState, limits};
+use campanile_model::{
+    Journal, JournalRow, Json, Level, Rule, Run, RunId, RunState, StepsReply, TaskSpec, WorkState, limits,
+};
 
 use super::reader::Chains;
 use crate::error::StoreResult;
@@ -14,6 +16,24 @@ impl<'a> Chains<'a> {
 
     pub(crate) fn stored_journal(self, run: &Run) -> StoreResult<Option<Journal>> {
         run.details.journal.map_or(Ok(None), |link| schema::journal(self.0, link.id))
+    }
+
+    /// Returns the run that a signal to `id` is for: the newest that continues the same function, or else `id`.
+    pub fn signalled_run(self, id: RunId, namespace: &str, level: Level) -> StoreResult<RunId> {
+        if !level.has(Rule::JournalSignals) {
+            return Ok(id);
+        }
+        let run = lookups::run(self.0, id)?;
+        // Retention may have removed the first run of a journal.
+        let link = run.as_ref().and_then(|run| run.details.journal).map_or(id, |link| link.id);
+        if let Some(journal) = schema::journal(self.0, link)? {
+            return Ok(if journal.namespace == namespace && !journal.is_being_removed() { journal.run } else { id });
+        }
+        // A run that has failed before its first step has no journal, but its retry has the same keys.
+        let Some(run) = run.filter(|run| run.details.retried_as.is_some()) else { return Ok(id) };
+        let Some(newest) = self.newest(id)?.1.filter(|newest| newest.work_id() == run.work_id()) else { return Ok(id) };
+        let is_visible = schema::required_task(self.0, newest.task)?.namespace == namespace;
+        Ok(if is_visible && self.is_function(&newest, level)? { newest.id } else { id })
     }
 
     /// Iterates over a journal's rows from a position on.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::workflows::{ApprovalView, StepView};
-use crate::{JournalKind, JournalRow, Json, Millis, RunId, Token};
+use crate::{JournalKind, JournalRow, Json, Millis, RunId, StepState, Token};
 
 /// What a worker needs to run a durable function.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,6 +12,9 @@ use crate::{JournalKind, JournalRow, Json, Millis, RunId, Token};
 pub struct ClaimedJournal {
     /// Goes into the key of each step. Retries and restores keep it.
     pub seed: String,
+    /// The run that has begun the journal. Signals to it reach every retry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_run: Option<RunId>,
     /// How many steps are stored.
     pub rows: u32,
     /// The attempts that may follow this one, unless a step is stored.
@@ -122,6 +125,9 @@ pub struct SignalWait {
     /// The question for the approver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prompt: Option<String>,
+    /// Takes the next signal of this name, for which several waits may listen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }
 
 /// The response to `POST …/steps`: one item per run, in the order of the request.
@@ -173,6 +179,10 @@ impl JournalRow {
             JournalKind::Wait if self.is_open() => "it waits for a signal",
             _ => &self.error,
         };
+        let name = match &self.queue {
+            Some(queue) if self.is_message() => queue.clone(),
+            _ => self.name.clone(),
+        };
         StepView {
             why: text(why.to_owned()),
             awaits_signal: self.awaits_signal() && self.run == run,
@@ -181,6 +191,7 @@ impl JournalRow {
             kind: Some(<&str>::from(self.kind).to_owned()),
             key: text(self.key),
             handled: self.is_handled,
+            timed_out: self.kind == JournalKind::Wait && self.state == StepState::Failed && self.answer.is_none(),
             outcome_unknown: self.is_in_doubt,
             run: self.child,
             output: self.output,
@@ -190,7 +201,7 @@ impl JournalRow {
             comment: self.answer.filter(|answer| !answer.is_rejection).and_then(|answer| text(answer.text)),
             prompt: self.prompt,
             data: self.data,
-            ..StepView::new(self.name, self.state)
+            ..StepView::new(name, self.state)
         }
     }
 

@@ -136,6 +136,9 @@ pub struct StepView {
     /// The function has gone on after this failure, so a retry keeps it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub handled: bool,
+    /// A function's wait has failed because no signal came in time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub timed_out: bool,
 }
 
 impl StepView {
@@ -169,6 +172,7 @@ impl StepView {
             kind: None,
             key: None,
             handled: false,
+            timed_out: false,
             stale: false,
             work_id: None,
         }
@@ -187,17 +191,26 @@ pub struct SignalRequest {
     /// Is kept with the step, beside the caller's name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub comment: String,
+    /// Names a message for a function's queue. A repeat with the same key is dropped; without a key, an equal one is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
 }
 
 impl SignalRequest {
     pub fn new(output: Option<Json>) -> Self {
-        Self { output, comment: String::new() }
+        Self { output, ..Self::default() }
     }
 
     /// Sets the comment.
     #[must_use]
     pub fn comment(self, comment: impl Into<String>) -> Self {
         Self { comment: comment.into(), ..self }
+    }
+
+    /// Sets the key.
+    #[must_use]
+    pub fn key(self, key: impl Into<String>) -> Self {
+        Self { key: Some(key.into()), ..self }
     }
 }
 

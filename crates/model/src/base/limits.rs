@@ -282,6 +282,8 @@ pub const OPEN_CALLS: usize = 1000;
 pub const CALLED_TASKS: usize = 100;
 /// Signals that a durable function has not waited for yet.
 pub const EARLY_SIGNALS: u32 = 100;
+/// Names of a durable function's signals that have a queue.
+pub const SIGNAL_QUEUES: usize = 100;
 /// Steps, and runs, in one request of a worker.
 pub const REPORTED_STEPS: usize = 250;
 /// Bytes of the key of a durable function's step.

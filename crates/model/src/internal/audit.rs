@@ -98,10 +98,13 @@ impl Command {
                     WorkflowAction::Pause => ("pause_run", Run, namespace, run.to_string()),
                     WorkflowAction::Resume => ("resume_run", Run, namespace, run.to_string()),
                     WorkflowAction::ForceCancel => ("cancel_run", Run, namespace, run.to_string()),
-                    WorkflowAction::Signal { step, .. } | WorkflowAction::SignalWithComment { step, .. } => {
+                    WorkflowAction::Signal { step, .. }
+                    | WorkflowAction::SignalWithComment { step, .. }
+                    | WorkflowAction::SignalWithKey { step, .. } => {
                         ("signal_step", Run, namespace, format!("{run}/{step}"))
                     }
                     WorkflowAction::Reject { step, .. } => ("reject_step", Run, namespace, format!("{run}/{step}")),
+                    WorkflowAction::FailStep { step, .. } => ("reject_step", Write, namespace, format!("{run}/{step}")),
                     WorkflowAction::Settle(settle) => {
                         let step = settle.step.as_ref().map(|step| format!("/{step}")).unwrap_or_default();
                         let item = settle.item.map(|item| format!("[{item}]")).unwrap_or_default();

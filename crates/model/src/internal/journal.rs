@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bincode::{Decode, Encode};
 
-use super::codec::{Versioned, encoded_len};
-use crate::{Json, RunId, StepState, Timestamp, limits};
+use super::codec::{Versioned, encoded_len, extended_layout};
+use crate::{EventKey, Json, RunId, StepState, Timestamp, limits};
 
 /// The label that a run with stored steps requires, and that only `durable` claims have.
 pub const DURABLE_LABEL: &str = "durable=";
@@ -27,7 +27,7 @@ pub struct CallLink {
     pub step: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Journal {
     /// The run that has begun it.
     pub id: RunId,
@@ -47,6 +47,18 @@ pub struct Journal {
     pub early_signals: u32,
     /// What is left to do after its run has ended, and when.
     pub cleanup: Option<(JournalCleanup, Timestamp)>,
+    /// The position of the row that a worker has changed last.
+    pub last_step: Option<u32>,
+    /// The names of the signals that have a queue.
+    pub queues: BTreeSet<String>,
+    /// The positions of the messages that no wait has taken.
+    pub queued: BTreeSet<u32>,
+}
+
+extended_layout! {
+    Journal,
+    [id, namespace, run, runs, rows, bytes, open, partial, effects, in_doubt, early_signals, cleanup],
+    [last_step, queues, queued]
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -79,10 +91,12 @@ pub enum JournalKind {
     Sleep,
     Wait,
     Call,
+    /// No step, but a signal in a queue. Its row stays when a wait has taken it, so that a repeat is known.
+    Message,
 }
 
-/// One step.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+/// One step or message.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalRow {
     /// Rows are numbered in the order of their first writes.
     pub position: u32,
@@ -109,6 +123,51 @@ pub struct JournalRow {
     pub data: Option<Json>,
     pub answer: Option<SignalAnswer>,
     pub rejected_before: Option<String>,
+    /// The queue that a wait listens to, or that a message is in.
+    pub queue: Option<String>,
+}
+
+extended_layout! {
+    JournalRow,
+    [
+        position, name, key, kind, state, run, output, error, is_handled, is_in_doubt, child, is_partial, started_at,
+        finished_at, until, prompt, data, answer, rejected_before,
+    ],
+    [queue]
+}
+
+/// A signal or a rejection, as its sender has given it.
+#[derive(Clone, Copy, Debug)]
+pub struct SentSignal<'s> {
+    /// The name of a step or of a queue.
+    pub name: &'s str,
+    /// Tells a message from an equal one.
+    pub key: Option<&'s str>,
+    /// The output and the comment, or the reason of a rejection.
+    pub answer: Result<(Option<&'s Json>, &'s str), &'s str>,
+}
+
+impl SentSignal<'_> {
+    /// Returns the name of its row in a queue, which a repeat shares. No step's name has a line break.
+    pub fn message_name(&self) -> String {
+        match (self.key, self.answer) {
+            (Some(key), _) => format!("{}\nkey {key}", self.name),
+            (None, Ok((output, _))) => format!("{}\noutput {:x}", self.name, EventKey::of(output).0),
+            (None, Err(_)) => format!("{}\nrejection", self.name),
+        }
+    }
+
+    /// Returns whether a row has this signal already.
+    pub fn repeats(&self, row: &JournalRow) -> bool {
+        match (&row.answer, self.answer) {
+            (None, _) => false,
+            (Some(given), Err(_)) => given.is_rejection,
+            (Some(given), Ok((output, comment))) => {
+                let has_same_output = EventKey::of(row.output.as_ref()) == EventKey::of(output);
+                !given.is_rejection && has_same_output && (comment.is_empty() || comment == given.text)
+            }
+        }
+    }
 }
 
 /// A signal without its output, or a rejection.
@@ -148,6 +207,7 @@ impl JournalRow {
             data: None,
             answer: None,
             rejected_before: None,
+            queue: None,
         }
     }
 
@@ -171,6 +231,10 @@ impl JournalRow {
 
     pub fn is_early_signal(&self) -> bool {
         self.state == StepState::Waiting
+    }
+
+    pub fn is_message(&self) -> bool {
+        self.kind == JournalKind::Message
     }
 
     pub fn awaits_signal(&self) -> bool {

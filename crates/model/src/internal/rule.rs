@@ -204,6 +204,10 @@ rules! {
         /// Waits run again behind a result that was undone. A retry stops before made work leaves its plan, keeps an
         /// optional failure that a result relies on, and also matches items by their input.
         GuardedResults,
+        /// A function's signals belong to its journal, and may queue. A person can replace a signal, or fail a step.
+        JournalSignals,
+        /// A function's call waits for room if too many are open.
+        CallsWaitForRoom,
     }
 }
 

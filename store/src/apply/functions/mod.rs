@@ -6,6 +6,7 @@
 mod calls;
 mod ends;
 mod retries;
+mod signals;
 mod steps;
 #[cfg(test)]
 pub(super) mod tests;
@@ -88,7 +89,9 @@ impl Apply<'_> {
             journal.early_signals -= u32::from(old.is_early_signal());
             journal.open.remove(&old.position);
             journal.partial.remove(&old.position);
+            journal.queued.remove(&old.position);
         }
+        journal.queued.extend((row.is_message() && row.is_early_signal()).then_some(row.position));
         journal.open.extend(row.is_open().then_some(row.position));
         journal.partial.extend((row.is_partial && !row.is_final()).then_some(row.position));
         if row.awaits_signal() != old.is_some_and(JournalRow::awaits_signal) {

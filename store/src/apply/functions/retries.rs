@@ -2,10 +2,11 @@
 
 use campanile_model::api::SettleRequest;
 use campanile_model::{
-    Code, EventKey, Journal, JournalKind, JournalLink, JournalRow, Rule, Run, RunState, StepState, TaskState,
-    WorkRecord, WorkState,
+    Code, EventKey, Journal, JournalKind, JournalLink, JournalRow, Rule, Run, RunState, SentSignal, StepState,
+    TaskState, WorkRecord, WorkState,
 };
 
+use super::signals::answered;
 use super::{check_no_job_in_doubt, require_durable_worker};
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::apply::runs::RunInput;
@@ -124,7 +125,9 @@ impl Apply<'_> {
         let may_correct = old.error == SETTLED && request.made && last.run <= old.run;
         if request.item.is_some() || request.undo || request.work_id.is_some() {
             return invalid("has no items, undo or work id");
-        } else if matches!(old.kind, JournalKind::Sleep | JournalKind::Wait) {
+        } else if old.kind == JournalKind::Wait && request.made && self.level().has(Rule::JournalSignals) {
+            return self.replace_signal(&run, journal, &old, request);
+        } else if matches!(old.kind, JournalKind::Sleep | JournalKind::Wait | JournalKind::Message) {
             return invalid("only waits, so it cannot be settled");
         } else if old.state == StepState::Succeeded && !may_correct {
             let is_repeat = request.made && EventKey::of(request.output.as_ref()) == EventKey::of(old.output.as_ref());
@@ -159,6 +162,64 @@ impl Apply<'_> {
             run.details.work_state = Some(WorkState::NotMade);
         }
         self.recount_doubts(run, &journal)?;
+        Ok(())
+    }
+
+    /// Replaces a signal that the code could not use, if nothing was done after it.
+    fn replace_signal(
+        &mut self,
+        run: &Run,
+        mut journal: Journal,
+        old: &JournalRow,
+        request: &SettleRequest,
+    ) -> ApplyResult<()> {
+        let problem = if old.state != StepState::Succeeded {
+            "has no signal to replace; retry the run, and signal it then"
+        } else if run.state != RunState::Failed {
+            "keeps its signal, because the run has not failed"
+        } else if journal.last_step.unwrap_or(journal.rows - 1) != old.position {
+            "keeps its signal, because the function has gone on with it"
+        } else if run.in_doubt() > 0 {
+            "keeps its signal while work that may have used it is in doubt"
+        } else {
+            let signal = SentSignal { name: &old.name, key: None, answer: Ok((request.output.as_ref(), SETTLED)) };
+            let row = self.with_signal(old.clone(), signal);
+            self.replace_row(&mut journal, Some(old), &row);
+            schema::put_journal(self.overlay, &journal);
+            return Ok(());
+        };
+        reject(Code::InvalidField, format!("step {:?} of run {} {problem}", old.name, run.id))
+    }
+
+    /// Makes the failure of a step final in a run that has ended, so that its retry gets `StepFailed`.
+    pub fn fail_function_step(&mut self, run: &Run, name: &str, reason: &str) -> ApplyResult<()> {
+        let id = run.id;
+        let refuse = |problem: &str| reject(Code::SignalRefused, format!("step {name:?} of run {id} {problem}"));
+        let missing = || reject(Code::StepNotFound, format!("run {id} has stored no step {name:?}"));
+        let Some(mut journal) = self.journal_of(run)? else { return missing() };
+        let Some(old) = schema::find_journal_row(&self.read(), journal.id, name)? else { return missing() };
+        let child = old.child.map(|child| self.newest_retry(child)).transpose()?.and_then(|(_, newest)| newest);
+        if old.is_handled {
+            self.is_repeated = true;
+            return Ok(());
+        } else if !run.state.is_finished() || !journal.open.is_empty() {
+            return reject(Code::RunLive, format!("the steps of run {id} have not ended"));
+        } else if run.state == RunState::Succeeded || run.details.retried_as.is_some() {
+            return refuse("cannot fail, because no retry will continue that run");
+        } else if run.in_doubt() > 0 {
+            return refuse(&format!("cannot fail while work is in doubt; {}", run.how_to_settle()));
+        } else if old.kind == JournalKind::Sleep {
+            return refuse("is a sleep, which never fails");
+        } else if old.is_final() || old.is_early_signal() {
+            return refuse("has its result");
+        } else if old.is_partial
+            || child.is_some_and(|it| !it.state.is_finished() || it.work_state() == WorkState::Made)
+        {
+            return refuse("is made, at least in part");
+        }
+        let row = self.with_signal(old.clone(), SentSignal { name, key: None, answer: Err(reason) });
+        self.replace_row(&mut journal, Some(&old), &JournalRow { is_handled: true, ..answered(row, self.time) });
+        schema::put_journal(self.overlay, &journal);
         Ok(())
     }
 }

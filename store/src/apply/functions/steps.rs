@@ -1,10 +1,11 @@
 //! Applies `StoreSteps`. Each step of the command is stored or refused by itself, and a repeat changes nothing.
 
 use campanile_model::{
-    Code, Journal, JournalKind, JournalLink, JournalRow, Reply, Run, StepChange, StepState, StepWrite, StepsReply,
-    StoreSteps, limits,
+    Code, Journal, JournalKind, JournalLink, JournalRow, Reply, Rule, Run, StepChange, StepState, StepWrite,
+    StepsReply, StoreSteps, limits,
 };
 
+use super::signals::open_queue;
 use super::{check_no_job_in_doubt, require_durable_worker};
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::chains::Chains;
@@ -14,7 +15,7 @@ fn kind_of(change: &StepChange) -> JournalKind {
     match change {
         StepChange::Output(_) | StepChange::Error(_) | StepChange::Doubt(_) => JournalKind::Run,
         StepChange::Sleep(_) => JournalKind::Sleep,
-        StepChange::Wait { .. } => JournalKind::Wait,
+        StepChange::Wait { .. } | StepChange::Listen { .. } => JournalKind::Wait,
         StepChange::Call { .. } => JournalKind::Call,
     }
 }
@@ -35,7 +36,7 @@ impl Apply<'_> {
         let (mut rows, mut refusal, mut is_changed) = (Vec::new(), None, false);
         for write in &store.steps {
             let old = schema::find_journal_row(&self.read(), journal.id, &write.name)?;
-            let row = match self.next_row(&run, &journal, old.as_ref(), write) {
+            let row = match self.next_row(&run, &mut journal, old.as_ref(), write) {
                 Ok(row) => row,
                 Err(ApplyError::Rejected(rejection)) => {
                     refusal = Some(rejection);
@@ -46,6 +47,9 @@ impl Apply<'_> {
             if old.as_ref() != Some(&row) {
                 is_changed = true;
                 self.replace_row(&mut journal, old.as_ref(), &row);
+                if self.level().has(Rule::JournalSignals) {
+                    journal.last_step = Some(row.position);
+                }
                 if !matches!(write.change, StepChange::Doubt(_)) {
                     run.details.journal = Some(JournalLink { id: journal.id, earlier_attempts: run.attempt - 1 });
                     run.details.work_state = None;
@@ -71,11 +75,14 @@ impl Apply<'_> {
     fn next_row(
         &mut self,
         run: &Run,
-        journal: &Journal,
+        journal: &mut Journal,
         old: Option<&JournalRow>,
         write: &StepWrite,
     ) -> ApplyResult<JournalRow> {
         let (kind, now) = (kind_of(&write.change), self.time);
+        if old.is_some_and(JournalRow::is_message) {
+            return reject(Code::InvalidField, "other waits listen for a signal of this name");
+        }
         if let Some(old) = old.filter(|old| !old.is_early_signal()) {
             let is_same = old.key == write.key;
             // A wait or a call gets one try in each run.
@@ -122,7 +129,18 @@ impl Apply<'_> {
             StepChange::Sleep(span) => JournalRow { until: Some(now.saturating_add(*span)), ..row },
             StepChange::Wait { prompt, data, timeout } => {
                 let until = timeout.map(|timeout| now.saturating_add(timeout));
-                self.begin_wait(run, old, JournalRow { prompt: prompt.clone(), data: data.clone(), until, ..row })?
+                let row = JournalRow { prompt: prompt.clone(), data: data.clone(), until, ..row };
+                self.begin_wait(run, journal, old, row)?
+            }
+            StepChange::Listen { queue, prompt, data, timeout } => {
+                let other = schema::find_journal_row(&self.read(), journal.id, queue)?.filter(|_| *queue != write.name);
+                if other.is_some_and(|other| !other.key.is_empty() && other.queue.as_ref() != Some(queue)) {
+                    return reject(Code::InvalidField, format!("its signal {queue:?} has the name of another step"));
+                }
+                open_queue(journal, queue)?;
+                let (until, queue) = (timeout.map(|timeout| now.saturating_add(timeout)), Some(queue.clone()));
+                let row = JournalRow { prompt: prompt.clone(), data: data.clone(), until, queue, ..row };
+                self.begin_wait(run, journal, old, row)?
             }
             StepChange::Call { task, payload } => {
                 self.begin_call((run, journal), old, row, (task, payload.as_ref()))?
@@ -137,7 +155,9 @@ impl Apply<'_> {
                 reject(Code::InvalidField, format!("step {:?} is open, and only calls can be open together", open.name))
             }
             _ if journal.open.len() >= limits::OPEN_CALLS => {
-                reject(Code::LimitExceeded, format!("at most {} calls may be open", limits::OPEN_CALLS))
+                let code =
+                    if self.level().has(Rule::CallsWaitForRoom) { Code::Overloaded } else { Code::LimitExceeded };
+                reject(code, format!("at most {} calls may be open", limits::OPEN_CALLS))
             }
             _ => Ok(()),
         }

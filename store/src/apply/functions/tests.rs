@@ -5,6 +5,8 @@ use campanile_model::*;
 
 use crate::apply::testing::*;
 
+mod signals;
+
 type Held = (RunId, Token);
 
 const SUCCEEDED: Completion = Completion::Succeeded { output: None };
@@ -260,6 +262,13 @@ fn a_call_shares_an_ordered_key_and_one_exceeds_the_quota() {
 }
 
 #[test]
+fn calls_beyond_the_limit_wait_for_room() {
+    let (mut m, held) = start(function(), queue_task());
+    let reply = store_all(&mut m, held, (0..=limits::OPEN_CALLS).map(|number| (number.to_string(), call())));
+    assert_eq!((reply.rows.len(), reply.refusal.unwrap().code), (limits::OPEN_CALLS, Code::Overloaded));
+}
+
+#[test]
 fn a_workflow_continues_the_function_of_its_step() {
     let (mut m, workflow, held) = start_in_workflow(r#"{"task": "f"}"#);
     let stored = store(&mut m, held, "a", output(1));
@@ -475,8 +484,11 @@ fn a_call_takes_no_result_and_no_payload_of_another_input() {
 }
 
 #[test]
-fn an_early_signal_does_not_pass_to_a_retry() {
-    let (mut m, held) = start(function(), queue_task());
+fn at_level_18_an_early_signal_does_not_pass_to_a_retry() {
+    let mut m = Machine::at_level(Level::V18);
+    m.create("f", function_without_calls(), None);
+    m.trigger("f");
+    let held = claim(&mut m).unwrap();
     signal(&mut m, held.0, "a");
     fail(&mut m, held, Outcome::Failed);
     retry(&mut m, held.0, None);

@@ -1,11 +1,12 @@
-//! Sleeps, waits and their signals, and the parking of a run.
+//! Sleeps and waits, and the parking of a run.
 
 use campanile_model::{
-    Code, EventKey, Gap, Journal, JournalCleanup, JournalKind, JournalRow, Json, Millis, OwnEventData, OwnEventType,
-    Reply, Run, RunState, SignalAnswer, StepPart, StepState, Timer, Timestamp, WorkCause, limits,
+    Gap, Journal, JournalCleanup, JournalKind, JournalRow, Millis, OwnEventData, OwnEventType, Rule, Run, RunState,
+    StepPart, StepState, Timer, WorkCause, limits,
 };
 
-use crate::apply::context::{Apply, ApplyResult, reject};
+use super::signals::answered_by;
+use crate::apply::context::Apply;
 use crate::apply::correction::Correction;
 use crate::chains::Chains;
 use crate::error::StoreResult;
@@ -13,16 +14,6 @@ use crate::schema::{self, TimerKey};
 
 /// A parked run needs a `retry_at`, also if its steps have no time. It then parks again.
 const LONGEST_PARK: Millis = Millis::from_days(30);
-
-/// Ends a wait by its answer.
-fn answered(row: JournalRow, now: Timestamp) -> JournalRow {
-    let Some(SignalAnswer { by, is_rejection: true, text }) = &row.answer else {
-        return row.ended(StepState::Succeeded, "", now);
-    };
-    let part = |before: &str, text: &str| if text.is_empty() { String::new() } else { format!("{before}{text}") };
-    let error = format!("it was rejected{}{}", part(" by ", by), part(": ", text));
-    row.ended(StepState::Failed, error, now)
-}
 
 /// Describes the latest rejection of a wait that an earlier run has left.
 fn earlier_rejection(old: &JournalRow) -> Option<String> {
@@ -35,16 +26,19 @@ impl Apply<'_> {
     pub(super) fn begin_wait(
         &mut self,
         run: &Run,
+        journal: &mut Journal,
         old: Option<&JournalRow>,
         row: JournalRow,
     ) -> StoreResult<JournalRow> {
-        // A signal holds only in the run that has got it, and only for the question that an earlier run has asked.
-        let holds = |early: &JournalRow| early.run == run.id && (early.key.is_empty() || early.key == row.key);
-        if let Some(early) = old.filter(|old| old.is_early_signal() && holds(old)) {
-            return Ok(answered(
-                JournalRow { answer: early.answer.clone(), output: early.output.clone(), ..row },
-                self.time,
-            ));
+        if let Some(early) = old.filter(|old| old.is_early_signal()) {
+            // A signal for the question of an earlier run answers no other.
+            let is_for_it = early.key.is_empty() || early.key == row.key;
+            if is_for_it && (early.run == run.id || self.level().has(Rule::JournalSignals)) {
+                return Ok(answered_by(early, row, self.time));
+            }
+        }
+        if let Some(answered) = self.take_message(journal, &row)? {
+            return Ok(answered);
         }
         let row = JournalRow { rejected_before: old.and_then(earlier_rejection), ..row };
         let (task, kind) = (schema::required_task(&self.read(), run.task)?, OwnEventType::ApprovalWaiting);
@@ -56,61 +50,6 @@ impl Apply<'_> {
             self.announce(&task.namespace, kind, (&name, Some(run)), Some(cause.id(run.task)), &data);
         }
         Ok(row)
-    }
-
-    /// Stores the output and the comment of a signal, or the reason of a rejection.
-    pub fn signal_function(
-        &mut self,
-        mut run: Run,
-        namespace: &str,
-        name: &str,
-        answer: Result<(Option<&Json>, &str), &str>,
-    ) -> ApplyResult {
-        let (id, is_rejection) = (run.id, answer.is_err());
-        let (output, text) = answer.unwrap_or_else(|reason| (None, reason));
-        let refuse = |problem: &str| reject(Code::SignalRefused, format!("step {name:?} {problem}"));
-        let mut journal = self.open_journal(&mut run, namespace)?;
-        let old = schema::find_journal_row(&self.read(), journal.id, name)?;
-        let current = old.as_ref().filter(|old| old.run == id || old.is_final());
-        if let Some(JournalRow { answer: Some(given), output: stored, .. }) = current {
-            let is_same =
-                EventKey::of(stored.as_ref()) == EventKey::of(output) && (text.is_empty() || text == given.text);
-            self.is_repeated = given.is_rejection == is_rejection && (is_rejection || is_same);
-            return if self.is_repeated { Ok(Reply::Done) } else { refuse("has already received a different signal") };
-        }
-        if run.state.is_finished() || run.is_stopping() {
-            let newest = self.newest_retry(id)?.0;
-            let hint = if newest == id { String::new() } else { format!(", and was retried as run {newest}") };
-            return refuse(&format!("takes no signal, because run {id} has ended{hint}"));
-        }
-        let by = self.caller.clone().unwrap_or_default();
-        let (answer, output) = (Some(SignalAnswer { by, is_rejection, text: text.to_owned() }), output.cloned());
-        let row = match &old {
-            Some(old) if old.kind != JournalKind::Wait => return refuse("does not wait for a signal"),
-            Some(old) if old.is_open() => answered(JournalRow { answer, output, ..old.clone() }, self.time),
-            Some(old) if current.is_some() => return refuse(&format!("has already ended ({})", old.state.as_str())),
-            None if name.is_empty() || name.len() > limits::STEP_NAME_BYTES || name.contains(char::is_control) => {
-                return reject(Code::StepNotFound, "no step can have that name");
-            }
-            None if journal.early_signals >= limits::EARLY_SIGNALS || journal.has_reached(1) => {
-                return refuse("has not been reached, and the run has no room for another early signal");
-            }
-            _ => {
-                let (position, key) =
-                    old.as_ref().map_or((journal.rows, String::new()), |old| (old.position, old.key.clone()));
-                let row = JournalRow::new(position, name, JournalKind::Wait, id, self.time);
-                JournalRow { key, state: StepState::Waiting, answer, output, ..row }
-            }
-        };
-        if journal.rows == 0 {
-            schema::put_live_run(self.overlay, &run);
-        }
-        self.replace_row(&mut journal, old.as_ref(), &row);
-        schema::put_journal(self.overlay, &journal);
-        if !row.is_early_signal() {
-            self.unpark(run)?;
-        }
-        Ok(Reply::Done)
     }
 
     /// Ends a sleep or a wait whose time has come. Returns how long the run is to be parked, if a step stays open.

@@ -1,12 +1,14 @@
 //! Clients' commands on workflow runs: pause, resume, signal and reject.
 
 use campanile_model::{
-    Code, Json, Phase, Reply, Rule, Run, RunId, RunReply, StepKey, WorkflowAction, WorkflowCommand, WorkflowRun,
+    Code, Json, Phase, Reply, Rule, Run, RunId, RunReply, SentSignal, StepKey, WorkflowAction, WorkflowCommand,
+    WorkflowRun,
 };
 
 use super::children::is_same;
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::apply::notice::Notice;
+use crate::chains::Chains;
 use crate::schema::{self, GraphId, StepValue};
 
 impl Apply<'_> {
@@ -16,11 +18,25 @@ impl Apply<'_> {
             WorkflowAction::Pause => self.set_run_paused(namespace, id, true),
             WorkflowAction::Resume => self.set_run_paused(namespace, id, false),
             WorkflowAction::ForceCancel => self.force_cancel_run(namespace, id),
-            WorkflowAction::Signal { step, output } => self.signal_step(namespace, id, step, Ok((output.as_ref(), ""))),
-            WorkflowAction::SignalWithComment { step, output, comment } => {
-                self.signal_step(namespace, id, step, Ok((output.as_ref(), comment)))
+            WorkflowAction::Signal { step, output } => {
+                self.signal_step(namespace, id, SentSignal { name: step, key: None, answer: Ok((output.as_ref(), "")) })
             }
-            WorkflowAction::Reject { step, reason } => self.signal_step(namespace, id, step, Err(reason)),
+            WorkflowAction::SignalWithComment { step, output, comment } => {
+                let answer = Ok((output.as_ref(), comment.as_str()));
+                self.signal_step(namespace, id, SentSignal { name: step, key: None, answer })
+            }
+            WorkflowAction::SignalWithKey { step, output, comment, key } => {
+                let answer = Ok((output.as_ref(), comment.as_str()));
+                self.signal_step(namespace, id, SentSignal { name: step, key: Some(key), answer })
+            }
+            WorkflowAction::Reject { step, reason } => {
+                self.signal_step(namespace, id, SentSignal { name: step, key: None, answer: Err(reason) })
+            }
+            WorkflowAction::FailStep { step, reason } => {
+                let id = Chains(&self.read()).signalled_run(id, namespace, self.level())?;
+                let (run, _) = self.existing_run(namespace, id)?;
+                self.fail_function_step(&run, step, reason).map(|()| Reply::Done)
+            }
             WorkflowAction::Settle(request) => self.settle(namespace, id, request),
             WorkflowAction::Retry(retry) => {
                 self.check_namespace(namespace)?;
@@ -66,17 +82,14 @@ impl Apply<'_> {
 
     /// Stores the output and the comment of a signal, or the reason of a rejection. A step takes a signal when it
     /// waits, now or later.
-    fn signal_step(
-        &mut self,
-        namespace: &str,
-        id: RunId,
-        name: &str,
-        answer: Result<(Option<&Json>, &str), &str>,
-    ) -> ApplyResult {
+    fn signal_step(&mut self, namespace: &str, id: RunId, given: SentSignal<'_>) -> ApplyResult {
+        let id = Chains(&self.read()).signalled_run(id, namespace, self.level())?;
         let (run, _) = self.existing_run(namespace, id)?;
         if self.is_function(&run)? {
-            return self.signal_function(run, namespace, name, answer);
+            return self.signal_function(run, namespace, given);
         }
+        // A workflow's step holds one signal, so it needs no key.
+        let SentSignal { name, answer, .. } = given;
         let workflow = self.existing_workflow(&run)?;
         let step = self.existing_step(workflow.version(), name)?;
         let definition = schema::compiled_step(&self.read(), workflow.version(), step)?;

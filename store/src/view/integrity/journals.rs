@@ -37,6 +37,11 @@ impl View {
                 effects: steps.iter().filter(|row| row.has_effect()).count() as u32,
                 in_doubt: steps.iter().filter(|row| row.is_in_doubt).count() as u32,
                 early_signals: steps.iter().filter(|row| row.is_early_signal()).count() as u32,
+                queued: steps
+                    .iter()
+                    .filter(|it| it.is_message() && it.is_early_signal())
+                    .map(|it| it.position)
+                    .collect(),
                 ..journal.clone()
             };
             violations.require(counted == *journal, || format!("{journal:?} should be {counted:?}"));

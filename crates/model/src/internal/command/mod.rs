@@ -405,6 +405,9 @@ impl Command {
             Self::ResumeCluster | Self::ClusterStep(_) => Level::V16,
             Self::CompactLedger { .. } | Self::StartDelayed { .. } | Self::RescheduleRun { .. } => Level::V17,
             Self::MoveRun { .. } | Self::ReportMachine { .. } | Self::ForgetWorker { .. } => Level::V18,
+            Self::StoreSteps(store) if store.steps.iter().any(|it| matches!(it.change, StepChange::Listen { .. })) => {
+                Level::V19
+            }
             Self::StoreSteps(_) => Level::V18,
             Self::Claim(claim) if claim.confirm => Level::V18,
             Self::PutQueue { settings, .. } if settings.strict_priority => Level::V18,

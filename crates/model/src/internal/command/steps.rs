@@ -27,8 +27,22 @@ pub enum StepChange {
     Error(String),
     Doubt(String),
     Sleep(Millis),
-    Wait { prompt: Option<String>, data: Option<Json>, timeout: Option<Millis> },
-    Call { task: String, payload: Option<Json> },
+    Wait {
+        prompt: Option<String>,
+        data: Option<Json>,
+        timeout: Option<Millis>,
+    },
+    Call {
+        task: String,
+        payload: Option<Json>,
+    },
+    /// A wait that takes the next message of a queue.
+    Listen {
+        queue: String,
+        prompt: Option<String>,
+        data: Option<Json>,
+        timeout: Option<Millis>,
+    },
 }
 
 /// See [`crate::api::RunStepsResult`].

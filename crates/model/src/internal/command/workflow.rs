@@ -36,6 +36,18 @@ pub enum WorkflowAction {
     },
     /// Records whether work was made. The run need not be a workflow's.
     Settle(crate::api::SettleRequest),
+    /// A signal that is known by its key, and not by its output.
+    SignalWithKey {
+        step: String,
+        output: Option<Json>,
+        comment: String,
+        key: String,
+    },
+    /// Makes the failure of a step final, in a function that has ended. Its retry can then clean up.
+    FailStep {
+        step: String,
+        reason: String,
+    },
 }
 
 /// Starts a new run that keeps the results of a finished one.
@@ -68,6 +80,7 @@ extended_layout! {
 impl WorkflowAction {
     pub fn since(&self) -> Level {
         match self {
+            Self::SignalWithKey { .. } | Self::FailStep { .. } => Level::V19,
             Self::Settle(_) => Level::V18,
             Self::Retry(retry) if !retry.keep.is_empty() || retry.resend || retry.repeats_all || retry.is_replay => {
                 Level::V18
