@@ -190,6 +190,7 @@ class Rules(FunctionCase):
             attempt(run("replayed", do="fatal")), attempt(wait("late", ms=1)), attempt(run("last", do="fatal"))
         )
         output, steps = function.output(), function.steps()
+        self.assertEqual([one.pop("timed_out", False) for one in output], [False, True, False])
         self.assertEqual(output, [{"failed": name, "why": steps[name]["why"]} for name in ("replayed", "late", "last")])
         self.assertIn("asked to stop", output[0]["why"])
         self.assertEqual([step.get("handled") for step in steps.values()], [True] * 3)
@@ -236,7 +237,7 @@ class Rules(FunctionCase):
         function = s.start(first, charge, THROW)
         function.ended("failed")
         for rest in ([run("renamed", 5)], [], [run("charge", 6)], [sleep("charge")], [wait("inserted"), charge]):
-            self.assert_fails(function.retry(first, *rest), "charge", attempts=2)
+            self.assert_fails(function.retry(first, *rest), "charge")
         # All members are reached before any starts, and the order of stored steps is free.
         function.retry(charge, together(run("appended", 1), first))
         self.assertEqual((function.output(), function.bodies()), ([5, [1, None]], ["first", "charge", "appended"]))
@@ -245,8 +246,8 @@ class Rules(FunctionCase):
     def test_rule_5_holds_for_steps_in_doubt_and_handled_failures_only(self, s):
         for old in ([run("charge", do="fail")], [attempt(run("charge", do="fatal")), run("changed")]):
             function = self.after_deploy(s, old, [run("renamed")])
-            self.assert_fails(function, "charge", attempts=2)
-            self.assert_fails(function.retry(run("charge", 6)), "charge", attempts=2)
+            self.assert_fails(function, "charge")
+            self.assert_fails(function.retry(run("charge", 6)), "charge")
             self.assertEqual((function.keys("renamed"), len(set(function.keys("charge")))), ([], 1))
         self.assertEqual(self.after_deploy(s, [wait("late", ms=1)], [run("other", 1)]).output(), [1])
 
@@ -262,7 +263,7 @@ class Rules(FunctionCase):
             function = self.after_deploy(s, before, after)
             self.assertEqual((function.output(), function.bodies()), (output, bodies))
             self.assert_one_key(function, "changed", bodies.count("changed"))
-        self.assert_fails(self.after_deploy(s, [old], [sleep("changed")]), "changed", attempts=2)
+        self.assert_fails(self.after_deploy(s, [old], [sleep("changed")]), "changed")
 
     @everywhere
     def test_rule_6_an_approval_holds_only_for_what_was_approved(self, s):
@@ -271,8 +272,50 @@ class Rules(FunctionCase):
             function.parked_at(name)
             function.deploy(*code(500), run("pay"))
             function.post(f"steps/{name}/signal")
-            self.assert_fails(function, "changed", attempts=2)
+            self.assert_fails(function, "changed")
             self.assertNotIn("pay", function.bodies())
+
+    @everywhere
+    def test_rule_6_changed_can_accept_an_input_before_an_answered_wait(self, s):
+        function = s.start(run("changed", 5), wait("changed-wait"))
+        function.parked_at("changed-wait")
+        function.deploy(run("changed", 500), wait("changed-wait"), run("pay"))
+        function.post("steps/changed-wait/signal", output="yes")
+        self.assertEqual((function.output(), function.bodies()), ([5, "yes", None], ["changed", "pay"]))
+
+    @everywhere
+    def test_signals_to_the_first_run_reach_its_retry(self, s):
+        gate = s.gate()
+        function = s.start(run("mail", do="fatal", file=gate))
+        first = function.id
+        function.post("steps/paid/signal", output=1)
+        gate.touch()
+        function.ended("failed")
+        function.retry({"op": "first_run"}, wait("paid"), wait("sent")).parked_at("sent")
+        s.node.call("POST", f"{DEFAULT}/runs/{first}/steps/sent/signal", {"output": 2})
+        self.assertEqual(function.output(), [first, 1, 2])
+
+    @everywhere
+    def test_several_waits_take_the_signals_of_one_name_in_order(self, s):
+        silent = attempt(wait("silent", signal="inbox", ms=1))
+        function = s.start(silent, wait("go"), *(wait(f"next-{n}", signal="inbox") for n in range(3)))
+        function.parked_at("go")
+        for message in ({"output": 1}, {"output": 1}, {"output": 1, "key": "a"}, {"output": 1, "key": "a"}):
+            function.post("steps/inbox/signal", **message)
+        function.post("steps/go/signal")
+        function.parked_at("next-2")
+        function.post("steps/inbox/signal", output=2)
+        timeout, *outputs = function.output()
+        self.assertEqual((timeout["timed_out"], outputs), (True, [None, 1, 1, 2]))
+
+    @everywhere
+    def test_a_person_can_make_a_failed_function_clean_up(self, s):
+        function = s.start(run("charge"), attempt(run("ship", do="fail"), catch=[run("refund")]))
+        function.ended("failed")
+        function.post("settle", step="ship", made=False)
+        function.post("steps/ship/reject", reason="no carrier")
+        self.assertIn("no carrier", function.retry().output()[1]["why"])
+        self.assertEqual(function.bodies(), ["charge", "ship", "ship", "refund"])
 
     @everywhere
     def test_bad_input_fails_its_run_for_good_and_names_the_step(self, s):
@@ -300,11 +343,17 @@ class Rules(FunctionCase):
 
     @through_the_proxy
     def test_rule_7_a_result_that_a_proxy_refuses_leaves_the_run_in_doubt(self, s):
-        for status in (403, 413):
-            s.proxy.refuse = lambda call, status=status: call.kind == "steps" and status
-            ended = s.start(run("culprit")).ended("failed")
-            self.assertEqual(ended.get("in_doubt"), 1, ended)
-            self.assertIn("culprit", ended["attempts"][0]["error"])
+        s.proxy.refuse = lambda call: call.kind == "steps" and 413
+        ended = s.start(run("culprit")).ended("failed")
+        self.assertEqual(ended.get("in_doubt"), 1, ended)
+        self.assertIn("culprit", ended["attempts"][0]["error"])
+
+    @through_the_proxy
+    def test_a_result_outlasts_a_proxy_that_restarts(self, s):
+        statuses = [404, 408, 403, 404]
+        s.proxy.refuse = lambda call: call.kind == "steps" and statuses and statuses.pop()
+        function = s.start(run("charge", 5))
+        self.assertEqual((function.output(), function.bodies(), statuses), ([5], ["charge"], []))
 
     @everywhere
     def test_rule_7_a_failure_of_the_code_is_no_stop(self, s):
@@ -414,6 +463,18 @@ class Workers(FunctionCase):
         self.assert_one_key(function, "charge", 2)
         doubts = [(step["step"], "took" in step) for step in function.sent() if "doubt" in step]
         self.assertEqual(doubts, [("charge", False)])
+
+    @through_the_proxy
+    def test_old_code_leaves_a_newer_journal_to_other_workers(self, s):
+        function = s.start(run("charge"))
+        _, lease = s.claim(s.queue)
+        stored = {**lease, "steps": [{"step": "appended", "key": "5d"}]}
+        s.node.call("POST", f"{DEFAULT}/steps", {"worker": "hand", "runs": [stored]})
+        s.node.complete(DEFAULT, "hand", [lease], {"result": "release"})
+        s.work()
+        wait_for("the hand-over", s.proxy.completions)
+        claimed, _ = s.claim(s.queue)
+        self.assertEqual((claimed["run"], claimed["attempt"], function.bodies()), (function.id, 1, []))
 
     def assert_declines(self, s, run_id):
         [first, *_] = wait_for("a completion", lambda: [one for one in s.proxy.completions() if one["run"] == run_id])

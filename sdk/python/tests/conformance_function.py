@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from campanile import CallStep, Job, PermanentError, Release, RetryLater, RunStep, StepFailed, Worker
+from campanile import CallStep, Job, PermanentError, Release, RetryLater, RunStep, StepFailed, WaitTimedOut, Worker
 
 
 class Interpreter:
@@ -49,7 +49,10 @@ class Interpreter:
                 await self.step("sleep", op["name"], op["ms"] / 1000)
             case "wait":
                 timeout = op["ms"] / 1000 if "ms" in op else None
-                await self.step("wait", op["name"], timeout=timeout, prompt=op.get("prompt"), data=op.get("input"))
+                question = {"prompt": op.get("prompt"), "data": op.get("input"), "signal": op.get("signal")}
+                await self.step("wait", op["name"], timeout=timeout, **question)
+            case "first_run":
+                self.results.append(self.job.first_run_id)
             case "all":
                 kinds: Any = {"run": RunStep, "call": CallStep}
                 await self.step("all", *(kinds[one["op"]](*self.arguments(one)) for one in op["steps"]))
@@ -61,6 +64,8 @@ class Interpreter:
                     await self.block(op["steps"])
                 except StepFailed as failure:
                     self.results.append({"failed": failure.step, "why": failure.why})
+                    if isinstance(failure, WaitTimedOut):
+                        self.results[-1]["timed_out"] = True
                     await self.block(op.get("catch", []))
                     if op.get("rethrow"):
                         raise
@@ -116,4 +121,4 @@ def register_functions(worker: Worker) -> None:
 
     handler = on_loop if "CONFORMANCE_ASYNCIO" in os.environ else on_thread
     for task in filter(None, os.environ.get("CONFORMANCE_FUNCTIONS", "").split(",")):
-        worker.task(task, durable=True, changed=["changed"])(handler)
+        worker.task(task, durable=True, changed=["changed", "changed-wait"])(handler)

@@ -4,8 +4,9 @@ import itertools
 from dataclasses import dataclass
 
 import pytest
+from pydantic import BaseModel, SecretStr
 
-from campanile import App, CallStep, PermanentError, RunStep, StepFailed
+from campanile import App, CallStep, PermanentError, RunStep, StepFailed, WaitTimedOut
 from campanile.testing import crash_test
 
 
@@ -130,3 +131,66 @@ def test_a_broken_path_and_a_missing_answer_are_named(bank):
     )
     assert "signals={'approve': …}" in bank.finding(fulfil(bank.pay, bank.pay))
     assert "'other' is not in the function's `calls`" in bank.finding(lambda job: job.steps.call("parcel", "other"))
+
+
+def test_a_subscription_ends_at_its_cancel(bank):
+    def subscribe(job):
+        for month in itertools.count():
+            job.steps.run(f"bill-{month}", bank.pay, 9)
+            try:
+                job.steps.wait(f"month-{month}", signal="cancel", timeout=30 * 86400)
+            except WaitTimedOut:
+                continue
+            return month + 1
+
+    assert bank.test(subscribe, signals={"cancel": [WaitTimedOut, WaitTimedOut, None]}) == 3
+    assert "an output for each wait" in bank.finding(subscribe, signals={"cancel": [WaitTimedOut]})
+
+
+def test_a_key_that_fills_another_parameter_is_found(bank):
+    def send(to, dry_run=False):
+        return None
+
+    assert "'dry_run'" in bank.finding(lambda job: job.steps.run("mail", send, "a"))
+    assert "'user'" in bank.finding(lambda job: job.steps.run("mail", lambda user="a": None))
+    assert bank.test(lambda job: job.steps.run("mail", lambda idempotency_key=None: 1)) == 1
+
+
+class Cart(BaseModel):
+    tags: set[str]
+
+
+def test_a_set_in_a_model_is_found(bank):
+    assert "has a set" in bank.finding(lambda job: job.steps.run("a", lambda *_: 1, [Cart(tags={"x", "y"})]))
+    assert bank.test(lambda job: job.steps.run("a", lambda *_: 1, {"x", "y"})) == 1
+
+
+def test_a_body_that_changes_its_input_is_found(bank):
+    finding = bank.finding(lambda job: job.steps.run("discount", lambda order, _key: order.update(off=5), {}))
+    assert "changed an argument" in finding
+
+
+@dataclass
+class Approved:
+    code: str
+
+
+@dataclass
+class Declined:
+    code: str
+
+
+class Login(BaseModel):
+    password: SecretStr
+
+
+def test_a_result_that_would_be_read_as_another_stops_the_run(bank):
+    def decide(_key) -> Approved | Declined:
+        return Declined("x")
+
+    def log_in(_key) -> Login:
+        return Login(password="secret")
+
+    assert "Declined" in bank.finding(lambda job: job.steps.run("a", decide))
+    for body in (log_in, lambda key: log_in(key)):
+        assert "password" in bank.finding(lambda job, body=body: job.steps.run("a", body))

@@ -8,7 +8,7 @@ from ._client import AsyncClient, Client
 from ._definition import TaskOptions
 from ._enqueue_call import EnqueueCall
 from ._errors import ApiError, BatchError, CampanileError, OutcomeUnknownError, UnreachableError
-from ._job import Cancelled, Job, PermanentError, Release, RetryLater, StepFailed, UnreadablePayload
+from ._job import Cancelled, Job, PermanentError, Release, RetryLater, StepFailed, UnreadablePayload, WaitTimedOut
 from ._jobs import BatchJob, JobOptions, RunFilter
 from ._log_handler import JobLogHandler
 from ._receiver import FencingGuard, SignatureError, StaleTokenError, Webhook, verify_webhook
@@ -50,6 +50,7 @@ __all__ = [
     "TaskOptions",
     "UnreachableError",
     "UnreadablePayload",
+    "WaitTimedOut",
     "Webhook",
     "Worker",
     "trace_context",

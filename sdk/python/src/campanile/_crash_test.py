@@ -12,8 +12,8 @@ from ._completion import describe
 from ._encode import encode_json
 from ._fake_job import FakeJob
 from ._function import StepStore
-from ._job import Parked, PermanentError
-from ._journal import Send, StepMisuse
+from ._job import Parked, PermanentError, WaitTimedOut
+from ._journal import OtherCode, Send, StepMisuse
 
 BEFORE = "before the body of step {!r}"
 BETWEEN = "between the body of step {!r} and its commit"
@@ -49,7 +49,9 @@ class CrashTest:
     def _test_path(self, failing: str | None) -> "_Trial":
         clean = _Trial(self, failing)
         clean.run()
-        if clean.error and (isinstance(clean.error, StepMisuse) or not isinstance(clean.error, PermanentError)):
+        if clean.error and (
+            isinstance(clean.error, StepMisuse | OtherCode) or not isinstance(clean.error, PermanentError)
+        ):
             clean.report(f"the function fails with {describe(clean.error)}")
         # Only these repeat a body. They come last, so that a body is not blamed for the code around it.
         for point in sorted(clean.points, key=lambda point: point[0] == BETWEEN):
@@ -71,6 +73,9 @@ class _Trial:
         self._clean_rows: dict[str, Any] = clean.rows if clean else {}
         self._is_down = False
         self._first_outputs: dict[str, Any] = {}
+        self._taken: dict[str, list[str]] = {}
+        """The waits that have used each queue's answers."""
+        self._traps: list[str] = []
         self.rows: dict[str, Any] = {}
         self.keys: dict[tuple[str, str], None] = {}
         self.points: dict[Point, None] = {}
@@ -89,6 +94,8 @@ class _Trial:
                 self.result, self.error = None, error
             if self._survives(END, ""):
                 break
+        if self._traps:
+            self.report(self._traps[0])
         self.effects = deepcopy(self._test.effects())
 
     def compare(self, clean: "_Trial", point: Point) -> None:
@@ -121,6 +128,9 @@ class _Trial:
     def is_draining(self) -> bool:
         return False
 
+    def warn(self, step: str, trap: str) -> None:
+        self._traps.append(f"step {step!r}: {trap}")
+
     async def send_async(self, request: Send) -> Any:
         return self.send(request)
 
@@ -152,8 +162,10 @@ class _Trial:
         elif "doubt" in item:
             self._survives(BEFORE, name)
             return row
+        elif (output := self._output(name, kind, item)) is WaitTimedOut:
+            row.update(why="no signal came before its timeout", timed_out=True)
         else:
-            row.update(state="succeeded", output=self._output(name, kind, item))
+            row.update(state="succeeded", output=output)
             if kind == "run" and not self._survives(BETWEEN, name):
                 return None
         self.rows[name] = row
@@ -168,7 +180,20 @@ class _Trial:
             return output if self._first_outputs.setdefault(name, output) == clean else clean
         if kind == "call" and self._test.callable_tasks is not None and item["task"] not in self._test.callable_tasks:
             raise StepMisuse(f"the task {item['task']!r} is not in the function's `calls`")
+        answer = self._answer(name, kind, item.get("signal", {}).get("name"))
+        return answer if answer is WaitTimedOut else json.loads(encode_json(answer))
+
+    def _answer(self, name: str, kind: str, queue: str | None) -> Any:
         argument = "signals" if kind == "wait" else "calls"
-        if name not in self._test.answers[argument]:
-            raise StepMisuse(f"crash_test needs its output: {argument}={{{name!r}: …}}")
-        return json.loads(encode_json(self._test.answers[argument][name]))
+        answers = self._test.answers[argument]
+        if queue is None:
+            if name not in answers:
+                raise StepMisuse(f"crash_test needs its output: {argument}={{{name!r}: …}}")
+            return answers[name]
+        waits = self._taken.setdefault(queue, [])
+        if name not in waits:
+            waits.append(name)
+        messages = answers.get(queue)
+        if not isinstance(messages, list) or len(messages) <= waits.index(name):
+            raise StepMisuse(f"crash_test needs a list with an output for each wait: signals={{{queue!r}: […]}}")
+        return messages[waits.index(name)]

@@ -11,18 +11,17 @@ from typing import Any, Protocol
 
 from ._handlers import Handler
 from ._job import Job
-from ._journal import Invoke, Journal, Send, StepMisuse, Together, Work
+from ._journal import Host, Invoke, Journal, Send, StepMisuse, Together, Work
 from ._steps import Pending, Step, Steps
 
 PARALLEL_BODIES = 16
 
 
-class StepStore(Protocol):
+class StepStore(Host, Protocol):
     """The cluster, or the memory of a crash test."""
 
     def send(self, request: Send) -> Any: ...
     def send_async(self, request: Send) -> Awaitable[Any]: ...
-    def is_draining(self) -> bool: ...
 
 
 def check_changed(is_durable: bool, changed: Sequence[str]) -> None:
@@ -38,7 +37,7 @@ def durable_handler(
     exempt = frozenset(changed)
 
     def driver(job: Job) -> _Driver:
-        made = _Driver(Journal(job._attempt, exempt, store.is_draining), store, parallel)
+        made = _Driver(Journal(job._attempt, exempt, store), store, parallel)
         job._steps = Steps(made)
         return made
 
@@ -58,6 +57,8 @@ class _Driver:
         self._parallel = parallel
         self._loop: asyncio.AbstractEventLoop | None = None
         """That of an async handler."""
+        self._threads: ThreadPoolExecutor | None = None
+        """For the plain bodies of `all_async`. The loop's own executor has fewer threads on a small machine."""
 
     def handle(self, handler: Callable[[], Any]) -> Any:
         is_async = False
@@ -139,12 +140,20 @@ class _Driver:
             return await self._store.send_async(action)
         if isinstance(action, Invoke):
             body, key = action
-            output = body(key) if inspect.iscoroutinefunction(body) else await asyncio.to_thread(body, key)
+            if inspect.iscoroutinefunction(body):
+                output = body(key)
+            else:
+                output = await asyncio.get_running_loop().run_in_executor(self._threads, copy_context().run, body, key)
             return await output if inspect.isawaitable(output) else output
         if isinstance(action, Together):
             parts, lanes = iter(action.parts), min(self._parallel, len(action.parts))
-            # Also after a cancellation, this waits for all of them.
-            return await asyncio.gather(*(self._drive_each(parts) for _ in range(lanes)), return_exceptions=True)
+            self._threads = threads = ThreadPoolExecutor(lanes, "campanile-step")
+            try:
+                # Also after a cancellation, this waits for all of them.
+                return await asyncio.gather(*(self._drive_each(parts) for _ in range(lanes)), return_exceptions=True)
+            finally:
+                self._threads = None
+                threads.shutdown(wait=False)
         return await asyncio.sleep(action)
 
     async def _drive_each(self, parts: Iterator[Work[None]]) -> None:

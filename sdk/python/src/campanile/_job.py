@@ -40,6 +40,10 @@ class StepFailed(PermanentError):
         return f"step {self.step!r} failed: {self.why}"
 
 
+class WaitTimedOut(StepFailed):
+    """No signal has come in time. Any other `StepFailed` of a wait is a rejection."""
+
+
 class Parked(BaseException):
     """Releases a durable function. It is no `Exception`, so that middleware does not take it for a failure."""
 
@@ -109,6 +113,12 @@ class Job:
         if not self._steps:
             raise RuntimeError("job.steps needs a handler with durable=True, which a worker or crash_test runs")
         return self._steps
+
+    @property
+    def first_run_id(self) -> str:
+        """The id of a durable function that its retries keep. Put this one into links, and send signals to it."""
+        journal = self._attempt.run.get("journal")
+        return (journal and journal.get("first_run")) or self.run_id
 
     @property
     def labels(self) -> dict[str, str]:

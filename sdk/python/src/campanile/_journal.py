@@ -9,14 +9,25 @@ import os
 import threading
 import time
 from collections.abc import Callable, Collection, Generator, Sequence
-from typing import Any, NamedTuple, NoReturn, TypeAlias, TypeVar
+from typing import Any, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
 
 from ._attempt import Attempt, run_item
 from ._completion import describe, leaves, shorten
 from ._encode import encode_json
 from ._errors import REJECTED_BODY, CampanileError
-from ._job import Cancelled, Parked, PermanentError, Release, RetryLater, StepFailed, encode_value
-from ._step_input import REQUEST_BYTES, REQUEST_STEPS, CheckedStep, check_step
+from ._job import (
+    Cancelled,
+    Parked,
+    PermanentError,
+    Release,
+    RetryLater,
+    StepFailed,
+    UnreadablePayload,
+    WaitTimedOut,
+    encode_value,
+)
+from ._step_input import REQUEST_BYTES, REQUEST_STEPS, CheckedStep, check_step, step_key
+from ._step_traps import CHANGED_INPUT, SCALARS, find_trap
 from ._steps import Step
 from .types import StepView
 
@@ -64,8 +75,19 @@ class StepMisuse(PermanentError):
     """Fails the run, and not the step."""
 
 
+class OtherCode(UnreadablePayload):
+    """The journal does not fit this worker's code. The run fails unless another worker can continue it."""
+
+
+class Host(Protocol):
+    """The worker, or a crash test."""
+
+    def is_draining(self) -> bool: ...
+    def warn(self, step: str, trap: str) -> None: ...
+
+
 class Journal:
-    def __init__(self, attempt: Attempt, changed: Collection[str], is_draining: Callable[[], bool]) -> None:
+    def __init__(self, attempt: Attempt, changed: Collection[str], host: Host) -> None:
         # The function's code starts only after `load`.
         attempt.failure = "refused"
         if not (claimed := attempt.run.get("journal")):
@@ -76,7 +98,7 @@ class Journal:
         """How the attempt ends, whatever the handler does (rule 4)."""
         self._attempt = attempt
         self._changed = changed
-        self._is_draining = is_draining
+        self._host = host
         self._seed = claimed["seed"]
         self._has_rows = claimed["rows"] > 0
         self._announces = claimed.get("announce", False)
@@ -174,29 +196,33 @@ class Journal:
 
     def _check_change(self, step: CheckedStep, row: StepView) -> None:
         """Rule 6."""
+        answered = (name for name, later in self._unreached.items() if _is_approval(later))
         if row["kind"] != step.kind:
             problem = f"is stored as a {row['kind']}, and is a {step.kind} now"
-        elif approval := next(filter(_is_approval, (row, *self._unreached.values())), None):
-            problem = f"has another input now, for which the signal of {_label(approval['step'])} does not hold"
+        elif _is_approval(row):
+            problem = "has another prompt or other data now, for which its signal does not hold. Restore the code"
+        elif wait := next((name for name in answered if name not in self._changed), None):
+            problem = f"has another input now, for which the signal of {_label(wait)} may not hold. "
+            problem += "Restore the code, or name both steps in `changed` if it does"
         elif step.name not in self._changed:
             problem = "has another input now. Restore the code, or name the step in `changed`"
         else:
             return
-        self._halt(StepError(f"{_label(step.name)} {problem}"))
+        self._halt(OtherCode(f"{_label(step.name)} {problem}"))
 
     def _check_reached(self, action: str) -> None:
         """Rule 5."""
         for name in self._unreached:
             if name not in self._changed:
-                advice = "Restore the code, or name the inserted or removed step in `changed`"
-                advice += ". Never rename a step: it would run again, under a new key"
-                self._halt(StepError(f"the code {action} without reaching the stored {_label(name)}. {advice}"))
+                advice = "Restore the code. `changed` is only for a step that was inserted or removed on purpose: "
+                advice += "going on after a refund would ship an order unpaid, and a renamed step would run again"
+                self._halt(OtherCode(f"the code {action} without reaching the stored {_label(name)}. {advice}"))
 
     def _check_may_start(self, step: CheckedStep) -> None:
         if self._attempt.is_cancelled():
             self._attempt.has_noticed = True
             self._halt(Parked())
-        if self._is_cancelled or isinstance(self.stop, Cancelled) or self._is_draining():
+        if self._is_cancelled or isinstance(self.stop, Cancelled) or self._host.is_draining():
             self._halt(Parked())
         if self._is_full and step.name not in self._rows:
             self._halt(StepMisuse(f"{_label(step.name)}: the journal is full. Split the function with calls"))
@@ -235,7 +261,9 @@ class Journal:
             self._note(_named(_label(step.name), error))
 
     def _invoke(self, step: CheckedStep) -> Work[bytes | None]:
-        assert step.body
+        assert step.body and step.output_check
+        if trap := find_trap(step.body):
+            self._host.warn(step.name, trap)
         try:
             output = yield Invoke(step.body, step.key)
             if self._attempt.has_noticed:
@@ -250,11 +278,25 @@ class Journal:
                 return None
             self._note(_named(_label(step.name), error))
             return b'"doubt":' + encode_json(why)
+        if self._has_changed_input(step):
+            self._host.warn(step.name, CHANGED_INPUT)
         try:
-            return b'"output":' + encode_value("its result", output)
+            encoded = encode_value("its result", output)
+            if change := step.output_check.find_change(output):
+                raise change
+            return b'"output":' + encoded
         except Exception as error:
             self._note(StepMisuse(f"{_label(step.name)}: {error}"))
             return b'"doubt":' + encode_json(shorten(str(error)))
+
+    def _has_changed_input(self, step: CheckedStep) -> bool:
+        # With `changed`, the step may have the key of another input.
+        if step.name in self._changed or all(type(argument) in SCALARS for argument in step.args):
+            return False
+        try:
+            return step_key(self._seed, step.name, step.kind, step.args) != step.key
+        except ValueError:
+            return True
 
     def _results(self, steps: list[CheckedStep]) -> tuple[Any, ...]:
         others = [(step, row) for step in steps if (row := self._rows[step.name])["state"] != "succeeded"]
@@ -268,13 +310,13 @@ class Journal:
             self._halt(Parked())
         self._raised += [(step, b'"error":' + encode_json(_why(row))) for step, row in others if not row.get("handled")]
         step, row = others[0]
-        raise StepFailed(step.name, _why(row))
+        raise (WaitTimedOut if row.get("timed_out") else StepFailed)(step.name, _why(row))
 
     def _output(self, step: CheckedStep) -> Any:
         try:
             return step.read(self._rows[step.name].get("output"))
         except Exception as error:
-            self._halt(StepError(f"{_label(step.name)} has a stored result that cannot be read: {error}"))
+            self._halt(OtherCode(f"{_label(step.name)} has a stored result that cannot be read: {error}"))
 
     def _store_failures(self) -> Work[None]:
         raised, self._raised = self._raised, []
@@ -309,6 +351,7 @@ class Journal:
     def _send(self, fields: bytes, names: Sequence[str]) -> Work[Any]:
         """Repeats a request while the lease lasts."""
         attempt = self._attempt
+        refused_since = None
         while True:
             try:
                 return (yield Send(run_item(attempt.run, fields), len(names)))
@@ -316,8 +359,9 @@ class Journal:
                 problem = f"{_label(names[0]) if names else 'the journal'}: {error}"
                 if error.status in REJECTED_BODY:
                     self._halt(StepMisuse(problem))
-                # A token may be replaced in a moment.
-                if not error.retryable and error.status != 401:
+                # A proxy may be restarting, and a token may be replaced in a moment.
+                refused_since = None if error.retryable or error.status == 401 else refused_since or time.monotonic()
+                if refused_since and (error.problem or time.monotonic() - refused_since > attempt.lease):
                     self._halt(StepError(problem))
             # A release would hide that a step may have been sent.
             if attempt.is_cancelled() and (attempt.is_lost or attempt.is_expired or attempt.is_overdue):

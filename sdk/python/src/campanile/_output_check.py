@@ -1,4 +1,4 @@
-"""Warns once of a result that would be read as another value. The work is done, so it must never fail the job."""
+"""Finds a result that would be read as another value."""
 
 import inspect
 import json
@@ -25,13 +25,24 @@ class OutputCheck:
         self._has_warned = False
 
     def passing(self, output: Any) -> Any:
+        """Warns once of a change. The work is done, so this must never fail the job."""
         if type(output) in self._skipped or self._has_warned:
             return output
         if inspect.isawaitable(output):
             return self._awaiting(output)
-        with suppress(Exception):
-            self._check(output)
+        if (change := self.find_change(output)) and not self._has_warned:
+            self._has_warned = True
+            log.warning("the task %r: %s", self._task, change)
         return output
+
+    def find_change(self, output: Any) -> Changed | None:
+        with suppress(Exception):
+            try:
+                if type(output) not in self._skipped:
+                    self._check(output)
+            except Changed as change:
+                return change
+        return None
 
     async def _awaiting(self, output: Awaitable[Any]) -> Any:
         return self.passing(await output)
@@ -49,12 +60,7 @@ class OutputCheck:
             elif kind not in (dict, list, tuple):
                 return
         arrived = decode(self._annotation(), json.loads(encode_json(output)), "")
-        try:
-            Comparison(output, arrived, shape, "result", is_strict=True)
-        except Changed as error:
-            if not self._has_warned:
-                self._has_warned = True
-                log.warning("the task %r: %s", self._task, error)
+        Comparison(output, arrived, shape, "result", is_strict=True)
 
 
 def _may_change(shape: Shape, seen: set[str]) -> bool:

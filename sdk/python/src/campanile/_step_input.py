@@ -11,6 +11,7 @@ from typing import Any, get_args, get_origin
 
 from ._decode import decode
 from ._encode import encode_json
+from ._output_check import OutputCheck
 from ._steps import NO_PAYLOAD, CallStep, RunStep, SleepStep, Step, WaitStep
 from ._task import resolve_annotation
 from ._times import duration, seconds
@@ -31,7 +32,9 @@ class CheckedStep:
     """The JSON members that open a sleep, a wait or a call."""
     read: Callable[[Any], Any]
     """Converts the stored output."""
-    body: Callable[[str], Any] | None
+    body: "functools.partial[Any] | None"
+    args: tuple[Any, ...] = ()
+    output_check: OutputCheck | None = None
 
     def item(self, fields: bytes) -> bytes:
         return b'{"step":%b,"key":"%b",%b}' % (encode_json(self.name), self.key.encode(), fields)
@@ -39,11 +42,11 @@ class CheckedStep:
 
 def check_step(seed: str, step: Step[Any]) -> CheckedStep:
     name = step.name
-    if not isinstance(name, str) or not name.strip(".") or len(name.encode()) > NAME_BYTES or _CONTROL.search(name):
-        raise ValueError(f"a name must be 1 to {NAME_BYTES} bytes of text, without control characters or only dots")
+    _check_name(name, "a name")
     if isinstance(step, RunStep):
         body = functools.partial(step.body, *step.args)
-        return CheckedStep(name, "run", step_key(seed, name, "run", step.args), b"", _result_reader(body.func), body)
+        key, (reader, check) = step_key(seed, name, "run", step.args), _result_of(body.func)
+        return CheckedStep(name, "run", key, b"", reader, body, step.args, check)
 
     fields: dict[str, Any]
     read = _as_stored
@@ -54,6 +57,9 @@ def check_step(seed: str, step: Step[Any]) -> CheckedStep:
         kind, given = "wait", [step.prompt, step.data]
         timeout = None if step.timeout is None else duration(max(seconds(step.timeout), 0))
         fields = {"signal": {"prompt": step.prompt}, "timeout": timeout, "payload": step.data}
+        if step.signal is not None:
+            _check_name(step.signal, "the name of a signal")
+            given, fields["signal"]["name"] = [step.prompt, step.data, step.signal], step.signal
     else:
         assert isinstance(step, CallStep)
         if isinstance(step.task, str):
@@ -66,6 +72,11 @@ def check_step(seed: str, step: Step[Any]) -> CheckedStep:
     if len(encoded) > REQUEST_BYTES:
         raise ValueError(f"its input is too large: {len(encoded)} bytes as JSON")
     return CheckedStep(name, kind, key, encoded, read, None)
+
+
+def _check_name(name: object, what: str) -> None:
+    if not isinstance(name, str) or not name.strip(".") or len(name.encode()) > NAME_BYTES or _CONTROL.search(name):
+        raise ValueError(f"{what} must be 1 to {NAME_BYTES} bytes of text, without control characters or only dots")
 
 
 def _number(text: str) -> float:
@@ -90,18 +101,22 @@ def _as_stored(output: Any) -> Any:
     return output
 
 
-def _result_reader(body: Any) -> Callable[[Any], Any]:
+def _result_of(body: Any) -> tuple[Callable[[Any], Any], OutputCheck]:
+    """Returns how a body's stored result is read, and the check that it then is what the body has returned."""
     while isinstance(body, functools.partial):
         body = body.func
     function = body if hasattr(body, "__name__") else body.__call__
     if "return" not in getattr(function, "__annotations__", ()):
-        return _as_stored
-    return _annotation_reader(getattr(function, "__func__", function))
+        return _as_stored, _UNTYPED
+    return _annotated_result(getattr(function, "__func__", function))
+
+
+_UNTYPED = OutputCheck("", lambda: Any)
 
 
 @functools.lru_cache(256)
-def _annotation_reader(function: Any) -> Callable[[Any], Any]:
+def _annotated_result(function: Any) -> tuple[Callable[[Any], Any], OutputCheck]:
     kind = resolve_annotation(function, inspect.signature(function).return_annotation)
     if get_origin(kind) in (Awaitable, Coroutine):
         kind = get_args(kind)[-1]
-    return functools.partial(decode, kind, path="the result")
+    return functools.partial(decode, kind, path="the result"), OutputCheck("", lambda: kind)

@@ -17,6 +17,7 @@ from ._encode import encode_json
 from ._errors import REJECTED_BODY, CampanileError, UnreachableError
 from ._failover import REQUEST_TIMEOUT
 from ._journal import Send
+from ._log import log
 from ._sender import AsyncSender, Calls, Sender
 from ._settings import Settings
 from ._step_input import REQUEST_BYTES, REQUEST_STEPS
@@ -40,6 +41,12 @@ class StepSender:
         self._sender = Sender(settings)
         self._async_sender = AsyncSender(settings)
         self.is_draining: Callable[[], bool] = lambda: False
+        self._warned: set[str] = set()
+
+    def warn(self, step: str, trap: str) -> None:
+        if trap not in self._warned:
+            self._warned.add(trap)
+            log.warning("step %r: %s", step, trap)
 
     def open(self, worker: str) -> None:
         """Called when the worker starts, and so has its name and its process."""

@@ -72,6 +72,7 @@ class WaitStep(Step[Any]):
     timeout: Duration | None
     prompt: str | None
     data: Any
+    signal: str | None = None
 
 
 class Performer(Protocol):
@@ -120,17 +121,32 @@ class Steps:
     def sleep_async(self, name: str, length: Duration) -> Pending[None]:
         return self._performer.perform_async(SleepStep(name, length))
 
-    def wait(self, name: str, *, timeout: Duration | None = None, prompt: str | None = None, data: Any = None) -> Any:
-        """Returns the output of the step's signal. Raises `StepFailed` after a rejection or the timeout.
+    def wait(
+        self,
+        name: str,
+        *,
+        timeout: Duration | None = None,
+        prompt: str | None = None,
+        data: Any = None,
+        signal: str | None = None,
+    ) -> Any:
+        """Returns the output of the step's signal. Raises `StepFailed` after a rejection, or `WaitTimedOut`.
 
-        The approver sees `prompt`, and `data` or else the run's payload.
+        The approver sees `prompt`, and `data` or else the run's payload. With `signal`, it takes the next signal of
+        that name instead. Those queue, so that the waits of a loop can listen for one name.
         """
-        return self._performer.perform(WaitStep(name, timeout, prompt, data))
+        return self._performer.perform(WaitStep(name, timeout, prompt, data, signal))
 
     def wait_async(
-        self, name: str, *, timeout: Duration | None = None, prompt: str | None = None, data: Any = None
+        self,
+        name: str,
+        *,
+        timeout: Duration | None = None,
+        prompt: str | None = None,
+        data: Any = None,
+        signal: str | None = None,
     ) -> Pending[Any]:
-        return self._performer.perform_async(WaitStep(name, timeout, prompt, data))
+        return self._performer.perform_async(WaitStep(name, timeout, prompt, data, signal))
 
     @overload
     def call(self, name: str, task: Callee[None, R]) -> R: ...

@@ -75,7 +75,8 @@ class CrashOptions(TypedDict, total=False):
     effects: Callable[[], object]
     """Returns what a run has done to the fakes."""
     signals: Mapping[str, Any]
-    """The output of each wait, by the step's name."""
+    """The output of each wait, by the step's name. Waits with `signal` take theirs from a list under that name.
+    `WaitTimedOut` stands for a timeout."""
     calls: Mapping[str, Any]
     """The result of each call, by the step's name. The called task does not run."""
 

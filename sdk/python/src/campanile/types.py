@@ -770,6 +770,8 @@ class ClaimedJournal(TypedDict):
     """The worker is to store a `doubt` for the next step before it runs that step."""
     attempts_left: int
     """The attempts that may follow this one, unless a step is stored."""
+    first_run: NotRequired[RunId | None]
+    """The run that has begun the journal. Signals to it reach every retry."""
     rows: int
     """How many steps are stored."""
     seed: str
