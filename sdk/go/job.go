@@ -1,6 +1,7 @@
 package campanile
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -97,6 +98,14 @@ type Part struct {
 }
 
 type jobKey struct{}
+
+// FirstRunID returns the id of a durable function that its retries keep. Put this one into links, and send signals to it.
+func (j *Job) FirstRunID() string {
+	if j.lease == nil || j.lease.journal == nil {
+		return j.RunID
+	}
+	return cmp.Or(j.lease.journal.FirstRun, j.RunID)
+}
 
 // LoadCheckpoint decodes [Job.Checkpoint] into out. Without a checkpoint, it leaves out unchanged.
 func (j *Job) LoadCheckpoint(out any) error { return unmarshal(j.Checkpoint, out) }

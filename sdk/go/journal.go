@@ -11,13 +11,18 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
-const parallelBodies = 16
+const (
+	parallelBodies  = 16
+	maxIgnoredStops = 100 // A loop that ignores every error would otherwise hold its slot for ever.
+)
 
 // Older clusters look for these texts in an attempt's error.
 const (
@@ -27,6 +32,7 @@ const (
 
 type claimedJournal struct {
 	Seed         string
+	FirstRun     string `json:"first_run"`
 	Rows         int
 	AttemptsLeft int `json:"attempts_left"`
 	Announce     bool
@@ -54,11 +60,12 @@ type journal struct {
 	isFull, isCancelled bool
 	hasUnstored         bool // A body has run, and the cluster has not confirmed its outcome (rule 7).
 
-	mu        sync.Mutex
-	stop      error  // How the attempt ends, whatever the handler does (rule 4).
-	current   string // Describes the operation that has the turn.
-	operating sync.WaitGroup
-	isClosed  bool
+	mu           sync.Mutex
+	stop         error  // How the attempt ends, whatever the handler does (rule 4).
+	current      string // Describes the operation that has the turn.
+	operating    sync.WaitGroup
+	isClosed     bool
+	ignoredStops atomic.Int32
 }
 
 func newJournal(l *lease, claimed claimedJournal) *journal {
@@ -67,6 +74,11 @@ func newJournal(l *lease, claimed claimedJournal) *journal {
 
 func stepError(name, format string, values ...any) error {
 	return fmt.Errorf("step %.200q: %w", name, fmt.Errorf(format, values...))
+}
+
+// otherCode says that the journal does not fit this worker's code. The run fails unless another worker can continue it.
+func otherCode(err error) error {
+	return &outcome{error: err, result: "fail", retry: "never", isUnreadable: true}
 }
 
 // The severities of the reasons to stop.
@@ -160,6 +172,9 @@ func (j *journal) operate(ctx context.Context, branches []Branch) error {
 		}
 	}
 	stop := j.stopped()
+	if stop != nil && j.ignoredStops.Add(1) > maxIgnoredStops {
+		runtime.Goexit()
+	}
 	if stop != nil && !errors.Is(stop, ErrParked) {
 		return fmt.Errorf("campanile: the function has stopped: %v", stop) // It does not wrap a body's error (rule 2).
 	}
@@ -229,13 +244,20 @@ func (j *journal) firstUnreached(matches func(stepRow) bool) (first string) {
 
 // acceptChange keeps rule 6, for a step that still counts as unreached.
 func (j *journal) acceptChange(step *checkedStep, row stepRow) bool {
-	switch approval := j.firstUnreached(stepRow.isApproval); {
+	isUnaccepted := func(row stepRow) bool { return row.isApproval() && !slices.Contains(j.changed, row.Step) }
+	refuse := func(format string, values ...any) bool {
+		return j.halt(otherCode(stepError(step.name, format, values...)))
+	}
+	switch wait := j.firstUnreached(isUnaccepted); {
 	case row.Kind != step.kind:
-		return j.halt(stepError(step.name, "it is stored as a %s, and is a %s now", row.Kind, step.kind))
-	case approval != "":
-		return j.halt(stepError(step.name, "it has another input now, for which the signal of step %q does not hold", approval))
+		return refuse("it is stored as a %s, and is a %s now", row.Kind, step.kind)
+	case row.isApproval():
+		return refuse("it has another prompt or other data now, for which its signal does not hold: restore the code")
+	case wait != "":
+		return refuse("it has another input now, for which the signal of step %q may not hold: restore the code, "+
+			"or name both steps as changed in HandleDurable if it does", wait)
 	case !slices.Contains(j.changed, step.name):
-		return j.halt(stepError(step.name, "it has another input now: restore the code, or name it as changed in HandleDurable"))
+		return refuse("it has another input now: restore the code, or name it as changed in HandleDurable")
 	case step.body != nil:
 		step.key = row.Key
 	}
@@ -245,9 +267,9 @@ func (j *journal) acceptChange(step *checkedStep, row stepRow) bool {
 // hasReachedAll keeps rule 5.
 func (j *journal) hasReachedAll(action string) bool {
 	missed := j.firstUnreached(func(row stepRow) bool { return !slices.Contains(j.changed, row.Step) })
-	return missed == "" || j.halt(fmt.Errorf("the code %s without reaching the stored step %q: restore the code, "+
-		"or name the inserted or removed step as changed in HandleDurable. "+
-		"Never rename a step: it would run again, under a new key", action, missed))
+	return missed == "" || j.halt(otherCode(fmt.Errorf("the code %s without reaching the stored step %q: restore the code. "+
+		"Name a step as changed in HandleDurable only if it was inserted or removed on purpose: "+
+		"going on after a refund would ship an order unpaid, and a renamed step would run again", action, missed)))
 }
 
 func (j *journal) mayStart(step *checkedStep) bool {
@@ -342,6 +364,7 @@ func (j *journal) runBody(ctx context.Context, step *checkedStep) {
 	result, err := step.body(ctx, step.key)
 	switch {
 	case err == nil:
+		j.warnOfChangedInput(step)
 		if output, err := marshalResult(result); err != nil {
 			doubt(Permanent(err))
 		} else {
@@ -356,6 +379,15 @@ func (j *journal) runBody(ctx context.Context, step *checkedStep) {
 		doubt(err)
 	}
 	hasReturned = true
+}
+
+func (j *journal) warnOfChangedInput(step *checkedStep) {
+	if slices.Contains(j.changed, step.name) { // The step may have the key of another input.
+		return
+	}
+	if now, err := checkStep(j.Seed, step.Branch); err != nil || now.key != step.key {
+		j.lease.session.report("the body of step %q has changed its input, and that change is gone after the next wait", step.name)
+	}
 }
 
 // whyOf returns a text that the cluster stores unchanged. It is never empty: that would be stored as a success.
@@ -386,7 +418,7 @@ func (j *journal) deliver(steps []*checkedStep) (failed error) {
 			}
 		} else if step.read != nil {
 			if err := step.read(row.Output); err != nil {
-				j.halt(stepError(step.name, "its stored result cannot be read: %v", err))
+				j.halt(otherCode(stepError(step.name, "its stored result cannot be read: %v", err)))
 			}
 		}
 	}

@@ -46,6 +46,9 @@ func checkStep(seed string, b Branch) (*checkedStep, error) {
 		input = []any{encoded}
 	case "wait":
 		input = []any{b.opening.Signal.Prompt, encoded}
+		if name := b.opening.Signal.Name; name != "" {
+			input = append(input, name)
+		}
 	case "call":
 		input = []any{b.opening.Task, encoded}
 	}

@@ -32,11 +32,15 @@ type stepReport struct {
 
 type signalWait struct {
 	Prompt *string `json:"prompt,omitempty"`
+	Name   string  `json:"name,omitempty"`
 }
 
 // weight returns the number of steps, and at least the size of the variable fields in JSON.
 func (r stepReport) weight() (steps, bytes int) {
 	text := len(r.Error) + len(r.Doubt)
+	if r.Signal != nil {
+		text += len(r.Signal.Name)
+	}
 	if r.Signal != nil && r.Signal.Prompt != nil {
 		text += len(*r.Signal.Prompt)
 	}
@@ -48,6 +52,7 @@ type stepRow struct {
 	Output                           json.RawMessage
 	Handled                          bool
 	IsInDoubt                        bool `json:"outcome_unknown"`
+	TimedOut                         bool `json:"timed_out"`
 }
 
 func (r stepRow) isFinal() bool    { return r.State == "succeeded" || r.Handled }
@@ -124,6 +129,7 @@ func (q *stepQueue) take() []*stepsItem {
 func (s *session) sendSteps(l *lease, item *stepsItem) error {
 	item.attemptID = l.attemptID
 	item.done = make(chan error, 1)
+	sentAt := time.Now()
 	for {
 		if s.steps.add(item) {
 			go func() {
@@ -133,8 +139,10 @@ func (s *session) sendSteps(l *lease, item *stepsItem) error {
 			}()
 		}
 		err := <-item.done
-		// A token may be replaced in a moment.
-		if e := asError(err); !e.isTransient() && e.Status != http.StatusUnauthorized && e.Code != CodeTokenUnavailable {
+		// A proxy may be restarting, and a token may be replaced in a moment.
+		e := asError(err)
+		isProxy := e.Code == CodeInvalidResponse && !e.isInvalid() && time.Since(sentAt) < s.Lease
+		if !isProxy && !e.isTransient() && e.Status != http.StatusUnauthorized && e.Code != CodeTokenUnavailable {
 			return err
 		}
 		s.report("a request for steps failed: %w", err)

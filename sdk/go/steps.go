@@ -5,6 +5,7 @@ package campanile
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 )
@@ -51,12 +52,15 @@ type WaitOptions struct {
 	Prompt string
 	// Data is what the approver sees. The default is the run's payload.
 	Data any
+	// Signal names the signals to take the next of, instead of the step's own. Those queue, so that the waits of a loop
+	// can listen for one name.
+	Signal string
 }
 
 // Wait is a step that waits for its signal without holding the worker, and returns the signal's output. After a
 // rejection or the timeout, the error is a [StepFailed].
 func Wait[R any](ctx context.Context, name string, options WaitOptions) (R, error) {
-	opening := stepReport{Signal: &signalWait{}}
+	opening := stepReport{Signal: &signalWait{Name: options.Signal}}
 	if options.Prompt != "" {
 		opening.Signal.Prompt = &options.Prompt
 	}
@@ -66,6 +70,18 @@ func Wait[R any](ctx context.Context, name string, options WaitOptions) (R, erro
 	var result R
 	err := All(ctx, Branch{name: name, kind: "wait", input: options.Data, opening: opening, read: readInto(&result)})
 	return result, err
+}
+
+// WaitTimedOut reports whether err says that no signal came in time. Any other [StepFailed] of a [Wait] is a rejection.
+func WaitTimedOut(ctx context.Context, err error) bool {
+	var failed *StepFailed
+	j, isDurable := ctx.Value(journalKey{}).(*journal)
+	if !isDurable || !errors.As(err, &failed) {
+		return false
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.rows[failed.Step].TimedOut
 }
 
 // Call is a step that runs the task, which must be in the function's [Definition.Calls], and returns its result. It does

@@ -14,11 +14,11 @@ import (
 
 // An operation is an item in the script of a durable function.
 type operation struct {
-	Op, Name, Task, Prompt, Do, File string
-	Input                            json.RawMessage
-	Ms, Attempt, Bytes               int
-	Steps, Catch                     []operation
-	Rethrow                          bool
+	Op, Name, Task, Prompt, Signal, Do, File string
+	Input                                    json.RawMessage
+	Ms, Attempt, Bytes                       int
+	Steps, Catch                             []operation
+	Rethrow                                  bool
 }
 
 type interpreter struct {
@@ -63,8 +63,10 @@ func (i *interpreter) operate(ctx context.Context, op operation) error {
 	case "sleep":
 		return i.add(nil, campanile.Sleep(ctx, op.Name, length))
 	case "wait":
-		options := campanile.WaitOptions{Timeout: length, Prompt: op.Prompt, Data: op.input()}
+		options := campanile.WaitOptions{Timeout: length, Prompt: op.Prompt, Data: op.input(), Signal: op.Signal}
 		return i.add(campanile.Wait[any](ctx, op.Name, options))
+	case "first_run":
+		return i.add(i.job.FirstRunID(), nil)
 	case "call":
 		return i.add(op.task().Call(ctx, op.Name, op.input()))
 	case "all":
@@ -92,7 +94,11 @@ func (i *interpreter) operate(ctx context.Context, op operation) error {
 		if err := i.block(ctx, op.Steps); !errors.As(err, &failed) {
 			return err
 		}
-		i.results = append(i.results, object{"failed": failed.Step, "why": failed.Why})
+		result := object{"failed": failed.Step, "why": failed.Why}
+		if campanile.WaitTimedOut(ctx, failed) {
+			result["timed_out"] = true
+		}
+		i.results = append(i.results, result)
 		if err := i.block(ctx, op.Catch); err != nil || !op.Rethrow {
 			return err
 		}

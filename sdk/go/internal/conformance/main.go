@@ -100,7 +100,7 @@ func run(ctx context.Context) error {
 	worker.Default = campanile.Typed(handle)
 	for task := range strings.SplitSeq(os.Getenv("CONFORMANCE_FUNCTIONS"), ",") {
 		if task != "" {
-			worker.HandleDurable(task, campanile.Typed(handleFunction), "changed")
+			worker.HandleDurable(task, campanile.Typed(handleFunction), "changed", "changed-wait")
 		}
 	}
 	return worker.Run(ctx)
