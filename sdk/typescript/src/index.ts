@@ -6,7 +6,7 @@ export type { StandardSchema } from './app/schema.js';
 export type { SyncOptions } from './app/sync-state.js';
 export type { EnqueueCall, EnqueueManyOptions, EnqueueMiddleware, Task } from './app/task.js';
 export { callHandler } from './app/testing.js';
-export { StepFailed } from './functions/step-failed.js';
+export { StepFailed, WaitTimedOut } from './functions/step-failed.js';
 export type { DurableOptions, Step, Steps, StepWaitOptions } from './functions/steps.js';
 export {
   PermanentError,

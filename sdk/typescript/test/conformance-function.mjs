@@ -2,7 +2,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { setTimeout } from 'node:timers/promises';
 
-import { PermanentError, Release, RetryLater, StepFailed } from 'campanile';
+import { PermanentError, Release, RetryLater, StepFailed, WaitTimedOut } from 'campanile';
 
 const ERRORS = {
   fail: () => new Error('asked to fail'),
@@ -29,7 +29,9 @@ export async function runFunction(job, print) {
   const kinds = {
     run: (op) => steps.run(op.name, bodyOf(op), op.do === 'bad_input' ? new Map() : op.input),
     sleep: ({ name, ms }) => steps.sleep(name, ms / 1000),
-    wait: ({ name, ms, prompt, input }) => steps.wait(name, { timeout: ms && ms / 1000, prompt, data: input }),
+    wait: ({ name, ms, prompt, input, signal }) =>
+      steps.wait(name, { timeout: ms && ms / 1000, prompt, data: input, signal }),
+    first_run: () => job.firstRunId,
     call: ({ name, task, input }) => steps.call(name, task, input),
     all: (op) => steps.all(op.steps.map((member) => kinds[member.op](member))),
   };
@@ -43,7 +45,7 @@ export async function runFunction(job, print) {
         await block(op.steps);
       } catch (error) {
         if (!(error instanceof StepFailed)) throw error;
-        results.push({ failed: error.step, why: error.why });
+        results.push({ failed: error.step, why: error.why, timed_out: error instanceof WaitTimedOut || undefined });
         await block(op.catch ?? []);
         if (op.rethrow) throw error;
       }

@@ -59,7 +59,7 @@ function work(endpoints, queue, lease, concurrency, tokenFile) {
     }
   });
   for (const task of (process.env.CONFORMANCE_FUNCTIONS ?? '').split(',').filter(Boolean)) {
-    worker.task(task, (job) => runFunction(job, print), { durable: true, changed: ['changed'] });
+    worker.task(task, (job) => runFunction(job, print), { durable: true, changed: ['changed', 'changed-wait'] });
   }
   return worker.run();
 }

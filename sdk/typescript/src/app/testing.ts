@@ -39,6 +39,7 @@ export async function callHandler(
     step: undefined,
     queue: 'test',
     runId: 'r1',
+    firstRunId: fields.runId ?? 'r1',
     attempt: 1,
     isLastAttempt: false,
     labels: {},

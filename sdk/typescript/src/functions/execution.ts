@@ -5,12 +5,27 @@
 import { warn } from '../errors.js';
 import { PermanentError } from '../worker/job.js';
 import type { AskedStep } from './input.js';
-import type { Journal } from './journal.js';
+import { Stopped, type Journal } from './journal.js';
 import { labelOf, type Steps } from './steps.js';
 
 const ADVICE = 'Await each step before the next, nest none, and use steps.all instead of Promise.all';
 /** A loop that catches every error would otherwise block the event loop for ever. */
 const MAX_CAUGHT_STOPS = 100;
+
+/** How many functions have been told to stop, and have not ended. */
+let stopping = 0;
+
+/** A function's own promise may reject with the stop before the code awaits it. That must not end the process. */
+function onUnhandledRejection(reason: unknown): void {
+  if (!(reason instanceof Stopped) && process.listenerCount('unhandledRejection') === 1) throw reason;
+}
+
+/** Ignores unhandled stops until the returned function is called. */
+function ignoreUnhandledStops(): () => void {
+  if (stopping++ === 0) process.on('unhandledRejection', onUnhandledRejection);
+  // Node looks for unhandled rejections only at the end of the turn.
+  return () => void setImmediate(() => --stopping === 0 && process.off('unhandledRejection', onUnhandledRejection));
+}
 
 /** A promise that starts its work when it is awaited. */
 class Operation implements Promise<unknown> {
@@ -43,6 +58,7 @@ export class Execution {
   #current: Promise<unknown> | undefined;
   #caughtStops = 0;
   #hasEnded = false;
+  #stopIgnoring: (() => void) | undefined;
   /** Stops waiting for the handler. */
   #leave = (): void => undefined;
 
@@ -73,6 +89,8 @@ export class Execution {
       this.#end(this.#current ? this.#open : []);
       await this.#current;
       throw journal.explainStop() ?? error;
+    } finally {
+      this.#stopIgnoring?.();
     }
   }
 
@@ -114,7 +132,9 @@ export class Execution {
       const settle = (tell: (value: unknown) => void, value: unknown): void => {
         this.#open.delete(operation);
         this.#current = undefined;
-        if (!this.#hasEnded) tell(value);
+        if (this.#hasEnded) return;
+        if (value instanceof Stopped) this.#stopIgnoring ??= ignoreUnhandledStops();
+        tell(value);
       };
       this.#current = this.#journal.perform(operation.asked).then(
         (results) => settle(resolve, operation.kind === 'all' ? results : results[0]),

@@ -6,6 +6,7 @@ import { rejectUnknown } from '../checks.js';
 import type { StepReport } from '../generated/types.js';
 import { formatDuration, type Duration } from '../time.js';
 import type { CallableTask, StepWaitOptions } from './steps.js';
+import { warnOfChangedInput, warnOfFilledParameter } from './traps.js';
 
 const MAX_NAME_BYTES = 128;
 
@@ -32,9 +33,7 @@ export interface CheckedStep {
 
 export async function checkStep(seed: string, step: AskedStep): Promise<CheckedStep> {
   const { name, kind } = step;
-  if (typeof name !== 'string' || Buffer.byteLength(name) > MAX_NAME_BYTES || /^\.*$|[\p{Cc}\p{Cs}]/u.test(name)) {
-    throw new TypeError(`a name must be 1 to ${MAX_NAME_BYTES} bytes of text, without control characters or only dots`);
-  }
+  checkName(name, 'a name');
   const keyed = (input: unknown): CheckedStep => {
     const text = sortedJson([seed, name, kind, throughJson(input)]);
     return { name, kind, key: createHash('sha256').update(text).digest('hex') };
@@ -43,22 +42,31 @@ export async function checkStep(seed: string, step: AskedStep): Promise<CheckedS
     case 'run': {
       const { body, args } = step;
       if (typeof body !== 'function') throw new TypeError('its body is not a function');
-      return { ...keyed(args), body: async (key) => body(...args, key) };
+      const checked = keyed(args);
+      const run = async (key: string): Promise<unknown> => {
+        warnOfFilledParameter(name, body, args.length);
+        const output = await body(...args, key);
+        if (args.some((arg) => typeof arg === 'object'))
+          warnOfChangedInput(name, () => keyed(args).key !== checked.key);
+        return output;
+      };
+      return { ...checked, body: run };
     }
     case 'sleep':
       return { ...keyed(null), open: () => ({ sleep: span('its length', step.length) }), read: () => undefined };
     case 'wait': {
       if (typeof (step.options ?? {}) !== 'object') throw new TypeError('its options must be an object');
-      const { timeout, prompt, data, ...rest } = step.options ?? {};
+      const { timeout, prompt, data, signal, ...rest } = step.options ?? {};
       rejectUnknown(rest);
       if (typeof (prompt ?? '') !== 'string') throw new TypeError('its prompt must be a string');
+      if (signal !== undefined) checkName(signal, 'the name of a signal');
       const payload = throughJson(data);
       const open = (): StepFields => ({
-        signal: { prompt },
+        signal: { prompt, name: signal },
         payload,
         timeout: timeout === undefined ? undefined : span('its timeout', timeout),
       });
-      return { ...keyed([prompt, payload]), open };
+      return { ...keyed(signal === undefined ? [prompt, payload] : [prompt, payload, signal]), open };
     }
     case 'call': {
       const { task: target, payload: given } = step;
@@ -69,6 +77,14 @@ export async function checkStep(seed: string, step: AskedStep): Promise<CheckedS
       const read = isName ? undefined : (output: unknown) => parse(target.values.resultSchema, output, 'its result');
       return { ...keyed([task, payload]), open: () => ({ task, payload }), read };
     }
+  }
+}
+
+function checkName(name: unknown, subject: string): void {
+  if (typeof name !== 'string' || Buffer.byteLength(name) > MAX_NAME_BYTES || /^\.*$|[\p{Cc}\p{Cs}]/u.test(name)) {
+    throw new TypeError(
+      `${subject} must be 1 to ${MAX_NAME_BYTES} bytes of text, without control characters or only dots`,
+    );
   }
 }
 

@@ -10,7 +10,7 @@ import type { Failure, StepsAnswer, StepsItem } from '../worker/messages.js';
 import { requestedResult, shorten } from '../worker/results.js';
 import { takeBatch } from '../worker/step-sender.js';
 import { checkStep, type AskedStep, type CheckedStep, type StepFields } from './input.js';
-import { StepFailed } from './step-failed.js';
+import { StepFailed, WaitTimedOut } from './step-failed.js';
 import { labelOf } from './steps.js';
 
 const PARALLEL_BODIES = 16;
@@ -31,12 +31,17 @@ export interface JournalHost {
   hasSeenStop(): boolean;
   /** Sets what the attempt's failure says about the work. */
   setFailure(failure: Failure): void;
+  /** Leaves the run to other workers. */
+  handOver(): void;
 }
 
 /** Unwinds the handler. The journal knows why, so catching it changes nothing. */
-class Stopped extends Error {
+export class Stopped extends Error {
   override name = 'Stopped';
 }
+
+/** The journal does not fit this worker's code. The run fails unless another worker can continue it. */
+class OtherCode extends PermanentError {}
 
 export class Journal {
   /** How the attempt ends, whatever the handler does (rule 4). */
@@ -101,6 +106,7 @@ export class Journal {
     }
     if (!(this.stop instanceof PermanentError)) return this.stop;
     this.#host.setFailure('stopped');
+    if (this.stop instanceof OtherCode) this.#host.handOver();
     return within(FOR_GOOD, this.stop);
   }
 
@@ -122,15 +128,20 @@ export class Journal {
     this.#unreached.delete(step.name);
     if (!row || row.key === step.key) return step;
     const problem = this.#problemOfChange(step, row);
-    if (problem) this.#halt(new Error(`${labelOf(step.name)} ${problem}`));
+    if (problem) this.#halt(new OtherCode(`${labelOf(step.name)} ${problem}`));
     return step.body ? { ...step, key: row.key as string } : step;
   }
 
   /** Rule 6. */
   #problemOfChange({ name, kind }: CheckedStep, row: StepView): string | undefined {
     if (row.kind !== kind) return `is stored as a ${row.kind}, and is a ${kind} now`;
-    const approval = [row, ...this.#unreached.values()].find((one) => one.kind === 'wait' && one.state === 'succeeded');
-    if (approval) return `has another input now, for which the signal of ${labelOf(approval.step)} does not hold`;
+    if (isApproval(row))
+      return 'has another prompt or other data now, for which its signal does not hold. Restore the code';
+    const wait = [...this.#unreached.values()].find((one) => isApproval(one) && !this.#changed.includes(one.step));
+    if (wait) {
+      const advice = 'Restore the code, or name both steps in `changed` if it does';
+      return `has another input now, for which the signal of ${labelOf(wait.step)} may not hold. ${advice}`;
+    }
     if (this.#changed.includes(name)) return undefined;
     return 'has another input now. Restore the code, or name the step in `changed`';
   }
@@ -140,9 +151,9 @@ export class Journal {
     for (const name of this.#unreached.keys()) {
       if (this.#changed.includes(name)) continue;
       const advice =
-        'Restore the code, or name the inserted or removed step in `changed`. ' +
-        'Never rename a step: it would run again, under a new key';
-      this.#halt(new Error(`the code ${action} without reaching the stored ${labelOf(name)}. ${advice}`));
+        'Restore the code. `changed` is only for a step that was inserted or removed on purpose: ' +
+        'going on after a refund would ship an order unpaid, and a renamed step would run again';
+      this.#halt(new OtherCode(`the code ${action} without reaching the stored ${labelOf(name)}. ${advice}`));
     }
   }
 
@@ -242,7 +253,7 @@ export class Journal {
     for (const step of others) {
       if (!this.#isStored(step)) this.#thrown.push(reportOf(step, { error: whyOf(this.#row(step)) }));
     }
-    throw new StepFailed(rows[0].step, whyOf(rows[0]));
+    throw new (rows[0].timed_out ? WaitTimedOut : StepFailed)(rows[0].step, whyOf(rows[0]));
   }
 
   async #output(step: CheckedStep): Promise<unknown> {
@@ -250,7 +261,7 @@ export class Journal {
     try {
       return step.read ? await step.read(output) : output;
     } catch (cause) {
-      this.#halt(new Error(labelOf(step.name), { cause }));
+      this.#halt(new OtherCode(labelOf(step.name), { cause }));
     }
   }
 
@@ -303,6 +314,10 @@ function reportOf({ name, key }: CheckedStep, fields: StepFields): StepReport {
 
 function isFinal({ state, handled }: StepView): boolean {
   return state === 'succeeded' || handled === true;
+}
+
+function isApproval({ kind, state }: StepView): boolean {
+  return kind === 'wait' && state === 'succeeded';
 }
 
 function whyOf({ why, state }: StepView): string {

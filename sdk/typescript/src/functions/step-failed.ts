@@ -18,3 +18,10 @@ export class StepFailed extends PermanentError {
     this.why = why;
   }
 }
+
+/** No signal has come in time. Any other `StepFailed` of a wait is a rejection. */
+export class WaitTimedOut extends StepFailed {
+  static {
+    shareClass(this, 'WaitTimedOut');
+  }
+}

@@ -14,6 +14,8 @@ export interface StepWaitOptions {
   prompt?: string;
   /** What the approver sees. Default: the run's payload. */
   data?: unknown;
+  /** Takes the next signal of this name, instead of the step's own. Those queue, so that a loop can listen for one name. */
+  signal?: string;
 }
 
 /** What `steps.call` needs of an app's `Task`. */
@@ -51,7 +53,7 @@ export interface Steps {
   ): Step<Output<Awaited<Returned>>>;
   /** Waits without holding the worker. A number is in seconds. */
   sleep(name: string, length: Duration): Promise<void>;
-  /** Returns the output of the step's signal, unchecked. Throws `StepFailed` after a rejection or the timeout. */
+  /** Returns the output of the step's signal, unchecked. Throws `StepFailed` after a rejection, or `WaitTimedOut`. */
   wait<Signal = unknown>(name: string, options?: StepWaitOptions): Promise<Signal>;
   /** Runs a task of `durable.calls`, and returns its result. Throws `StepFailed` if that run fails. */
   call<Result = unknown>(name: string, task: string, payload?: unknown): Step<Result>;

@@ -245,7 +245,13 @@ export type Claimed = {
   runs: ClaimedRun[];
   timeouts?: Millis[];
 };
-export type ClaimedJournal = { announce?: boolean; attempts_left: number; rows: number; seed: string };
+export type ClaimedJournal = {
+  announce?: boolean;
+  attempts_left: number;
+  first_run?: null | RunId;
+  rows: number;
+  seed: string;
+};
 export type ClaimedRun = {
   app?: string | null;
   attempt: number;
@@ -987,8 +993,8 @@ export type Shift = 'next' | 'previous' | (string & {});
 export type SignInProvider = { caller_prefix: string; name: string; sign_out_url?: string | null };
 export type SignInRedirect = { url: string };
 export type Signal = { fail_unless?: string | null; not_by_starter?: boolean; prompt?: string | null };
-export type SignalRequest = { comment?: string; output?: null | Json };
-export type SignalWait = { prompt?: string | null };
+export type SignalRequest = { comment?: string; key?: string | null; output?: null | Json };
+export type SignalWait = { name?: string | null; prompt?: string | null };
 export type SignatureScheme = 'standard_webhooks' | 'github' | 'stripe' | 'slack' | 'hmac' | (string & {});
 export type Silence = { for: Millis };
 export type SourceGap = { at: Timestamp; detail: string; messages?: number | null };
@@ -1119,6 +1125,7 @@ export type StepView = {
   started_at?: null | Timestamp;
   state: StepState;
   step: string;
+  timed_out?: boolean;
   undo?: null | StepView;
   undone_first?: null | StepView;
   until?: null | Timestamp;

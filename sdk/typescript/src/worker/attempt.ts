@@ -60,6 +60,8 @@ export class Attempt {
   /** Set once the handler has been told to stop. */
   #stopReason: Error | undefined;
   #hasSeenStop = false;
+  /** A function's journal does not fit its code. */
+  #isHandedOver = false;
   /** Whether it was told because of its timeout or the end of its lease. */
   #hasExpired = false;
   /** What a failure would say now. It is not kept in the error, which middleware may replace. */
@@ -140,7 +142,7 @@ export class Attempt {
         ),
       );
     } catch (error) {
-      if (isRefusal(error, handler, job)) {
+      if (this.#isHandedOver || isRefusal(error, handler, job)) {
         report(new Error(`this worker cannot read run ${run} (task "${job.task}"): ${describe(error)}`));
         return { ...failure(error, 'never'), unreadable: true };
       }
@@ -203,6 +205,7 @@ export class Attempt {
       },
       hasSeenStop: () => this.#hasSeenStop,
       setFailure: (failure) => (this.#failure = failure),
+      handOver: () => (this.#isHandedOver = true),
     };
   }
 
@@ -273,6 +276,7 @@ export class Attempt {
       step: claimed.workflow?.step,
       queue: claimed.queue,
       runId: claimed.run,
+      firstRunId: claimed.journal?.first_run ?? claimed.run,
       attempt: claimed.attempt,
       isLastAttempt: claimed.last_attempt ?? false,
       labels: claimed.labels ?? {},

@@ -15,6 +15,8 @@ export interface Job<Payload = unknown, Checkpoint = unknown> {
   readonly step: string | undefined;
   readonly queue: string;
   readonly runId: string;
+  /** The id of a durable function that its retries keep. Put this one into links, and send signals to it. */
+  readonly firstRunId: string;
   /** The attempt's number, from 1. */
   readonly attempt: number;
   /** Higher in each later attempt of the run. */

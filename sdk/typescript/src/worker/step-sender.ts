@@ -19,6 +19,7 @@ interface Entry {
   id: number;
   lease: Lease;
   item: StepsItem;
+  addedAt: number;
 }
 
 /** Removes as many from the start of a list as one request holds, and at least one. */
@@ -51,7 +52,7 @@ export class StepSender {
 
   add(id: number, lease: Lease | undefined, item: StepsItem): void {
     if (!lease) return this.#answer(id, { error: 'the worker no longer holds the run' });
-    this.#waiting.push({ id, lease, item });
+    this.#waiting.push({ id, lease, item, addedAt: now() });
     if (!this.#isSending) void this.#sendWaiting();
   }
 
@@ -68,13 +69,17 @@ export class StepSender {
       batch.forEach(({ id }, index) => this.#answer(id, runs[index] ?? { error: 'the answer is incomplete' }));
     } catch (error) {
       const isInvalid = isRejectedBody(error);
+      // A proxy may be restarting. One that goes on refusing steps, but no heartbeats, must not hold the run for ever.
+      const isProxy = !isInvalid && error instanceof CampanileError && error.code === 'invalid_response';
       const isPassing = !isInvalid && mayPass(error);
       for (const entry of batch) {
+        const { lease, addedAt } = entry;
+        const isRepeated = isPassing || (isProxy && now() - addedAt < lease.durationMs);
         if (isInvalid && batch.length > 1) await this.#send([entry]);
-        else if (isPassing && !entry.lease.isLost && now() < entry.lease.expiresAt) this.#waiting.push(entry);
+        else if (isRepeated && !lease.isLost && now() < lease.expiresAt) this.#waiting.push(entry);
         else this.#answer(entry.id, { error: describe(error), isInvalid });
       }
-      if (!isPassing) return;
+      if (!isPassing && !isProxy) return;
       this.#post({ type: 'error', message: `a request for steps failed: ${describe(error)}` });
       await pause(RETRY_DELAY_MS);
     }
