@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{POLL_INTERVAL, PrintOnDrop, print_event};
 
-pub const CHANGED: &[&str] = &["changed"];
+pub const CHANGED: &[&str] = &["changed", "changed-wait"];
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[derive(Deserialize)]
@@ -27,6 +27,7 @@ struct Operation {
     input: Value,
     ms: Option<u64>,
     prompt: Option<String>,
+    signal: Option<String>,
     task: String,
     steps: Vec<Operation>,
     catch: Vec<Operation>,
@@ -101,8 +102,10 @@ async fn operate(job: &Job, op: &Operation, results: &mut Vec<Value>) -> Result<
         "wait" => {
             let wait = length.into_iter().fold(Wait::new().data(&op.input), Wait::timeout);
             let wait = op.prompt.iter().fold(wait, Wait::prompt);
+            let wait = op.signal.iter().fold(wait, Wait::signal);
             results.push(steps.wait(&op.name, wait).await?);
         }
+        "first_run" => results.push(json!(steps.first_run())),
         "call" => results.push(steps.call(&op.name, &op.task, &op.input).await?),
         "all" => results.push(json!(steps.all(op.steps.iter().map(|op| member(job, op))).await?)),
         "loop" => {
@@ -112,7 +115,11 @@ async fn operate(job: &Job, op: &Operation, results: &mut Vec<Value>) -> Result<
         }
         "try" => match block(job, &op.steps, results).await {
             Err(Failure::Step(failure)) => {
-                results.push(json!({"failed": failure.step, "why": failure.why}));
+                let mut result = json!({"failed": failure.step, "why": failure.why});
+                if failure.timed_out {
+                    result["timed_out"] = json!(true);
+                }
+                results.push(result);
                 block(job, &op.catch, results).await?;
                 if op.rethrow {
                     return Err(failure.into());

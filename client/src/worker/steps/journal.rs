@@ -130,25 +130,30 @@ impl Journal {
         }
         let row = &self.rows[name];
         let kind = row.kind.as_deref().unwrap_or_default();
-        let mut from_here = std::iter::once(name).chain(&self.unreached);
+        let is_unaccepted = |wait: &&String| is_approval(&self.rows[*wait]) && !self.changed.contains(wait);
         let problem = if kind != step.kind {
             format!("is stored as a {kind}, and is a {} now", step.kind)
-        } else if let Some(approval) = from_here.find(|name| is_approval(&self.rows[*name])) {
-            format!("has another input now, for which the signal of step {approval:?} does not hold")
+        } else if is_approval(row) {
+            "has another prompt or other data now, for which its signal does not hold. Restore the code".to_owned()
+        } else if let Some(wait) = self.unreached.iter().find(is_unaccepted) {
+            format!(
+                "has another input now, for which the signal of step {wait:?} may not hold. \
+                 Restore the code, or name both steps in `changed` if it does"
+            )
         } else if !self.changed.contains(name) {
             "has another input now. Restore the code, or name the step in `changed`".to_owned()
         } else {
             return Ok(row.key.clone().filter(|_| step.body.is_some()).unwrap_or(key));
         };
-        Err(JobError::new(format!("step {name:?} {problem}")))
+        Err(JobError::unreadable(format!("step {name:?} {problem}")))
     }
 
     /// Rule 5.
     fn check_reached(&self, action: impl Display) -> Result<(), JobError> {
         let Some(name) = self.unreached.iter().find(|name| !self.changed.contains(name)) else { return Ok(()) };
-        let advice = "Restore the code, or name the inserted or removed step in `changed`. \
-                      Never rename a step: it would run again, under a new key";
-        Err(JobError::new(format!("the code {action} without reaching the stored step {name:?}. {advice}")))
+        let advice = "Restore the code. `changed` is only for a step that was inserted or removed on purpose: \
+                      going on after a refund would ship an order unpaid, and a renamed step would run again";
+        Err(JobError::unreadable(format!("the code {action} without reaching the stored step {name:?}. {advice}")))
     }
 
     pub fn check_may_start(&self, name: &str) -> Result<(), JobError> {
@@ -187,7 +192,7 @@ impl Journal {
             self.unhandled.push(report);
         }
         if let Some(row) = rows.iter().find(|row| row.state != StepState::Succeeded) {
-            let failure = StepFailed { step: row.step.clone(), why: why(row) };
+            let failure = StepFailed { step: row.step.clone(), why: why(row), timed_out: row.timed_out };
             self.raised.push(failure.clone());
             return Ok(Err(failure));
         }
@@ -196,6 +201,7 @@ impl Journal {
 }
 
 fn output<T: DeserializeOwned>(row: &StepView) -> Result<T, JobError> {
-    serde_json::from_str(row.output.as_ref().map_or("null", Json::as_str))
-        .map_err(|error| JobError::new(format!("step {:?} has a stored result that cannot be read: {error}", row.step)))
+    serde_json::from_str(row.output.as_ref().map_or("null", Json::as_str)).map_err(|error| {
+        JobError::unreadable(format!("step {:?} has a stored result that cannot be read: {error}", row.step))
+    })
 }

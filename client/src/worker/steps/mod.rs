@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use campanile_model::api::{ClaimedJournal, FailureKind, Held, RetryAsked, RunSteps, StepReport};
-use campanile_model::{limits, stopped, text};
+use campanile_model::{RunId, limits, stopped, text};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use serde::Serialize;
@@ -111,6 +111,11 @@ impl Steps {
 
     pub(crate) async fn one<T: DeserializeOwned>(&self, step: Step<'_, T>) -> Result<T, StepFailed> {
         Ok(self.operate::<T>(vec![step.asked]).await?.remove(0))
+    }
+
+    /// Returns the id of the function that its retries keep. Put this one into links, and send signals to it.
+    pub fn first_run(&self) -> RunId {
+        self.journal().claimed.first_run.unwrap_or(self.0.held.run)
     }
 
     /// Fails if the run has no journal.

@@ -29,6 +29,8 @@ pub(super) type Body<'a> = Box<dyn FnOnce(String) -> BoxFuture<'a, Result<Encode
 pub struct StepFailed {
     pub step: String,
     pub why: String,
+    /// It is a wait, and no signal has come in time. Any other failure of a wait is a rejection.
+    pub timed_out: bool,
 }
 
 impl fmt::Display for StepFailed {
@@ -46,6 +48,7 @@ pub struct Wait {
     timeout: Option<Duration>,
     prompt: Option<String>,
     data: Option<Encoded>,
+    signal: Option<String>,
 }
 
 impl Wait {
@@ -66,6 +69,12 @@ impl Wait {
     /// Sets what the approver sees. Default: the run's payload.
     pub fn data(self, data: &impl Serialize) -> Self {
         Self { data: Some(encode(data, limits::OUTPUT_BYTES)), ..self }
+    }
+
+    /// Takes the next signal of this name, instead of the step's own. Those queue, so that the waits of a loop can listen
+    /// for one name.
+    pub fn signal(self, name: impl Into<String>) -> Self {
+        Self { signal: Some(name.into()), ..self }
     }
 }
 
@@ -127,10 +136,15 @@ impl<'a, T> Step<'a, T> {
         step
     }
 
-    pub(super) fn wait(name: String, Wait { timeout, prompt, data }: Wait) -> Self {
-        let input = pair(prompt.clone().into(), data.clone().unwrap_or_else(|| Ok(Json::null())));
+    pub(super) fn wait(name: String, Wait { timeout, prompt, data, signal }: Wait) -> Self {
+        let input = data.clone().unwrap_or_else(|| Ok(Json::null())).map(|data| {
+            let mut members = vec![Json::from_value(&prompt.clone().into()), data];
+            members.extend(signal.as_deref().map(|signal| Json::from_value(&signal.into())));
+            Json::list(members.iter().map(Some))
+        });
         let mut step = Self::new(name, "wait", input);
-        step.asked.report.signal.insert(SignalWait::default()).prompt = prompt;
+        let wait = step.asked.report.signal.insert(SignalWait::default());
+        (wait.prompt, wait.name) = (prompt, signal);
         step.asked.report.timeout = timeout.map(Into::into);
         step.asked.report.payload = data.and_then(Result::ok);
         step
