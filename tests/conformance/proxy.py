@@ -44,6 +44,8 @@ class Proxy(ThreadingHTTPServer):
         """The proxy answers the next calls itself with these statuses. `None` cuts the connection."""
         self.refuse = None
         """A function of a call. The proxy answers with the status that it returns, if any."""
+        self.refuses_as_node = True
+        """Such an answer has a node's error body, and not the proxy's own page."""
         self.unknown_field = None
         """The proxy refuses a request with this field, as an old node does."""
         self.edit = None
@@ -102,6 +104,9 @@ class Handler(BaseHTTPRequestHandler):
                 self.respond(status, [], b"the proxy has no answer")
             return bool(status)
         if (refuse := proxy.refuse) and (status := refuse(call)):
+            if not proxy.refuses_as_node:
+                self.respond(status, [], b"the proxy has no route")
+                return True
             problem = dict.fromkeys(("type", "title", "code", "detail"), "refused")
             problem |= {"status": status, "retryable": False}
             self.respond(status, [("content-type", "application/problem+json")], json.dumps(problem).encode())

@@ -55,6 +55,7 @@ class Rules(FunctionCase):
             raise
         finally:
             s.proxy.edit = s.proxy.refuse = None
+            s.proxy.refuses_as_node = True
 
     @everywhere
     def test_each_kind_of_step_has_its_result_and_its_key(self, s):
@@ -343,14 +344,15 @@ class Rules(FunctionCase):
 
     @through_the_proxy
     def test_rule_7_a_result_that_a_proxy_refuses_leaves_the_run_in_doubt(self, s):
-        s.proxy.refuse = lambda call: call.kind == "steps" and 413
-        ended = s.start(run("culprit")).ended("failed")
-        self.assertEqual(ended.get("in_doubt"), 1, ended)
-        self.assertIn("culprit", ended["attempts"][0]["error"])
+        for status in (403, 413):
+            s.proxy.refuse = lambda call, status=status: call.kind == "steps" and status
+            ended = s.start(run("culprit")).ended("failed")
+            self.assertEqual(ended.get("in_doubt"), 1, ended)
+            self.assertIn("culprit", ended["attempts"][0]["error"])
 
     @through_the_proxy
     def test_a_result_outlasts_a_proxy_that_restarts(self, s):
-        statuses = [404, 408, 403, 404]
+        statuses, s.proxy.refuses_as_node = [404, 408, 403, 404], False
         s.proxy.refuse = lambda call: call.kind == "steps" and statuses and statuses.pop()
         function = s.start(run("charge", 5))
         self.assertEqual((function.output(), function.bodies(), statuses), ([5], ["charge"], []))
