@@ -100,6 +100,9 @@ pub enum Runs {
         /// Keep this text with the step, beside your name
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
+        /// Tell this message to a function from an equal one; a repeat with the same key is dropped
+        #[arg(long, value_name = "TEXT")]
+        key: Option<String>,
     },
     /// Reject a step that takes a signal, which fails it and stops its run; --reason becomes part of its error
     Reject {
@@ -315,9 +318,10 @@ impl Runs {
                 output.print(&progress, |progress| progress.describe(now()))
             }
             Self::Approvals(approvals) => approvals.run(client, output).await,
-            Self::Signal { id, step, value, output: flag, comment } => {
+            Self::Signal { id, step, value, output: flag, comment, key } => {
                 let value = value.or(flag).map(|text| definition::parse_json("the signal's output", &text));
-                let request = SignalRequest::new(value.transpose()?).comment(comment.unwrap_or_default());
+                let mut request = SignalRequest::new(value.transpose()?).comment(comment.unwrap_or_default());
+                request.key = key;
                 let signalled = client.signal_step_with(id, &step, &request).await?;
                 output.print(&signalled, |step| {
                     let is_early = step.kind.is_some() && !step.state.has_ended();

@@ -4120,6 +4120,9 @@ pub struct WorkflowsSignalRequest {
     /// Becomes the step's output.
     #[prost(string, tag = "4")]
     pub output_json: ::prost::alloc::string::String,
+    /// Tells a message to a durable function from an equal one. A repeat with the same key is dropped.
+    #[prost(string, tag = "5")]
+    pub key: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WorkflowsSignalResponse {
