@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use campanile::client::{Client, Condition};
 use campanile::model::api::RunView;
-use campanile::model::{Delivery, HandlerTarget, Millis, RunId, RunState, Target, TaskSpec};
-use campanile::{HandlerContext, HandlerError, Node};
+use campanile::model::{Delivery, Durable, HandlerTarget, Millis, RunId, RunState, Target, TaskSpec};
+use campanile::{HandlerContext, HandlerError, Node, Wait, testing};
 use serde_json::json;
 
 use crate::support::{start, until, with_timeout};
@@ -119,4 +120,29 @@ async fn a_span_names_the_attempt_and_a_drop_logs_no_error() {
     let text = std::fs::read_to_string(log.path()).unwrap();
     assert!(text.contains(&format!("attempt{{task=\"traced\" run={run} attempt=1}}")), "{text}");
     assert!(!text.contains("ended unexpectedly"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_old_code_leaves_a_function_to_another() {
+    let cluster = testing::cluster(3).await;
+    let claims = Arc::new(AtomicU32::new(0));
+    cluster.durable_handler("fulfil", &[], move |context: HandlerContext, ()| {
+        let is_old_code = claims.fetch_add(1, Ordering::Relaxed) == 1;
+        async move {
+            if !is_old_code {
+                context.steps().run("appended", (), async |(), _| Ok::<_, HandlerError>(())).await?;
+                context.steps().wait::<()>("approve", Wait::new()).await?;
+            }
+            Ok(())
+        }
+    });
+    let client = cluster.client();
+    let run = trigger(&client, "fulfil", |spec| {
+        spec.durable = Some(Durable::default());
+        spec.retry.max_attempts = 1;
+    })
+    .await;
+    until(async || client.get_run(run).await.unwrap().retry_at.is_some()).await;
+    client.signal_step(run, "approve", None).await.unwrap();
+    assert_eq!(ended(&client, run).await.state, RunState::Succeeded);
 }

@@ -53,7 +53,12 @@ impl From<Completion> for Ended {
 
 impl From<JobError> for Ended {
     fn from(error: JobError) -> Self {
-        let retry = if error.retry() == RetryAsked::Never { RetryAsked::Never } else { RetryAsked::Auto };
+        let retry = match error.retry() {
+            RetryAsked::Never => RetryAsked::Never,
+            // During a rolling deploy, another node may have newer code.
+            RetryAsked::Unreadable => RetryAsked::Elsewhere,
+            _ => RetryAsked::Auto,
+        };
         Self::failed(error.failure(), error.message().to_owned(), retry)
     }
 }

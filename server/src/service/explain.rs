@@ -208,7 +208,8 @@ impl Service {
                 } else if let Some(refusals) = run.details.refusals.as_ref().filter(|it| !it.workers.is_empty()) {
                     let workers = super::words::pluralize(refusals.workers.len(), "worker");
                     let until = refusals.since.saturating_add(limits::UNREADABLE_WAIT);
-                    (Why::InLine, format!("{workers} cannot read its payload, so it waits for another"), Some(until))
+                    let what = if run.details.journal.is_some() { "continue it" } else { "read its payload" };
+                    (Why::InLine, format!("{workers} cannot {what}, so it waits for another"), Some(until))
                 } else if let Some(detail) = describe_unrunnable(view, (namespace, name), &work.route.labels, now)? {
                     (Why::InLine, detail, None)
                 } else if let Some(missing) = describe_no_workers(view, namespace, name, &work.route.labels, now)? {
