@@ -110,8 +110,9 @@ impl Apply<'_> {
 
     pub fn reschedule_run(&mut self, namespace: &str, id: RunId, due: Due) -> ApplyResult {
         let Some(mut job) = self.find_delayed_job(namespace, id)? else {
-            self.unfinished_run(namespace, id)?;
-            return reject(Code::RunLive, format!("run {id} is already due; only a delayed job can be rescheduled"));
+            let (run, _) = self.unfinished_run(namespace, id)?;
+            let state = if run.details.journal.is_some() { "is a function that has begun" } else { "is already due" };
+            return reject(Code::RunLive, format!("run {id} {state}; only a delayed job can be rescheduled"));
         };
         schema::delete_delayed_job(self.overlay, &job);
         job.due_at = due.resolve(self.time);
