@@ -29,13 +29,23 @@ fn value(json: Option<Json>) -> Value {
     json.map_or(Value::Null, |json| serde_json::from_str(json.as_str()).unwrap())
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Variant {
+    Plain,
+    /// Signals also come early, twice and to earlier runs, and workers may have old code.
+    Signals,
+    /// The shortcut of a worker that goes on after a failure without saying so.
+    SkipsHandled,
+}
+
 struct Order<'c> {
     cluster: Cluster,
     books: Books,
     choose: Option<&'c mut dyn FnMut(usize) -> usize>,
-    /// The shortcut of a worker that goes on after a failure without saying so.
-    skips_handled: bool,
+    variant: Variant,
     runs: Vec<RunId>,
+    /// The first run of an order that `force` has replaced.
+    replaced: Option<RunId>,
     story: Vec<String>,
 }
 
@@ -44,6 +54,11 @@ impl Order<'_> {
         let choice = options[self.choose.as_mut().map_or(0, |choose| choose(options.len()))];
         self.story.push(format!("{at}: {choice}"));
         choice
+    }
+
+    /// Returns whether something happens that only [`Variant::Signals`] has.
+    fn happens(&mut self, what: &str) -> bool {
+        self.variant == Variant::Signals && self.choose(what, &["no", "yes"]) == "yes"
     }
 
     fn run(&self) -> Run {
@@ -124,11 +139,17 @@ impl Order<'_> {
 
     fn function(&mut self) -> Result<Value, Stop> {
         let draft = self.body("draft", &self.payload(&self.run()))?;
+        if self.books.approvals.is_empty() && self.happens("an early approval") {
+            self.approve();
+        }
+        if self.happens("old code that nobody relieves") {
+            return Err(Stop::Attempt(failure(RetryAsked::Unreadable, Outcome::Failed)));
+        }
         let call = StepChange::Call { task: "pay".into(), payload: Some(Json::from_value(&json!({"from": draft}))) };
         let approved = self.open("approve", StepChange::Wait { prompt: None, data: None, timeout: None });
         match approved.and_then(|_| self.open("pay", call)) {
             Err(Stop::Failed(write)) => {
-                if !self.skips_handled {
+                if self.variant != Variant::SkipsHandled {
                     self.store(StepWrite { change: StepChange::Error("handled".into()), ..write.clone() })?;
                 }
                 self.body("undo", &json!({"undo": draft})).and(Err(Stop::Failed(write)))
@@ -156,11 +177,12 @@ impl Order<'_> {
             Err(Stop::Attempt(result)) => result,
             Err(Stop::Books(problem)) => return Err(problem),
         };
+        let is_handed_over = result.is_unreadable();
         self.cluster.run(Command::Complete(Box::new(Complete {
             worker: worker(),
             lines: vec![CompleteItem::new(id, token, result)],
         })));
-        Ok(())
+        require(!(is_handed_over && self.run().has_given_up()), || "a hand-over counts as a failure of the code".into())
     }
 
     fn deliver(&mut self, child: &Run) -> Verdict {
@@ -191,28 +213,55 @@ impl Order<'_> {
         Ok(())
     }
 
-    fn answer(&mut self, run: &Run) {
-        let step = "approve".to_owned();
+    /// Sends an approval, and returns whether it is acknowledged.
+    fn signal(&mut self, run: RunId) -> bool {
+        self.cluster.act(run, WorkflowAction::Signal { step: "approve".into(), output: None }) == Reply::Done
+    }
+
+    /// Approves by the link of the first run. Returns whether that is acknowledged.
+    fn approve(&mut self) -> bool {
+        let is_acknowledged = self.signal(self.runs[0]);
+        if is_acknowledged {
+            self.books.approvals.push((self.payload(&self.run())["total"].clone(), self.books.newest("draft")));
+        }
+        is_acknowledged
+    }
+
+    fn answer(&mut self, run: &Run) -> Verdict {
+        require(self.books.approvals.is_empty(), || "it asks for an approval that it has acknowledged".into())?;
+        if let Some(replaced) = self.replaced {
+            self.signal(replaced);
+            require(self.rows().iter().any(JournalRow::awaits_signal), || "an old link has approved".into())?;
+        }
         let action = match self.choose("approve", &["approved", "rejected", "cancelled"]) {
-            "approved" => {
-                self.books.approvals.push((self.payload(run)["total"].clone(), self.books.newest("draft")));
-                WorkflowAction::Signal { step, output: None }
-            }
-            "rejected" => WorkflowAction::Reject { step, reason: String::new() },
+            "approved" => return require(self.approve(), || "the approval is refused".into()),
+            "rejected" => WorkflowAction::Reject { step: "approve".into(), reason: String::new() },
             _ => WorkflowAction::ForceCancel,
         };
         assert!(!matches!(self.cluster.act(run.id, action), Reply::Rejected(_)));
+        Ok(())
+    }
+
+    /// Repeats an approval as a sender would that has lost the answer.
+    fn resend_approval(&mut self) -> Verdict {
+        if self.variant != Variant::Signals || self.books.approvals.is_empty() {
+            return Ok(());
+        }
+        let rows = self.rows();
+        require(self.signal(self.runs[0]) && self.rows() == rows, || "a resent approval is no repeat".into())
     }
 
     /// Works until no run is live, and checks the books.
     fn work(&mut self) -> Verdict {
         while let Some(run) = self.cluster.view().live_runs(None, 9).unwrap().pop() {
+            self.resend_approval()?;
             match run.work {
                 None => self.deliver(&run)?,
                 Some(_) if run.is_in_queue() => self.attempt()?,
-                Some(_) => self.answer(&run),
+                Some(_) => self.answer(&run)?,
             }
         }
+        self.resend_approval()?;
         let (effects, rows) = (&self.books.effects, self.rows());
         let names: Vec<&str> = effects.iter().map(|effect| effect.name.as_str()).collect();
         let allowed: &[&str] = if self.is_undone() { &["draft"] } else { &["draft", "pay", "mail"] };
@@ -247,6 +296,14 @@ impl Order<'_> {
         self.work()?;
         while self.run().state != RunState::Succeeded && self.choose.is_some() {
             let again = RunSource::Again(self.run().id);
+            if self.happens("a person forces a new order") {
+                let forced = RunSource::Forced(self.run().id);
+                self.replaced = std::mem::take(&mut self.runs).first().copied();
+                self.books = Books::default();
+                self.start(forced, None);
+                self.work()?;
+                continue;
+            }
             match self.choose(
                 "a person",
                 &["finishes", "retries", "retries the first", "changes", "settles", "retries the call"],
@@ -273,7 +330,7 @@ impl Order<'_> {
     }
 }
 
-fn enumerate(depth: usize, skips_handled: bool) -> Result<usize, String> {
+fn enumerate(depth: usize, variant: Variant) -> Result<usize, String> {
     let tasks = [
         ("pay", r#"{"target": {"http": {"url": "http://shop/", "capture": true}}}"#),
         ("order", r#"{"target": {"queue": {"name": "q"}}, "durable": {"calls": ["pay"]}}"#),
@@ -281,25 +338,31 @@ fn enumerate(depth: usize, skips_handled: bool) -> Result<usize, String> {
     let (tasks, engine) = (tasks.map(|(name, spec)| (name, serde_json::from_str(spec).unwrap())), Engine::default());
     enumerate_choices(depth, |choose| {
         let (cluster, (books, runs, story)) = (Cluster::new(Level::NEWEST, &engine, &tasks), Default::default());
-        let mut order = Order { cluster, books, choose: Some(choose), skips_handled, runs, story };
+        let mut order = Order { cluster, books, choose: Some(choose), variant, runs, replaced: None, story };
         order.play().map_err(|problem| format!("{problem}\n{}", order.story.join("\n")))
     })
 }
 
 #[test]
 fn books_are_right() {
-    assert!(enumerate(3, false).unwrap_or_else(|problem| panic!("{problem}")) > 500);
+    assert!(enumerate(3, Variant::Plain).unwrap_or_else(|problem| panic!("{problem}")) > 500);
+}
+
+#[test]
+fn books_are_right_with_signals_and_old_code() {
+    assert!(enumerate(2, Variant::Signals).unwrap_or_else(|problem| panic!("{problem}")) > 100);
 }
 
 #[test]
 #[ignore = "takes minutes; `make test-long` runs it"]
 fn books_are_right_in_all_histories_of_four() {
-    let count = enumerate(4, false).unwrap_or_else(|problem| panic!("{problem}"));
+    let count = enumerate(4, Variant::Plain).unwrap_or_else(|problem| panic!("{problem}"));
     assert!(count > 2500, "only {count} histories");
+    enumerate(3, Variant::Signals).unwrap_or_else(|problem| panic!("{problem}"));
 }
 
 #[test]
 fn the_books_show_a_failure_that_was_not_stored_as_handled() {
-    let problem = enumerate(1, true).unwrap_err();
+    let problem = enumerate(1, Variant::SkipsHandled).unwrap_err();
     assert!(problem.contains("undo: answered\na person: finishes"), "{problem}");
 }
