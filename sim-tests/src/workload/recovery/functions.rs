@@ -1,12 +1,13 @@
 //! The function workload: the orders of the recovery workload, as a durable function that the SDK's own worker runs.
 //! The client approves, rejects, cancels and retries them, also with another payload, which must be refused.
+//! It also sends messages, each of which must lead to one piece of work.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_client::{Client, Error};
-use campanile_model::api::RetryRequest;
+use campanile_model::api::{RetryRequest, SignalRequest};
 use campanile_model::{Json, NodeId, Rule, RunId, RunState, StepState};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -59,15 +60,16 @@ impl Driver {
 
     async fn follow_function(&mut self, order: u64, stop: &AtomicBool) -> Result<(), Error> {
         let mut id = self.submit(shop::FUNCTION, order, Some(Json::from_value(&order.into()))).await?;
+        let link = self.nodes.has(Rule::JournalSignals).await?.then_some(id);
+        let notes = if link.is_some() { self.send_notes(id).await? } else { Vec::new() };
+        let all_pieces = [&["charge", "ship", "mail", "sms", "label"], notes.as_slice()].concat();
         let mut is_approved = false;
         for number in 1.. {
-            is_approved |= self.answer(id).await?;
+            is_approved |= self.answer(link.unwrap_or(id), link.is_some()).await?;
             let run = self.finish(id).await?;
             let is_refunded = run.attempts.last().is_some_and(|last| last.error.contains(shop::REFUNDED));
             let (done, undone): (&[&str], &[&str]) = match run.state {
-                RunState::Succeeded => {
-                    (&["charge", "ship", "mail", "sms", "label"], if is_approved { &[] } else { &["ship"] })
-                }
+                RunState::Succeeded => (&all_pieces, if is_approved { &[] } else { &["ship"] }),
                 _ if is_refunded => (&[], &["charge", "ship"]),
                 _ => (&[], if is_approved { &[] } else { &["ship"] }),
             };
@@ -81,6 +83,11 @@ impl Driver {
             for child in steps.iter().filter(|step| step.state == StepState::Failed).filter_map(|step| step.run) {
                 self.retry(child, &RetryRequest::default()).await?;
             }
+            if link.is_some() && self.rng.random_bool(0.3) {
+                // This must be refused if the parcel may have been sent.
+                let reject = |client: Client| async move { client.reject_step(id, shop::PARCEL, "no").await };
+                unless("run_live", unless("signal_refused", self.nodes.call_with_retry(reject).await))?;
+            }
             let other =
                 RetryRequest { payload: Some(Json::from_value(&vec![order].into())), ..RetryRequest::default() };
             let changed = if self.rng.random_bool(0.2) { self.retry(id, &other).await? } else { None };
@@ -92,15 +99,29 @@ impl Driver {
         Ok(())
     }
 
+    /// Sends up to two messages, some of them twice. Returns those that were acknowledged.
+    async fn send_notes(&mut self, run: RunId) -> Result<Vec<&'static str>, Error> {
+        let mut sent = Vec::new();
+        for _ in 0..self.rng.random_range(0..4) {
+            let piece = if self.rng.random_bool(0.5) { "gift" } else { "card" };
+            let request = &SignalRequest::new(Some(Json::from_value(&piece.into()))).key(piece);
+            let send = |client: Client| async move { client.signal_step_with(run, shop::NOTE, request).await };
+            sent.extend(unless("signal_refused", self.nodes.call_with_retry(send).await)?.map(|_| piece));
+        }
+        Ok(sent)
+    }
+
     /// Approves or rejects a run, before or during its wait, or lets that time out. Returns whether it has approved.
-    async fn answer(&mut self, run: RunId) -> Result<bool, Error> {
+    async fn answer(&mut self, run: RunId, has_queues: bool) -> Result<bool, Error> {
         let choice = self.rng.random_range(0..8);
         sleep(Duration::from_millis(self.rng.random_range(0..900))).await;
         let send = |client: Client| async move {
             match choice {
                 0 => Ok(()),
                 1 => client.reject_step(run, shop::APPROVAL, "no").await.map(drop),
-                _ => client.signal_step(run, shop::APPROVAL, None).await.map(drop),
+                _ => {
+                    client.signal_step(run, shop::APPROVAL, Some(Json::from_value(&has_queues.into()))).await.map(drop)
+                }
             }
         };
         unless("signal_refused", self.nodes.call_with_retry(send).await).map(|_| choice > 1)

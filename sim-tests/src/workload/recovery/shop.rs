@@ -16,6 +16,9 @@ use crate::workload::recorder::Recorder;
 
 pub const FUNCTION: &str = "fulfil";
 pub const APPROVAL: &str = "approve";
+/// The queue of the messages that come before an approval. Each is the name of a piece of work.
+pub const NOTE: &str = "note";
+pub const PARCEL: &str = "parcel";
 /// The error of a run that has taken its charge back.
 pub const REFUNDED: &str = "the order was refunded";
 /// The share of a step's tries that get no answer, half of them after their effect.
@@ -72,9 +75,15 @@ impl Shop {
         self.book(&job, "charge", (order, &payload)).await?;
         steps.sleep("rest", Duration::from_millis(200)).await;
         let approved = steps.wait::<Value>(APPROVAL, Wait::new().timeout(Duration::from_secs(2))).await;
-        if approved.is_err() || steps.call::<Value>("parcel", "ship", work("ship")).await.is_err() {
+        if approved.is_err() || steps.call::<Value>(PARCEL, "ship", work("ship")).await.is_err() {
             self.book(&job, "refund", (order, &payload)).await?;
             return Err(JobError::new(REFUNDED).never());
+        }
+        // The approval says whether the cluster has queues.
+        for number in (0..).take_while(|_| matches!(approved, Ok(Value::Bool(true)))) {
+            let next = Wait::new().signal(NOTE).timeout(Duration::from_millis(100));
+            let Ok(piece) = steps.wait::<String>(format!("note-{number}"), next).await else { break };
+            steps.call::<Value>(format!("reply-{number}"), "ship", work(&piece)).await?;
         }
         steps.all::<Value>(["mail", "sms", "label"].map(|piece| Step::call(piece, "ship", work(piece)))).await?;
         Ok(())
