@@ -2,6 +2,7 @@
 
 import pytest
 
+from harness import ROOT
 from sdk_support import Case, guide_example
 
 
@@ -14,3 +15,8 @@ class Guide(Case):
         run = self.client.trigger("fulfil", 2500)["run"]
         self.client.signal_step(run, "approve")
         self.assertEqual(self.ended(run, "succeeded")["output"], "parcel-1")
+
+    def test_the_examples_with_messages_pass_their_crash_tests(self):
+        options = ["-q", "-c/dev/null", "--noconftest", "-pno:cacheprovider"]
+        test = self.spawn("-Bm", "pytest", *options, ROOT / "examples/functions", PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+        self.assertIn("4 passed", self.output(test))

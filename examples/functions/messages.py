@@ -1,0 +1,66 @@
+"""Durable functions that take messages. `pytest test_messages.py` crashes each at every step.
+
+Start a worker with `python -m campanile worker messages:app --sync`, and send a signal with
+`campanile workflow signal RUN NAME`.
+"""
+
+from datetime import timedelta
+from itertools import count
+
+from campanile import App, Job, WaitTimedOut
+
+app = App(name="messages", queue="messages")
+effects: dict[str, str] = {}
+"""Stands in for a payment provider, a mail server and a warehouse."""
+
+
+def do(what: str, key: str) -> None:
+    effects.setdefault(key, what)
+
+
+@app.task(durable=True)
+def subscribe(customer: str, job: Job) -> None:
+    """Bills each month until the signal `cancel`."""
+    for month in count(1):
+        job.steps.run(f"bill-{month}", do, f"bill {customer} for month {month}")
+        try:
+            job.steps.wait(f"month-{month}", signal="cancel", timeout=timedelta(days=30))
+        except WaitTimedOut:
+            continue
+        return
+
+
+@app.task(durable=True)
+def remind(approver: str, job: Job) -> None:
+    """Mails a link each day until the signal `approve`. A rejection fails the run."""
+    for day in count(1):
+        job.steps.run(f"mail-{day}", do, f"ask {approver} to approve {job.first_run_id}")
+        try:
+            job.steps.wait(f"day-{day}", signal="approve", timeout=timedelta(days=1))
+        except WaitTimedOut:
+            continue
+        job.steps.run("publish", do, "publish")
+        return
+
+
+@app.task(durable=True)
+def inbox(job: Job) -> None:
+    """Answers each signal `message` in order, until a week has passed without one. Senders give each a `key`."""
+    for number in count(1):
+        try:
+            text = job.steps.wait(f"message-{number}", signal="message", timeout=timedelta(weeks=1))
+        except WaitTimedOut:
+            return
+        job.steps.run(f"answer-{number}", do, f"answer {text}")
+
+
+@app.task(durable=True)
+def order(customer: str, job: Job) -> None:
+    """Ships after an hour, unless the customer has sent the signal `cancel`."""
+    job.steps.run("charge", do, f"charge {customer}")
+    try:
+        job.steps.wait("cancel", timeout=timedelta(hours=1))
+    except WaitTimedOut:
+        job.steps.run("ship", do, f"ship to {customer}")
+    else:
+        job.steps.run("refund", do, f"refund {customer}")
