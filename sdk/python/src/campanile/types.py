@@ -771,7 +771,6 @@ class ClaimedJournal(TypedDict):
     attempts_left: int
     """The attempts that may follow this one, unless a step is stored."""
     first_run: NotRequired[RunId | None]
-    """The run that has begun the journal. Signals to it reach every retry."""
     rows: int
     """How many steps are stored."""
     seed: str
@@ -2806,12 +2805,17 @@ class SignalRequest(TypedDict):
 
     comment: NotRequired[str]
     """Is kept with the step, beside the caller's name."""
+    key: NotRequired[str | None]
+    """Names a message for a function's queue. A repeat with the same key is dropped; without a key, an equal one
+    is."""
     output: NotRequired[Json | None]
 
 
 class SignalWait(TypedDict):
     """A wait for a signal."""
 
+    name: NotRequired[str | None]
+    """Takes the next signal of this name, for which several waits may listen."""
     prompt: NotRequired[str | None]
     """The question for the approver."""
 
@@ -3094,6 +3098,7 @@ StepView = TypedDict(
         "started_at": "NotRequired[Timestamp | None]",
         "state": "StepState",
         "step": "str",
+        "timed_out": "NotRequired[bool]",
         "undo": "NotRequired[StepView | None]",
         "undone_first": "NotRequired[StepView | None]",
         "until": "NotRequired[Timestamp | None]",

@@ -2241,6 +2241,7 @@ ClaimedJournal: {
 announce?: boolean;
 /** Format: int64 */
 attempts_left: number;
+first_run?: null | components["schemas"]["RunId"];
 /** Format: int64 */
 rows: number;
 seed: string;
@@ -3625,9 +3626,12 @@ SignalRequest: {
 /** @default  */
 comment?: string;
 /** @default null */
+key?: string | null;
+/** @default null */
 output?: null | components["schemas"]["Json"];
 };
 SignalWait: {
+name?: string | null;
 prompt?: string | null;
 };
 /** @enum {string} */
@@ -3847,6 +3851,7 @@ stale?: boolean;
 started_at?: null | components["schemas"]["Timestamp"];
 state: components["schemas"]["StepState"];
 step: string;
+timed_out?: boolean;
 undo?: null | components["schemas"]["StepView"];
 undone_first?: null | components["schemas"]["StepView"];
 until?: null | components["schemas"]["Timestamp"];
