@@ -478,6 +478,8 @@ func (j *journal) refusal(item *stepsItem, err error) error {
 		return parked
 	case answer.Code == "overloaded":
 		return parkedBriefly
+	case answer.Code == "signal_refused":
+		return otherCode(reason)
 	case answer.Code == "task_not_found" || err != nil && !asError(err).isInvalid():
 		return reason
 	}

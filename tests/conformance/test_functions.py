@@ -467,16 +467,18 @@ class Workers(FunctionCase):
         self.assertEqual(doubts, [("charge", False)])
 
     @through_the_proxy
-    def test_old_code_leaves_a_newer_journal_to_other_workers(self, s):
-        function = s.start(run("charge"))
-        _, lease = s.claim(s.queue)
-        stored = {**lease, "steps": [{"step": "appended", "key": "5d"}]}
-        s.node.call("POST", f"{DEFAULT}/steps", {"worker": "hand", "runs": [stored]})
-        s.node.complete(DEFAULT, "hand", [lease], {"result": "release"})
+    def test_code_that_does_not_fit_a_journal_leaves_it_to_other_workers(self, s):
+        functions = s.start(run("charge")), s.start(wait("next", signal="cancel"))
+        steps = {"step": "appended"}, {"step": "cancel", "signal": {}, "timeout": "0s"}
+        leases = [s.claim(s.queue)[1] for _ in functions]
+        stored = [{**lease, "steps": [{**step, "key": "5d"}]} for lease, step in zip(leases, steps, strict=True)]
+        s.node.call("POST", f"{DEFAULT}/steps", {"worker": "hand", "runs": stored})
+        s.node.complete(DEFAULT, "hand", leases, {"result": "release"})
         s.work()
-        wait_for("the hand-over", s.proxy.completions)
-        claimed, _ = s.claim(s.queue)
-        self.assertEqual((claimed["run"], claimed["attempt"], function.bodies()), (function.id, 1, []))
+        wait_for("the hand-overs", lambda: len(s.proxy.completions()) == 2)
+        claimed = [s.claim(s.queue)[0] for _ in functions]
+        self.assertCountEqual([(one["run"], one["attempt"]) for one in claimed], [(one.id, 1) for one in functions])
+        self.assertEqual(functions[0].bodies(), [])
 
     def assert_declines(self, s, run_id):
         [first, *_] = wait_for("a completion", lambda: [one for one in s.proxy.completions() if one["run"] == run_id])

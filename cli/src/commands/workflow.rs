@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use campanile_client::{Client, Condition, NamedTask};
-use campanile_model::api::{RetryFrom, RetryRequest, SignalRequest, TriggerRequest, Triggered};
+use campanile_model::api::{RetryFrom, RetryRequest, SignalRequest, StepView, TriggerRequest, Triggered};
 use campanile_model::{Code, RunId, RunState, Timestamp, limits};
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -105,6 +105,8 @@ pub enum Runs {
         key: Option<String>,
     },
     /// Reject a step that takes a signal, which fails it and stops its run; --reason becomes part of its error
+    ///
+    /// In a durable function that has ended, it fails a stored step, so that a retry cleans up.
     Reject {
         /// The run's id, such as r81923
         id: RunId,
@@ -324,21 +326,13 @@ impl Runs {
                 request.key = key;
                 let signalled = client.signal_step_with(id, &step, &request).await?;
                 output.print(&signalled, |step| {
-                    let is_early = step.kind.is_some() && !step.state.has_ended();
-                    let note = if is_early { ". The function has not reached a wait of that name" } else { "" };
                     // The same signal from someone else may have come first.
                     let by = step.signalled_by.as_ref().map(|caller| format!(", and it has the signal of {caller}"));
-                    format!(
-                        "signalled step {} of run {id}; its state is {}{}{note}",
-                        step.step,
-                        step.state.as_str(),
-                        by.unwrap_or_default()
-                    )
+                    describe_answer("signalled", id, step, &by.unwrap_or_default())
                 })
             }
-            Self::Reject { id, step } => output.print(&client.reject_step(id, &step, reason).await?, |step| {
-                format!("rejected step {} of run {id}; its state is {}", step.step, step.state.as_str())
-            }),
+            Self::Reject { id, step } => output
+                .print(&client.reject_step(id, &step, reason).await?, |step| describe_answer("rejected", id, step, "")),
             Self::Retry { id, from, latest, payload, keep, undo, resend, dry_run, force, follow } => {
                 let mut request = RetryRequest { force, keep, resend, ..run::retry_request(payload, from, latest)? };
                 request.from = if undo { Some(RetryFrom::Undo) } else { request.from };
@@ -397,4 +391,16 @@ impl Follow {
         output.line(started, task::show::triggered)?;
         follow::follow(client, started.run, None, wanted, output).await
     }
+}
+
+/// Says what has become of a signal or a rejection. A repeat shows the wait that has taken the first.
+fn describe_answer(verb: &str, run: RunId, step: &StepView, by: &str) -> String {
+    let name = &step.step;
+    if step.kind.as_deref() == Some("message") {
+        let fate = step.why.as_deref().filter(|_| step.state.has_ended()).unwrap_or("no wait has taken it yet");
+        return format!("sent the message to {name} of run {run}; {fate}");
+    }
+    let is_early = step.kind.is_some() && !step.state.has_ended();
+    let note = if is_early { ". The function has not reached a wait of that name" } else { "" };
+    format!("{verb} step {name} of run {run}; its state is {}{by}{note}", step.state.as_str())
 }

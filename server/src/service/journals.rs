@@ -37,7 +37,7 @@ pub(super) fn step(view: &View, run: &Run, name: &str) -> ServiceResult<StepView
 
 /// Describes the message or the step that a signal has gone to.
 pub(super) fn signalled(view: &View, run: &Run, signal: SentSignal<'_>) -> ServiceResult<StepView> {
-    match view.chains().find_row(&journal_of(view, run)?, &signal.message_name())? {
+    match view.chains().find_row(&journal_of(view, run)?, &signal.message_name(run.id))? {
         Some(message) => Ok(describe(message, run, view.level())),
         None => step(view, run, signal.name),
     }

@@ -69,6 +69,8 @@ impl Journal {
                 park()
             } else if code == Code::Overloaded.as_str() {
                 JobError::release(OVERLOADED_DELAY)
+            } else if code == Code::SignalRefused.as_str() {
+                JobError::unreadable(error.message)
             } else if code == Code::TaskNotFound.as_str() {
                 error
             } else {

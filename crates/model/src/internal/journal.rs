@@ -149,11 +149,16 @@ pub struct SentSignal<'s> {
 
 impl SentSignal<'_> {
     /// Returns the name of its row in a queue, which a repeat shares. No step's name has a line break.
-    pub fn message_name(&self) -> String {
+    ///
+    /// The retry `run` asks again after a rejection, so the same rejection is new there.
+    pub fn message_name(&self, run: RunId) -> String {
         match (self.key, self.answer) {
             (Some(key), _) => format!("{}\nkey {key}", self.name),
             (None, Ok((output, _))) => format!("{}\noutput {:x}", self.name, EventKey::of(output).0),
-            (None, Err(_)) => format!("{}\nrejection", self.name),
+            (None, Err(reason)) => {
+                let reason = EventKey::of(Some(&Json::from_value(&reason.into())));
+                format!("{}\nrejection {run} {:x}", self.name, reason.0)
+            }
         }
     }
 

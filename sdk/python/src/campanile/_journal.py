@@ -378,6 +378,8 @@ class Journal:
             return Parked()
         if code == "overloaded":
             return Parked(OVERLOADED_DELAY)
+        if code == "signal_refused":
+            return OtherCode(detail)
         return StepError(detail) if code == "task_not_found" else StepMisuse(detail)
 
     def _is_stored(self, step: CheckedStep) -> bool:

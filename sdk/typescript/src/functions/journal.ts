@@ -354,5 +354,6 @@ function refusalOf({ steps = [] }: StepsItem, answer: StepsAnswer): Error {
   if (code === 'lease_lost' || cancelled) return new Release();
   if (code === 'overloaded') return new Release(OVERLOADED_DELAY);
   const message = detail?.startsWith('step ') ? detail : `${subject}: ${detail}`;
+  if (code === 'signal_refused') return new OtherCode(message);
   return code === 'task_not_found' ? new Error(message) : new PermanentError(message);
 }

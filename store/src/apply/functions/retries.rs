@@ -199,7 +199,7 @@ impl Apply<'_> {
         let Some(mut journal) = self.journal_of(run)? else { return missing() };
         let Some(old) = schema::find_journal_row(&self.read(), journal.id, name)? else { return missing() };
         let child = old.child.map(|child| self.newest_retry(child)).transpose()?.and_then(|(_, newest)| newest);
-        if old.is_handled {
+        if old.is_handled && old.answer.is_some() {
             self.is_repeated = true;
             return Ok(());
         } else if !run.state.is_finished() || !journal.open.is_empty() {
@@ -210,6 +210,8 @@ impl Apply<'_> {
             return refuse(&format!("cannot fail while work is in doubt; {}", run.how_to_settle()));
         } else if old.kind == JournalKind::Sleep {
             return refuse("is a sleep, which never fails");
+        } else if old.is_handled {
+            return refuse("has failed already, and the function has gone on after that");
         } else if old.is_final() || old.is_early_signal() {
             return refuse("has its result");
         } else if old.is_partial

@@ -56,13 +56,24 @@ impl Apply<'_> {
     pub fn signal_function(&mut self, mut run: Run, namespace: &str, signal: SentSignal<'_>) -> ApplyResult {
         let mut journal = self.open_journal(&mut run, namespace)?;
         let named = schema::find_journal_row(&self.read(), journal.id, signal.name)?;
+        // The queue of an open wait is empty, so the wait takes this message, and the queue remembers the key.
+        if let Some(queue) = named.as_ref().filter(|row| row.is_open()).and_then(|row| row.queue.as_deref())
+            && queue != signal.name
+            && signal.key.is_some()
+        {
+            return self.signal_function(run, namespace, SentSignal { name: queue, ..signal });
+        }
         let is_kept = |row: &JournalRow| row.is_early_signal() && self.level().has(Rule::JournalSignals);
         let current = named.as_ref().filter(|row| row.run == run.id || row.is_final() || is_kept(row));
         let is_for_queue = is_for_queue(signal, &journal, named.as_ref());
         let is_repeat = if is_for_queue {
             // The first message may have come before the queue.
-            (signal.key.is_none() && named.as_ref().is_some_and(|row| signal.repeats(row)))
-                || schema::find_journal_row(&self.read(), journal.id, &signal.message_name())?.is_some()
+            let is_same_reason = |row: &JournalRow| match (signal.answer, &row.answer) {
+                (Err(reason), Some(given)) => row.run == run.id && given.text == reason,
+                _ => true,
+            };
+            (signal.key.is_none() && named.as_ref().is_some_and(|row| signal.repeats(row) && is_same_reason(row)))
+                || schema::find_journal_row(&self.read(), journal.id, &signal.message_name(run.id))?.is_some()
         } else {
             current.is_some_and(|row| signal.repeats(row))
         };
@@ -75,7 +86,13 @@ impl Apply<'_> {
         }
         if run.state.is_finished() || run.is_stopping() {
             let (id, newest) = (run.id, self.newest_retry(run.id)?.0);
-            let hint = if newest == id { String::new() } else { format!(", and was retried as run {newest}") };
+            let hint = if newest != id {
+                format!(", and was retried as run {newest}")
+            } else if signal.answer.is_err() && self.level().has(Rule::JournalSignals) {
+                ". To make it clean up, reject one of its stored steps, with the permission `write`".to_owned()
+            } else {
+                String::new()
+            };
             return refuse(signal, &format!("takes no signal, because run {id} has ended{hint}"));
         }
         let is_first_row = journal.rows == 0;
@@ -132,7 +149,7 @@ impl Apply<'_> {
     /// Adds a message to its queue. Returns whether that has ended the open wait.
     fn queue_message(&mut self, run: &Run, journal: &mut Journal, signal: SentSignal<'_>) -> ApplyResult<bool> {
         let message = JournalRow {
-            name: signal.message_name(),
+            name: signal.message_name(run.id),
             kind: JournalKind::Message,
             queue: Some(signal.name.to_owned()),
             ..self.new_early(run, journal, signal)?
@@ -155,8 +172,29 @@ impl Apply<'_> {
         if message.is_message() {
             taken.output = None;
         }
-        self.replace_row(journal, Some(&message), &taken.ended(StepState::Succeeded, "", self.time));
+        let why = format!("step {:?} has taken it", wait.name);
+        self.replace_row(journal, Some(&message), &taken.ended(StepState::Succeeded, why, self.time));
         Ok(Some(answered_by(&message, wait.clone(), self.time)))
+    }
+
+    /// Refuses a wait that listens to a queue, if the journal is from other code. `old` is the wait's earlier row.
+    pub(super) fn check_may_listen(
+        &self,
+        journal: &Journal,
+        old: Option<&JournalRow>,
+        wait: &JournalRow,
+        queue: &str,
+    ) -> ApplyResult<()> {
+        let other = schema::find_journal_row(&self.read(), journal.id, queue)?.filter(|_| queue != wait.name);
+        if other.is_some_and(|other| !other.key.is_empty() && other.queue != wait.queue) {
+            return reject(Code::SignalRefused, format!("its signal {queue:?} has the name of another step"));
+        }
+        let has_asked_otherwise = old.is_some_and(|old| !old.key.is_empty() && old.key != wait.key);
+        if has_asked_otherwise && self.oldest_message(journal, queue, wait)?.is_some() {
+            let problem = "it has another prompt or other data now, for which a queued signal may not hold";
+            return reject(Code::SignalRefused, format!("{problem}. Restore the code"));
+        }
+        Ok(())
     }
 
     fn oldest_message(&self, journal: &Journal, queue: &str, wait: &JournalRow) -> StoreResult<Option<JournalRow>> {

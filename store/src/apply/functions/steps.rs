@@ -81,7 +81,7 @@ impl Apply<'_> {
     ) -> ApplyResult<JournalRow> {
         let (kind, now) = (kind_of(&write.change), self.time);
         if old.is_some_and(JournalRow::is_message) {
-            return reject(Code::InvalidField, "other waits listen for a signal of this name");
+            return reject(Code::SignalRefused, "other waits listen for a signal of this name");
         }
         if let Some(old) = old.filter(|old| !old.is_early_signal()) {
             let is_same = old.key == write.key;
@@ -133,13 +133,11 @@ impl Apply<'_> {
                 self.begin_wait(run, journal, old, row)?
             }
             StepChange::Listen { queue, prompt, data, timeout } => {
-                let other = schema::find_journal_row(&self.read(), journal.id, queue)?.filter(|_| *queue != write.name);
-                if other.is_some_and(|other| !other.key.is_empty() && other.queue.as_ref() != Some(queue)) {
-                    return reject(Code::InvalidField, format!("its signal {queue:?} has the name of another step"));
-                }
+                let until = timeout.map(|timeout| now.saturating_add(timeout));
+                let row =
+                    JournalRow { prompt: prompt.clone(), data: data.clone(), until, queue: Some(queue.clone()), ..row };
+                self.check_may_listen(journal, old, &row, queue)?;
                 open_queue(journal, queue)?;
-                let (until, queue) = (timeout.map(|timeout| now.saturating_add(timeout)), Some(queue.clone()));
-                let row = JournalRow { prompt: prompt.clone(), data: data.clone(), until, queue, ..row };
                 self.begin_wait(run, journal, old, row)?
             }
             StepChange::Call { task, payload } => {

@@ -182,3 +182,47 @@ fn a_cancelled_wait_can_be_failed_but_no_sleep() {
         assert_eq!(fail_step(&mut m, held.0, "pause"), expected);
     }
 }
+
+fn veto(m: &mut Machine, run: RunId, reason: &str) {
+    assert_eq!(act(m, run, WorkflowAction::Reject { step: "inbox".into(), reason: reason.into() }), None);
+}
+
+#[test]
+fn a_rejection_repeats_only_one_with_its_reason_in_its_run() {
+    let (mut m, held) = start(function(), queue_task());
+    veto(&mut m, held.0, "wrong");
+    assert_eq!(store(&mut m, held, "first", listen()).unwrap().state, StepState::Failed);
+    veto(&mut m, held.0, "wrong");
+    veto(&mut m, held.0, "fraud");
+    veto(&mut m, held.0, "fraud");
+    assert!(store(&mut m, held, "second", listen()).unwrap().error.contains("fraud"));
+    let held = fail_and_retry(&mut m, held);
+    veto(&mut m, held.0, "fraud");
+    assert_eq!(drain(&mut m, held).len(), 1);
+}
+
+#[test]
+fn a_queued_message_answers_no_other_question_of_a_retry() {
+    let (mut m, first) = start(function(), queue_task());
+    park(&mut m, first, "ok", listen());
+    cancel(&mut m, first.0);
+    retry(&mut m, first.0, None);
+    let (run, token) = claim(&mut m).unwrap();
+    assert_eq!(send(&mut m, first.0, "inbox", 1, None), None);
+    let steps = vec![StepWrite { name: "ok".into(), key: "other".into(), took: Millis(0), change: listen() }];
+    let reply = m.run(Command::StoreSteps(Box::new(StoreSteps { worker: worker("w"), run, token, steps })));
+    assert!(matches!(reply, Reply::Steps(reply) if reply.rows.is_empty()));
+    assert_eq!(store(&mut m, (run, token), "ok", listen()).unwrap().output, number(1));
+}
+
+#[test]
+fn a_key_counts_under_the_name_of_the_step_and_of_its_queue() {
+    let (mut m, held) = start(function(), queue_task());
+    park(&mut m, held, "ask", listen());
+    for name in ["ask", "inbox", "ask"] {
+        assert_eq!(send(&mut m, held.0, name, 1, Some("k")), None);
+    }
+    let held = claim(&mut m).unwrap();
+    assert_eq!(store(&mut m, held, "ask", listen()).unwrap().output, number(1));
+    assert_eq!(drain(&mut m, held), []);
+}
