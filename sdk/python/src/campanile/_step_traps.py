@@ -9,8 +9,6 @@ from contextlib import suppress
 from types import FunctionType
 from typing import Any
 
-from ._encode import field_names
-
 SCALARS = frozenset((str, int, float, bool, type(None)))
 CHANGED_INPUT = "its body has changed an argument, and that change is gone after the next wait. Return the new value"
 
@@ -50,5 +48,5 @@ def _has_set_in_model(value: Any, is_in_model: bool) -> bool:
     elif isinstance(value, list | tuple):
         members = value
     elif dataclasses.is_dataclass(value):
-        members = (getattr(value, name) for name in field_names(type(value)))
+        members = (getattr(value, field.name) for field in dataclasses.fields(value))
     return any(type(member) not in SCALARS and _has_set_in_model(member, is_in_model) for member in members)
