@@ -8,7 +8,7 @@ use campanile_model::{
 };
 use campanile_store::schema::{self, NAMES, Subspace};
 
-use super::stored::prefix_of;
+use super::stored::{JOURNALS, prefix_of};
 use super::{Step, access};
 
 pub(super) fn check(step: &Step) {
@@ -39,9 +39,12 @@ pub(super) fn check(step: &Step) {
 }
 
 /// Returns whether a step already had the command's signal. A retry may have kept it from the earlier run, which the
-/// tracked rows do not show.
+/// tracked rows do not show. A function takes several signals of one name, and each new one changes its journal.
 fn is_repeated_signal(step: &Step, is_unaudited: bool) -> bool {
     let Some(signal) = super::accepted_signal(step.command, step.reply) else { return false };
+    if step.written.stored.with_prefix(JOURNALS, &[]).next().is_some() {
+        return false;
+    }
     let run = step.run(signal.0).cloned().or_else(|| step.old_rows().ended_run(signal.0));
     step.before.signalled.contains(&signal) || (is_unaudited && run.is_some_and(|run| run.retry_of.is_some()))
 }

@@ -352,6 +352,7 @@ fn accepted_signal(command: &Command, reply: &Reply) -> Option<(RunId, String)> 
         WorkflowAction::Signal { step, .. }
         | WorkflowAction::SignalWithComment { step, .. }
         | WorkflowAction::SignalWithKey { step, .. }
+        | WorkflowAction::FailStep { step, .. }
         | WorkflowAction::Reject { step, .. } => Some((command.run, step.clone())),
         _ => None,
     }

@@ -92,7 +92,8 @@ impl Receiver {
         let result = if output.is_some() { WorkResult::Succeed } else { WorkResult::Fail };
         let mut report = RunReport::from(CompleteRun { run, token, result, output, error: None, retry: None });
         match (is_unanswered, self.rng.random_range(0..4)) {
-            (true, 0 | 1) if may_fail_late => report.failure = Some(FailureKind::Error),
+            // The error of a job that a function calls says that it was not done.
+            (true, 0 | 1) if may_fail_late && claimed.workflow.is_some() => report.failure = Some(FailureKind::Error),
             (true, 2) if may_fail_late => report.failure = Some(FailureKind::Unknown),
             (true, _) => report.retry = Some(RetryAsked::TimedOut),
             (false, 1..) if result == WorkResult::Fail => report.failure = Some(FailureKind::Refused),
