@@ -12,7 +12,7 @@ use crate::expression::Engine;
 
 enum Stop {
     /// The code sees this failure of a step.
-    Failed(StepWrite),
+    Failed(Box<StepWrite>),
     Attempt(Completion),
     Books(String),
 }
@@ -111,7 +111,7 @@ impl Order<'_> {
         self.books.receive(id, name, input).map_err(Stop::Books)?;
         let choice = self.choose(name, &["answered", "refused", "answer lost", "worker lost", "cancelled"]);
         if choice == "refused" {
-            return Err(Stop::Failed(doubt));
+            return Err(Stop::Failed(Box::new(doubt)));
         }
         self.books.commit(id, name, input).map_err(Stop::Books)?;
         match choice {
@@ -133,7 +133,7 @@ impl Order<'_> {
             StepState::Succeeded => Ok(value(row.output)),
             StepState::Running => Err(Stop::Attempt(Completion::Released)),
             _ if row.is_in_doubt => Err(Stop::Attempt(failure(RetryAsked::Never, Outcome::Failed))),
-            _ => Err(Stop::Failed(write)),
+            _ => Err(Stop::Failed(Box::new(write))),
         }
     }
 
@@ -150,7 +150,7 @@ impl Order<'_> {
         match approved.and_then(|_| self.open("pay", call)) {
             Err(Stop::Failed(write)) => {
                 if self.variant != Variant::SkipsHandled {
-                    self.store(StepWrite { change: StepChange::Error("handled".into()), ..write.clone() })?;
+                    self.store(StepWrite { change: StepChange::Error("handled".into()), ..*write.clone() })?;
                 }
                 self.body("undo", &json!({"undo": draft})).and(Err(Stop::Failed(write)))
             }
