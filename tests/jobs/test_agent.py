@@ -152,10 +152,9 @@ class AgentTest(AgentCase):
 
     def test_a_busy_machine_claims_nothing_and_says_why(self):
         self.agent("--name", "full", "--max-memory", "1", script="echo full")
-        wait_for("the agent", lambda: self.node.items(f"{DEFAULT}/workers"))
+        wait_for("the agent's first claim", lambda: "no room: memory use is above 1 %" in self.cli("worker", "list"))
         run = self.node.trigger(DEFAULT, "job")
         self.assertEqual(self.why(run), "the matching workers have no room: full (memory use is above 1 %)")
-        self.assertIn("no room: memory use is above 1 %", self.cli("worker", "list"))
         self.agent("--max-memory", "99", script="echo free")
         self.node.wait_for_run(DEFAULT, run, "succeeded")
         self.assertEqual(self.log_of(run), "free\n")
