@@ -77,6 +77,7 @@ impl Harness {
                 calendars: Default::default(),
                 covered: Default::default(),
                 spares_backups: false,
+                offsets: Vec::new(),
                 dropped: None,
             }),
             author: None,
@@ -101,6 +102,7 @@ impl Harness {
                 next,
                 calendars: Default::default(),
                 covered: Default::default(),
+                offsets: Vec::new(),
             }
         });
         let items: Vec<FireItem> = items.collect();

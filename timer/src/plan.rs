@@ -9,9 +9,11 @@ use campanile_model::{
 use jiff::tz::TimeZone;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+mod moves;
 mod nominal;
 mod zone_data;
 
+pub use moves::Moves;
 pub use zone_data::Decided;
 
 use crate::cron::{self, Cron};

@@ -26,6 +26,7 @@ fn fires() -> Entry {
         next: Some(next(n + 60_000)),
         calendars: Default::default(),
         covered: Default::default(),
+        offsets: Vec::new(),
     };
     Entry { time: START, commands: vec![Command::Fire { lines: (0..ITEMS).map(item).collect() }] }
 }
@@ -53,6 +54,7 @@ fn puts() -> Entry {
                 calendars: Default::default(),
                 covered: Default::default(),
                 spares_backups: false,
+                offsets: Vec::new(),
                 dropped: None,
             }),
             author: None,

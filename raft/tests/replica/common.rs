@@ -37,6 +37,7 @@ impl Prepare for PrepareManual {
                     calendars: Default::default(),
                     covered: Default::default(),
                     spares_backups: false,
+                    offsets: Vec::new(),
                     dropped: None,
                 });
             }

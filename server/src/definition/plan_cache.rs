@@ -54,6 +54,11 @@ impl PlanCache {
         self.entries().get((task, version))
     }
 
+    /// Forgets the plans. Another leader, whose zone data may differ, has decided their tasks meanwhile.
+    pub fn clear(&self) {
+        self.entries().clear();
+    }
+
     fn entries(&self) -> MutexGuard<'_, SpecCache<Arc<CompiledTask>>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -97,7 +102,7 @@ impl PlanCache {
             Plan::compile_existing(&spec, Anchors { created_at, version_at, since, spread }).map_err(unusable)?;
         let plan = self.with_calendars(view, &state.namespace, &spec, plan)?.map_err(unusable)?;
         let plan = plan.with_covered(&state.details.covered);
-        let has_moved = zone_data::moved(state, &plan, view.restored()).is_some();
+        let has_moved = zone_data::is_moving(state, &plan, view.restored());
         Ok(CompiledTask { spec, plan, has_moved })
     }
 
@@ -127,7 +132,7 @@ impl PlanCache {
         let mut cache = self.calendars.lock().unwrap_or_else(PoisonError::into_inner);
         if cache.clear_if_full() {
             // Plans keep their calendars in memory too.
-            self.entries().clear();
+            self.clear();
         }
         cache.get(view, namespace, spec)
     }

@@ -80,7 +80,8 @@ impl Preparer {
             let (anchors, is_finished) = (Anchors::new(time, spread), put.begins == TaskStatus::Finished);
             let plan = self.plan_of(proposal.view, put, anchors, !is_finished)?;
             let next = plan.first(restored_until).filter(|_| !is_finished);
-            put.prepared = Some(PreparedPut { since: time, next, spread, ..prepared_from(&plan) });
+            let offsets = zone_data::offsets(&plan, next, level);
+            put.prepared = Some(PreparedPut { since: time, next, spread, offsets, ..prepared_from(&plan) });
             return Ok(());
         };
         if put.mode == PutMode::Create {
@@ -122,7 +123,9 @@ impl Preparer {
             .unwrap_or(current.decided_until)
             .max(decided_until(&current, &proposal.settled));
         // With new zone data, the last occurrence may come again before the next one.
-        let moved = zone_data::moved(&current, &compiled.plan, proposal.view.restored()).filter(|_| keeps_times);
+        let kept = zone_data::kept_by_update(&current, &compiled.plan, &proposal.settled).filter(|_| keeps_times);
+        let moved = zone_data::moved(&current, &compiled.plan, proposal.view.restored());
+        let moved = moved.filter(|_| keeps_times && kept.is_none());
         let decided_until =
             moved.map_or(decided_until, |next| decided_until.max(next.scheduled_at.saturating_sub(Millis(1))));
         let is_used_up = uses_up_fires(&current, &proposal.settled);
@@ -147,8 +150,10 @@ impl Preparer {
             && current.remaining == Some(0)
             && compiled.spec.has_same_fires(&put.spec);
         let is_finished = is_counted_out || stays_finished(&current, &compiled.spec, &put.spec, &proposal.settled);
-        let next = plan.first(decided_until).filter(|_| !is_finished);
-        put.prepared = Some(PreparedPut { expected, since, next, spread, dropped, covered, ..prepared_from(&plan) });
+        let next = kept.as_ref().map(|(next, _)| *next).or_else(|| plan.first(decided_until)).filter(|_| !is_finished);
+        let offsets = kept.map_or_else(|| zone_data::offsets(&plan, next, level), |(_, offsets)| offsets);
+        put.prepared =
+            Some(PreparedPut { expected, since, next, spread, dropped, covered, offsets, ..prepared_from(&plan) });
         Ok(())
     }
 

@@ -134,6 +134,7 @@ fn cancelling_delete_is_rejected_for_an_oversized_ledger() {
         calendars: Default::default(),
         covered: Default::default(),
         spares_backups: false,
+        offsets: Vec::new(),
         dropped: None,
     });
     let task = TaskName { namespace: "default".into(), name: "a".into() };
@@ -308,6 +309,7 @@ fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
         calendars: Default::default(),
         covered: Default::default(),
         spares_backups: false,
+        offsets: Vec::new(),
         dropped: None,
     });
     let time = now.saturating_sub(Millis(1000));
@@ -333,4 +335,33 @@ fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
     }
     let pause = Command::PauseTask(campanile_model::PauseTask { task, if_version: None, author: None });
     assert!(preparer.prepare(&view, now, vec![pause]).is_err(), "pausing would leave the task without occurrences");
+}
+
+#[test]
+fn an_update_keeps_offsets_from_other_zone_data_unless_it_changes_the_times() {
+    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
+    let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
+    let now = Timestamp::from_millis(1_000_000_000_000);
+    let mut applier = store.applier();
+    let mut apply = |index, commands| {
+        applier.apply(index, &campanile_model::Entry { time: now, commands }).expect("it applies");
+        applier.commit(index, b"").expect("the commit succeeds");
+    };
+    let prepare = |expression: &str, payload: &str| {
+        let schedule = campanile_timer::parse_expression(expression, "Asia/Dubai", Default::default()).expect("valid");
+        let Command::PutTask(mut put) = create("a", schedule) else { panic!("a put") };
+        put.mode = PutMode::Upsert;
+        put.spec.payload = Some(serde_json::from_str(payload).expect("valid"));
+        let output = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("prepare succeeds");
+        let [Command::PutTask(put)] = &output.commands[..] else { panic!("{:?}", output.commands) };
+        put.clone()
+    };
+    let offsets = |put: &PutTask| put.prepared.as_ref().expect("the put is prepared").offsets.clone();
+    apply(1, (2..=Level::NEWEST.0).map(|to| Command::RaiseLevel { to: Level(to) }).collect());
+    let mut first = prepare("0 9-17 * * *", "1");
+    assert_eq!(offsets(&first), [4 * 3600]);
+    first.prepared.as_mut().expect("the put is prepared").offsets = vec![3 * 3600];
+    apply(2, vec![Command::PutTask(first)]);
+    assert_eq!(offsets(&prepare("0 9-17 * * *", "2")), [3 * 3600]);
+    assert_eq!(offsets(&prepare("0 9-16 * * *", "2")), [4 * 3600]);
 }

@@ -36,7 +36,7 @@ pub fn decide(
     level: Level,
 ) -> Decisions {
     let mut occurrences = Vec::new();
-    let all = Occurrences::new(task, plan, now, restored, level);
+    let mut all = Occurrences::new(task, plan, now, restored, level);
     let rearm = all.correction.and_then(|next| rearm_to(task, plan, Some(next))).or_else(|| rearm_item(task, plan));
     let mut next = rearm.as_ref().map_or(task.next, |item| item.next);
     let paused = task.status == TaskStatus::Paused;
@@ -76,6 +76,9 @@ pub fn decide(
         };
         push(&mut decisions.lines, task, *occurrence, reason, after);
     }
+    if let Some(last) = decisions.lines.last_mut().filter(|_| !occurrences.is_empty()) {
+        last.offsets = all.offsets(next, level);
+    }
     let revision = plan.calendar_change().unwrap_or_default().revision;
     let mut covered = task.details.covered.clone();
     for item in &mut decisions.lines {
@@ -108,6 +111,7 @@ fn rearm_to(task: &TaskState, plan: &Plan, next: Option<Next>) -> Option<FireIte
         next,
         calendars: plan.calendar_change().unwrap_or_default().revision,
         covered: Covered::default(),
+        offsets: Vec::new(),
     })
 }
 
@@ -130,6 +134,7 @@ fn skip_paused(task: &TaskState, first: Next, period: Millis, now: Timestamp) ->
         next,
         calendars: Default::default(),
         covered: Covered::default(),
+        offsets: Vec::new(),
     })
 }
 
@@ -232,6 +237,7 @@ fn push(lines: &mut Vec<FireItem>, task: &TaskState, occurrence: Next, reason: O
         next: after,
         calendars: Default::default(),
         covered: Covered::default(),
+        offsets: Vec::new(),
     });
 }
 
@@ -239,7 +245,7 @@ fn push(lines: &mut Vec<FireItem>, task: &TaskState, occurrence: Next, reason: O
 mod tests {
     use super::*;
     use campanile_model::{
-        HttpTarget, LogPosition, OnFinish, Overlap, Partition, Retention, Schedule, Tally, Target, TaskId,
+        HttpTarget, LogPosition, OnFinish, Overlap, Partition, Retention, Schedule, Tally, Target, TaskId, ZoneOffsets,
     };
     use campanile_timer::Anchors;
     use proptest::prelude::*;
@@ -463,25 +469,29 @@ mod tests {
         assert_eq!(decided_until(&task, &lines), Timestamp::MIN);
     }
 
-    /// Runs a cron task for four days, and changes its zone to one with another offset after `hours`. Returns its
-    /// fires, and fails if it skips an occurrence.
-    fn fire_across_new_zone_data(expression: &str, hours: i64, new_zone: &str) -> Vec<Timestamp> {
+    /// Runs a task for four days, and changes the zone of its first schedule to one with another offset after `hours`.
+    /// Its other schedules are in UTC. Returns its fires, and fails if it skips an occurrence.
+    fn fire_across_new_zone_data(expressions: &[&str], hours: i64, new_zone: &str, level: Level) -> Vec<Timestamp> {
         let (mut task, mut spec, _) = every("1s", policy(CatchUpPolicy::Skip));
         let mut plan_in = |zone: &str| {
-            spec.schedules = vec![campanile_timer::parse_expression(expression, zone, Default::default()).unwrap()];
+            let zones = std::iter::once(zone).chain(std::iter::repeat("UTC"));
+            let parse = |(it, zone): (&&str, &str)| campanile_timer::parse_expression(it, zone, Default::default());
+            spec.schedules = expressions.iter().zip(zones).map(parse).collect::<Result<_, _>>().unwrap();
             Plan::compile(&spec, Anchors::new(CREATED, 0)).unwrap()
         };
         let (old, new) = (plan_in("Asia/Dubai"), plan_in(new_zone));
         (task.next, task.period) = (old.first(CREATED), None);
+        task.details.zone_offsets = ZoneOffsets::new(task.next, &zone_data::offsets(&old, task.next, level));
         let mut fires = Vec::new();
         while let Some(now) = task.next.map(|next| next.due_at).filter(|now| *now < at(4 * 86_400 - 10_800)) {
             let plan = if now < at(hours * 3600) { &old } else { &new };
-            for item in decide(&task, &spec, plan, now).lines {
+            for item in super::decide(&task, &spec, plan, now, None, level).lines {
                 assert_eq!(Some(item.scheduled_at), task.next.map(|next| next.scheduled_at));
                 assert!(matches!(item.decision, Decision::Fire | Decision::Rearm), "{item:?}");
                 if item.decision == Decision::Fire {
                     assert!(item.scheduled_at > task.decided_until && item.scheduled_at <= now, "{item:?}");
                     task.decided_until = item.scheduled_at;
+                    task.details.zone_offsets = ZoneOffsets::new(item.next, &item.offsets);
                     fires.push(item.scheduled_at);
                 }
                 task.next = item.next;
@@ -490,41 +500,49 @@ mod tests {
         fires
     }
 
-    #[test]
-    fn new_zone_data_neither_repeats_nor_drops_an_occurrence() {
-        // Dubai is at +04:00, and the others are an hour behind it, and half an hour and an hour ahead of it.
-        for new_zone in ["Asia/Riyadh", "Asia/Kabul", "Asia/Tashkent"] {
-            for (expression, daily) in
-                [("0 9 * * *", 1), ("0 9,10 * * *", 2), ("0 9,10,12 * * *", 3), ("*/20 9 * * *", 3)]
-            {
-                let right = fire_across_new_zone_data(expression, 0, new_zone);
-                for hours in 0..30 {
-                    let fires = fire_across_new_zone_data(expression, hours, new_zone);
-                    let case = format!("{expression} in {new_zone} after {hours} hours: {fires:?}");
-                    assert_eq!(fires.len(), 4 * daily, "{case}");
-                    assert_eq!(fires[3 * daily..], right[3 * daily..], "{case}");
-                }
+    /// Dubai is at +04:00, and these are an hour behind it, and half an hour and an hour ahead of it.
+    const NEW_ZONES: [&str; 3] = ["Asia/Riyadh", "Asia/Kabul", "Asia/Tashkent"];
+
+    fn assert_fires_daily(expressions: &[&str], daily: usize, level: Level) {
+        for new_zone in NEW_ZONES {
+            let right = fire_across_new_zone_data(expressions, 0, new_zone, level);
+            for hours in 0..40 {
+                let fires = fire_across_new_zone_data(expressions, hours, new_zone, level);
+                let case = format!("{expressions:?} in {new_zone} after {hours} hours at {level}: {fires:?}");
+                assert_eq!(fires.len(), 4 * daily, "{case}");
+                assert_eq!(fires[3 * daily..], right[3 * daily..], "{case}");
             }
         }
     }
 
     #[test]
-    fn an_hourly_window_goes_on_with_each_occurrence_of_the_new_zone_data() {
+    fn new_zone_data_neither_repeats_nor_drops_an_occurrence() {
+        for (expression, daily) in [("0 9 * * *", 1), ("0 9,10 * * *", 2), ("0 9,10,12 * * *", 3), ("*/20 9 * * *", 3)]
+        {
+            assert_fires_daily(&[expression], daily, Level::V18);
+            assert_fires_daily(&[expression], daily, Level::NEWEST);
+        }
+    }
+
+    #[test]
+    fn recorded_offsets_show_a_move_inside_a_window_and_between_other_schedules() {
+        assert_fires_daily(&["0 9-17 * * *"], 9, Level::NEWEST);
+        assert_fires_daily(&["*/15 9-11 * * *"], 12, Level::NEWEST);
+        assert_fires_daily(&["0 9 * * *", "10,50 3-6 * * *"], 9, Level::NEWEST);
+        assert_fires_daily(&["0 9-12 * * *", "10,50 3-9 * * *"], 18, Level::NEWEST);
+    }
+
+    #[test]
+    fn a_schedule_of_every_hour_goes_on_through_a_move_by_an_hour() {
+        let unmoved = fire_across_new_zone_data(&["*/30 * * * *"], 0, "Asia/Dubai", Level::NEWEST);
         for new_zone in ["Asia/Riyadh", "Asia/Tashkent"] {
-            let right = fire_across_new_zone_data("0 9-17 * * *", 0, new_zone);
-            for hours in 30..35 {
-                let fires = fire_across_new_zone_data("0 9-17 * * *", hours, new_zone);
-                let later = |fires: &[Timestamp]| -> Vec<Timestamp> {
-                    fires.iter().copied().filter(|fire| *fire >= at(hours * 3600)).collect()
-                };
-                assert_eq!(later(&fires), later(&right), "{new_zone} after {hours} hours");
-            }
+            assert_eq!(fire_across_new_zone_data(&["*/30 * * * *"], 30, new_zone, Level::NEWEST), unmoved);
         }
     }
 
     #[test]
     fn an_occurrence_that_is_later_now_fires_at_its_new_time() {
-        let fires = fire_across_new_zone_data("0 9 * * *", 0, "Asia/Riyadh");
+        let fires = fire_across_new_zone_data(&["0 9 * * *"], 0, "Asia/Riyadh", Level::NEWEST);
         assert_eq!(fires[0].to_string(), "2001-09-09T06:00:00.000Z");
     }
 

@@ -1,21 +1,65 @@
 //! Continues a task whose stored next occurrence comes from other zone data, so that none is repeated or dropped.
 //!
-//! The stored occurrence and the one before it always come from the same data, because that is how a move is found. So a
-//! later occurrence first only becomes due later, and gets its new instant in the entry that decides it.
+//! The offsets that are recorded with the occurrence show a move. Without them, the occurrence before it does. Both speak
+//! of the stored instant, so a later occurrence first only becomes due later, and gets its new instant in the entry that
+//! decides it.
 
-use campanile_model::{Level, Next, Restored, Rule, TaskState, Timestamp};
-use campanile_timer::{Decided, Plan};
+use campanile_model::{Decision, FireItem, Level, Millis, Next, Restored, Rule, TaskState, Timestamp};
+use campanile_timer::{Decided, Moves, Plan};
+
+/// Returns the offsets to record with an occurrence that this node has computed.
+pub fn offsets(plan: &Plan, next: Option<Next>, level: Level) -> Vec<i32> {
+    if level.has(Rule::ZoneOffsets) { plan.offsets(next, &Moves::default()) } else { Vec::new() }
+}
+
+/// Returns whether a task has offsets, or a next occurrence, from other zone data.
+pub fn is_moving(task: &TaskState, plan: &Plan, restored: Option<Restored>) -> bool {
+    recorded_moves(task, plan).map_or_else(|| moved(task, plan, restored).is_some(), |moves| !moves.is_empty())
+}
+
+/// Returns a task's next occurrence and its offsets after the `settled` items, if the offsets come from other zone data.
+/// An update that keeps the task's times keeps both.
+pub fn kept_by_update(task: &TaskState, plan: &Plan, settled: &[FireItem]) -> Option<(Next, Vec<i32>)> {
+    let decided = settled.iter().rfind(|item| item.task == task.id && item.decision != Decision::Rearm);
+    let (next, offsets) = match decided {
+        Some(item) => (item.next?, item.offsets.as_slice()),
+        None => (task.next?, recorded_offsets(task)?),
+    };
+    (!plan.moves(next.scheduled_at, offsets).is_empty()).then(|| (next, offsets.to_vec()))
+}
+
+fn recorded_offsets(task: &TaskState) -> Option<&[i32]> {
+    let offsets = task.details.zone_offsets.as_ref()?;
+    (offsets.at == task.next?.scheduled_at).then_some(&offsets.seconds)
+}
+
+fn recorded_moves(task: &TaskState, plan: &Plan) -> Option<Moves> {
+    Some(plan.moves(task.next?.scheduled_at, recorded_offsets(task)?))
+}
 
 /// Returns the occurrence that a task's stored next one stands for, if that is at another instant.
 pub fn moved(task: &TaskState, plan: &Plan, restored: Option<Restored>) -> Option<Next> {
+    moved_with_rest(task, plan, restored).0
+}
+
+/// Like [`moved`], and also returns the moves that remain with the occurrence.
+fn moved_with_rest(task: &TaskState, plan: &Plan, restored: Option<Restored>) -> (Option<Next>, Moves) {
     let until = task.decided_until;
     // The stored occurrence may come from earlier calendars.
-    if plan.calendar_change().is_some_and(|change| until <= change.at) {
-        return None;
+    let is_stale = plan.calendar_change().is_some_and(|change| until <= change.at);
+    let Some(stored) = task.next.filter(|_| !is_stale).map(|next| next.scheduled_at) else { return Default::default() };
+    match recorded_moves(task, plan) {
+        Some(moves) if moves.is_empty() => Default::default(),
+        Some(moves) => {
+            let (next, rest) = plan.next_moved(until, stored.saturating_sub(Millis(1)), &moves);
+            (next.filter(|next| next.scheduled_at != stored), rest)
+        }
+        None => {
+            // A restore can set the time back to any instant.
+            let is_occurrence = until > task.since.max(task.version_at) && !restored.is_some_and(|it| it.covers(until));
+            (plan.moved(Decided { until, is_occurrence }, stored), Moves::default())
+        }
     }
-    // A restore can set the time back to any instant.
-    let is_occurrence = until > task.since.max(task.version_at) && !restored.is_some_and(|it| it.covers(until));
-    plan.moved(Decided { until, is_occurrence }, task.next?.scheduled_at)
 }
 
 /// The occurrences of a task from its stored next one on.
@@ -28,12 +72,18 @@ pub struct Occurrences<'p> {
     /// What the plan's instants are ahead of the task's. It keeps its old offset while the new instants are before those
     /// that it has decided.
     ahead_ms: i64,
+    /// For a task with recorded offsets: the moves that remain with the last occurrence that was returned.
+    moves: Moves,
+    /// The moves of the first occurrence. None of the later ones has others.
+    first_moves: Moves,
 }
 
 impl<'p> Occurrences<'p> {
     pub fn new(task: &TaskState, plan: &'p Plan, now: Timestamp, restored: Option<Restored>, level: Level) -> Self {
-        let unchanged = Self { plan, correction: None, due_from: Timestamp::MIN, ahead_ms: 0 };
-        let (Some(stored), Some(right)) = (task.next, moved(task, plan, restored)) else { return unchanged };
+        let (right, moves) = moved_with_rest(task, plan, restored);
+        let first_moves = moves.clone();
+        let unchanged = Self { plan, correction: None, due_from: Timestamp::MIN, ahead_ms: 0, moves, first_moves };
+        let (Some(stored), Some(right)) = (task.next, right) else { return unchanged };
         if right.scheduled_at <= task.decided_until {
             return Self { ahead_ms: right.scheduled_at.millis_from(stored.scheduled_at), ..unchanged };
         }
@@ -52,15 +102,27 @@ impl<'p> Occurrences<'p> {
         }
     }
 
-    pub fn after(&self, at: Timestamp) -> Option<Next> {
+    /// Returns the occurrence after `at`, which must be the first one, or the last that was returned.
+    pub fn after(&mut self, at: Timestamp) -> Option<Next> {
+        if !self.moves.is_empty() {
+            let (next, moves) = self.plan.next_moved(at, at, &self.moves);
+            self.moves = moves;
+            return next.map(|next| Next { due_at: next.due_at.max(self.due_from), ..next });
+        }
         let next = self.plan.next(shifted(at, self.ahead_ms))?;
         let scheduled_at = shifted(next.scheduled_at, -self.ahead_ms);
         Some(Next { scheduled_at, due_at: shifted(next.due_at, -self.ahead_ms).max(self.due_from) })
     }
 
+    /// Returns the offsets to record with the last occurrence that was returned.
+    pub fn offsets(&self, next: Option<Next>, level: Level) -> Vec<i32> {
+        let is_recorded = level.has(Rule::ZoneOffsets) && self.ahead_ms == 0;
+        if is_recorded { self.plan.offsets(next, &self.moves) } else { Vec::new() }
+    }
+
     /// Returns whether calendars exclude an occurrence.
     pub fn excludes(&self, at: Timestamp) -> bool {
-        self.plan.excludes(shifted(at, self.ahead_ms))
+        self.plan.excludes_moved(shifted(at, self.ahead_ms), &self.first_moves)
     }
 }
 

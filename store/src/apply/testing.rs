@@ -182,6 +182,7 @@ impl Machine {
             calendars: Default::default(),
             covered: Default::default(),
             spares_backups: false,
+            offsets: Vec::new(),
             dropped: None,
         };
         let begins = TaskStatus::Active;
@@ -229,6 +230,7 @@ impl Machine {
             next: next_occurrence,
             calendars: Default::default(),
             covered: Default::default(),
+            offsets: Vec::new(),
         }
     }
 

@@ -49,6 +49,10 @@ impl Cron {
         &self.zone
     }
 
+    pub fn has_every_hour(&self) -> bool {
+        self.pattern.has_every_hour()
+    }
+
     /// Returns the first occurrence strictly after an instant.
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         let second = after.max(YEAR_ONE).as_millis().div_euclid(1000);

@@ -70,6 +70,10 @@ impl Pattern {
         Some(date.to_datetime(self.next_time(Time::midnight())?))
     }
 
+    pub fn has_every_hour(&self) -> bool {
+        self.hours.count_ones() == 24
+    }
+
     /// Returns the last year that a search starting in `year` needs to cover.
     pub fn last_year(&self, year: i16) -> i16 {
         match &self.years {

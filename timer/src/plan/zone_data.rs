@@ -2,10 +2,13 @@
 //!
 //! A task stores its next occurrence as an instant. With new data, that local time may be another instant. Going on from
 //! the stored one would repeat the occurrence if it is later now, and could drop the following one if it is earlier.
+//!
+//! This module has only the instants to go by. It serves tasks without recorded offsets, and misses a move by a whole
+//! hour in the middle of `0 9-17 * * *`. [`super::moves`] serves the others.
 
 use campanile_model::{Millis, Next, Timestamp};
 
-use super::{Plan, Rule};
+use super::Plan;
 use crate::filter::just_before;
 
 /// No zone's offset has ever changed by more than this.
@@ -22,13 +25,8 @@ pub struct Decided {
 
 impl Plan {
     /// Returns whether the occurrences depend on the zone data.
-    fn has_zone(&self) -> bool {
-        let has_zone = |rule: &Rule| match rule {
-            Rule::Cron(cron) => cron.zone().to_fixed_offset().is_err(),
-            Rule::Repeat(repeat) => repeat.zone().to_fixed_offset().is_err() && repeat.period().is_none(),
-            Rule::Once(_) | Rule::Every { .. } => false,
-        };
-        self.rules.iter().any(has_zone)
+    pub(super) fn has_zone(&self) -> bool {
+        self.rules.iter().any(|rule| rule.zone().is_some())
     }
 
     fn occurs_at(&self, at: Timestamp) -> bool {

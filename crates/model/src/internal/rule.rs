@@ -208,6 +208,8 @@ rules! {
         JournalSignals,
         /// A function's call waits for room if too many are open.
         CallsWaitForRoom,
+        /// A task records the UTC offsets of its next occurrence.
+        ZoneOffsets,
     }
 }
 

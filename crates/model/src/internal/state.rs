@@ -99,10 +99,29 @@ pub struct TaskDetails {
     pub last_fired: Option<RunId>,
     /// The versions up to this one trigger no backup task. See [`crate::PreparedPut::spares_backups`].
     pub spares_backups_until: u32,
+    pub zone_offsets: Option<ZoneOffsets>,
 }
 
 codec::extended_layout! {
-    TaskDetails, [occurrence, recent, covered, matches], [fired_early, work, coalesces, last_fired], [spares_backups_until]
+    TaskDetails, [occurrence, recent, covered, matches], [fired_early, work, coalesces, last_fired], [spares_backups_until],
+    [zone_offsets]
+}
+
+/// The UTC offsets with which a task's next occurrence was computed. They show whether the zone data has changed since.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ZoneOffsets {
+    /// The occurrence. The offsets say nothing about another, such as one that a restore has set.
+    pub at: Timestamp,
+    /// One for each schedule.
+    pub seconds: Vec<i32>,
+}
+
+impl ZoneOffsets {
+    /// Returns `None` without an occurrence, or if no schedule has a zone.
+    pub fn new(next: Option<Next>, seconds: &[i32]) -> Option<Self> {
+        let at = next.filter(|_| !seconds.is_empty())?.scheduled_at;
+        Some(Self { at, seconds: seconds.to_vec() })
+    }
 }
 
 /// The value of [`TaskState::route`] for a version 1 row, which lacks it.

@@ -11,7 +11,7 @@ use campanile_model::{
 };
 use campanile_seam::{self as seam, knob, planted};
 use campanile_store::{StoreError, TaskTimer, TimerKey, View};
-use campanile_timer::following;
+use campanile_timer::{Plan, following};
 use rand::Rng;
 
 use super::Context;
@@ -22,6 +22,7 @@ use super::window::{WheelTimer, Window};
 use crate::definition::plan_cache::PlanError;
 use crate::policy::attempt::{after_lease, when_due};
 use crate::policy::occurrence::{Decisions, decide};
+use crate::policy::zone_data;
 
 /// Plans loaded in one batch. Far fewer than the plan cache holds.
 const PLAN_BATCH: usize = 512;
@@ -160,21 +161,25 @@ pub(crate) fn decide_again(
 
 /// Decides an on-time occurrence of an active task, if that needs no read from the store.
 fn decide_without_read(context: &Context, task: TaskId, timer: &TaskTimer) -> Option<FireItem> {
-    let next = match timer.period {
-        _ if timer.one_shot => None,
-        Some(period) => following(timer.next, period),
+    match timer.period {
+        _ if timer.one_shot => Some(fire(task, timer, None)),
+        Some(period) => Some(fire(task, timer, following(timer.next, period))),
         None => {
-            let compiled = context.plans.cached(task, timer.version);
-            compiled.filter(|compiled| !compiled.needs_row(timer.next.scheduled_at))?.plan.next(timer.next.scheduled_at)
+            let compiled = context.plans.cached(task, timer.version)?;
+            (!compiled.needs_row(timer.next.scheduled_at)).then(|| fire_by_plan(context, task, timer, &compiled.plan))
         }
-    };
-    Some(fire(task, timer, next))
+    }
 }
 
 /// Returns whether no later occurrence is due. If one is, it must share the entry: the next timer is armed only by the
 /// commit, so a task whose period is shorter than a commit would fall further and further behind.
 fn is_last_due(line: &FireItem, now: Timestamp) -> bool {
     line.next.is_none_or(|next| next.due_at > now)
+}
+
+fn fire_by_plan(context: &Context, task: TaskId, timer: &TaskTimer, plan: &Plan) -> FireItem {
+    let next = plan.next(timer.next.scheduled_at);
+    FireItem { offsets: zone_data::offsets(plan, next, context.replica.store().level()), ..fire(task, timer, next) }
 }
 
 fn fire(task: TaskId, timer: &TaskTimer, next: Option<Next>) -> FireItem {
@@ -187,6 +192,7 @@ fn fire(task: TaskId, timer: &TaskTimer, next: Option<Next>) -> FireItem {
         next,
         calendars: Default::default(),
         covered: Default::default(),
+        offsets: Vec::new(),
     }
 }
 
@@ -223,7 +229,7 @@ fn compile_and_decide(
     let Some(state) = view.task(task)?.filter(|state| state.version == timer.version) else { return Ok(Vec::new()) };
     match context.plans.get(view, &state) {
         Ok(compiled) => {
-            let line = fire(task, timer, compiled.plan.next(timer.next.scheduled_at));
+            let line = fire_by_plan(context, task, timer, &compiled.plan);
             if !compiled.needs_row(timer.next.scheduled_at) && is_last_due(&line, now) {
                 return Ok(vec![line]);
             }

@@ -55,6 +55,7 @@ async fn due_timer_fires_and_names_the_next_occurrence() {
             next,
             calendars: Default::default(),
             covered: Default::default(),
+            offsets: Vec::new(),
         });
     }
     let context = leader_context(&node);
@@ -106,6 +107,7 @@ async fn occurrences_of_a_paused_task_are_skipped_in_one_item() {
             next,
             calendars: Default::default(),
             covered: Default::default(),
+            offsets: Vec::new(),
         })
     );
     assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
@@ -270,6 +272,7 @@ async fn uncommitted_fire_is_redone_from_the_current_state() {
             next: None,
             calendars: Default::default(),
             covered: Default::default(),
+            offsets: Vec::new(),
         }
     };
     proposals

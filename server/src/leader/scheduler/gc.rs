@@ -435,6 +435,7 @@ mod tests {
                 next: None,
                 calendars: Default::default(),
                 covered: Default::default(),
+                offsets: Vec::new(),
             };
             assert_eq!(node.write(Command::Fire { lines: vec![line] }).await, Reply::Lines { done: 1 });
         }
@@ -466,6 +467,7 @@ mod tests {
             next: None,
             calendars: Default::default(),
             covered: Default::default(),
+            offsets: Vec::new(),
         }];
         assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
         assert_eq!(scan(20).await, (1, at(20)));

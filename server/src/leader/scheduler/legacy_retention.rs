@@ -119,6 +119,7 @@ mod tests {
             next,
             calendars: Default::default(),
             covered: Default::default(),
+            offsets: Vec::new(),
         }];
         assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
         let view = node.replica.store().view();
@@ -149,6 +150,7 @@ mod tests {
                 next,
                 calendars: Default::default(),
                 covered: Default::default(),
+                offsets: Vec::new(),
             }];
             assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
         }

@@ -146,6 +146,7 @@ impl LeaderTerm {
         let view = context.replica.store().view();
         let now = context.clock.now();
         let context = Arc::new(Context { leader_since: now, restored: view.restored(), ..Context::clone(context) });
+        context.plans.clear();
         let window = Window::new(now);
         sometimes!(LedAfterSnapshot, context.replica.metrics().snapshots_installed.get() > 0);
         Ok(Self {

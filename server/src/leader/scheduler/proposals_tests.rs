@@ -15,6 +15,7 @@ fn line(task: u64) -> FireItem {
         next: None,
         calendars: Default::default(),
         covered: Default::default(),
+        offsets: Vec::new(),
     }
 }
 

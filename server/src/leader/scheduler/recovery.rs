@@ -264,6 +264,7 @@ mod tests {
             next: None,
             calendars: Default::default(),
             covered: Default::default(),
+            offsets: Vec::new(),
         };
         node.write(Command::Fire { lines: vec![line] }).await;
         let part = node.replica.store().view().live_runs(Some(parent), 9).unwrap().remove(0);

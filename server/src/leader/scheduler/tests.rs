@@ -93,6 +93,7 @@ async fn expired_timers_wait_for_the_clock_and_for_capacity() {
         next: None,
         calendars: Default::default(),
         covered: Default::default(),
+        offsets: Vec::new(),
     };
     let info = DecisionInfo { wake_at: at(2), decided_at: node.clock.instant(), urgent: false };
     while term.proposals.has_capacity(false) {
@@ -207,6 +208,7 @@ async fn overtaking_timer_has_capacity_and_pauses_the_burst() {
         next: None,
         calendars: Default::default(),
         covered: Default::default(),
+        offsets: Vec::new(),
     };
     let info = DecisionInfo { wake_at: at(0), decided_at: node.clock.instant() - latency, urgent: false };
     while term.proposals.has_capacity(false) {
@@ -399,6 +401,7 @@ async fn stale_decisions_are_redone_or_sent_to_the_backlog() {
             next: None,
             calendars: Default::default(),
             covered: Default::default(),
+            offsets: Vec::new(),
         }
     };
     term.proposals.fire([line(task, at(15))], DecisionInfo { wake_at: at(15), decided_at: long_ago, urgent: false });

@@ -357,6 +357,7 @@ mod tests {
             next: None,
             calendars: Default::default(),
             covered: Default::default(),
+            offsets: Vec::new(),
         };
         assert_eq!(node.write(Command::Fire { lines: vec![line] }).await, Reply::Lines { done: 1 });
         // Timers up to `until` have expired under another leader.

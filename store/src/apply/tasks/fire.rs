@@ -3,7 +3,9 @@
 //! This is the hot path. For a due one-shot it reads and rewrites the task's row, writes the run and an expiry timer,
 //! and touches nothing else.
 
-use campanile_model::{Decision, FireItem, Next, Origin, Reason, Reply, TaskId, TaskState, TaskStatus, Timestamp};
+use campanile_model::{
+    Decision, FireItem, Next, Origin, Reason, Reply, TaskId, TaskState, TaskStatus, Timestamp, ZoneOffsets,
+};
 use campanile_seam::{planted, sometimes};
 
 use crate::TaskTimer;
@@ -71,6 +73,9 @@ impl Apply<'_> {
         task.decided_until = last_decided(item, &task);
         task.details.fired_early.retain(|(_, last)| *last > task.decided_until);
         task.next = item.next.filter(|_| task.remaining != Some(0));
+        if item.decision != Decision::Rearm {
+            task.details.zone_offsets = ZoneOffsets::new(task.next, &item.offsets);
+        }
         match task.next {
             Some(_) => self.arm_task_timer(&task),
             None if task.has_triggers() => self.emit(Effect::TaskDisarmed { task: task.id }),
@@ -204,6 +209,19 @@ mod tests {
         m.now = at(119);
         assert_eq!(m.run(Command::Fire { lines: vec![early] }), Reply::Lines { done: 0 });
         assert!(matches!(m.effects[..], [Effect::TaskArmed { wake_at, .. }] if wake_at == at(120)));
+    }
+
+    #[test]
+    fn a_decision_records_the_offsets_of_the_next_occurrence_and_a_correction_leaves_them() {
+        let mut m = Machine::new();
+        let id = m.create("a", recurring(), next(60));
+        m.now = at(60);
+        let item = FireItem { offsets: vec![3600], ..m.fire_item(id, Decision::Fire, next(120)) };
+        m.run(Command::Fire { lines: vec![item] });
+        m.run(Command::Fire { lines: vec![m.fire_item(id, Decision::Rearm, next(180))] });
+        assert_eq!(m.task(id).details.zone_offsets, Some(ZoneOffsets { at: at(120), seconds: vec![3600] }));
+        m.fire(id, next(240));
+        assert_eq!(m.task(id).details.zone_offsets, None);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use campanile_model::codec::Trailing;
 use campanile_model::{
     Code, Counts, Next, OnFinish, Overlap, PreparedPut, PutMode, PutTask, QueueBinding, Reason, Rule, Run, RunPolicy,
-    Tally, TaskChange, TaskId, TaskState, TaskStatus, Timestamp, limits,
+    Tally, TaskChange, TaskId, TaskState, TaskStatus, Timestamp, ZoneOffsets, limits,
 };
 use campanile_seam::knob;
 
@@ -223,6 +223,7 @@ impl Apply<'_> {
         task.flow = Trailing(RunPolicy::of(spec));
         task.open_line = None;
         task.next = prepared.next.filter(|_| remaining != Some(0));
+        task.details.zone_offsets = ZoneOffsets::new(task.next, &prepared.offsets);
         task.decided_until = task.decided_until.max(initial_watermark(self.time, task.next));
         if !task.tracks_runs() {
             task.live.clear();

@@ -146,5 +146,9 @@ pub(super) fn script_machines() -> Machine {
     m.create("once", TaskSpec { coalesce: true, ..queue_task() }, None);
     m.create("all", broadcast, None);
     m.trigger("all");
+    let zoned = m.create("zoned", recurring(), next(60));
+    m.now = m.now.max(at(60));
+    let item = FireItem { offsets: vec![3600], ..m.fire_item(zoned, Decision::Fire, next(120)) };
+    m.run(Command::Fire { lines: vec![item] });
     m
 }

@@ -286,6 +286,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
                 next: next_occurrence,
                 calendars: Default::default(),
                 covered: Default::default(),
+                offsets: Vec::new(),
             };
             // The first item makes the second one stale.
             Command::Fire { lines: vec![item.clone(), item] }
@@ -307,6 +308,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
                 next: next_occurrence,
                 calendars: Default::default(),
                 covered: Default::default(),
+                offsets: Vec::new(),
             };
             Command::Fire { lines: vec![item] }
         }

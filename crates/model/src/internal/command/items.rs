@@ -18,9 +18,13 @@ pub struct FireItem {
     pub calendars: crate::LogPosition,
     /// Unless it is empty: the task's [`crate::TaskDetails::covered`] if the occurrence fires.
     pub covered: crate::Covered,
+    /// The [`crate::ZoneOffsets::seconds`] of `next`. Needs [`crate::Rule::ZoneOffsets`].
+    pub offsets: Vec<i32>,
 }
 
-crate::internal::codec::extended_layout! { FireItem, [task, version, scheduled_at, decision, next], [calendars], [covered] }
+crate::internal::codec::extended_layout! {
+    FireItem, [task, version, scheduled_at, decision, next], [calendars], [covered], [offsets]
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Decision {

@@ -382,6 +382,7 @@ impl Command {
             Self::ResumeSkipping(_) | Self::ReplaceFileToken { .. } => Level::V16,
             Self::Workflow(command) => command.action.since(),
             Self::Outcomes { lines } if lines.iter().any(|item| item.failure.is_some()) => Level::V19,
+            Self::Fire { lines } if lines.iter().any(|item| !item.offsets.is_empty()) => Level::V19,
             Self::Evaluations { items }
                 if items.iter().any(|(_, it)| matches!(it, crate::Evaluation::Matches { .. })) =>
             {

@@ -76,10 +76,13 @@ pub struct PreparedPut {
     pub covered: crate::Covered,
     /// The definition names other tasks, and its author may not trigger backups.
     pub spares_backups: bool,
+    /// See [`crate::FireItem::offsets`].
+    pub offsets: Vec<i32>,
 }
 
 extended_layout! {
-    PreparedPut, [expected, unchanged, since, next, period, spread], [calendars], [dropped, covered], [spares_backups]
+    PreparedPut, [expected, unchanged, since, next, period, spread], [calendars], [dropped, covered], [spares_backups],
+    [offsets]
 }
 
 impl PreparedPut {
