@@ -8,9 +8,19 @@ use anyhow::{Context, Result, bail};
 use super::generate::generate;
 use super::instrument::Source;
 
-/// The code that makes decisions: Raft, the scheduler, the dispatcher, the policies and the state machine.
-pub const SCOPE: &[&str] =
-    &["raft/src", "server/src/leader/scheduler", "server/src/delivery", "server/src/policy", "store/src/apply"];
+/// The code that makes decisions: Raft, the scheduler, the dispatcher, the policies, workflows, claims and the state
+/// machine.
+pub const SCOPE: &[&str] = &[
+    "raft/src",
+    "server/src/delivery",
+    "server/src/leader/scheduler",
+    "server/src/leader/workflows",
+    "server/src/policy",
+    "server/src/service/claims",
+    "server/src/workflows",
+    "store/src/apply",
+    "store/src/chains",
+];
 
 /// The code within [`SCOPE`] that only sends what the dispatcher has decided to send.
 const TRANSPORTS: &str = "server/src/delivery/targets/";
@@ -122,6 +132,8 @@ mod tests {
         assert!(
             has("store/src/apply/tasks/fire.rs")
                 && has("server/src/policy/occurrence.rs")
+                && has("server/src/workflows/retry_plan.rs")
+                && has("server/src/service/claims/probation.rs")
                 && has("raft/src/log_store/mod.rs")
         );
         for file in [
@@ -129,6 +141,7 @@ mod tests {
             "store/src/apply/work/tests.rs",
             "server/src/delivery/targets/http.rs",
             "store/src/apply/tests/golden.rs",
+            "server/src/leader/workflows/tests/books.rs",
             "raft/src/storage_tests.rs",
             "raft/src/metrics.rs",
         ] {

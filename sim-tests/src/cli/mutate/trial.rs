@@ -60,7 +60,11 @@ impl Trials<'_> {
             TrialResult::Completed(summary) => summary.facts.cpu_ms.context("the verdict has no CPU time")?,
             _ => 0,
         };
-        let text = std::fs::read_to_string(&reached_file).with_context(|| format!("seed {seed} reached no mutant"))?;
+        // The file is created when the seed reaches its first mutant.
+        let text = match std::fs::read_to_string(&reached_file) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+            read => read.with_context(|| format!("cannot read {}", reached_file.display()))?,
+        };
         let ids = text
             .lines()
             .map(str::parse)
