@@ -7,7 +7,7 @@ use campanile_model::{
 };
 use campanile_store::RunBlob;
 
-use super::Step;
+use super::{Step, cancel_deadline};
 
 pub(super) fn check(step: &Step) {
     let Command::Attempts { lines } = step.command else { return };
@@ -95,8 +95,8 @@ fn check_child_counts(step: &Step, before: &Run, parent: &Run, processed: &[Run]
             .filter(move |run| run.origin == Origin::Schedule && run.part().is_some_and(|part| part.of == id))
     };
     let succeeded = children_of(parent.id).filter(|run| run.state == RunState::Succeeded).count() as u32;
-    let expected =
-        (old_counts.succeeded + succeeded, old_counts.failed + children_of(parent.id).count() as u32 - succeeded);
+    let failed = children_of(parent.id).count() as u32 - succeeded;
+    let expected = (old_counts.succeeded + succeeded + kept_parts(before, parent), old_counts.failed + failed);
     // Another item may have ended the parent before its child runs.
     if total == 0 || (parent.state.is_finished() && new_counts.succeeded + new_counts.failed < total) {
         return;
@@ -113,6 +113,20 @@ fn check_child_counts(step: &Step, before: &Run, parent: &Run, processed: &[Run]
             ),
         ],
     );
+}
+
+/// Returns how many parts a retry has passed over in this command, because an earlier run has made them.
+fn kept_parts(before: &Run, parent: &Run) -> u32 {
+    let keeps_made = parent.details.parts.as_ref().is_some_and(|records| records.keeps_made);
+    // After a cancel, `made` counts the parts that know of it.
+    if !keeps_made || cancel_deadline(parent).is_some() {
+        return 0;
+    }
+    let passed = |run: &Run| {
+        let created: u32 = run.details.parts.iter().flat_map(|records| &records.tasks).map(|(_, count)| count).sum();
+        run.parts().map_or(0, |parts| parts.made).saturating_sub(created)
+    };
+    passed(parent).saturating_sub(passed(before))
 }
 
 /// Checks that a broadcast has a child run for exactly the active workers that match it.

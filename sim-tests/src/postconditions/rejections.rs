@@ -3,7 +3,7 @@
 
 use campanile_model::{
     Code, Command, EventAction, FanOut, Json, PutMode, Role, RunId, RunSource, RunState, Secret, TaskId, TaskState,
-    TaskStatus, limits, parse_private_queue,
+    TaskStatus, WorkflowAction, limits, parse_private_queue,
 };
 use campanile_store::RunBlob;
 use campanile_store::schema::{NAMESPACES, Subspace, TtlKeyKind};
@@ -151,7 +151,8 @@ fn is_over_quota(step: &Step, namespace: &str) -> bool {
             || (flow.dedup.is_some() && is_full(Some(TtlKeyKind::Dedup)))
             || (flow.rate.is_some() && is_full(Some(TtlKeyKind::Rate)))
     };
-    let retried_task = target_run(step.command).and_then(|(_, run)| step.task(step.old_rows().ended_run(run)?.task));
+    let task_of = |run| step.task(step.old_rows().ended_run(run)?.task);
+    let retried_task = target_run(step.command).and_then(|(_, run)| task_of(run));
     let command_exceeds = match step.command {
         Command::EventAction { action, .. } if let EventAction::Send(events) = &**action => {
             is_over(row.counts.live_runs, events.len() as u64, row.quota().live_runs)
@@ -162,6 +163,9 @@ fn is_over_quota(step: &Step, namespace: &str) -> bool {
         Command::TriggerTask(_) => task.is_some_and(exceeds_quota),
         Command::StartRun(start) => is_too_long(&start.payload) || task.or(retried_task).is_some_and(exceeds_quota),
         Command::RetryRun(retry) => is_too_long(&retry.payload) || retried_task.is_some_and(exceeds_quota),
+        Command::Workflow(command) if let WorkflowAction::Retry(retry) = &command.action => {
+            is_too_long(&retry.payload) || task_of(command.run).is_some_and(exceeds_quota)
+        }
         _ => step.old_rows().count(Subspace::Worker, namespace) as u64 >= limits::WORKERS,
     };
     command_exceeds || (keys::idempotency_of(step.command).is_some() && is_full(None))

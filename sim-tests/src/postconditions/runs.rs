@@ -57,7 +57,11 @@ fn check_row(step: &Step, run: &Run) {
     );
     if let Some((parts, (total, _))) = run.parts().zip(run.shards()).filter(|_| !has_ended) {
         let listed: u32 = parts.tasks.iter().map(|(_, count)| count).sum();
-        let is_counted = parts.made == listed || (super::cancel_deadline(run).is_some() && parts.made < listed);
+        // A part that a retry keeps has no task, and counts as a success.
+        let keeps_made = run.details.parts.as_ref().is_some_and(|records| records.keeps_made);
+        let most = listed + if keeps_made { parts.succeeded } else { 0 };
+        let is_counted =
+            (listed..=most).contains(&parts.made) || (super::cancel_deadline(run).is_some() && parts.made < listed);
         step.require_of_run(run, [("the run counts the child tasks that it lists", is_counted && listed <= total)]);
     }
     let Some(lease) = run.lease() else { return };
