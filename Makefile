@@ -285,9 +285,9 @@ sweep sweep-short sweep-1 sweep-2 sweep-3: sim-build
 		$(if $(shell [ "$(SEEDS)" -ge 2000 ] 2>/dev/null && echo long),--require-marks --resume target/sim/sweep-$(SEEDS).json)
 
 sweep-short: SEEDS = 15
-sweep-1: SEEDS = 1..101
-sweep-2: SEEDS = 101..201
-sweep-3: SEEDS = 201..301
+# Each of these draws 100 new seeds. Its command shows them, so that `make sweep SEEDS=A..B` can repeat it.
+NEW_SEED := $(shell echo $$((1000 + RANDOM * 32768 + RANDOM)))
+sweep-1 sweep-2 sweep-3: SEEDS = $(NEW_SEED)..$(shell echo $$(($(NEW_SEED) + 100)))
 
 # One test compares the simulator with a real node.
 sim-usage: sim-build test-build
@@ -318,6 +318,7 @@ scenarios-short: sim-build
 	"$(SIMULATOR)" play $(filter-out $(LONG_SCENARIOS:%=\%/%.toml),$(SCENARIOS))
 
 scenarios: sim-build
+	@mkdir -p target/sim
 	@sed 's/^span = .*/span = "1d"/' sim-tests/scenarios/a-year-of-leader-deaths.toml > target/sim/a-day.toml
 	@cp sim-tests/scenarios/a-year-of-leader-deaths.crontab target/sim
 	"$(SIMULATOR)" play $(SCENARIOS)
