@@ -111,7 +111,7 @@ struct WorkflowRows {
     deleted: BTreeMap<TaskId, u64>,
     /// For each run of a `target` step of the scenario's definitions: when it ended, and the entry that removed it.
     defined_steps: BTreeMap<RunId, (u64, u64)>,
-    /// When the deletion of those definitions began.
+    /// When the deletion of those definitions, or of orders, first began.
     definitions_deleted: Option<u64>,
 }
 
@@ -130,7 +130,9 @@ impl WorkflowRows {
                 Event::Definition(DefinitionEvent::StepRemoved { index, run }) => {
                     rows.defined_steps.entry(*run).and_modify(|(_, removed)| *removed = *index);
                 }
-                Event::Definition(DefinitionEvent::Finished) => rows.definitions_deleted = Some(timed.t),
+                Event::Definition(DefinitionEvent::Finished) | Event::Order(OrderEvent::Finished) => {
+                    rows.definitions_deleted.get_or_insert(timed.t);
+                }
                 Event::Workflow(WorkflowEvent::Deleted { task }) => _ = rows.deleted.insert(*task, timed.t),
                 Event::Workflow(WorkflowEvent::Ended { index, run, .. })
                 | Event::Order(OrderEvent::StepEnded { index, run })
@@ -181,7 +183,7 @@ impl<'f> Expectations<'f> {
         if let Some(first) = rows.first_timer {
             // The timer of leases that have all ended causes no entry, and nothing is trimmed beyond the log's time.
             let is_ahead = self.facts.entries.iter().any(|entry| entry.index == rows.index && entry.time <= first);
-            // The same holds for the timers that the deletion of a scenario's definitions has left.
+            // The same holds for the timers that the deletion of a scenario's definitions, or of orders, has left.
             let is_left = is_ahead && self.workflows.definitions_deleted.is_some_and(|deleted| deleted <= t);
             let is_held = is_left || rows.is_lease_first && (is_ahead || self.may_hold_a_lease(t, every));
             // The time index shrinks only after the leader has read it, at the catch-up rate, up to the end of the

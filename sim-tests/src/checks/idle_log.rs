@@ -34,11 +34,15 @@ const WORKER_NOOP_RATIO: u64 = 20;
 const TEARDOWN: u64 = 5_000_000;
 /// Entries allowed for each workflow run, step and item. With small bounds, one step takes several.
 const PER_STEP: u64 = 10;
+/// A run of an order has at most this many steps and items, with those of its children.
+const ORDER_STEPS: u64 = 32;
+/// The signals, settlements and refused retries that an operator sends for one run of an order.
+const PER_ORDER_RUN: u64 = 3;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("idle_log");
     let (mut wrote, mut closed, mut has_workers) = (BTreeSet::new(), None, false);
-    // When the deletion of the scenario's definitions began, and how many entries it may still take.
+    // When the deletion of the scenario's definitions or of orders began, and how many entries it may still take.
     let mut deleted_from = u64::MAX;
     let mut deletion_budget = PER_NAMESPACE_DELETE;
     let (mut advanced, mut steps, mut sizes) = (0, 0, BTreeMap::new());
@@ -50,7 +54,9 @@ pub fn check(facts: &Facts) -> Finding {
                 wrote.insert(*index);
             }
             Event::Work(WorkEvent::Finished) => closed = Some(timed.t),
-            Event::Definition(DefinitionEvent::Finished) => deleted_from = timed.t,
+            Event::Definition(DefinitionEvent::Finished) | Event::Order(OrderEvent::Finished) => {
+                deleted_from = deleted_from.min(timed.t);
+            }
             Event::Work(_) => has_workers = true,
             Event::Workflow(WorkflowEvent::Advanced { index }) => advanced += u64::from(wrote.insert(*index)),
             Event::Workflow(WorkflowEvent::Defined { task, workflow, .. }) => {
@@ -68,8 +74,10 @@ pub fn check(facts: &Facts) -> Finding {
             Event::Definition(DefinitionEvent::Skipped { .. }) => deletion_budget += PER_DELETED_ROW,
             // The event workload's workflow has two steps.
             Event::Inbox(InboxEvent::WorkflowEnded { .. }) => steps += 3,
-            // A run of an order has at most this many steps and items, with those of its children.
-            Event::Order(OrderEvent::Ended { .. }) => steps += 32,
+            Event::Order(OrderEvent::Ended { .. }) => {
+                steps += ORDER_STEPS;
+                deletion_budget += ORDER_STEPS;
+            }
             Event::Workflow(WorkflowEvent::Read { steps: views, .. }) => {
                 steps += views.iter().filter(|view| view.item.is_some()).count() as u64;
             }
@@ -88,8 +96,13 @@ pub fn check(facts: &Facts) -> Finding {
         let count = if wrote.contains(&entry.index) { &mut window.2 } else { &mut window.0 };
         *count += 1;
     }
-    for timed in facts.history.events.iter().filter(|timed| matches!(timed.event, Event::NamespaceDeleted(_))) {
-        windows.entry(timed.t / WINDOW).or_default().1 += PER_NAMESPACE_DELETE;
+    for timed in &facts.history.events {
+        let requests = match timed.event {
+            Event::NamespaceDeleted(_) => PER_NAMESPACE_DELETE,
+            Event::Order(OrderEvent::Ended { .. }) => PER_ORDER_RUN,
+            _ => continue,
+        };
+        windows.entry(timed.t / WINDOW).or_default().1 += requests;
     }
     for operation in &facts.operations {
         windows.entry(operation.invoked / WINDOW).or_default().1 += 1;

@@ -3,6 +3,9 @@
 //! Whenever a run of an order's chain has ended, each piece of its work was done as often as it was undone, or once more.
 //! It is once more after a success, and not after a failure whose undos have all succeeded. Below level 18, an answer
 //! that the cluster never accepted may count or not, as the step's unknown outcome says.
+//!
+//! A piece is named for its input, so a result or an undo with the wrong amount counts for another piece. A work id
+//! never has two inputs, and a piece that needs an approval has one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -30,9 +33,25 @@ pub fn check(facts: &Facts) -> Finding {
     let exact: BTreeSet<_> = exact.collect();
     // For each order and piece: the least and the most that effects minus undos can be.
     let mut orders: BTreeMap<u64, BTreeMap<&str, (i32, i32)>> = BTreeMap::new();
+    let mut approved = BTreeSet::new();
     for (t, event) in events() {
         match event {
-            OrderEvent::Applied { order, pieces, is_undo, run } => {
+            OrderEvent::InputChanged { run, first, second } => {
+                report.check(false, t, || format!("run {run} sent {second} under the id of {first}"));
+            }
+            OrderEvent::Approved { order, piece } => drop(approved.insert((order, piece))),
+            OrderEvent::Excused { order, pieces } => {
+                for piece in pieces {
+                    let (least, _) = orders.entry(*order).or_default().entry(piece).or_default();
+                    *least = i32::min(*least, 0);
+                }
+            }
+            OrderEvent::Applied { order, pieces, is_undo, run, needs_approval } => {
+                if let Some(piece) = pieces.first().filter(|_| *needs_approval) {
+                    report.check(approved.contains(&(order, piece)), t, || {
+                        format!("run {run} did {piece} of order {order} without an approval")
+                    });
+                }
                 let (change, is_certain) =
                     (if *is_undo { -1 } else { 1 }, confirmed.contains(run) || exact.contains(order));
                 for piece in pieces {
@@ -54,7 +73,8 @@ pub fn check(facts: &Facts) -> Finding {
                     });
                 }
             }
-            OrderEvent::Confirmed { .. } | OrderEvent::StepEnded { .. } | OrderEvent::StepRemoved { .. } => {}
+            OrderEvent::Confirmed { .. } | OrderEvent::Finished => {}
+            OrderEvent::StepEnded { .. } | OrderEvent::StepRemoved { .. } => {}
         }
     }
     report.finish_if_any("the recovery workload")
@@ -68,11 +88,17 @@ mod tests {
     use crate::checks::testing::{Script, accepts, refuses};
 
     /// Builds the history of one piece. `+` is an effect and `-` an undo, and `?` an effect whose answer was lost. `S`
-    /// is a success, `F` a failure that was undone, and `X` any other end. `E` is one of a chain with records.
+    /// is a success, `F` a failure that was undone, and `X` any other end. `E` is one of a chain with records. `a` approves
+    /// the piece, `!` is an effect that needs that, and `f` forces a repeat.
     fn history(marks: &str) -> Script {
         let piece = |is_listed: bool| Vec::from_iter(is_listed.then(|| "charge".to_owned()));
         marks.chars().zip(1..).fold(Script::new(), |script, (mark, run)| {
             let run = RunId(run);
+            match mark {
+                'a' => return script.event(Event::Order(OrderEvent::Approved { order: 1, piece: "charge".into() })),
+                'f' => return script.event(Event::Order(OrderEvent::Excused { order: 1, pieces: piece(true) })),
+                _ => {}
+            }
             if mark.is_alphabetic() {
                 return script.event(Event::Order(OrderEvent::Ended {
                     order: 1,
@@ -86,6 +112,7 @@ mod tests {
                 order: 1,
                 pieces: piece(true),
                 is_undo: mark == '-',
+                needs_approval: mark == '!',
                 run,
             }));
             if mark == '?' { script } else { script.event(Event::Order(OrderEvent::Confirmed { run })) }
@@ -94,15 +121,21 @@ mod tests {
 
     #[test]
     fn work_that_is_done_once_passes() {
-        for marks in ["+S", "+-F+S", "+X-F", "?F+S", "+XS", "?ES"] {
+        for marks in ["+S", "+-F+S", "+X-F", "?F+S", "+XS", "?ES", "a!S", "+Xf+S"] {
             accepts("recovery", history(marks));
         }
     }
 
     #[test]
     fn doubled_lost_and_destroyed_work_is_found() {
-        for marks in ["+S+S", "+F", "+-FS", "+S-S", "+-F-X", "?E+S", "?EF"] {
+        for marks in ["+S+S", "+F", "+-FS", "+S-S", "+-F-X", "?E+S", "?EF", "!aS", "+Xf++S", "XfS"] {
             refuses("recovery", history(marks));
         }
+    }
+
+    #[test]
+    fn a_second_input_under_one_id_is_found() {
+        let changed = OrderEvent::InputChanged { run: RunId(9), first: "900".into(), second: "901".into() };
+        refuses("recovery", history("+S").event(Event::Order(changed)));
     }
 }

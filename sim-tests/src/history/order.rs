@@ -6,12 +6,32 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum OrderEvent {
-    /// The receiver did, or undid, these pieces of an order's work. It does so once for each work id.
+    /// The receiver did, or undid, these pieces of an order's work. It does so once for each work id. A piece's name
+    /// includes its input, as in `charge-900`.
     Applied {
         order: u64,
         pieces: Vec<String>,
         is_undo: bool,
         run: RunId,
+        /// The first piece needs an approval.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        needs_approval: bool,
+    },
+    /// The receiver has got a work id again, with another input.
+    InputChanged {
+        run: RunId,
+        first: String,
+        second: String,
+    },
+    /// A person is about to approve that piece.
+    Approved {
+        order: u64,
+        piece: String,
+    },
+    /// What is done of these pieces may be done once more. A person has asked for that, or was told of it.
+    Excused {
+        order: u64,
+        pieces: Vec<String>,
     },
     /// The cluster accepted the receiver's answer for that run.
     Confirmed {
@@ -27,6 +47,8 @@ pub enum OrderEvent {
         #[serde(default)]
         is_exact: bool,
     },
+    /// The orders have ended, and the deletion of their namespace begins.
+    Finished,
     /// From the log, for the checkers of stored rows and idle entries: the finished run of a step was stored, or removed.
     StepEnded {
         index: u64,

@@ -164,6 +164,14 @@ fn check_workload(scenario: &Scenario) -> Result {
     require(workload.random_confirms <= 100, &path("random_confirms"), || {
         "`random_confirms` is a percentage of the seeds; use 0 to 100".into()
     })?;
+    require(workload.random_deep <= 100, &path("random_deep"), || {
+        "`random_deep` is a percentage of the seeds; use 0 to 100".into()
+    })?;
+    let is_open = scenario.swarm.is_some() && scenario.faults.is_empty() && scenario.time_scale == TimeScale::Normal;
+    require(workload.random_deep == 0 || is_open, &path("random_deep"), || {
+        "`random_deep` chooses the faults of its seeds; it needs a `swarm`, no [[faults]] and the normal `time_scale`"
+            .into()
+    })?;
     for (what, percentage) in shares {
         let field = format!("random_{what}");
         require(percentage <= 100, &["workload", &field], || {

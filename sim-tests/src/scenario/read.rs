@@ -72,6 +72,8 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         random_confirms,
         random_restores,
         random_definitions,
+        random_deep,
+        deep,
         operations,
     } = parsed.workload;
     let folder = file.parent().unwrap_or(Path::new(""));
@@ -130,6 +132,8 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
             random_confirms,
             random_restores,
             random_definitions,
+            random_deep,
+            deep,
             operations,
         },
         faults,
@@ -202,6 +206,8 @@ struct FileWorkload {
     random_confirms: u32,
     random_restores: u32,
     random_definitions: u32,
+    random_deep: u32,
+    deep: bool,
     operations: Vec<PlannedOperation>,
 }
 

@@ -15,6 +15,7 @@ use crate::workload::definitions::{self, FastForward, StandIns};
 use crate::workload::events::Broker;
 use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
+use crate::workload::recovery::Kind;
 use crate::workload::{calendars, events, generate, jobs, machines, recovery};
 
 pub struct WorkloadMachine {
@@ -55,12 +56,16 @@ impl WorkloadMachine {
     /// Starts the recovery workload, if the seed has it.
     pub fn recovery(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
         let (rng, nodes) = (generate::recovery_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
-        Some(Self::start("recovery", "10.0.8.8", |stop| recovery::run(nodes, rng, recorder.clone(), stop)))
+        Some(Self::start("recovery", "10.0.8.8", |stop| {
+            recovery::run(Kind::Workflows, nodes, scenario.workload.deep, rng, recorder.clone(), stop)
+        }))
     }
 
     pub fn functions(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
         let (rng, nodes) = (generate::function_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
-        Some(Self::start("functions", "10.0.8.20", |stop| recovery::functions::run(nodes, rng, recorder.clone(), stop)))
+        Some(Self::start("functions", "10.0.8.20", |stop| {
+            recovery::run(Kind::Functions, nodes, scenario.workload.deep, rng, recorder.clone(), stop)
+        }))
     }
 
     /// Starts the restore workload, if the seed has it. Its nodes have the settings of those of `cluster`.

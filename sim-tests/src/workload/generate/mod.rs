@@ -3,6 +3,7 @@
 pub mod calendars;
 #[cfg(test)]
 mod coverage_tests;
+mod deep;
 mod definitions;
 pub mod events;
 mod faults;
@@ -86,6 +87,7 @@ pub fn nodes(scenario: &Scenario, seed: u64) -> u32 {
 /// Returns the scenario with the cluster size, start time, world and definitions that the seed selects.
 pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Scenario {
     let mut resolved = Scenario { start: start(scenario, seed), nodes: nodes(scenario, seed), ..scenario.clone() };
+    deep::apply(&mut resolved, scenario.nodes == NODES_FROM_SEED, seed);
     if let Some(world) = world::draw(std::mem::take(&mut resolved.random_worlds), resolved.nodes, seed) {
         resolved.world = world;
     }
@@ -139,13 +141,12 @@ pub fn worker_workload_rng(scenario: &Scenario, namespace: &str, seed: u64) -> O
 
 /// Returns whether workers claim with `confirm`, for the share of the seeds that the scenario asks for.
 pub fn workers_confirm(scenario: &Scenario, seed: u64) -> bool {
-    // This factor spreads the seeds evenly, and leaves out those of the corpus.
+    // This factor spreads the seeds evenly.
     world_seed(seed) * 43 % 100 < u64::from(scenario.workload.random_confirms)
 }
 
 /// Returns the random stream of generated workflows, for the share of the seeds that the scenario asks for.
 pub fn workflow_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
-    // This stream leaves out the seeds of the corpus, whose rare marks depend on their timing.
     let is_selected =
         faults::world_stream(seed, *b"undo----").random_range(0..100) < scenario.workload.random_workflows;
     is_selected.then(|| faults::variant_stream(seed, *b"graphs--"))
@@ -156,7 +157,7 @@ pub const QUEUE: &str = "work";
 
 /// Returns the random stream of the event workload, for the share of the seeds that the scenario asks for.
 pub fn event_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
-    // This factor spreads the seeds evenly, and leaves out those of the corpus.
+    // This factor spreads the seeds evenly.
     let is_selected = world_seed(seed) * 17 % 100 < u64::from(scenario.workload.random_events);
     is_selected.then(|| faults::variant_stream(seed, *b"events--"))
 }
@@ -197,7 +198,7 @@ pub fn restore_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
 
 /// Returns the random stream of the calendar workload, for the share of the seeds that the scenario asks for.
 pub fn calendar_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
-    // This factor spreads the seeds evenly, and leaves out those of the corpus.
+    // This factor spreads the seeds evenly.
     let is_selected = world_seed(seed) * 63 % 100 < u64::from(scenario.workload.random_calendars);
     is_selected.then(|| faults::variant_stream(seed, *b"calendar"))
 }
@@ -428,13 +429,11 @@ mod tests {
         for seed in 0..12 {
             let text = expand_scenario(&full, seed).text().unwrap();
             let written = scenario::read_str(&text, "written".as_ref()).unwrap();
-            let start = super::start(&full, seed);
-            assert_eq!(
-                (written.plan(), super::start(&written, seed)),
-                (Some(plan(&resolve_scenario(&full, seed), start, seed)), start)
-            );
-            assert_eq!(written.nodes, nodes(&full, seed));
-            assert_eq!((&written.workload.tasks, written.span), (&full.workload.tasks, full.span));
+            let (resolved, start) = (resolve_scenario(&full, seed), super::start(&full, seed));
+            let written_plan = written.plan().unwrap_or_else(|| plan(&written, start, seed));
+            assert_eq!((written_plan, super::start(&written, seed)), (plan(&resolved, start, seed), start));
+            assert_eq!(written.nodes, resolved.nodes);
+            assert_eq!((&written.workload.tasks, written.span), (&resolved.workload.tasks, resolved.span));
             assert_eq!(expand_scenario(&written, seed), written);
         }
         // One seed in four starts just before a daylight-saving change. The swarm selects that, and an expanded

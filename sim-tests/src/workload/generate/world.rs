@@ -16,7 +16,7 @@ const MAX_THROTTLE_MS: u64 = 85;
 
 /// Returns a slow world for `percent` of the seeds.
 pub fn draw(percent: u32, nodes: u32, seed: u64) -> Option<World> {
-    // This factor spreads the seeds evenly, and leaves out those of the corpus.
+    // This factor spreads the seeds evenly.
     if (world_seed(seed) * 91 + 70) % 100 >= u64::from(percent) {
         return None;
     }

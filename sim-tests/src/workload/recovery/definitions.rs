@@ -1,6 +1,6 @@
 //! The tasks of the recovery workload. Each step names the pieces of work that it does, and returns the first.
 
-use campanile_model::TaskSpec;
+use campanile_model::{Json, TaskSpec};
 use serde_json::{Value, json};
 
 use crate::workload::generate::QUEUE;
@@ -8,13 +8,67 @@ use crate::workload::generate::QUEUE;
 /// The workflows that the client starts. The second has a deadline and `fail_fast`.
 pub const ORDERS: [&str; 2] = ["order", "hurried"];
 
-/// Returns the pieces of an order with these seats: those that have an undo, and the others.
-pub fn pieces(seats: &[u32]) -> (Vec<String>, Vec<String>) {
-    let of = |whole: &[&str], each: &[&str]| {
-        let for_seats = each.iter().flat_map(|name| seats.iter().map(move |seat| format!("{name}-{seat}")));
-        whole.iter().map(ToString::to_string).chain(for_seats).collect()
-    };
-    (of(&["lock", "charge"], &["book", "meal", "wrap"]), of(&["note"], &["label"]))
+/// A short workflow with an approval, an amount, a fan-out and a fallback.
+pub const BILLED: &str = "billed";
+pub const APPROVAL: &str = "approve";
+pub const FAN_OUT: &str = "stock";
+pub const CARD: &str = "card";
+/// The piece that both the card and its fallback do.
+pub const PAYMENT: &str = "payment";
+const ALL_SEATS: [u32; 4] = [1, 2, 3, 4];
+
+/// An order as its newest run has it. The total only grows.
+pub struct Order {
+    pub number: u64,
+    pub is_billed: bool,
+    pub seats: Vec<u32>,
+    pub total: u32,
+}
+
+impl Order {
+    pub const FIRST_TOTAL: u32 = 900;
+
+    pub fn payload(&self) -> Json {
+        Json::from_value(&json!({"order": self.number, "seats": self.seats, "total": self.total}))
+    }
+
+    pub fn charge(&self) -> String {
+        format!("charge-{}", self.total)
+    }
+
+    /// Returns the pieces of a success that have an undo.
+    pub fn undoable(&self) -> Vec<String> {
+        if self.is_billed {
+            pieces(&["stock-0", "stock-1"], &["hold"], &[self.total])
+        } else {
+            pieces(&["lock", "charge"], &["book", "meal", "wrap"], &self.seats)
+        }
+    }
+
+    /// Returns the other pieces of a success.
+    pub fn others(&self) -> Vec<String> {
+        if self.is_billed { pieces(&[PAYMENT, "ship"], &[], &[]) } else { pieces(&["note"], &["label"], &self.seats) }
+    }
+
+    /// Returns the pieces with an undo that any run of the chain may have done.
+    pub fn all_undoable(&self) -> Vec<String> {
+        let with_all_seats = Self { seats: ALL_SEATS.into(), ..*self };
+        [with_all_seats.undoable(), self.for_other_totals(), vec![self.charge()]].concat()
+    }
+
+    pub fn for_other_totals(&self) -> Vec<String> {
+        pieces(&[], &["hold", "charge"], &Vec::from_iter(Self::FIRST_TOTAL..self.total))
+    }
+
+    pub fn repeated_by_force(&self) -> Vec<String> {
+        Self { seats: ALL_SEATS.into(), ..*self }.others()
+    }
+}
+
+/// Returns the pieces in `whole`, and those in `each` with each of the numbers.
+fn pieces(whole: &[&str], each: &[&str], numbers: &[u32]) -> Vec<String> {
+    let numbered = each.iter().flat_map(|name| numbers.iter().map(move |number| format!("{name}-{number}")));
+    whole.iter().map(ToString::to_string).chain(numbered).collect()
 }
 
 /// Returns a step that does the pieces that the expression lists.
@@ -25,6 +79,24 @@ fn work(pieces: &str) -> Value {
 fn with(mut value: Value, fields: &Value) -> Value {
     fields.as_object().into_iter().flatten().for_each(|(field, other)| value[field] = other.clone());
     value
+}
+
+fn billed(retry: &Value) -> Value {
+    let (hold, parts) = (work("['hold-' + string(payload.total)]"), work("['stock-0', 'stock-1']"));
+    let charge = work("['charge-' + string(payload.total), 'payment']");
+    let refund = work("[steps.card.output, 'payment']");
+    json!({"defaults": {"retry": retry}, "steps": {
+        APPROVAL: {"signal": {}, "timeout": "1s", "with": {"total": "payload.total"}},
+        "hold": with(hold.clone(), &json!({"undo": hold})),
+        FAN_OUT: {"needs": ["hold"], "task": FAN_OUT, "with": parts["with"], "undo": parts},
+        CARD: {
+            "needs": [APPROVAL, FAN_OUT], "task": "charge", "optional": true, "undo": refund,
+            "with": with(charge["with"].clone(), &json!({"needs_approval": "true"})),
+        },
+        "invoice": with(work("['payment']"), &json!({"needs": [CARD], "if": "steps.card.state == 'failed'"})),
+        "ship": with(work("['ship']"), &json!({"needs": [CARD, "invoice"], "retry": {"max_attempts": 1}})),
+        "mail": with(work("[]"), &json!({"needs": ["ship"]})),
+    }})
 }
 
 pub fn all() -> Vec<(&'static str, TaskSpec)> {
@@ -53,6 +125,8 @@ pub fn all() -> Vec<(&'static str, TaskSpec)> {
     let dedup = json!({"key": "{{ payload.order }}", "ttl": "30s"});
     let specs = [
         ("charge", json!({"target": {"queue": {"name": QUEUE}}, "retry": retry, "dedup": dedup, "concurrency": limit})),
+        (FAN_OUT, json!({"target": {"queue": {"name": QUEUE}}, "shards": 2, "retry": retry})),
+        (BILLED, json!({"target": {"workflow": billed(&retry)}})),
         ("parcel", json!({"target": {"workflow": parcel}, "retention": {"runs": 1, "age": "0s"}})),
         ("order", json!({"target": {"workflow": order}, "concurrency": limit})),
         ("hurried", json!({"target": {"workflow": hurried}, "deadline": "1500ms"})),

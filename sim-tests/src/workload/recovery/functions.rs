@@ -1,81 +1,62 @@
 //! The function workload: the orders of the recovery workload, as a durable function that the SDK's own worker runs.
-//! The client approves, rejects, cancels and retries them, also with another payload, which must be refused.
+//! The operator approves, rejects, cancels, settles and retries them, also with another total, which must be refused.
 //! It also sends messages, each of which must lead to one piece of work.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_client::{Client, Error};
-use campanile_model::api::{RetryRequest, SignalRequest};
-use campanile_model::{Json, NodeId, Rule, RunId, RunState, StepState};
-use rand::rngs::SmallRng;
-use rand::{RngExt, SeedableRng};
+use campanile_model::api::{RetryRequest, SettleRequest, SignalRequest, StepView};
+use campanile_model::{Json, Rule, RunId, RunState, StepState};
+use rand::RngExt;
 use tokio::time::sleep;
 
-use super::receiver::Books;
-use super::{Driver, MAX_RUNS, shop};
-use crate::history::{Event, OrderEvent};
-use crate::workload::clients::MASTER_KEY;
-use crate::workload::nodes::{Nodes, unless};
-use crate::workload::recorder::Recorder;
+use super::shop::{self, Sale};
+use super::{Driver, MAX_RUNS};
+use crate::history::OrderEvent;
+use crate::workload::nodes::unless;
 
 pub const NAMESPACE: &str = "functions";
-/// Keeps these orders apart from those of the workflows.
-const FIRST_ORDER: u64 = 1_000_000;
-
-/// Runs until `stop` is set and the last run has ended.
-pub async fn run(nodes: Vec<String>, rng: SmallRng, recorder: Recorder, stop: Arc<AtomicBool>) {
-    let driver = Driver {
-        nodes: Nodes::new(nodes.clone(), NAMESPACE),
-        rng,
-        recorder: recorder.clone(),
-        books: Books::default(),
-    };
-    if let Err(error) = driver.run_functions(nodes, &stop).await {
-        let (what, error) = ("the result of the function workload".to_owned(), error.to_string());
-        recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
-    }
-}
+/// Keeps these orders apart from those of the workflows. A function that starts afresh counts as an order this much
+/// higher.
+const ORDER_STEP: u64 = 1_000_000;
 
 impl Driver {
-    async fn run_functions(mut self, nodes: Vec<String>, stop: &AtomicBool) -> Result<(), Error> {
-        if !self.nodes.wait_for(Rule::Functions, stop).await? {
-            return Ok(());
-        }
-        self.set_up(NAMESPACE, &shop::definitions()).await?;
-        let client = Client::builder(nodes).namespace(NAMESPACE).token(MASTER_KEY)?.build()?;
-        let worker = shop::worker(client, SmallRng::from_rng(&mut self.rng), self.recorder.clone())?;
-        let handle = worker.handle();
-        campanile_seam::spawn(worker.run());
-        for order in (FIRST_ORDER..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-            if unless("quota_exceeded", unless("run_not_found", self.follow_function(order, stop).await))?.is_none() {
-                sleep(Duration::from_secs(1)).await;
+    pub(super) async fn follow_function(&mut self, number: u64) -> Result<(), Error> {
+        let mut sale = Sale { order: ORDER_STEP + number, total: 900 };
+        let first = self.submit(shop::FUNCTION, sale.payload()).await?;
+        let Some(failed) = self.follow_journal(first, sale).await? else { return Ok(()) };
+        if self.rng.random_bool(0.5) && !self.is_stopped() {
+            sale.order += ORDER_STEP;
+            let request = RetryRequest { payload: sale.payload(), ..RetryRequest::default() };
+            if let Some(fresh) = self.force(failed, &request).await? {
+                self.follow_journal(fresh, sale).await?;
             }
         }
-        handle.drain(Duration::ZERO);
-        let delete = |client: Client| async move { client.delete_namespace(NAMESPACE, true).await };
-        unless("namespace_not_found", self.nodes.call_with_retry(delete).await).map(drop)
+        Ok(())
     }
 
-    async fn follow_function(&mut self, order: u64, stop: &AtomicBool) -> Result<(), Error> {
-        let mut id = self.submit(shop::FUNCTION, order, Some(Json::from_value(&order.into()))).await?;
+    /// Follows a run and its retries. Returns the last one, unless it has succeeded.
+    async fn follow_journal(&mut self, mut id: RunId, sale: Sale) -> Result<Option<RunId>, Error> {
         let link = self.nodes.has(Rule::JournalSignals).await?.then_some(id);
         let notes = if link.is_some() { self.send_notes(id).await? } else { Vec::new() };
-        let all_pieces = [&["charge", "ship", "mail", "sms", "label"], notes.as_slice()].concat();
         let mut is_approved = false;
         for number in 1.. {
             is_approved |= self.answer(link.unwrap_or(id), link.is_some()).await?;
             let run = self.finish(id).await?;
+            let charge = sale.charge();
+            let all_pieces = [&[&charge, "ship", "mail", "sms", "label"], notes.as_slice()].concat();
             let is_refunded = run.attempts.last().is_some_and(|last| last.error.contains(shop::REFUNDED));
             let (done, undone): (&[&str], &[&str]) = match run.state {
                 RunState::Succeeded => (&all_pieces, if is_approved { &[] } else { &["ship"] }),
-                _ if is_refunded => (&[], &["charge", "ship"]),
+                _ if is_refunded => (&[], &[&charge, "ship"]),
                 _ => (&[], if is_approved { &[] } else { &["ship"] }),
             };
             let [done, undone] = [done, undone].map(|pieces| pieces.iter().map(ToString::to_string).collect());
-            self.recorder.record(Event::Order(OrderEvent::Ended { order, run: id, done, undone, is_exact: true }));
-            if run.state == RunState::Succeeded || number == MAX_RUNS || stop.load(Ordering::Relaxed) {
+            self.record(OrderEvent::Ended { order: sale.order, run: id, done, undone, is_exact: true });
+            if run.state == RunState::Succeeded {
+                return Ok(None);
+            }
+            if number == MAX_RUNS || self.is_stopped() {
                 break;
             }
             // Either of these would ship a refunded order, or charge again.
@@ -83,17 +64,42 @@ impl Driver {
             for child in steps.iter().filter(|step| step.state == StepState::Failed).filter_map(|step| step.run) {
                 self.retry(child, &RetryRequest::default()).await?;
             }
+            if run.in_doubt > 0 && self.rng.random_bool(0.4) {
+                self.settle_steps(id, sale, &steps).await?;
+            }
             if link.is_some() && self.rng.random_bool(0.3) {
                 // This must be refused if the parcel may have been sent.
                 let reject = |client: Client| async move { client.reject_step(id, shop::PARCEL, "no").await };
                 unless("run_live", unless("signal_refused", self.nodes.call_with_retry(reject).await))?;
             }
-            let other =
-                RetryRequest { payload: Some(Json::from_value(&vec![order].into())), ..RetryRequest::default() };
-            let changed = if self.rng.random_bool(0.2) { self.retry(id, &other).await? } else { None };
-            match changed.or(self.retry(id, &RetryRequest::default()).await?) {
+            // Only a run that has not begun accepts another total.
+            let dearer = Sale { total: sale.total + 1, ..sale };
+            let other = RetryRequest { payload: dearer.payload(), ..RetryRequest::default() };
+            if self.rng.random_bool(0.4)
+                && let Some(retry) = self.retry(id, &other).await?
+            {
+                return Box::pin(self.follow_journal(retry, dearer)).await;
+            }
+            match self.retry(id, &RetryRequest::default()).await? {
                 Some(retry) => id = retry,
                 None => break,
+            }
+        }
+        Ok(Some(id))
+    }
+
+    /// Settles the steps whose work the books show as made.
+    async fn settle_steps(&mut self, run: RunId, sale: Sale, steps: &[StepView]) -> Result<(), Error> {
+        for step in steps.iter().filter(|step| step.state != StepState::Succeeded) {
+            let piece = match step.step.as_str() {
+                "charge" => sale.charge(),
+                shop::PARCEL => "ship".to_owned(),
+                other => other.to_owned(),
+            };
+            if self.books.lock().made.contains(&(sale.order, piece)) {
+                let mut request = SettleRequest::new(true);
+                (request.step, request.output) = (Some(step.step.clone()), Some(Json::from_value(&"settled".into())));
+                self.settle(run, &request).await?;
             }
         }
         Ok(())

@@ -1,155 +1,178 @@
-//! The recovery workload. In a namespace of its own with a small quota, one client places orders, one after the other.
-//! It cancels their runs, and retries any run of their chains: from the failed steps, with other items, only for the
-//! undos, after a success, and a step's own run by hand. At the end it deletes the namespace.
+//! The recovery workload and the function workload. Each has a namespace of its own with a small quota. Clients place
+//! orders, one after the other, and then act as the operator who cancels, retries, forces and settles their runs. At the
+//! end the namespace is deleted.
 //!
-//! The history has only what the client and the receiver saw, as [`OrderEvent`]s.
+//! The history has only what the clients and the receiver saw, as [`crate::history::OrderEvent`]s.
 
 mod definitions;
 pub mod functions;
+mod orders;
 mod receiver;
 mod shop;
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use campanile_client::{Client, Condition, Error, SubmitOptions};
-use campanile_model::api::{JobRequest, PutNamespace, RetryFrom, RetryRequest, RunView, SettleRequest};
-use campanile_model::{Json, Millis, NodeId, Quota, Rule, RunId, RunState, StepState, TaskSpec, limits};
+use campanile_model::api::{JobRequest, PutNamespace, RetryRequest, RunSelection, RunView, SettleRequest};
+use campanile_model::{Json, Millis, NodeId, QueueTarget, Quota, Rule, RunId, Target, TaskSpec};
+use futures::future::{join, try_join_all};
 use rand::rngs::SmallRng;
-use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
-use serde_json::json;
 use tokio::time::sleep;
 
 use self::receiver::{Books, Receiver};
-use super::nodes::{Nodes, unless};
+use super::clients::MASTER_KEY;
+use super::nodes::{Nodes, RETRY_DELAY, is_transient, unless};
 use super::recorder::Recorder;
 use crate::history::{Event, OrderEvent};
 
 pub const NAMESPACE: &str = "recovery";
 /// The most runs in the chain of one order.
 const MAX_RUNS: usize = 6;
+/// The clients of a deep seed. Other seeds have one.
+const DEEP_CLIENTS: u64 = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Workflows,
+    Functions,
+}
 
 /// Runs until `stop` is set and the last run has ended.
-pub async fn run(nodes: Vec<String>, rng: SmallRng, recorder: Recorder, stop: Arc<AtomicBool>) {
-    let driver =
-        Driver { nodes: Nodes::new(nodes, NAMESPACE), rng, recorder: recorder.clone(), books: Books::default() };
-    if let Err(error) = driver.run(&stop).await {
-        let (what, error) = ("the result of the recovery workload".to_owned(), error.to_string());
+pub async fn run(
+    kind: Kind,
+    addresses: Vec<String>,
+    is_deep: bool,
+    rng: SmallRng,
+    recorder: Recorder,
+    stop: Arc<AtomicBool>,
+) {
+    let namespace = if kind == Kind::Workflows { NAMESPACE } else { functions::NAMESPACE };
+    let nodes = Nodes::new(addresses.clone(), namespace);
+    let driver = Driver { nodes, is_deep, rng, recorder: recorder.clone(), books: Books::default(), stop };
+    if let Err(error) = driver.run(kind, namespace, addresses).await {
+        let (what, error) = (format!("the result of the {namespace} workload"), error.to_string());
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }
 
+#[derive(Clone)]
 struct Driver {
     nodes: Nodes,
+    is_deep: bool,
     rng: SmallRng,
     recorder: Recorder,
     books: Books,
+    stop: Arc<AtomicBool>,
 }
 
 impl Driver {
-    async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
-        if !self.nodes.wait_for(Rule::RetryChains, stop).await? {
+    async fn run(mut self, kind: Kind, namespace: &str, addresses: Vec<String>) -> Result<(), Error> {
+        let clients = if self.is_deep { DEEP_CLIENTS } else { 1 };
+        let (rule, tasks) = match kind {
+            Kind::Workflows => (Rule::RetryChains, definitions::all()),
+            Kind::Functions => (Rule::Functions, shop::definitions(clients)),
+        };
+        if !self.nodes.wait_for(rule, &self.stop).await? {
             return Ok(());
         }
-        self.set_up(NAMESPACE, &definitions::all()).await?;
-        for order in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-            // Retention may remove a run, and the runs of the last order may still fill a quota.
-            match self.follow(order, stop).await {
-                Err(error) if matches!(error.code(), Some("run_not_found" | "quota_exceeded")) => {
-                    sleep(Duration::from_secs(1)).await
-                }
-                result => result?,
-            }
+        self.set_up(namespace, &tasks, clients).await?;
+        let mut shop = None;
+        if kind == Kind::Functions {
+            let client = Client::builder(addresses).namespace(namespace).token(MASTER_KEY)?.build()?;
+            let Self { rng, recorder, books, .. } = self.fork();
+            let worker = shop::worker(client, rng, recorder, books)?;
+            shop = Some(worker.handle());
+            campanile_seam::spawn(worker.run());
         }
-        let delete = |client: Client| async move { client.delete_namespace(NAMESPACE, true).await };
+        let orders: Vec<_> = (0..clients).map(|first| self.fork().place_orders(kind, first, clients)).collect();
+        // The first task is the one that steps and functions call.
+        let (ordered, deployed) = join(try_join_all(orders), self.deploy(&tasks[0])).await;
+        ordered.and(deployed)?;
+        shop.inspect(|shop| shop.drain(Duration::ZERO));
+        self.record(OrderEvent::Finished);
+        let delete = |client: Client| async move { client.delete_namespace(namespace, true).await };
         unless("namespace_not_found", self.nodes.call_with_retry(delete).await).map(drop)
     }
 
+    /// Returns a driver with a random stream of its own.
+    fn fork(&mut self) -> Self {
+        Self { rng: SmallRng::from_rng(&mut self.rng), ..self.clone() }
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::Relaxed)
+    }
+
+    fn record(&self, event: OrderEvent) {
+        self.recorder.record(Event::Order(event));
+    }
+
     /// Creates the namespace and its tasks, and starts the receiver.
-    async fn set_up(&mut self, namespace: &str, tasks: &[(&str, TaskSpec)]) -> Result<(), Error> {
-        let quota = Some(Quota { live_runs: self.rng.random_bool(0.5).then_some(3), ..Quota::default() });
+    async fn set_up(&mut self, namespace: &str, tasks: &[(&str, TaskSpec)], clients: u64) -> Result<(), Error> {
+        let quota = Some(Quota { live_runs: self.rng.random_bool(0.5).then_some(3 * clients), ..Quota::default() });
         let put = &PutNamespace { quota, networks: None };
         self.nodes.call_with_retry(|client| async move { client.put_namespace(namespace, put).await }).await?;
         for (name, spec) in tasks {
-            let put = |client: Client| async move { client.put_task(name, spec, Condition::None).await };
-            self.nodes.call_with_retry(put).await?;
+            self.put(name, spec).await?;
         }
-        let (rng, recorder) = (SmallRng::from_rng(&mut self.rng), self.recorder.clone());
-        campanile_seam::spawn(
-            Receiver { rng, recorder, books: self.books.clone(), unanswered: BTreeSet::new() }.run(self.nodes.clone()),
-        );
+        let Self { nodes, is_deep, rng, recorder, books, .. } = self.fork();
+        campanile_seam::spawn(Receiver::new(is_deep, rng, recorder, books).run(nodes));
         Ok(())
     }
 
-    async fn submit(&mut self, task: &str, order: u64, payload: Option<Json>) -> Result<RunId, Error> {
-        let (mut job, mut options) = (JobRequest::default(), SubmitOptions::default());
-        (job.payload, job.key, options.idempotency_ttl) =
-            (payload, Some(order.to_string()), Some(limits::IDEMPOTENCY_TTL_MAX));
-        let (job, options) = (&job, &options);
-        Ok(self.nodes.call_with_retry(|client| async move { client.submit_job(task, job, options).await }).await?.run)
+    async fn put(&mut self, name: &str, spec: &TaskSpec) -> Result<(), Error> {
+        let put = |client: Client| async move { client.put_task(name, spec, Condition::None).await };
+        self.nodes.call_with_retry(put).await.map(drop)
     }
 
-    /// Places an order, and retries its runs.
-    async fn follow(&mut self, order: u64, stop: &AtomicBool) -> Result<(), Error> {
-        let (mut seats, task) = (vec![1, 2, 3], definitions::ORDERS[usize::from(self.rng.random_bool(0.3))]);
-        let payload = |seats: &[u32]| Some(Json::from_value(&json!({"order": order, "seats": seats})));
-        let is_exact = self.nodes.has(Rule::WorkRecords).await?;
-        let (mut chain, mut done) = (vec![self.submit(task, order, payload(&seats)).await?], None);
-        loop {
-            let run = self.finish(chain[chain.len() - 1]).await?;
-            let (undoable, others) = definitions::pieces(&seats);
-            if run.state == RunState::Succeeded {
-                done = Some([undoable, others].concat());
-            }
-            // A run that ends at once, by force or before it has started, has an attempt without an error, or none.
-            let has_undone = run.attempts.last().is_some_and(|last| !last.error.is_empty()) && run.failed_undos == 0;
-            let is_undone = has_undone && run.in_doubt == 0 && !run.undo_owed && done.is_none();
-            let undone = if is_undone { definitions::pieces(&[1, 2, 3, 4]).0 } else { Vec::new() };
-            self.recorder.record(Event::Order(OrderEvent::Ended {
-                order,
-                run: run.id,
-                done: done.clone().unwrap_or_default(),
-                undone,
-                is_exact,
-            }));
-            if chain.len() == MAX_RUNS || stop.load(Ordering::Relaxed) {
-                return Ok(());
-            }
-            let mut request = RetryRequest {
-                from: self.rng.random_bool(0.7).then_some(RetryFrom::Failed),
-                ..RetryRequest::default()
+    async fn place_orders(mut self, kind: Kind, first: u64, clients: u64) -> Result<(), Error> {
+        let mut order = first;
+        while !self.is_stopped() {
+            let result = match kind {
+                Kind::Workflows => self.follow_workflow(order).await,
+                Kind::Functions => self.follow_function(order).await,
             };
-            match self.rng.random_range(0..5) {
-                _ if done.is_some() => request.from = Some(RetryFrom::Steps(vec!["mail".to_owned()])),
-                0 if run.in_doubt > 0 => (request.from, request.resend) = (Some(RetryFrom::Undo), true),
-                4 if run.in_doubt > 0 => self.settle(&run).await?,
-                0..=1 if run.failed_undos > 0 => request.from = Some(RetryFrom::Undo),
-                2 => {
-                    seats = vec![1, 2, 3, 4];
-                    seats.shuffle(&mut self.rng);
-                    seats.truncate(self.rng.random_range(2..=3));
-                    request.payload = payload(&seats);
-                    // The label of a seat that leaves the order has no undo, and may stop the retry.
-                    request.keep.extend((is_exact && self.rng.random_bool(0.7)).then(|| "pack".to_owned()));
-                }
-                3 => self.retry_step_by_hand(run.id).await?,
-                _ => {}
+            match result {
+                // The order is given up if its start may have been lost, or if retention has removed a run.
+                Err(error) if is_transient(&error) || error.code() == Some("run_not_found") => sleep(RETRY_DELAY).await,
+                result => result?,
             }
-            // An earlier run must be refused, or else it continues the chain.
-            let earlier = chain.choose(&mut self.rng).copied().filter(|_| request.payload.is_none());
-            for id in earlier.into_iter().chain([run.id]) {
-                if let Some(retry) = self.retry(id, &request).await?.filter(|retry| !chain.contains(retry)) {
-                    chain.push(retry);
+            order += clients;
+        }
+        Ok(())
+    }
+
+    /// In a deep seed, sends a task to a queue that has no worker, takes that back, and moves the stranded runs.
+    async fn deploy(&mut self, (name, spec): &(&str, TaskSpec)) -> Result<(), Error> {
+        let wrong = TaskSpec { target: Target::Queue(QueueTarget::new("unserved")), ..spec.clone() };
+        let mut selection = RunSelection::default();
+        selection.task = Some((*name).to_owned());
+        while self.is_deep && self.nodes.wait_for(Rule::Functions, &self.stop).await? && !self.is_stopped() {
+            sleep(Duration::from_millis(self.rng.random_range(2000..8000))).await;
+            self.put(name, &wrong).await?;
+            sleep(Duration::from_millis(self.rng.random_range(0..800))).await;
+            self.put(name, spec).await?;
+            loop {
+                let page = &selection;
+                let moved = self.nodes.call_with_retry(|client| async move { client.move_runs(page).await }).await?;
+                selection.page_token = moved.next_page_token;
+                if selection.page_token.is_none() {
                     break;
                 }
             }
-            if chain.last() == Some(&run.id) {
-                return Ok(());
-            }
         }
+        Ok(())
+    }
+
+    /// Starts an order. It is sent once, because a repeat could start it twice.
+    async fn submit(&mut self, task: &str, payload: Option<Json>) -> Result<RunId, Error> {
+        let mut job = JobRequest::default();
+        job.payload = payload;
+        let (job, options) = (&job, &SubmitOptions::default());
+        Ok(self.nodes.call_once(|client| async move { client.submit_job(task, job, options).await }).await?.run)
     }
 
     /// Asks for the retry of a run, and returns the run that retries it now, if any.
@@ -158,42 +181,24 @@ impl Driver {
             Ok(started) => Ok(Some(started.run)),
             // The response to the same request may have been lost.
             Err(error) if error.code() == Some("already_retried") => Ok(self.read(run).await?.retried_as),
-            // Nothing is left to undo, the retry is not safe, or steps are still being stopped.
-            Err(error) if matches!(error.code(), Some("invalid_field" | "retry_refused" | "run_live")) => Ok(None),
+            Err(error) if is_refusal(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Settles the work in doubt that the receiver's books show as made.
-    async fn settle(&mut self, run: &RunView) -> Result<(), Error> {
-        for piece in self.read(run.id).await?.unsettled.into_iter().filter(|piece| piece.in_doubt) {
-            let made = piece
-                .work_id
-                .and_then(|id| self.books.lock().unwrap_or_else(PoisonError::into_inner).get(&id).cloned());
-            let Some(output) = made else { continue };
-            let mut request = SettleRequest::new(true);
-            (request.step, request.item, request.undo) = (Some(piece.step), piece.item, piece.undo);
-            (request.work_id, request.output) = (piece.work_id, (!piece.undo).then_some(output));
-            let (run, request) = (piece.run, &request);
-            // The answer to the same request may have been lost.
-            let settled =
-                self.nodes.call_with_retry(|client| async move { client.settle_run(run, request).await }).await;
-            unless("run_live", unless("invalid_field", settled))?;
+    /// Like [`Self::retry`], with `force`. It is sent once, because a repeat would start a second run.
+    async fn force(&mut self, run: RunId, request: &RetryRequest) -> Result<Option<RunId>, Error> {
+        let request = &RetryRequest { force: true, ..request.clone() };
+        match self.nodes.call_once(|client| async move { client.retry_run(run, request, None).await }).await {
+            Err(error) if is_refusal(&error) => Ok(None),
+            started => Ok(Some(started?.run)),
         }
-        Ok(())
     }
 
-    /// Retries the failed run of a `task` step, if there is one, and waits for its end.
-    async fn retry_step_by_hand(&mut self, run: RunId) -> Result<(), Error> {
-        let step = Some(if self.rng.random_bool(0.5) { "charge" } else { "pack" });
-        let steps = self.nodes.call_with_retry(|client| async move { client.all_steps(run, step).await }).await?;
-        let Some(failed) = steps.iter().find(|step| step.state == StepState::Failed).and_then(|step| step.run) else {
-            return Ok(());
-        };
-        match self.retry(failed, &RetryRequest::default()).await? {
-            Some(retry) => self.wait(retry).await.map(drop),
-            None => Ok(()),
-        }
+    /// The settlement may be refused, for example because the answer to the same request was lost.
+    async fn settle(&mut self, run: RunId, request: &SettleRequest) -> Result<(), Error> {
+        let settled = self.nodes.call_with_retry(|client| async move { client.settle_run(run, request).await }).await;
+        unless("run_live", unless("invalid_field", settled)).map(drop)
     }
 
     /// Waits for the end of a run, which it may cancel first.
@@ -223,4 +228,9 @@ impl Driver {
     async fn read(&mut self, run: RunId) -> Result<RunView, Error> {
         self.nodes.call_with_retry(|client| async move { client.get_run(run).await }).await
     }
+}
+
+/// Returns whether nothing is left to undo, the retry is not safe, or steps are still being stopped.
+fn is_refusal(error: &Error) -> bool {
+    matches!(error.code(), Some("invalid_field" | "retry_refused" | "run_live"))
 }

@@ -1,7 +1,7 @@
 //! The receiver of the recovery workload: a worker that fails before and after its effects, loses answers, and drops repeats by id.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use campanile_model::api::{
@@ -11,8 +11,9 @@ use campanile_model::{Json, Millis, OccurrenceId, Rule, RunId};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use serde::Deserialize;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
+use super::definitions::PAYMENT;
 use crate::history::{Event, OrderEvent};
 use crate::workload::generate::QUEUE;
 use crate::workload::nodes::{Nodes, RETRY_DELAY};
@@ -21,29 +22,62 @@ use crate::workload::recorder::Recorder;
 const NAME: &str = "receiver";
 /// The share of attempts that fail.
 const FAILURES: f64 = 0.25;
-/// The share of runs that have their effect, and of which every attempt times out or fails.
-const LOST_ANSWERS: f64 = 0.06;
+/// The share of runs that have their effect, and of which every attempt times out or fails. A deep seed has the second.
+const LOST_ANSWERS: [f64; 2] = [0.06, 0.12];
 
-/// The output of each piece of work that was done.
-pub type Books = Arc<Mutex<BTreeMap<OccurrenceId, Json>>>;
+/// What the receiver has done. An operator may look it up.
+#[derive(Clone, Default)]
+pub struct Books(Arc<Mutex<Entries>>);
+
+#[derive(Default)]
+pub struct Entries {
+    outputs: BTreeMap<OccurrenceId, Json>,
+    /// Requests for these ids are dropped if they were accepted before that time.
+    voided: BTreeMap<OccurrenceId, Instant>,
+    /// Each order's pieces that were ever done.
+    pub made: BTreeSet<(u64, String)>,
+}
+
+impl Books {
+    pub fn lock(&self) -> MutexGuard<'_, Entries> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Entries {
+    /// Returns the output of work that was done. Otherwise makes sure that no request on its way will do it.
+    pub fn output_or_void(&mut self, id: OccurrenceId) -> Option<Json> {
+        self.voided.insert(id, Instant::now());
+        self.outputs.get(&id).cloned()
+    }
+}
 
 #[derive(Deserialize)]
 struct Work {
     order: u64,
     pieces: Vec<String>,
+    #[serde(default)]
+    needs_approval: bool,
 }
 
 pub struct Receiver {
-    pub rng: SmallRng,
-    pub recorder: Recorder,
-    pub books: Books,
-    pub unanswered: BTreeSet<RunId>,
+    is_deep: bool,
+    rng: SmallRng,
+    recorder: Recorder,
+    books: Books,
+    unanswered: BTreeSet<RunId>,
+    inputs: BTreeMap<OccurrenceId, Json>,
 }
 
 impl Receiver {
+    pub fn new(is_deep: bool, rng: SmallRng, recorder: Recorder, books: Books) -> Self {
+        Self { is_deep, rng, recorder, books, unanswered: BTreeSet::new(), inputs: BTreeMap::new() }
+    }
+
     pub async fn run(mut self, mut nodes: Nodes) {
         let (wait, lease) = (Millis::from_secs(2), Millis::from_secs(3));
-        let claim = &ClaimRequest { max: 8, wait, lease, ..ClaimRequest::new(NAME, vec![QUEUE.to_owned()]) };
+        let plain = ClaimRequest::new(NAME, vec![QUEUE.to_owned()]);
+        let claim = &ClaimRequest { max: 8, wait, lease, confirm: self.is_deep, ..plain };
         let mut may_fail_late = false;
         loop {
             let Ok(claimed) = nodes.call_once(|client| async move { client.claim(claim).await }).await else {
@@ -58,11 +92,12 @@ impl Receiver {
             // Work begins only once the cluster knows that it may have.
             let beat = |run: &ClaimedRun| BeatRun { run: run.run, token: run.token, progress: None, checkpoint: None };
             let beat = &BeatRequest { worker: NAME.to_owned(), runs: claimed.runs.iter().map(beat).collect() };
+            let accepted_at = Instant::now();
             let Ok(held) = nodes.call_once(|client| async move { client.heartbeat(beat).await }).await else {
                 continue;
             };
             let held = claimed.runs.iter().zip(held.runs).filter(|(_, held)| held.code.is_none());
-            let reports = &held.filter_map(|(run, _)| self.work(run, may_fail_late)).collect::<Vec<_>>();
+            let reports = &held.filter_map(|(run, _)| self.work(run, accepted_at, may_fail_late)).collect::<Vec<_>>();
             if reports.is_empty() {
                 continue;
             }
@@ -76,24 +111,36 @@ impl Receiver {
         }
     }
 
-    fn work(&mut self, claimed: &ClaimedRun, may_fail_late: bool) -> Option<RunReport> {
-        let Work { order, pieces } = serde_json::from_str(claimed.payload.as_ref()?.as_str()).ok()?;
-        let (run, token, is_undo) =
-            (claimed.run, claimed.token, claimed.workflow.as_ref().is_some_and(|step| step.undo));
-        let mut books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
-        if !books.contains_key(&claimed.occurrence) && !self.rng.random_bool(FAILURES) {
+    fn work(&mut self, claimed: &ClaimedRun, accepted_at: Instant, may_fail_late: bool) -> Option<RunReport> {
+        let (id, run, token, input) = (claimed.occurrence, claimed.run, claimed.token, claimed.payload.as_ref()?);
+        let Work { order, mut pieces, needs_approval } = serde_json::from_str(input.as_str()).ok()?;
+        if let Some(part) = claimed.part {
+            pieces = vec![pieces.swap_remove(part.index as usize)];
+        }
+        if let Some(first) = self.inputs.insert(id, input.clone()).filter(|first| first != input) {
+            let (first, second) = (first.as_str().to_owned(), input.as_str().to_owned());
+            self.recorder.record(Event::Order(OrderEvent::InputChanged { run, first, second }));
+        }
+        let is_undo = claimed.workflow.as_ref().is_some_and(|step| step.undo);
+        // An ordinary error says that nothing was done, unless the step has an undo. A function or a fallback acts on it.
+        let may_err = claimed.workflow.is_some() && pieces != [PAYMENT];
+        let mut books = self.books.lock();
+        if books.voided.get(&id).is_some_and(|at| accepted_at <= *at) {
+            return None;
+        }
+        if !books.outputs.contains_key(&id) && !self.rng.random_bool(FAILURES) {
             let status = if self.rng.random_bool(0.5) { "ready" } else { "busy" };
-            books.insert(claimed.occurrence, Json::from_value(&pieces.first().map_or(status, String::as_str).into()));
-            self.unanswered.extend(self.rng.random_bool(LOST_ANSWERS).then_some(run));
-            self.recorder.record(Event::Order(OrderEvent::Applied { order, pieces, is_undo, run }));
+            books.outputs.insert(id, Json::from_value(&pieces.first().map_or(status, String::as_str).into()));
+            books.made.extend(pieces.iter().map(|piece| (order, piece.clone())));
+            self.unanswered.extend(self.rng.random_bool(LOST_ANSWERS[usize::from(self.is_deep)]).then_some(run));
+            self.recorder.record(Event::Order(OrderEvent::Applied { order, pieces, is_undo, run, needs_approval }));
         }
         let is_unanswered = self.unanswered.contains(&run);
-        let output = books.get(&claimed.occurrence).filter(|_| !is_unanswered).cloned();
+        let output = books.outputs.get(&id).filter(|_| !is_unanswered).cloned();
         let result = if output.is_some() { WorkResult::Succeed } else { WorkResult::Fail };
         let mut report = RunReport::from(CompleteRun { run, token, result, output, error: None, retry: None });
         match (is_unanswered, self.rng.random_range(0..4)) {
-            // The error of a job that a function calls says that it was not done.
-            (true, 0 | 1) if may_fail_late && claimed.workflow.is_some() => report.failure = Some(FailureKind::Error),
+            (true, 0 | 1) if may_fail_late && may_err => report.failure = Some(FailureKind::Error),
             (true, 2) if may_fail_late => report.failure = Some(FailureKind::Unknown),
             (true, _) => report.retry = Some(RetryAsked::TimedOut),
             (false, 1..) if result == WorkResult::Fail => report.failure = Some(FailureKind::Refused),

@@ -5,11 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use campanile_client::{Client, Error, Job, JobError, Step, StepFailed, Wait, Worker};
-use campanile_model::{TaskSpec, Token};
+use campanile_model::{Json, TaskSpec, Token};
 use rand::RngExt;
 use rand::rngs::SmallRng;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::receiver::Books;
 use crate::history::{Event, OrderEvent};
 use crate::workload::generate::QUEUE;
 use crate::workload::recorder::Recorder;
@@ -25,8 +27,8 @@ pub const REFUNDED: &str = "the order was refunded";
 const LOST_ANSWERS: f64 = 0.3;
 
 /// The receiver of the recovery workload does the calls.
-pub fn definitions() -> Vec<(&'static str, TaskSpec)> {
-    let (retry, limit) = (json!({"max_attempts": 2, "initial": "50ms"}), json!({"key": "shop", "limit": 1}));
+pub fn definitions(clients: u64) -> Vec<(&'static str, TaskSpec)> {
+    let (retry, limit) = (json!({"max_attempts": 2, "initial": "50ms"}), json!({"key": "shop", "limit": clients}));
     let retention = json!({"runs": 1, "age": "0s"});
     let specs = [
         (
@@ -44,9 +46,27 @@ pub fn definitions() -> Vec<(&'static str, TaskSpec)> {
     specs.map(|(name, spec)| (name, serde_json::from_str(&spec.to_string()).expect("the definition is valid"))).into()
 }
 
+/// The function's payload.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Sale {
+    pub order: u64,
+    pub total: u32,
+}
+
+impl Sale {
+    pub fn payload(self) -> Option<Json> {
+        Some(Json::from_value(&json!(self)))
+    }
+
+    pub fn charge(self) -> String {
+        format!("charge-{}", self.total)
+    }
+}
+
 struct Provider {
     rng: SmallRng,
     recorder: Recorder,
+    books: Books,
     /// The keys that it has seen.
     made: BTreeSet<String>,
     /// The first attempt that was told that a key's result is stored.
@@ -56,8 +76,9 @@ struct Provider {
 #[derive(Clone)]
 struct Shop(Arc<Mutex<Provider>>);
 
-pub fn worker(client: Client, rng: SmallRng, recorder: Recorder) -> Result<Worker, Error> {
-    let shop = Shop(Arc::new(Mutex::new(Provider { rng, recorder, made: BTreeSet::new(), stored: BTreeMap::new() })));
+pub fn worker(client: Client, rng: SmallRng, recorder: Recorder, books: Books) -> Result<Worker, Error> {
+    let provider = Provider { rng, recorder, books, made: BTreeSet::new(), stored: BTreeMap::new() };
+    let shop = Shop(Arc::new(Mutex::new(provider)));
     let builder = Worker::builder(client, "shop").queues([FUNCTION]).capacity(4).lease(Duration::from_secs(3));
     builder.on_durable_task(FUNCTION, &[], move |job| shop.clone().fulfil(job)).build()
 }
@@ -68,15 +89,14 @@ impl Shop {
     }
 
     async fn fulfil(self, job: Job) -> Result<(), JobError> {
-        // The client's other payload is a list with the same order.
-        let payload: Value = job.payload()?;
-        let (order, steps) = (payload.as_u64().or(payload[0].as_u64()).unwrap_or_default(), job.steps());
+        let (sale, steps): (Sale, _) = (job.payload()?, job.steps());
+        let order = sale.order;
         let work = |piece: &str| json!({"order": order, "pieces": [piece]});
-        self.book(&job, "charge", (order, &payload)).await?;
+        self.book(&job, "charge", sale).await?;
         steps.sleep("rest", Duration::from_millis(200)).await;
         let approved = steps.wait::<Value>(APPROVAL, Wait::new().timeout(Duration::from_secs(2))).await;
         if approved.is_err() || steps.call::<Value>(PARCEL, "ship", work("ship")).await.is_err() {
-            self.book(&job, "refund", (order, &payload)).await?;
+            self.book(&job, "refund", sale).await?;
             return Err(JobError::new(REFUNDED).never());
         }
         // The approval says whether the cluster has queues.
@@ -89,13 +109,14 @@ impl Shop {
         Ok(())
     }
 
-    async fn book(&self, job: &Job, name: &str, (order, payload): (u64, &Value)) -> Result<(), StepFailed> {
+    /// The total is not in the step's input, so only the cluster can keep another payload from its result.
+    async fn book(&self, job: &Job, name: &str, sale: Sale) -> Result<(), StepFailed> {
         let body = |_, key: String| async move {
-            let (is_answered, delay) = self.provider().receive(job, &key, order, name == "refund");
+            let (is_answered, delay) = self.provider().receive(job, &key, sale, name == "refund");
             tokio::time::sleep(delay).await;
             if is_answered { Ok(key) } else { Err(JobError::new("no answer")) }
         };
-        let key = job.steps().run(name, payload.clone(), body).await?;
+        let key = job.steps().run(name, sale.order, body).await?;
         self.provider().stored.entry(key).or_insert(job.token());
         Ok(())
     }
@@ -103,12 +124,14 @@ impl Shop {
 
 impl Provider {
     /// Returns whether it answers, and after how long. Once a result is stored, it has forgotten the key.
-    fn receive(&mut self, job: &Job, key: &str, order: u64, is_undo: bool) -> (bool, Duration) {
+    fn receive(&mut self, job: &Job, key: &str, sale: Sale, is_undo: bool) -> (bool, Duration) {
         let is_answered = !self.rng.random_bool(LOST_ANSWERS);
         let is_forgotten = self.stored.get(key).is_some_and(|token| *token < job.token());
         if (is_answered || self.rng.random_bool(0.5)) && (self.made.insert(key.to_owned()) || is_forgotten) {
-            let pieces = vec!["charge".to_owned()];
-            self.recorder.record(Event::Order(OrderEvent::Applied { order, pieces, is_undo, run: job.run() }));
+            self.books.lock().made.insert((sale.order, sale.charge()));
+            let (order, pieces, run) = (sale.order, vec![sale.charge()], job.run());
+            let applied = OrderEvent::Applied { order, pieces, is_undo, run, needs_approval: false };
+            self.recorder.record(Event::Order(applied));
         }
         let is_past_timeout = self.rng.random_bool(0.05);
         (is_answered, Duration::from_millis(if is_past_timeout { 6000 } else { self.rng.random_range(0..300) }))

@@ -1,0 +1,73 @@
+//! Turns some seeds into deep ones. A seed with every feature spends too little time on each to reach its rare states.
+//!
+//! - An *order seed* runs only the recovery and function workloads, under the seed's usual faults.
+//! - A *repair seed* repairs the only follower that has acknowledged writes, from the follower that lacks them, while the
+//!   leader stays down. A repair that drops the log then loses those writes.
+
+use campanile_model::Millis;
+use rand::RngExt;
+
+use super::{faults, world_seed};
+use crate::plan::{Fault, NodeRole, NodeSelector, PlannedFault};
+use crate::scenario::{Scenario, Workload};
+
+/// One deep seed in this many is a repair seed.
+const REPAIR_EVERY: u64 = 4;
+/// A repair seed begins its faults again after this time.
+const REPAIR_PERIOD: Millis = Millis::from_secs(25);
+
+/// Makes the scenario deep if the seed is. A repair needs three nodes, so it needs `may_resize` for another number.
+pub fn apply(scenario: &mut Scenario, may_resize: bool, seed: u64) {
+    // This factor spreads the seeds evenly, and puts both kinds among the first four.
+    let position = (world_seed(seed) * 13 + 85) % 100;
+    if position >= u64::from(std::mem::take(&mut scenario.workload.random_deep)) {
+        return;
+    }
+    if position.is_multiple_of(REPAIR_EVERY) && (may_resize || scenario.nodes == 3) {
+        (scenario.nodes, scenario.swarm, scenario.faults) = (3, None, repairs(scenario.span, seed));
+    } else {
+        scenario.workload = Workload { random_recovery: 100, random_functions: 100, deep: true, ..Workload::default() };
+        scenario.final_phase = false;
+    }
+}
+
+fn repairs(span: Millis, seed: u64) -> Vec<PlannedFault> {
+    let mut rng = faults::world_stream(seed, *b"repairs-");
+    let (leader, follower) = (NodeSelector::Role(NodeRole::Leader), NodeSelector::Role(NodeRole::Follower));
+    let rounds = (0..span.0 / REPAIR_PERIOD.0).flat_map(|round| {
+        let begin = round * REPAIR_PERIOD.0 + rng.random_range(3000..6000);
+        let lag = rng.random_range(2000..4000);
+        let fault =
+            |after, lasts, fault| PlannedFault { at: Millis(begin + after), duration: Some(Millis(lasts)), fault };
+        [
+            fault(0, lag + 500, Fault::Kill { node: follower }),
+            // The first follower is down, so this selects the other.
+            fault(lag, 2000, Fault::RepairState { node: follower }),
+            fault(lag + 1, 10_000, Fault::PowerCut { node: leader }),
+        ]
+    });
+    rounds.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::scenario;
+    use crate::workload::generate::resolve_scenario;
+
+    #[test]
+    fn the_first_seeds_of_the_default_scenario_have_both_kinds() {
+        let full = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
+        let seeds = |is_kind: fn(&scenario::Scenario) -> bool| -> Vec<u64> {
+            (1..=16).filter(|seed| is_kind(&resolve_scenario(&full, *seed))).collect()
+        };
+        assert_eq!(seeds(|it| it.workload.deep), [2, 9, 10]);
+        assert_eq!(seeds(|it| it.faults.iter().any(|planned| planned.fault.name() == "repair_state")), [3]);
+    }
+
+    #[test]
+    fn a_scenario_that_does_not_ask_has_no_deep_seeds() {
+        let mut own = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
+        own.workload.random_deep = 0;
+        assert!((0..100).map(|seed| resolve_scenario(&own, seed)).all(|it| !it.workload.deep && it.faults.is_empty()));
+    }
+}
