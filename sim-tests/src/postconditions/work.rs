@@ -137,8 +137,8 @@ fn check_lease(step: &Step, claim: &Claim, before: &Run, run: &Run, lease: &Leas
     let timeout_at = step.time.saturating_add(route.timeout).saturating_add(claim.about.grace());
     let has_retry =
         |spec: &campanile_model::TaskSpec| spec.delivery != Delivery::AtMostOnce && spec.retry.max_attempts > 1;
-    // A step has its settings in its workflow.
-    let is_retried = run.step().is_some() || step.spec(run.task, run.version).is_none_or(has_retry);
+    // A step with a target has its settings in its workflow.
+    let is_retried = run.owned_step().is_some() || step.spec(run.task, run.version).is_none_or(has_retry);
     let may_confirm = claim.confirm && run.counted_attempts() == 1 && is_retried && before.expires_at().is_none();
     let is_at_work = step.before.workers.get(&claim.worker).is_none_or(|row| row.order == WorkerOrder::Work);
     step.require_of_run(

@@ -27,7 +27,8 @@ pub fn apply(scenario: &mut Scenario, may_resize: bool, seed: u64) {
         (scenario.nodes, scenario.swarm, scenario.faults) = (3, None, repairs(scenario.span, seed));
     } else {
         scenario.workload = Workload { random_recovery: 100, random_functions: 100, deep: true, ..Workload::default() };
-        scenario.final_phase = false;
+        // Its seconds cost twice as much as those of other seeds.
+        (scenario.span, scenario.final_phase) = (Millis(scenario.span.0 / 2), false);
     }
 }
 

@@ -94,7 +94,7 @@ fn billed(retry: &Value) -> Value {
             "with": with(charge["with"].clone(), &json!({"needs_approval": "true"})),
         },
         "invoice": with(work("['payment']"), &json!({"needs": [CARD], "if": "steps.card.state == 'failed'"})),
-        "ship": with(work("['ship']"), &json!({"needs": [CARD, "invoice"], "retry": {"max_attempts": 1}})),
+        "ship": {"needs": [CARD, "invoice"], "task": "ship", "with": work("['ship']")["with"]},
         "mail": with(work("[]"), &json!({"needs": ["ship"]})),
     }})
 }
@@ -126,6 +126,7 @@ pub fn all() -> Vec<(&'static str, TaskSpec)> {
     let specs = [
         ("charge", json!({"target": {"queue": {"name": QUEUE}}, "retry": retry, "dedup": dedup, "concurrency": limit})),
         (FAN_OUT, json!({"target": {"queue": {"name": QUEUE}}, "shards": 2, "retry": retry})),
+        ("ship", json!({"target": {"queue": {"name": QUEUE}}, "retry": {"max_attempts": 1}})),
         (BILLED, json!({"target": {"workflow": billed(&retry)}})),
         ("parcel", json!({"target": {"workflow": parcel}, "retention": {"runs": 1, "age": "0s"}})),
         ("order", json!({"target": {"workflow": order}, "concurrency": limit})),
