@@ -160,6 +160,8 @@ pub fn record_fill(name: &'static str, size: usize, limit: usize) {
 
 /// Records that the store starts to apply the entry at `index`.
 pub fn begin_entry(index: u64) {
+    // A dry run has written these, and they belong to no entry.
+    ROWS.take();
     IS_NEW.set(Some(index) > LAST_APPLIED.get());
 }
 
