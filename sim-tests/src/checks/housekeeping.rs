@@ -182,7 +182,8 @@ impl<'f> Expectations<'f> {
         }
         if let Some(first) = rows.first_timer {
             // The timer of leases that have all ended causes no entry, and nothing is trimmed beyond the log's time.
-            let is_ahead = self.facts.entries.iter().any(|entry| entry.index == rows.index && entry.time <= first);
+            let passed = self.facts.entries.iter().find(|entry| entry.index <= rows.index && entry.time > first);
+            let is_ahead = passed.is_none_or(|entry| !is_overdue(entry.t, every));
             // The same holds for the timers that the deletion of a scenario's definitions, or of orders, has left.
             let is_left = is_ahead && self.workflows.definitions_deleted.is_some_and(|deleted| deleted <= t);
             let is_held = is_left || rows.is_lease_first && (is_ahead || self.may_hold_a_lease(t, every));
