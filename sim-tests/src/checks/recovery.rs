@@ -5,7 +5,8 @@
 //! that the cluster never accepted may count or not, as the step's unknown outcome says.
 //!
 //! A piece is named for its input, so a result or an undo with the wrong amount counts for another piece. A work id
-//! never has two inputs, and a piece that needs an approval has one.
+//! never has two inputs, and a piece that needs an approval has one. A settlement ends a doubt, and a retry keeps
+//! the steps that its plan has named.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -38,6 +39,14 @@ pub fn check(facts: &Facts) -> Finding {
         match event {
             OrderEvent::InputChanged { run, first, second } => {
                 report.check(false, t, || format!("run {run} sent {second} under the id of {first}"));
+            }
+            OrderEvent::Settled { run, step, is_in_doubt } => {
+                report.check(!is_in_doubt, t, || format!("step {step} of run {run} is still in doubt after `settle`"));
+            }
+            OrderEvent::Planned { run, step, action, is_kept } => {
+                report.check(*is_kept == (action == "keep"), t, || {
+                    format!("the plan for step {step} of run {run} was `{action}`, but `kept` is {is_kept}")
+                });
             }
             OrderEvent::Approved { order, piece } => drop(approved.insert((order, piece))),
             OrderEvent::Excused { order, pieces } => {
@@ -131,6 +140,20 @@ mod tests {
         for marks in ["+S+S", "+F", "+-FS", "+S-S", "+-F-X", "?E+S", "?EF", "!aS", "+Xf++S", "XfS"] {
             refuses("recovery", history(marks));
         }
+    }
+
+    #[test]
+    fn settlements_and_plans_must_come_true() {
+        let with = |event| history("+S").event(Event::Order(event));
+        let settled = |is_in_doubt| with(OrderEvent::Settled { run: RunId(9), step: "a".into(), is_in_doubt });
+        accepts("recovery", settled(false));
+        refuses("recovery", settled(true));
+        let planned = |action: &str, is_kept| {
+            with(OrderEvent::Planned { run: RunId(9), step: "a".into(), action: action.into(), is_kept })
+        };
+        accepts("recovery", planned("keep", true));
+        refuses("recovery", planned("keep", false));
+        refuses("recovery", planned("run", true));
     }
 
     #[test]

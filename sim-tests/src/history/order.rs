@@ -47,6 +47,19 @@ pub enum OrderEvent {
         #[serde(default)]
         is_exact: bool,
     },
+    /// The operator has settled a step's work in doubt as the receiver's books say, and has read it again.
+    Settled {
+        run: RunId,
+        step: String,
+        is_in_doubt: bool,
+    },
+    /// What the plan of a retry said of a step that has then succeeded, and whether the retry `run` has kept it.
+    Planned {
+        run: RunId,
+        step: String,
+        action: String,
+        is_kept: bool,
+    },
     /// The orders have ended, and the deletion of their namespace begins.
     Finished,
     /// From the log, for the checkers of stored rows and idle entries: the finished run of a step was stored, or removed.

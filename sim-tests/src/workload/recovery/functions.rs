@@ -60,7 +60,7 @@ impl Driver {
                 break;
             }
             // Either of these would ship a refunded order, or charge again.
-            let steps = self.nodes.call_with_retry(|client| async move { client.all_steps(id, None).await }).await?;
+            let steps = self.steps(id, None).await?;
             for child in steps.iter().filter(|step| step.state == StepState::Failed).filter_map(|step| step.run) {
                 self.retry(child, &RetryRequest::default()).await?;
             }
@@ -99,7 +99,11 @@ impl Driver {
             if self.books.lock().made.contains(&(sale.order, piece)) {
                 let mut request = SettleRequest::new(true);
                 (request.step, request.output) = (Some(step.step.clone()), Some(Json::from_value(&"settled".into())));
-                self.settle(run, &request).await?;
+                if self.settle(run, &request).await? {
+                    let after = self.steps(run, None).await?;
+                    let is_in_doubt = after.iter().any(|after| after.step == step.step && after.outcome_unknown);
+                    self.record(OrderEvent::Settled { run, step: step.step.clone(), is_in_doubt });
+                }
             }
         }
         Ok(())

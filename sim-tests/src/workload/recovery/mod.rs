@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_client::{Client, Condition, Error, SubmitOptions};
-use campanile_model::api::{JobRequest, PutNamespace, RetryRequest, RunSelection, RunView, SettleRequest};
+use campanile_model::api::{JobRequest, PutNamespace, RetryRequest, RunSelection, RunView, SettleRequest, StepView};
 use campanile_model::{Json, Millis, NodeId, QueueTarget, Quota, Rule, RunId, Target, TaskSpec};
 use futures::future::{join, try_join_all};
 use rand::rngs::SmallRng;
@@ -195,10 +195,14 @@ impl Driver {
         }
     }
 
-    /// The settlement may be refused, for example because the answer to the same request was lost.
-    async fn settle(&mut self, run: RunId, request: &SettleRequest) -> Result<(), Error> {
+    /// Returns false if the work has not ended. A refusal may mean that the answer to the same request was lost.
+    async fn settle(&mut self, run: RunId, request: &SettleRequest) -> Result<bool, Error> {
         let settled = self.nodes.call_with_retry(|client| async move { client.settle_run(run, request).await }).await;
-        unless("run_live", unless("invalid_field", settled)).map(drop)
+        Ok(unless("run_live", unless("invalid_field", settled))?.is_some())
+    }
+
+    async fn steps(&mut self, run: RunId, step: Option<&str>) -> Result<Vec<StepView>, Error> {
+        self.nodes.call_with_retry(|client| async move { client.all_steps(run, step).await }).await
     }
 
     /// Waits for the end of a run, which it may cancel first.

@@ -2,13 +2,13 @@
 //! steps, with another payload, only for the undos, by force, after a success, and a step's own run by hand.
 
 use campanile_client::{Client, Error};
-use campanile_model::api::{RetryFrom, RetryRequest, RunView, SettleRequest};
+use campanile_model::api::{PlannedStep, RetryFrom, RetryRequest, RunView, SettleRequest};
 use campanile_model::{Rule, RunId, RunState, StepState};
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::definitions::{APPROVAL, BILLED, CARD, FAN_OUT, ORDERS, Order, PAYMENT};
-use super::{Driver, MAX_RUNS};
+use super::{Driver, MAX_RUNS, is_refusal};
 use crate::history::OrderEvent;
 use crate::workload::nodes::unless;
 
@@ -19,6 +19,7 @@ impl Driver {
         let mut order = Order { number, is_billed, seats: vec![1, 2, 3], total: Order::FIRST_TOTAL };
         let is_exact = self.nodes.has(Rule::WorkRecords).await?;
         let (mut chain, mut done) = (vec![self.submit(task, Some(order.payload())).await?], None);
+        let mut plan = Vec::new();
         loop {
             let newest = chain[chain.len() - 1];
             if is_billed && self.rng.random_bool(0.75) {
@@ -30,6 +31,7 @@ impl Driver {
                 done = Some([order.undoable(), order.others()].concat());
             }
             self.record_end(&order, &run, done.as_deref(), is_exact);
+            self.compare_with_plan(newest, &plan).await?;
             if chain.len() == MAX_RUNS || self.is_stopped() {
                 return Ok(());
             }
@@ -37,6 +39,7 @@ impl Driver {
                 Some(_) => RetryRequest { from: Some(RetryFrom::Steps(vec!["mail".into()])), ..Default::default() },
                 None => self.choose_retry(&mut order, &run, is_exact).await?,
             };
+            plan = if is_exact { self.plan_retry(newest, &request).await? } else { Vec::new() };
             if request.force {
                 // Work that has an undo is undone before it is repeated, and work in doubt keeps its id.
                 self.record(OrderEvent::Excused { order: number, pieces: order.repeated_by_force() });
@@ -94,11 +97,33 @@ impl Driver {
                 request.keep.extend((is_exact && self.rng.random_bool(0.7)).then(|| "pack".to_owned()));
             }
             3 => self.retry_step_by_hand(run.id, order).await?,
-            4 => self.settle_by_books(run).await?,
+            4 if is_exact => self.settle_by_books(order, run).await?,
             5 if is_exact => (request.from, request.force) = (None, true),
             _ => {}
         }
         Ok(request)
+    }
+
+    async fn plan_retry(&mut self, run: RunId, request: &RetryRequest) -> Result<Vec<PlannedStep>, Error> {
+        match self.nodes.call_with_retry(|client| async move { client.plan_retry(run, request).await }).await {
+            Err(error) if is_refusal(&error) => Ok(Vec::new()),
+            plan => Ok(plan?.steps),
+        }
+    }
+
+    /// Records what has become of the plan for each single step that has succeeded.
+    async fn compare_with_plan(&mut self, run: RunId, plan: &[PlannedStep]) -> Result<(), Error> {
+        let steps = if plan.is_empty() { Vec::new() } else { self.steps(run, None).await? };
+        for step in steps.iter().filter(|step| step.state == StepState::Succeeded && step.items.is_none()) {
+            let planned = plan.iter().find(|planned| planned.step == step.step);
+            // A late result may make work in doubt after the plan was read, and a step that is only undone shows as kept.
+            let is_certain = |planned: &&PlannedStep| !matches!(planned.action.as_str(), "resend" | "undo");
+            if let Some(PlannedStep { action, .. }) = planned.filter(is_certain) {
+                let (step, action, is_kept) = (step.step.clone(), action.clone(), step.kept);
+                self.record(OrderEvent::Planned { run, step, action, is_kept });
+            }
+        }
+        Ok(())
     }
 
     async fn approve(&mut self, run: RunId, order: &Order) -> Result<(), Error> {
@@ -108,7 +133,7 @@ impl Driver {
     }
 
     /// Asks the receiver what has become of the work in doubt, and tells the cluster.
-    async fn settle_by_books(&mut self, run: &RunView) -> Result<(), Error> {
+    async fn settle_by_books(&mut self, order: &Order, run: &RunView) -> Result<(), Error> {
         // The receiver knows only the ids of a fan-out's parts.
         for piece in run.unsettled.iter().filter(|piece| piece.in_doubt && (piece.step != FAN_OUT || piece.undo)) {
             let Some(id) = piece.work_id else { continue };
@@ -116,7 +141,12 @@ impl Driver {
             let mut request = SettleRequest::new(output.is_some());
             (request.step, request.item, request.undo) = (Some(piece.step.clone()), piece.item, piece.undo);
             (request.work_id, request.output) = (piece.work_id, output.filter(|_| !piece.undo));
-            self.settle(piece.run, &request).await?;
+            if self.settle(piece.run, &request).await? {
+                let after = self.read(run.id).await?;
+                let is_in_doubt = after.unsettled.iter().any(|other| other.in_doubt && other.work_id == Some(id));
+                self.record(OrderEvent::Settled { run: piece.run, step: piece.step.clone(), is_in_doubt });
+                self.record_end(order, &after, None, true);
+            }
         }
         Ok(())
     }
@@ -125,7 +155,7 @@ impl Driver {
     async fn retry_step_by_hand(&mut self, run: RunId, order: &Order) -> Result<(), Error> {
         let names = if order.is_billed { [FAN_OUT, CARD] } else { ["charge", "pack"] };
         let step = names.choose(&mut self.rng).copied();
-        let steps = self.nodes.call_with_retry(|client| async move { client.all_steps(run, step).await }).await?;
+        let steps = self.steps(run, step).await?;
         let Some(failed) = steps.iter().find(|step| step.state == StepState::Failed).and_then(|step| step.run) else {
             return Ok(());
         };
