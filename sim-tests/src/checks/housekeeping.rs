@@ -445,7 +445,7 @@ mod tests {
         let jump = Fault::ClockJump { node: NodeSelector::Node(NodeId(1)), by_ms: 2000 };
         let seen_at = |is_lease, at| {
             let jumped = small(Script::new()).node(1, NodeEvent::Started).begin_at(1, 0, jump.clone()).at(6_000).end(0);
-            jumped.at(at).rows(3, |rows| (rows.first_timer, rows.is_lease_first) = (Some(second(5)), is_lease))
+            jumped.entry(3).at(at).rows(3, |rows| (rows.first_timer, rows.is_lease_first) = (Some(second(5)), is_lease))
         };
         accepts(NAME, seen_at(true, 45_000));
         refuses(NAME, seen_at(true, 45_001));

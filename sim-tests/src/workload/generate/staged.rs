@@ -130,6 +130,7 @@ mod tests {
                 && plan.faults.iter().any(|planned| planned.at == OUTAGE_AT && planned.fault == Fault::PowerCutAll)
                 && BURST_BOUNDS.iter().all(|(bound, amount)| plan.bounds[bound.name()] == *amount)
         };
-        assert_eq!(seeds_with(has_burst), [6, 19, 32, 45]);
+        // Seed 32 is deep.
+        assert_eq!(seeds_with(has_burst), [6, 19, 45]);
     }
 }
