@@ -157,6 +157,11 @@ class Guards(BooksCase):
         self.assertTrue(shown["note"]["stale"])
         self.expect_effects("reserve", "note", "load", "free", "reserve", "load")
 
+    def test_force_repeats_work_in_doubt_that_is_at_most_once_only_once(self):
+        steps = {"reserve": self.reserve(), "text": self.hook("text", "reserve", delivery="at_most_once")}
+        self.retried(self.failed(steps, text="closed"), "succeeded", None, force=True)
+        self.expect_one_id("text", 2)
+
     def test_the_plain_retry_of_a_success_in_doubt_is_refused(self):
         self.books.faults = {"mail": 504}
         steps = {**self.order(), "mail": self.hook("mail", "ship", optional=True)}

@@ -505,8 +505,9 @@ impl Planner<'_> {
             if row.history.undoes_first { Plan::UndoFirst } else { moved.or(guard).unwrap_or_else(|| plan(work)) };
         let mut line = describe(&name, planned, work.state);
         let is_kept = matches!(planned, Plan::Keep | Plan::KeepStale);
-        let is_repeat =
-            planned == Plan::Resend && work.state == WorkState::InDoubt && !run.runs_after_resend(step, &row);
+        let is_repeat = planned == Plan::Resend
+            && work.state == WorkState::InDoubt
+            && !view.chains().runs_after_resend(run, step, &row)?;
         if !is_dropped && (is_kept || is_repeat) && run.is_outlived(&step, &row, row.history.newest_before) {
             self.notes.outlived.push(name.clone());
             if planned == Plan::Keep {

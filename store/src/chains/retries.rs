@@ -91,6 +91,12 @@ impl Chains<'_> {
         Ok(spec.is_some_and(|spec| spec.delivery == Delivery::AtMostOnce))
     }
 
+    /// Returns whether work in doubt is sent again only to end that doubt, and then runs under a new id. Work that is
+    /// `at_most_once` has its effect at every request, so the first of the two is already its repeat.
+    pub fn runs_after_resend(self, run: &WorkflowRun, step: NumberedStep<'_>, row: &StepRow) -> StoreResult<bool> {
+        Ok(run.runs_after_resend(step, row) && !self.is_at_most_once(run, &step.action)?)
+    }
+
     /// Returns what must happen instead of running an action whose task cannot continue the work in this row.
     pub fn plan_moved(
         self,

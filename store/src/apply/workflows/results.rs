@@ -76,7 +76,7 @@ impl Driver<'_, '_> {
         let has_begun = child.as_ref().is_some_and(|child| !child.only_undoes() && child.counts.succeeded > 0);
         row.is_unknown |= key.is_undo() && result.state != StepState::Succeeded && (is_in_doubt || has_begun);
         let definition = self.definition(key.step)?;
-        let runs_again = self.runs_after_resend(key, &row, &definition);
+        let runs_again = self.runs_after_resend(key, &row, &definition)?;
         let may_retry = self.note_result(key, &mut row, &result, child.as_ref())?;
         let was_rejected = child.as_ref().is_some_and(|child| !child.rejection.is_empty());
         row.is_rejected = was_rejected && result.state == StepState::Failed && !key.is_undo();

@@ -102,7 +102,7 @@ impl Driver<'_, '_> {
             }
             Err(ApplyError::Failed(error)) => return Err(error),
         };
-        if !self.runs_after_resend(key, &row, &definition) {
+        if !self.runs_after_resend(key, &row, &definition)? {
             self.release_payload(key, &row, action);
         }
         if row.stage == StepStage::Delayed {

@@ -84,9 +84,9 @@ impl Driver<'_, '_> {
     }
 
     /// Returns whether work in doubt is sent again only to end that doubt, and then runs under a new id.
-    pub fn runs_after_resend(&self, key: StepKey, row: &StepRow, step: &CompiledStep) -> bool {
+    pub fn runs_after_resend(&self, key: StepKey, row: &StepRow, step: &CompiledStep) -> StoreResult<bool> {
         let is_resend = row.work.is_in_doubt() && !key.is_undo() && !row.history.is_resent && !row.record.holds_latest;
-        is_resend && self.run.runs_after_resend(step.numbered(key.step), row)
+        Ok(is_resend && Chains(&self.apply.read()).runs_after_resend(&self.run, step.numbered(key.step), row)?)
     }
 
     /// Gives up the result of a step or an item. The caller writes the row.
