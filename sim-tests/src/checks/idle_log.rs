@@ -100,6 +100,7 @@ pub fn check(facts: &Facts) -> Finding {
         let requests = match timed.event {
             Event::NamespaceDeleted(_) => PER_NAMESPACE_DELETE,
             Event::Order(OrderEvent::Ended { .. }) => PER_ORDER_RUN,
+            Event::Workflow(WorkflowEvent::Accepted { .. }) => 1,
             _ => continue,
         };
         windows.entry(timed.t / WINDOW).or_default().1 += requests;
@@ -148,6 +149,15 @@ mod tests {
         accepts(NAME, written.task(10, 1, 0));
         not_applicable(NAME, entries(Script::new().begin(0, Fault::LeaderInMinority), most + 1));
         not_applicable(NAME, entries(Script::new(), most + 1).work(WorkEvent::Finished));
+    }
+
+    #[test]
+    fn a_request_about_a_workflow_run_has_a_budget() {
+        let paused = WorkflowEvent::Accepted { run: run(5), request: crate::history::RunRequest::Pause };
+        let script = |count| entries(Script::new().at(30_000).event(Event::Workflow(paused.clone())), count);
+        let most = 2 * PER_GC_PASS + SLACK + 2;
+        accepts(NAME, script(most));
+        refuses(NAME, script(most + 1));
     }
 
     #[test]

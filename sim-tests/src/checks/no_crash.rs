@@ -36,10 +36,12 @@ pub fn check(facts: &Facts) -> Finding {
                         report.check(!reason.contains("feature level"), timed.t, || {
                             format!("node {node} stopped because of the cluster's feature level: {reason}")
                         });
-                        for (_, component, t) in panicked.extract_if(.., |(panicked_node, ..)| panicked_node == node) {
-                            // The reason must name the panic. Another component may report that this one has stopped,
-                            // but that can take much longer.
-                            let is_named = reason.contains(&format!("{component} panicked"));
+                        let own: Vec<_> =
+                            panicked.extract_if(.., |(panicked_node, ..)| panicked_node == node).collect();
+                        // The reason must name a panic. Another component may report that this one has stopped, but
+                        // that can take much longer.
+                        let is_named = own.iter().any(|(_, name, _)| reason.contains(&format!("{name} panicked")));
+                        for (_, component, t) in own {
                             report.check(is_named && timed.t <= t + STOP_TIMEOUT, timed.t, || {
                                 format!(
                                     "component {component} of node {node} panicked, but the node stopped late or \
@@ -106,6 +108,8 @@ mod tests {
         let panicked = || Script::new().started(1).at(1000).node(1, NodeEvent::Crashed { how: how.into() });
         let stopped = |script: Script, reason: &str| script.node(1, NodeEvent::Stopped { reason: reason.into() });
         accepts(NAME, stopped(panicked().at(1010), "scheduler panicked: ..."));
+        let twice = panicked().node(1, NodeEvent::Crashed { how: "api panics on purpose".into() });
+        accepts(NAME, stopped(twice.at(1010), "api panicked: ..."));
         refuses(NAME, stopped(panicked().at(1010), "the disk is full"));
         refuses(NAME, stopped(panicked().at(1010), "scheduler has stopped"));
         refuses(NAME, stopped(panicked().at(2001), "scheduler panicked: ..."));

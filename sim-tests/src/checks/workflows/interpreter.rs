@@ -375,7 +375,8 @@ impl<'l> Finished<'l> {
         let id = self.facts.runs.get(&label(&view.step, view.item, is_undo));
         require(view.run.as_ref() == id, "it names another run than the one that it started")?;
         let may_be_stopped = self.may_be_stopped(view, is_undo);
-        if id.is_none() && view.state == Cancelled {
+        // An undo that a forced cancel stops before its start is blocked, if `fail_fast` has stopped the steps.
+        if id.is_none() && (view.state == Cancelled || (view.state == Blocked && is_undo && self.has_failed_fast())) {
             return require(may_be_stopped, "nothing stopped it");
         }
         let with = step.with.as_ref().map(|with| expression::template(&value(Some(with)), scope));
