@@ -5,11 +5,15 @@
 //! that the cluster never accepted may count or not, as the step's unknown outcome says.
 //!
 //! A piece is named for its input, so a result or an undo with the wrong amount counts for another piece. A work id
-//! never has two inputs, and a piece that needs an approval has one. A settlement ends a doubt, and a retry keeps
-//! the steps that its plan has named.
+//! never has two inputs, and a piece that needs an approval has one. A settlement ends a doubt, a run names all
+//! that it counts as left, and a retry follows its plan. Doing nothing would keep these rules, so every order must also
+//! come to an end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+
+use campanile_model::StepState;
+use campanile_model::api::{PlannedStep, StepView};
 
 use super::index::Facts;
 use super::report::Report;
@@ -43,11 +47,19 @@ pub fn check(facts: &Facts) -> Finding {
             OrderEvent::Settled { run, step, is_in_doubt } => {
                 report.check(!is_in_doubt, t, || format!("step {step} of run {run} is still in doubt after `settle`"));
             }
-            OrderEvent::Planned { run, step, action, is_kept } => {
-                report.check(*is_kept == (action == "keep"), t, || {
-                    format!("the plan for step {step} of run {run} was `{action}`, but `kept` is {is_kept}")
+            OrderEvent::Left { run, in_doubt, undo_owed, unsettled } => {
+                let named_doubts = unsettled.iter().filter(|piece| piece.in_doubt).count();
+                let names_undo = unsettled.iter().any(|piece| piece.undo);
+                report.check(named_doubts == *in_doubt as usize && names_undo == *undo_owed, t, || {
+                    format!("run {run} has in_doubt {in_doubt} and undo_owed {undo_owed}, but names {unsettled:?}")
                 });
             }
+            OrderEvent::Planned { run, lines, step, kept_items } => {
+                report.check(follows_plan(lines, step, *kept_items), t, || {
+                    format!("run {run} had the plan {lines:?}, but has {kept_items} kept items and {step:?}")
+                });
+            }
+            OrderEvent::Stuck { run, why } => report.check(false, t, || format!("run {run} is stuck: {why}")),
             OrderEvent::Approved { order, piece } => drop(approved.insert((order, piece))),
             OrderEvent::Excused { order, pieces } => {
                 for piece in pieces {
@@ -89,9 +101,31 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("the recovery workload")
 }
 
+/// Judges a step that has succeeded or was skipped. A line that gives a reason may depend on what has yet to run, and a
+/// late result may make work that was to be sent again.
+fn follows_plan(lines: &[PlannedStep], step: &StepView, kept_items: u32) -> bool {
+    let is_certain = |line: &PlannedStep, action: &str| line.action == action && line.why.is_empty();
+    let may_keep = |line: &PlannedStep| matches!(line.action.as_str(), "keep" | "resend");
+    let items = |line: &PlannedStep| line.items.unwrap_or(0);
+    // A child workflow that goes on may find nothing to do.
+    let is_child = step.run.is_some() && step.work_id.is_none();
+    match lines {
+        [] => false,
+        _ if step.state == StepState::Skipped => !lines.iter().any(|line| is_certain(line, "keep")),
+        [line] if line.items.is_none() && step.kept => may_keep(line) || is_child,
+        [line] if line.items.is_none() => !is_certain(line, "keep") && line.action != "skip",
+        _ => {
+            let least = lines.iter().filter(|line| is_certain(line, "keep")).map(items).sum();
+            let most = lines.iter().filter(|line| may_keep(line)).map(items).sum();
+            (least..=most).contains(&kept_items)
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use campanile_model::RunId;
+    use campanile_model::api::UnsettledWork;
 
     use super::*;
     use crate::checks::testing::{Script, accepts, refuses};
@@ -142,23 +176,55 @@ mod tests {
         }
     }
 
+    fn with(event: OrderEvent) -> Script {
+        history("+S").event(Event::Order(event))
+    }
+
     #[test]
-    fn settlements_and_plans_must_come_true() {
-        let with = |event| history("+S").event(Event::Order(event));
+    fn a_settlement_must_end_its_doubt() {
         let settled = |is_in_doubt| with(OrderEvent::Settled { run: RunId(9), step: "a".into(), is_in_doubt });
         accepts("recovery", settled(false));
         refuses("recovery", settled(true));
-        let planned = |action: &str, is_kept| {
-            with(OrderEvent::Planned { run: RunId(9), step: "a".into(), action: action.into(), is_kept })
+    }
+
+    #[test]
+    fn a_run_must_name_what_it_counts() {
+        let mut undo = UnsettledWork::default();
+        (undo.undo, undo.in_doubt) = (true, true);
+        let left = |in_doubt, undo_owed| {
+            with(OrderEvent::Left { run: RunId(9), in_doubt, undo_owed, unsettled: vec![undo.clone()] })
         };
-        accepts("recovery", planned("keep", true));
-        refuses("recovery", planned("keep", false));
-        refuses("recovery", planned("run", true));
+        accepts("recovery", left(1, true));
+        refuses("recovery", left(2, true));
+        refuses("recovery", left(1, false));
+    }
+
+    #[test]
+    fn a_retry_must_follow_its_plan() {
+        let planned = |action: &str, items, kept_items| {
+            let mut line = PlannedStep::default();
+            (line.action, line.items) = (action.to_owned(), items);
+            let mut step = Box::new(StepView::new("a", StepState::Succeeded));
+            step.kept = kept_items > 0;
+            with(OrderEvent::Planned { run: RunId(9), lines: vec![line], step, kept_items })
+        };
+        accepts("recovery", planned("keep", None, 1));
+        accepts("recovery", planned("keep", Some(2), 2));
+        refuses("recovery", planned("keep", None, 0));
+        refuses("recovery", planned("skip", None, 0));
+        refuses("recovery", planned("run", None, 1));
+        refuses("recovery", planned("keep", Some(2), 1));
+        refuses("recovery", planned("run", Some(2), 1));
+    }
+
+    #[test]
+    fn an_order_that_cannot_end_is_found() {
+        refuses("recovery", with(OrderEvent::Stuck { run: RunId(9), why: "its retry was refused".into() }));
     }
 
     #[test]
     fn a_second_input_under_one_id_is_found() {
         let changed = OrderEvent::InputChanged { run: RunId(9), first: "900".into(), second: "901".into() };
-        refuses("recovery", history("+S").event(Event::Order(changed)));
+        refuses("recovery", with(changed));
     }
 }

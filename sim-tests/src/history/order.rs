@@ -1,6 +1,7 @@
 //! Events of the recovery workload ([`crate::workload::recovery`]): what its receiver did, and what its client saw.
 
 use campanile_model::RunId;
+use campanile_model::api::{PlannedStep, StepView, UnsettledWork};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -53,12 +54,25 @@ pub enum OrderEvent {
         step: String,
         is_in_doubt: bool,
     },
-    /// What the plan of a retry said of a step that has then succeeded, and whether the retry `run` has kept it.
+    /// What a run whose steps have all ended says that it has left.
+    Left {
+        run: RunId,
+        in_doubt: u32,
+        undo_owed: bool,
+        unsettled: Vec<UnsettledWork>,
+    },
+    /// What the plan of a retry said of a step, and how that step has ended in the retry `run`.
     Planned {
         run: RunId,
-        step: String,
-        action: String,
-        is_kept: bool,
+        lines: Vec<PlannedStep>,
+        step: Box<StepView>,
+        /// The items whose results it has kept.
+        kept_items: u32,
+    },
+    /// The operator has done what the manual advises, and still cannot finish or undo an order.
+    Stuck {
+        run: RunId,
+        why: String,
     },
     /// The orders have ended, and the deletion of their namespace begins.
     Finished,

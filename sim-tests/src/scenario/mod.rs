@@ -138,7 +138,8 @@ pub struct Workload {
     pub random_definitions: u32,
     /// The percentage of seeds that go deep into one part of the product. See [`crate::workload::generate`].
     pub random_deep: u32,
-    /// The recovery and function workloads have several clients, more failures, and deploys that strand runs.
+    /// The workflow, recovery and function workloads have more clients. Orders also meet more failures, and deploys that
+    /// strand runs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub deep: bool,
     /// Explicit operations, written by hand or by `shrink`. If there are any, the seed generates no plan.

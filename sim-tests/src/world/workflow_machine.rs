@@ -36,7 +36,10 @@ impl WorkflowMachine {
         let (targets, stop) = (Targets::new(WEBHOOK_ADDRESS, recorder.clone()), Arc::<AtomicBool>::default());
         machine.spawn(serve(targets.clone()));
         let nodes = api_addresses(scenario.nodes).collect();
-        Some(Self { task: machine.spawn(workflows::run(nodes, scripts, rng, targets, stop.clone())), stop })
+        Some(Self {
+            task: machine.spawn(workflows::run(nodes, scripts, scenario.workload.deep, rng, targets, stop.clone())),
+            stop,
+        })
     }
 
     /// Stops generating workflows. Those that have begun go on to their end.

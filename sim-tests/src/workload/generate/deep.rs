@@ -1,6 +1,7 @@
 //! Turns some seeds into deep ones. A seed with every feature spends too little time on each to reach its rare states.
 //!
 //! - An *order seed* runs only the recovery and function workloads, under the seed's usual faults.
+//! - A *graph seed* runs only generated workflows and machines, and compares each retry with its plan.
 //! - A *repair seed* repairs the only follower that has acknowledged writes, from the follower that lacks them, while the
 //!   leader stays down. A repair that drops the log then loses those writes.
 
@@ -11,25 +12,26 @@ use super::{faults, world_seed};
 use crate::plan::{Fault, NodeRole, NodeSelector, PlannedFault};
 use crate::scenario::{Scenario, Workload};
 
-/// One deep seed in this many is a repair seed.
-const REPAIR_EVERY: u64 = 4;
 /// A repair seed begins its faults again after this time.
 const REPAIR_PERIOD: Millis = Millis::from_secs(25);
 
 /// Makes the scenario deep if the seed is. A repair needs three nodes, so it needs `may_resize` for another number.
 pub fn apply(scenario: &mut Scenario, may_resize: bool, seed: u64) {
-    // This factor spreads the seeds evenly, and puts both kinds among the first four.
+    // This factor spreads the seeds evenly, and puts every kind among the first 16.
     let position = (world_seed(seed) * 13 + 85) % 100;
     if position >= u64::from(std::mem::take(&mut scenario.workload.random_deep)) {
         return;
     }
-    if position.is_multiple_of(REPAIR_EVERY) && (may_resize || scenario.nodes == 3) {
-        (scenario.nodes, scenario.swarm, scenario.faults) = (3, None, repairs(scenario.span, seed));
-    } else {
-        scenario.workload = Workload { random_recovery: 100, random_functions: 100, deep: true, ..Workload::default() };
-        // Its seconds cost twice as much as those of other seeds.
-        (scenario.span, scenario.final_phase) = (Millis(scenario.span.0 / 2), false);
-    }
+    scenario.workload = match position % 5 {
+        4 if may_resize || scenario.nodes == 3 => {
+            (scenario.nodes, scenario.swarm, scenario.faults) = (3, None, repairs(scenario.span, seed));
+            return;
+        }
+        3 => Workload { random_workflows: 100, random_machines: 100, deep: true, ..Workload::default() },
+        _ => Workload { random_recovery: 100, random_functions: 100, deep: true, ..Workload::default() },
+    };
+    // Its seconds cost twice as much as those of other seeds.
+    (scenario.span, scenario.final_phase) = (Millis(scenario.span.0 / 2), false);
 }
 
 fn repairs(span: Millis, seed: u64) -> Vec<PlannedFault> {
@@ -56,12 +58,13 @@ mod tests {
     use crate::workload::generate::resolve_scenario;
 
     #[test]
-    fn the_first_seeds_of_the_default_scenario_have_both_kinds() {
+    fn the_first_seeds_of_the_default_scenario_have_every_kind() {
         let full = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
         let seeds = |is_kind: fn(&scenario::Scenario) -> bool| -> Vec<u64> {
             (1..=16).filter(|seed| is_kind(&resolve_scenario(&full, *seed))).collect()
         };
-        assert_eq!(seeds(|it| it.workload.deep), [2, 9, 10]);
+        assert_eq!(seeds(|it| it.workload.deep && it.workload.random_recovery > 0), [2, 9, 10]);
+        assert_eq!(seeds(|it| it.workload.deep && it.workload.random_workflows > 0), [11]);
         assert_eq!(seeds(|it| it.faults.iter().any(|planned| planned.fault.name() == "repair_state")), [3]);
     }
 

@@ -13,16 +13,24 @@ pub const BILLED: &str = "billed";
 pub const APPROVAL: &str = "approve";
 pub const FAN_OUT: &str = "stock";
 pub const CARD: &str = "card";
+pub const FALLBACK: &str = "invoice";
+/// A task that is `at_most_once`, because its receiver ignores ids.
+pub const TEXT: &str = "text";
+/// The tasks that also get jobs of their own.
+pub const JOBS: [&str; 3] = ["pay", TEXT, FAN_OUT];
 /// The piece that both the card and its fallback do.
 pub const PAYMENT: &str = "payment";
 const ALL_SEATS: [u32; 4] = [1, 2, 3, 4];
 
 /// An order as its newest run has it. The total only grows.
+#[derive(Clone)]
 pub struct Order {
     pub number: u64,
     pub is_billed: bool,
     pub seats: Vec<u32>,
     pub total: u32,
+    /// No deadline or other payload gives a retry a reason to fail.
+    pub can_succeed: bool,
 }
 
 impl Order {
@@ -47,7 +55,11 @@ impl Order {
 
     /// Returns the other pieces of a success.
     pub fn others(&self) -> Vec<String> {
-        if self.is_billed { pieces(&[PAYMENT, "ship"], &[], &[]) } else { pieces(&["note"], &["label"], &self.seats) }
+        if self.is_billed {
+            pieces(&[PAYMENT, TEXT, "ship"], &[], &[])
+        } else {
+            pieces(&["note"], &["label"], &self.seats)
+        }
     }
 
     /// Returns the pieces with an undo that any run of the chain may have done.
@@ -61,8 +73,13 @@ impl Order {
     }
 
     pub fn repeated_by_force(&self) -> Vec<String> {
-        Self { seats: ALL_SEATS.into(), ..*self }.others()
+        [Self { seats: ALL_SEATS.into(), ..*self }.others(), vec![FALLBACK.to_owned()]].concat()
     }
+}
+
+/// Returns whether a step with an undo does this piece.
+pub fn is_piece_of(piece: &str, step: &str) -> bool {
+    piece.starts_with(if step == CARD { "charge" } else { step })
 }
 
 /// Returns the pieces in `whole`, and those in `each` with each of the numbers.
@@ -86,15 +103,19 @@ fn billed(retry: &Value) -> Value {
     let charge = work("['charge-' + string(payload.total), 'payment']");
     let refund = work("[steps.card.output, 'payment']");
     json!({"defaults": {"retry": retry}, "steps": {
-        APPROVAL: {"signal": {}, "timeout": "1s", "with": {"total": "payload.total"}},
+        APPROVAL: {"signal": {}, "timeout": "10s", "with": {"total": "payload.total"}},
         "hold": with(hold.clone(), &json!({"undo": hold})),
         FAN_OUT: {"needs": ["hold"], "task": FAN_OUT, "with": parts["with"], "undo": parts},
         CARD: {
             "needs": [APPROVAL, FAN_OUT], "task": "charge", "optional": true, "undo": refund,
             "with": with(charge["with"].clone(), &json!({"needs_approval": "true"})),
         },
-        "invoice": with(work("['payment']"), &json!({"needs": [CARD], "if": "steps.card.state == 'failed'"})),
-        "ship": {"needs": [CARD, "invoice"], "task": "ship", "with": work("['ship']")["with"]},
+        TEXT: {
+            "needs": ["hold"], "task": TEXT, "retry": retry,
+            "with": with(work("['text']")["with"].clone(), &json!({"ignores_id": "true"})),
+        },
+        FALLBACK: with(work("['payment', 'invoice']"), &json!({"needs": [CARD], "if": "steps.card.state == 'failed'"})),
+        "ship": {"needs": [CARD, FALLBACK], "task": "ship", "with": work("['ship']")["with"]},
         "mail": with(work("[]"), &json!({"needs": ["ship"]})),
     }})
 }
@@ -127,6 +148,8 @@ pub fn all() -> Vec<(&'static str, TaskSpec)> {
         ("charge", json!({"target": {"queue": {"name": QUEUE}}, "retry": retry, "dedup": dedup, "concurrency": limit})),
         (FAN_OUT, json!({"target": {"queue": {"name": QUEUE}}, "shards": 2, "retry": retry})),
         ("ship", json!({"target": {"queue": {"name": QUEUE}}, "retry": {"max_attempts": 1}})),
+        ("pay", json!({"target": {"queue": {"name": QUEUE}}, "retry": retry})),
+        (TEXT, json!({"target": {"queue": {"name": QUEUE}}, "retry": retry, "delivery": "at_most_once"})),
         (BILLED, json!({"target": {"workflow": billed(&retry)}})),
         ("parcel", json!({"target": {"workflow": parcel}, "retention": {"runs": 1, "age": "0s"}})),
         ("order", json!({"target": {"workflow": order}, "concurrency": limit})),

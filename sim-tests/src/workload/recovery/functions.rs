@@ -10,8 +10,8 @@ use campanile_model::{Json, Rule, RunId, RunState, StepState};
 use rand::RngExt;
 use tokio::time::sleep;
 
+use super::Driver;
 use super::shop::{self, Sale};
-use super::{Driver, MAX_RUNS};
 use crate::history::OrderEvent;
 use crate::workload::nodes::unless;
 
@@ -56,7 +56,7 @@ impl Driver {
             if run.state == RunState::Succeeded {
                 return Ok(None);
             }
-            if number == MAX_RUNS || self.is_stopped() {
+            if (is_refunded && self.is_stopped()) || !self.goes_on(&run, number) {
                 break;
             }
             // Either of these would ship a refunded order, or charge again.
@@ -67,7 +67,7 @@ impl Driver {
             if run.in_doubt > 0 && self.rng.random_bool(0.4) {
                 self.settle_steps(id, sale, &steps).await?;
             }
-            if link.is_some() && self.rng.random_bool(0.3) {
+            if link.is_some() && !self.is_stopped() && self.rng.random_bool(0.3) {
                 // This must be refused if the parcel may have been sent.
                 let reject = |client: Client| async move { client.reject_step(id, shop::PARCEL, "no").await };
                 unless("run_live", unless("signal_refused", self.nodes.call_with_retry(reject).await))?;
@@ -80,7 +80,7 @@ impl Driver {
             {
                 return Box::pin(self.follow_journal(retry, dearer)).await;
             }
-            match self.retry(id, &RetryRequest::default()).await? {
+            match self.insist(&run, &RetryRequest::default()).await? {
                 Some(retry) => id = retry,
                 None => break,
             }
@@ -88,22 +88,24 @@ impl Driver {
         Ok(Some(id))
     }
 
-    /// Settles the steps whose work the books show as made.
+    /// Settles the steps in doubt as the books say, and those that the books show as made.
     async fn settle_steps(&mut self, run: RunId, sale: Sale, steps: &[StepView]) -> Result<(), Error> {
         for step in steps.iter().filter(|step| step.state != StepState::Succeeded) {
             let piece = match step.step.as_str() {
-                "charge" => sale.charge(),
-                shop::PARCEL => "ship".to_owned(),
-                other => other.to_owned(),
+                shop::PARCEL => "ship",
+                name @ ("charge" | "refund" | "mail" | "sms" | "label") => name,
+                _ => continue,
             };
-            if self.books.lock().made.contains(&(sale.order, piece)) {
-                let mut request = SettleRequest::new(true);
-                (request.step, request.output) = (Some(step.step.clone()), Some(Json::from_value(&"settled".into())));
-                if self.settle(run, &request).await? {
-                    let after = self.steps(run, None).await?;
-                    let is_in_doubt = after.iter().any(|after| after.step == step.step && after.outcome_unknown);
-                    self.record(OrderEvent::Settled { run, step: step.step.clone(), is_in_doubt });
-                }
+            let is_made = self.books.close(sale.order, run).made.contains(&(sale.order, piece.to_owned()));
+            let mut request = SettleRequest::new(is_made);
+            request.step = Some(step.step.clone());
+            request.output = is_made.then(|| Json::from_value(&"settled".into()));
+            let has_ended = (is_made || step.outcome_unknown) && self.settle(run, &request).await?;
+            // The courier's own steps would have to be settled first.
+            if has_ended && !(step.step == shop::PARCEL && sale.has_courier()) {
+                let after = self.steps(run, None).await?;
+                let is_in_doubt = after.iter().any(|after| after.step == step.step && after.outcome_unknown);
+                self.record(OrderEvent::Settled { run, step: step.step.clone(), is_in_doubt });
             }
         }
         Ok(())
@@ -123,7 +125,7 @@ impl Driver {
 
     /// Approves or rejects a run, before or during its wait, or lets that time out. Returns whether it has approved.
     async fn answer(&mut self, run: RunId, has_queues: bool) -> Result<bool, Error> {
-        let choice = self.rng.random_range(0..8);
+        let choice = self.rng.random_range(if self.is_stopped() { 2..8 } else { 0..8 });
         sleep(Duration::from_millis(self.rng.random_range(0..900))).await;
         let send = |client: Client| async move {
             match choice {

@@ -1,12 +1,15 @@
 //! The recovery workload and the function workload. Each has a namespace of its own with a small quota. Clients place
-//! orders, one after the other, and then act as the operator who cancels, retries, forces and settles their runs. At the
-//! end the namespace is deleted.
+//! orders, one after the other, and then act as the operator who cancels, retries, forces and settles their runs. When the
+//! faults have ended, the receiver stops failing, and each client must bring its last order to an end. Then the namespace
+//! is deleted.
 //!
 //! The history has only what the clients and the receiver saw, as [`crate::history::OrderEvent`]s.
 
 mod definitions;
 pub mod functions;
+mod jobs;
 mod orders;
+pub mod plans;
 mod receiver;
 mod shop;
 
@@ -31,6 +34,8 @@ use crate::history::{Event, OrderEvent};
 pub const NAMESPACE: &str = "recovery";
 /// The most runs in the chain of one order.
 const MAX_RUNS: usize = 6;
+/// An order is stuck if this many of its runs fail after the faults. The first may have begun before.
+const LAST_RUNS: u32 = 4;
 /// The clients of a deep seed. Other seeds have one.
 const DEEP_CLIENTS: u64 = 3;
 
@@ -51,7 +56,8 @@ pub async fn run(
 ) {
     let namespace = if kind == Kind::Workflows { NAMESPACE } else { functions::NAMESPACE };
     let nodes = Nodes::new(addresses.clone(), namespace);
-    let driver = Driver { nodes, is_deep, rng, recorder: recorder.clone(), books: Books::default(), stop };
+    let driver =
+        Driver { nodes, is_deep, rng, recorder: recorder.clone(), books: Books::default(), stop, last_runs: 0 };
     if let Err(error) = driver.run(kind, namespace, addresses).await {
         let (what, error) = (format!("the result of the {namespace} workload"), error.to_string());
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
@@ -66,6 +72,8 @@ struct Driver {
     recorder: Recorder,
     books: Books,
     stop: Arc<AtomicBool>,
+    /// The runs that have failed since `stop` was set.
+    last_runs: u32,
 }
 
 impl Driver {
@@ -82,8 +90,8 @@ impl Driver {
         let mut shop = None;
         if kind == Kind::Functions {
             let client = Client::builder(addresses).namespace(namespace).token(MASTER_KEY)?.build()?;
-            let Self { rng, recorder, books, .. } = self.fork();
-            let worker = shop::worker(client, rng, recorder, books)?;
+            let Self { rng, recorder, books, stop, .. } = self.fork();
+            let worker = shop::worker(client, rng, recorder, books, stop)?;
             shop = Some(worker.handle());
             campanile_seam::spawn(worker.run());
         }
@@ -118,8 +126,8 @@ impl Driver {
         for (name, spec) in tasks {
             self.put(name, spec).await?;
         }
-        let Self { nodes, is_deep, rng, recorder, books, .. } = self.fork();
-        campanile_seam::spawn(Receiver::new(is_deep, rng, recorder, books).run(nodes));
+        let Self { nodes, is_deep, rng, recorder, books, stop, .. } = self.fork();
+        campanile_seam::spawn(Receiver::new(is_deep, rng, recorder, books, stop).run(nodes));
         Ok(())
     }
 
@@ -132,6 +140,9 @@ impl Driver {
         let mut order = first;
         while !self.is_stopped() {
             let result = match kind {
+                Kind::Workflows if self.rng.random_bool(0.5) && self.nodes.has(Rule::TypedFailures).await? => {
+                    self.follow_job(order).await
+                }
                 Kind::Workflows => self.follow_workflow(order).await,
                 Kind::Functions => self.follow_function(order).await,
             };
@@ -175,15 +186,52 @@ impl Driver {
         Ok(self.nodes.call_once(|client| async move { client.submit_job(task, job, options).await }).await?.run)
     }
 
-    /// Asks for the retry of a run, and returns the run that retries it now, if any.
-    async fn retry(&mut self, run: RunId, request: &RetryRequest) -> Result<Option<RunId>, Error> {
+    /// Asks for the retry of a run, and returns the run that retries it now.
+    async fn ask_for_retry(&mut self, run: RunId, request: &RetryRequest) -> Result<RunId, Error> {
         match self.nodes.call_with_retry(|client| async move { client.retry_run(run, request, None).await }).await {
-            Ok(started) => Ok(Some(started.run)),
             // The response to the same request may have been lost.
-            Err(error) if error.code() == Some("already_retried") => Ok(self.read(run).await?.retried_as),
-            Err(error) if is_refusal(&error) => Ok(None),
-            Err(error) => Err(error),
+            Err(error) if is_refusal(&error) => self.read(run).await?.retried_as.ok_or(error),
+            started => Ok(started?.run),
         }
+    }
+
+    /// Asks for a retry that may be refused.
+    async fn retry(&mut self, run: RunId, request: &RetryRequest) -> Result<Option<RunId>, Error> {
+        match self.ask_for_retry(run, request).await {
+            Err(error) if is_refusal(&error) => Ok(None),
+            retry => retry.map(Some),
+        }
+    }
+
+    /// Asks for a retry that must not be refused.
+    async fn insist(&mut self, run: &RunView, request: &RetryRequest) -> Result<Option<RunId>, Error> {
+        loop {
+            match self.ask_for_retry(run.id, request).await {
+                Err(error) if error.code() == Some("run_live") => sleep(RETRY_DELAY).await,
+                Err(error) if is_refusal(&error) => {
+                    if run.durable {
+                        // This fails if retention has removed the steps.
+                        self.steps(run.id, None).await?;
+                    }
+                    self.record(OrderEvent::Stuck { run: run.id, why: error.to_string() });
+                    return Ok(None);
+                }
+                retry => return retry.map(Some),
+            }
+        }
+    }
+
+    /// Returns whether to retry a run that has failed, and has this number in its chain.
+    fn goes_on(&mut self, run: &RunView, number: usize) -> bool {
+        if !self.is_stopped() {
+            return number < MAX_RUNS;
+        }
+        self.last_runs += 1;
+        if self.last_runs == LAST_RUNS {
+            let why = format!("its retries keep failing without a fault: {:?}", run.attempts.last());
+            self.record(OrderEvent::Stuck { run: run.id, why });
+        }
+        self.last_runs < LAST_RUNS
     }
 
     /// Like [`Self::retry`], with `force`. It is sent once, because a repeat would start a second run.
@@ -207,7 +255,7 @@ impl Driver {
 
     /// Waits for the end of a run, which it may cancel first.
     async fn finish(&mut self, run: RunId) -> Result<RunView, Error> {
-        if self.rng.random_bool(0.3) {
+        if !self.is_stopped() && self.rng.random_bool(0.3) {
             sleep(Duration::from_millis(self.rng.random_range(0..1200))).await;
             let is_forced = self.rng.random_bool(0.2);
             let cancel = |client: Client| async move {
@@ -234,7 +282,7 @@ impl Driver {
     }
 }
 
-/// Returns whether nothing is left to undo, the retry is not safe, or steps are still being stopped.
+/// Returns whether nothing is left to undo, the retry is not safe or has been made, or steps are still being stopped.
 fn is_refusal(error: &Error) -> bool {
-    matches!(error.code(), Some("invalid_field" | "retry_refused" | "run_live"))
+    matches!(error.code(), Some("invalid_field" | "retry_refused" | "already_retried" | "run_live"))
 }

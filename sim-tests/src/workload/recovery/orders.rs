@@ -2,28 +2,32 @@
 //! steps, with another payload, only for the undos, by force, after a success, and a step's own run by hand.
 
 use campanile_client::{Client, Error};
-use campanile_model::api::{PlannedStep, RetryFrom, RetryRequest, RunView, SettleRequest};
+use campanile_model::api::{RetryFrom, RetryRequest, RunView, SettleRequest};
 use campanile_model::{Rule, RunId, RunState, StepState};
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
+use tokio::time::sleep;
 
-use super::definitions::{APPROVAL, BILLED, CARD, FAN_OUT, ORDERS, Order, PAYMENT};
-use super::{Driver, MAX_RUNS, is_refusal};
+use super::definitions::{APPROVAL, BILLED, CARD, FALLBACK, FAN_OUT, ORDERS, Order, PAYMENT, is_piece_of};
+use super::plans::Plan;
+use super::{Driver, MAX_RUNS};
 use crate::history::OrderEvent;
-use crate::workload::nodes::unless;
+use crate::workload::nodes::{RETRY_DELAY, unless};
 
 impl Driver {
     pub(super) async fn follow_workflow(&mut self, number: u64) -> Result<(), Error> {
-        let is_billed = self.nodes.has(Rule::GuardedResults).await? && self.rng.random_bool(0.6);
+        let is_guarded = self.nodes.has(Rule::GuardedResults).await?;
+        let is_billed = is_guarded && self.rng.random_bool(0.6);
         let task = if is_billed { BILLED } else { ORDERS[usize::from(self.rng.random_bool(0.3))] };
-        let mut order = Order { number, is_billed, seats: vec![1, 2, 3], total: Order::FIRST_TOTAL };
+        let can_succeed = task != ORDERS[1];
+        let mut order = Order { number, is_billed, seats: vec![1, 2, 3], total: Order::FIRST_TOTAL, can_succeed };
         let is_exact = self.nodes.has(Rule::WorkRecords).await?;
         let (mut chain, mut done) = (vec![self.submit(task, Some(order.payload())).await?], None);
-        let mut plan = Vec::new();
+        let mut plan = Plan::default();
         loop {
             let newest = chain[chain.len() - 1];
-            if is_billed && self.rng.random_bool(0.75) {
-                self.approve(newest, &order).await?;
+            if is_billed {
+                self.answer_approval(newest, &order).await?;
             }
             self.finish(newest).await?;
             let run = self.read(newest).await?;
@@ -31,33 +35,89 @@ impl Driver {
                 done = Some([order.undoable(), order.others()].concat());
             }
             self.record_end(&order, &run, done.as_deref(), is_exact);
-            self.compare_with_plan(newest, &plan).await?;
-            if chain.len() == MAX_RUNS || self.is_stopped() {
+            plan.compare(&mut self.nodes, newest, &self.recorder).await?;
+            let may_recover = is_guarded && done.is_none();
+            let goes_on = if may_recover {
+                self.goes_on(&run, chain.len())
+            } else {
+                chain.len() < MAX_RUNS && !self.is_stopped()
+            };
+            if !goes_on {
                 return Ok(());
             }
-            let request = match done {
-                Some(_) => RetryRequest { from: Some(RetryFrom::Steps(vec!["mail".into()])), ..Default::default() },
-                None => self.choose_retry(&mut order, &run, is_exact).await?,
-            };
-            plan = if is_exact { self.plan_retry(newest, &request).await? } else { Vec::new() };
-            if request.force {
-                // Work that has an undo is undone before it is repeated, and work in doubt keeps its id.
-                self.record(OrderEvent::Excused { order: number, pieces: order.repeated_by_force() });
-                chain.extend(self.force(newest, &request).await?);
-            } else {
-                // An earlier run must be refused, or else it continues the chain.
-                let earlier = chain.choose(&mut self.rng).copied().filter(|_| request.payload.is_none());
-                for id in earlier.into_iter().chain([newest]) {
-                    if let Some(retry) = self.retry(id, &request).await?.filter(|retry| !chain.contains(retry)) {
-                        chain.push(retry);
-                        break;
-                    }
+            let mut retry = None;
+            if !may_recover || (!self.is_stopped() && self.rng.random_bool(0.75)) {
+                let mut changed = order.clone();
+                let request = match done {
+                    Some(_) => RetryRequest { from: Some(RetryFrom::Steps(vec!["mail".into()])), ..Default::default() },
+                    None => self.choose_retry(&mut changed, &run, is_exact).await?,
+                };
+                plan = Plan::read(&mut self.nodes, newest, &request).await?;
+                retry = self.retry_chain(&order, &chain, &request).await?;
+                if retry.is_some() {
+                    order = changed;
                 }
             }
-            if chain.last() == Some(&newest) {
-                return Ok(());
+            if retry.is_none()
+                && may_recover
+                && let Some(request) = self.prepare_recovery(&order, newest).await?
+            {
+                plan = Plan::read(&mut self.nodes, newest, &request).await?;
+                retry = self.insist(&run, &request).await?;
+            }
+            let Some(retry) = retry else { return Ok(()) };
+            chain.push(retry);
+        }
+    }
+
+    /// Sends a request that may be refused, and returns the new run.
+    async fn retry_chain(
+        &mut self,
+        order: &Order,
+        chain: &[RunId],
+        request: &RetryRequest,
+    ) -> Result<Option<RunId>, Error> {
+        let newest = chain[chain.len() - 1];
+        if request.force {
+            // Work that has an undo is undone before it is repeated, and work in doubt keeps its id.
+            self.record(OrderEvent::Excused { order: order.number, pieces: order.repeated_by_force() });
+            return self.force(newest, request).await;
+        }
+        // An earlier run must be refused, or else it continues the chain.
+        let earlier = chain.choose(&mut self.rng).copied().filter(|_| request.payload.is_none());
+        for id in earlier.into_iter().chain([newest]) {
+            if let Some(retry) = self.retry(id, request).await?.filter(|retry| !chain.contains(retry)) {
+                return Ok(Some(retry));
             }
         }
+        Ok(None)
+    }
+
+    /// Does what the manual advises: settles the work in doubt, and returns the retry that finishes the order or else
+    /// undoes it. Returns `None` if it is undone.
+    async fn prepare_recovery(&mut self, order: &Order, id: RunId) -> Result<Option<RetryRequest>, Error> {
+        let finish = &RetryRequest { from: Some(RetryFrom::Failed), ..RetryRequest::default() };
+        // After a forced cancel, the steps end later than the run.
+        let plan = |client: Client| async move { client.plan_retry(id, finish).await };
+        while self.nodes.call_with_retry(plan).await.is_err_and(|error| error.code() == Some("run_live")) {
+            sleep(RETRY_DELAY).await;
+        }
+        let run = self.read(id).await?;
+        self.record_left(&run);
+        self.settle_by_books(order, &run).await?;
+        let run = self.read(id).await?;
+        self.record_left(&run);
+        let may_have_fallback = order.is_billed && self.books.lock().made.contains(&(order.number, FALLBACK.into()));
+        if order.can_succeed && !may_have_fallback {
+            return Ok(Some(finish.clone()));
+        }
+        let undo = RetryRequest { from: Some(RetryFrom::Undo), resend: true, ..RetryRequest::default() };
+        Ok((run.undo_owed || run.in_doubt > 0).then_some(undo))
+    }
+
+    fn record_left(&self, run: &RunView) {
+        let RunView { id, in_doubt, undo_owed, .. } = *run;
+        self.record(OrderEvent::Left { run: id, in_doubt, undo_owed, unsettled: run.unsettled.clone() });
     }
 
     /// Records what the end of a run promises. `done` has the pieces of the chain's success, if it has one.
@@ -67,10 +127,12 @@ impl Driver {
             self.record(OrderEvent::Excused { order: order.number, pieces: vec![PAYMENT.to_owned()] });
         }
         // A run that ends at once, by force or before it has started, has an attempt without an error, or none.
-        let has_undone = run.attempts.last().is_some_and(|last| !last.error.is_empty()) && run.failed_undos == 0;
+        let has_undone = run.attempts.last().is_some_and(|last| !last.error.is_empty());
+        let is_named = |piece: &String| run.unsettled.iter().any(|left| is_piece_of(piece, &left.step));
         let undone = match done {
             Some(_) => order.for_other_totals(),
-            None if has_undone && run.in_doubt == 0 && !run.undo_owed => order.all_undoable(),
+            None if has_undone && is_exact => order.all_undoable().into_iter().filter(|it| !is_named(it)).collect(),
+            None if has_undone && run.failed_undos == 0 => order.all_undoable(),
             None => Vec::new(),
         };
         let done = done.unwrap_or_default().to_vec();
@@ -101,34 +163,22 @@ impl Driver {
             5 if is_exact => (request.from, request.force) = (None, true),
             _ => {}
         }
+        order.can_succeed &= request.payload.is_none();
         Ok(request)
     }
 
-    async fn plan_retry(&mut self, run: RunId, request: &RetryRequest) -> Result<Vec<PlannedStep>, Error> {
-        match self.nodes.call_with_retry(|client| async move { client.plan_retry(run, request).await }).await {
-            Err(error) if is_refusal(&error) => Ok(Vec::new()),
-            plan => Ok(plan?.steps),
+    async fn answer_approval(&mut self, run: RunId, order: &Order) -> Result<(), Error> {
+        let approves = self.is_stopped() || self.rng.random_bool(0.75);
+        if approves {
+            self.record(OrderEvent::Approved { order: order.number, piece: order.charge() });
         }
-    }
-
-    /// Records what has become of the plan for each single step that has succeeded.
-    async fn compare_with_plan(&mut self, run: RunId, plan: &[PlannedStep]) -> Result<(), Error> {
-        let steps = if plan.is_empty() { Vec::new() } else { self.steps(run, None).await? };
-        for step in steps.iter().filter(|step| step.state == StepState::Succeeded && step.items.is_none()) {
-            let planned = plan.iter().find(|planned| planned.step == step.step);
-            // A late result may make work in doubt after the plan was read, and a step that is only undone shows as kept.
-            let is_certain = |planned: &&PlannedStep| !matches!(planned.action.as_str(), "resend" | "undo");
-            if let Some(PlannedStep { action, .. }) = planned.filter(is_certain) {
-                let (step, action, is_kept) = (step.step.clone(), action.clone(), step.kept);
-                self.record(OrderEvent::Planned { run, step, action, is_kept });
+        let send = |client: Client| async move {
+            if approves {
+                client.signal_step(run, APPROVAL, None).await
+            } else {
+                client.reject_step(run, APPROVAL, "no").await
             }
-        }
-        Ok(())
-    }
-
-    async fn approve(&mut self, run: RunId, order: &Order) -> Result<(), Error> {
-        self.record(OrderEvent::Approved { order: order.number, piece: order.charge() });
-        let send = |client: Client| async move { client.signal_step(run, APPROVAL, None).await };
+        };
         unless("signal_refused", self.nodes.call_with_retry(send).await).map(drop)
     }
 
@@ -137,7 +187,7 @@ impl Driver {
         // The receiver knows only the ids of a fan-out's parts.
         for piece in run.unsettled.iter().filter(|piece| piece.in_doubt && (piece.step != FAN_OUT || piece.undo)) {
             let Some(id) = piece.work_id else { continue };
-            let output = self.books.lock().output_or_void(id);
+            let output = self.books.close(order.number, run.id).outputs.get(&id).cloned();
             let mut request = SettleRequest::new(output.is_some());
             (request.step, request.item, request.undo) = (Some(piece.step.clone()), piece.item, piece.undo);
             (request.work_id, request.output) = (piece.work_id, output.filter(|_| !piece.undo));

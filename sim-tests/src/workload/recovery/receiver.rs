@@ -1,6 +1,7 @@
 //! The receiver of the recovery workload: a worker that fails before and after its effects, loses answers, and drops repeats by id.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use rand::rngs::SmallRng;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
-use super::definitions::PAYMENT;
+use super::definitions::FALLBACK;
 use crate::history::{Event, OrderEvent};
 use crate::workload::generate::QUEUE;
 use crate::workload::nodes::{Nodes, RETRY_DELAY};
@@ -31,9 +32,9 @@ pub struct Books(Arc<Mutex<Entries>>);
 
 #[derive(Default)]
 pub struct Entries {
-    outputs: BTreeMap<OccurrenceId, Json>,
-    /// Requests for these ids are dropped if they were accepted before that time.
-    voided: BTreeMap<OccurrenceId, Instant>,
+    pub outputs: BTreeMap<OccurrenceId, Json>,
+    /// For each order: requests are dropped that were accepted up to that time, or are of runs up to that one.
+    pub voided: BTreeMap<u64, (Instant, RunId)>,
     /// Each order's pieces that were ever done.
     pub made: BTreeSet<(u64, String)>,
 }
@@ -42,13 +43,12 @@ impl Books {
     pub fn lock(&self) -> MutexGuard<'_, Entries> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-impl Entries {
-    /// Returns the output of work that was done. Otherwise makes sure that no request on its way will do it.
-    pub fn output_or_void(&mut self, id: OccurrenceId) -> Option<Json> {
-        self.voided.insert(id, Instant::now());
-        self.outputs.get(&id).cloned()
+    /// Makes sure that no request that is still on its way changes the books of an order, whose run has ended.
+    pub fn close(&self, order: u64, run: RunId) -> MutexGuard<'_, Entries> {
+        let mut entries = self.lock();
+        entries.voided.insert(order, (Instant::now(), run));
+        entries
     }
 }
 
@@ -58,6 +58,9 @@ struct Work {
     pieces: Vec<String>,
     #[serde(default)]
     needs_approval: bool,
+    /// The work is done at every request, like a text message.
+    #[serde(default)]
+    ignores_id: bool,
 }
 
 pub struct Receiver {
@@ -65,13 +68,15 @@ pub struct Receiver {
     rng: SmallRng,
     recorder: Recorder,
     books: Books,
+    /// Once this is set, nothing fails.
+    stop: Arc<AtomicBool>,
     unanswered: BTreeSet<RunId>,
     inputs: BTreeMap<OccurrenceId, Json>,
 }
 
 impl Receiver {
-    pub fn new(is_deep: bool, rng: SmallRng, recorder: Recorder, books: Books) -> Self {
-        Self { is_deep, rng, recorder, books, unanswered: BTreeSet::new(), inputs: BTreeMap::new() }
+    pub fn new(is_deep: bool, rng: SmallRng, recorder: Recorder, books: Books, stop: Arc<AtomicBool>) -> Self {
+        Self { is_deep, rng, recorder, books, stop, unanswered: BTreeSet::new(), inputs: BTreeMap::new() }
     }
 
     pub async fn run(mut self, mut nodes: Nodes) {
@@ -113,7 +118,7 @@ impl Receiver {
 
     fn work(&mut self, claimed: &ClaimedRun, accepted_at: Instant, may_fail_late: bool) -> Option<RunReport> {
         let (id, run, token, input) = (claimed.occurrence, claimed.run, claimed.token, claimed.payload.as_ref()?);
-        let Work { order, mut pieces, needs_approval } = serde_json::from_str(input.as_str()).ok()?;
+        let Work { order, mut pieces, needs_approval, ignores_id } = serde_json::from_str(input.as_str()).ok()?;
         if let Some(part) = claimed.part {
             pieces = vec![pieces.swap_remove(part.index as usize)];
         }
@@ -123,16 +128,20 @@ impl Receiver {
         }
         let is_undo = claimed.workflow.as_ref().is_some_and(|step| step.undo);
         // An ordinary error says that nothing was done, unless the step has an undo. A function or a fallback acts on it.
-        let may_err = claimed.workflow.is_some() && pieces != [PAYMENT];
+        let may_err = claimed.workflow.is_some() && !pieces.iter().any(|piece| piece == FALLBACK) && !ignores_id;
+        let may_fail = !self.stop.load(Ordering::Relaxed);
         let mut books = self.books.lock();
-        if books.voided.get(&id).is_some_and(|at| accepted_at <= *at) {
+        if books.voided.get(&order).is_some_and(|(at, _)| accepted_at <= *at) {
             return None;
         }
-        if !books.outputs.contains_key(&id) && !self.rng.random_bool(FAILURES) {
-            let status = if self.rng.random_bool(0.5) { "ready" } else { "busy" };
+        let is_new = ignores_id || !books.outputs.contains_key(&id);
+        if is_new && !(may_fail && self.rng.random_bool(FAILURES)) {
+            let status = if may_fail && self.rng.random_bool(0.5) { "busy" } else { "ready" };
             books.outputs.insert(id, Json::from_value(&pieces.first().map_or(status, String::as_str).into()));
             books.made.extend(pieces.iter().map(|piece| (order, piece.clone())));
-            self.unanswered.extend(self.rng.random_bool(LOST_ANSWERS[usize::from(self.is_deep)]).then_some(run));
+            if may_fail && self.rng.random_bool(LOST_ANSWERS[usize::from(self.is_deep)]) {
+                self.unanswered.insert(run);
+            }
             self.recorder.record(Event::Order(OrderEvent::Applied { order, pieces, is_undo, run, needs_approval }));
         }
         let is_unanswered = self.unanswered.contains(&run);

@@ -1,6 +1,7 @@
 //! The durable function of the function workload, and the payment provider behind its steps.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ pub const APPROVAL: &str = "approve";
 /// The queue of the messages that come before an approval. Each is the name of a piece of work.
 pub const NOTE: &str = "note";
 pub const PARCEL: &str = "parcel";
+/// A function that sends the parcel of some orders, and may crash after that.
+const COURIER: &str = "courier";
 /// The error of a run that has taken its charge back.
 pub const REFUNDED: &str = "the order was refunded";
 /// The share of a step's tries that get no answer, half of them after their effect.
@@ -35,11 +38,12 @@ pub fn definitions(clients: u64) -> Vec<(&'static str, TaskSpec)> {
             "ship",
             json!({"target": {"queue": {"name": QUEUE}}, "retry": retry, "concurrency": limit, "retention": retention}),
         ),
+        (COURIER, json!({"target": {"queue": {"name": FUNCTION}}, "durable": {"calls": ["ship"]}, "retry": retry})),
         (
             FUNCTION,
             json!({
-                "target": {"queue": {"name": FUNCTION}}, "durable": {"calls": ["ship"]}, "timeout": "4s", "deadline": "20s",
-                "retry": retry, "concurrency": limit, "retention": retention,
+                "target": {"queue": {"name": FUNCTION}}, "durable": {"calls": ["ship", COURIER]},
+                "timeout": "4s", "deadline": "20s", "retry": retry, "concurrency": limit, "retention": retention,
             }),
         ),
     ];
@@ -61,12 +65,18 @@ impl Sale {
     pub fn charge(self) -> String {
         format!("charge-{}", self.total)
     }
+
+    pub fn has_courier(self) -> bool {
+        self.order.is_multiple_of(2)
+    }
 }
 
 struct Provider {
     rng: SmallRng,
     recorder: Recorder,
     books: Books,
+    /// Once this is set, nothing fails.
+    stop: Arc<AtomicBool>,
     /// The keys that it has seen.
     made: BTreeSet<String>,
     /// The first attempt that was told that a key's result is stored.
@@ -76,11 +86,21 @@ struct Provider {
 #[derive(Clone)]
 struct Shop(Arc<Mutex<Provider>>);
 
-pub fn worker(client: Client, rng: SmallRng, recorder: Recorder, books: Books) -> Result<Worker, Error> {
-    let provider = Provider { rng, recorder, books, made: BTreeSet::new(), stored: BTreeMap::new() };
+pub fn worker(
+    client: Client,
+    rng: SmallRng,
+    recorder: Recorder,
+    books: Books,
+    stop: Arc<AtomicBool>,
+) -> Result<Worker, Error> {
+    let provider = Provider { rng, recorder, books, stop, made: BTreeSet::new(), stored: BTreeMap::new() };
     let shop = Shop(Arc::new(Mutex::new(provider)));
     let builder = Worker::builder(client, "shop").queues([FUNCTION]).capacity(4).lease(Duration::from_secs(3));
-    builder.on_durable_task(FUNCTION, &[], move |job| shop.clone().fulfil(job)).build()
+    let courier = shop.clone();
+    builder
+        .on_durable_task(COURIER, &[], move |job| courier.clone().send(job))
+        .on_durable_task(FUNCTION, &[], move |job| shop.clone().fulfil(job))
+        .build()
 }
 
 impl Shop {
@@ -95,7 +115,8 @@ impl Shop {
         self.book(&job, "charge", sale).await?;
         steps.sleep("rest", Duration::from_millis(200)).await;
         let approved = steps.wait::<Value>(APPROVAL, Wait::new().timeout(Duration::from_secs(2))).await;
-        if approved.is_err() || steps.call::<Value>(PARCEL, "ship", work("ship")).await.is_err() {
+        let sender = if sale.has_courier() { COURIER } else { "ship" };
+        if approved.is_err() || steps.call::<Value>(PARCEL, sender, work("ship")).await.is_err() {
             self.book(&job, "refund", sale).await?;
             return Err(JobError::new(REFUNDED).never());
         }
@@ -109,10 +130,15 @@ impl Shop {
         Ok(())
     }
 
+    async fn send(self, job: Job) -> Result<(), JobError> {
+        job.steps().call::<Value>(PARCEL, "ship", job.payload::<Value>()?).await?;
+        if self.provider().fails(0.6) { Err(JobError::new("the courier has crashed")) } else { Ok(()) }
+    }
+
     /// The total is not in the step's input, so only the cluster can keep another payload from its result.
     async fn book(&self, job: &Job, name: &str, sale: Sale) -> Result<(), StepFailed> {
         let body = |_, key: String| async move {
-            let (is_answered, delay) = self.provider().receive(job, &key, sale, name == "refund");
+            let (is_answered, delay) = self.provider().receive(job, &key, sale, name);
             tokio::time::sleep(delay).await;
             if is_answered { Ok(key) } else { Err(JobError::new("no answer")) }
         };
@@ -123,17 +149,25 @@ impl Shop {
 }
 
 impl Provider {
+    fn fails(&mut self, share: f64) -> bool {
+        !self.stop.load(Ordering::Relaxed) && self.rng.random_bool(share)
+    }
+
     /// Returns whether it answers, and after how long. Once a result is stored, it has forgotten the key.
-    fn receive(&mut self, job: &Job, key: &str, sale: Sale, is_undo: bool) -> (bool, Duration) {
-        let is_answered = !self.rng.random_bool(LOST_ANSWERS);
+    fn receive(&mut self, job: &Job, key: &str, sale: Sale, step: &str) -> (bool, Duration) {
+        if self.books.lock().voided.get(&sale.order).is_some_and(|(_, run)| job.run() <= *run) {
+            return (false, Duration::ZERO);
+        }
+        let is_answered = !self.fails(LOST_ANSWERS);
+        let is_undo = step == "refund";
         let is_forgotten = self.stored.get(key).is_some_and(|token| *token < job.token());
         if (is_answered || self.rng.random_bool(0.5)) && (self.made.insert(key.to_owned()) || is_forgotten) {
-            self.books.lock().made.insert((sale.order, sale.charge()));
+            self.books.lock().made.insert((sale.order, step.to_owned()));
             let (order, pieces, run) = (sale.order, vec![sale.charge()], job.run());
             let applied = OrderEvent::Applied { order, pieces, is_undo, run, needs_approval: false };
             self.recorder.record(Event::Order(applied));
         }
-        let is_past_timeout = self.rng.random_bool(0.05);
+        let is_past_timeout = self.fails(0.05);
         (is_answered, Duration::from_millis(if is_past_timeout { 6000 } else { self.rng.random_range(0..300) }))
     }
 }

@@ -21,20 +21,33 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::generate;
 use super::nodes::{Nodes, unless};
 use super::recorder::Recorder;
+use super::recovery::plans::Plan;
 use crate::history::{Event, WorkflowEvent};
 use crate::scenario::workflows::{RunAction, Script, Scripts};
 pub use targets::Targets;
 
 pub const NAMESPACE: &str = "workflows";
-/// How many generated workflows run at one time.
-const CONCURRENT_WORKFLOWS: u32 = 2;
+/// How many generated workflows run at one time. A deep seed has the second.
+const CONCURRENT_WORKFLOWS: [u32; 2] = [2, 8];
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Follows the scenario's scripts and, with `rng`, generated ones until `stop` is set.
-pub async fn run(nodes: Vec<String>, scripts: Scripts, rng: Option<SmallRng>, targets: Targets, stop: Arc<AtomicBool>) {
+pub async fn run(
+    nodes: Vec<String>,
+    scripts: Scripts,
+    is_deep: bool,
+    rng: Option<SmallRng>,
+    targets: Targets,
+    stop: Arc<AtomicBool>,
+) {
     let recorder = targets.recorder.clone();
-    let driver =
-        Driver { nodes: Nodes::new(nodes, NAMESPACE), targets, recorder: recorder.clone(), rejected: BTreeSet::new() };
+    let driver = Driver {
+        nodes: Nodes::new(nodes, NAMESPACE),
+        is_deep,
+        targets,
+        recorder: recorder.clone(),
+        rejected: BTreeSet::new(),
+    };
     if let Err(error) = driver.run(scripts, rng, &stop).await {
         let (what, error) = ("the result of the workflow workload".to_owned(), error.to_string());
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
@@ -44,6 +57,7 @@ pub async fn run(nodes: Vec<String>, scripts: Scripts, rng: Option<SmallRng>, ta
 #[derive(Clone)]
 struct Driver {
     nodes: Nodes,
+    is_deep: bool,
     targets: Targets,
     recorder: Recorder,
     /// The steps that have been sent a rejection.
@@ -63,7 +77,7 @@ impl Driver {
         let mut generated = Vec::new();
         if let Some(mut rng) = rng {
             let lane = |lane| self.clone().follow_generated(lane, SmallRng::from_rng(&mut rng), stop);
-            generated.extend((0..CONCURRENT_WORKFLOWS).map(lane));
+            generated.extend((0..CONCURRENT_WORKFLOWS[usize::from(self.is_deep)]).map(lane));
         }
         campanile_seam::spawn(self.targets.clone().work(self.nodes.clone()));
         futures::try_join!(self.follow_all(scripts, start), try_join_all(generated)).map(drop)
@@ -118,11 +132,19 @@ impl Driver {
         self.finished_runs(name, script).await?;
         if let Some(request) = &script.retry {
             unless("run_not_found", self.read(run).await)?;
+            let plan = if self.is_deep {
+                unless("run_not_found", Plan::read(&mut self.nodes, run, request).await)?
+            } else {
+                None
+            };
             let retry = |client: Client| async move { client.retry_run(run, request, None).await };
             // The request is invalid if nothing has failed.
             let retried = unless("invalid_field", self.nodes.call_with_retry(retry).await);
-            unless("already_retried", unless("run_not_found", unless("retry_refused", retried)))?;
+            let retried = unless("already_retried", unless("run_not_found", unless("retry_refused", retried)))?;
             self.finished_runs(name, script).await?;
+            if let Some((plan, retry)) = plan.zip(retried.flatten().flatten().flatten()) {
+                unless("run_not_found", plan.compare(&mut self.nodes, retry.run, &self.recorder).await)?;
+            }
         }
         Ok(())
     }

@@ -1,0 +1,43 @@
+//! Reads the plan of a retry before it starts, and records it beside what the retry has done.
+
+use campanile_client::{Client, Error};
+use campanile_model::api::{PlannedStep, RetryFrom, RetryRequest};
+use campanile_model::{Rule, RunId, StepState};
+
+use super::is_refusal;
+use crate::history::{Event, OrderEvent};
+use crate::workload::nodes::Nodes;
+use crate::workload::recorder::Recorder;
+
+/// It is empty if the retry has no plan for its steps.
+#[derive(Default)]
+pub struct Plan(Vec<PlannedStep>);
+
+impl Plan {
+    pub async fn read(nodes: &mut Nodes, run: RunId, request: &RetryRequest) -> Result<Self, Error> {
+        if request.from == Some(RetryFrom::Undo) || !nodes.has(Rule::WorkRecords).await? {
+            return Ok(Self::default());
+        }
+        match nodes.call_with_retry(|client| async move { client.plan_retry(run, request).await }).await {
+            Err(error) if is_refusal(&error) => Ok(Self::default()),
+            plan => Ok(Self(plan?.steps)),
+        }
+    }
+
+    /// Records the plan for each step of the finished retry `run` that has succeeded or was skipped.
+    pub async fn compare(&self, nodes: &mut Nodes, run: RunId, recorder: &Recorder) -> Result<(), Error> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let steps = nodes.call_with_retry(|client| async move { client.all_steps(run, None).await }).await?;
+        for step in steps.into_iter().filter(|step| matches!(step.state, StepState::Succeeded | StepState::Skipped)) {
+            let name = step.step.as_str();
+            let read_items = |client: Client| async move { client.all_steps(run, Some(name)).await };
+            let items = if step.items.is_some() { nodes.call_with_retry(read_items).await? } else { Vec::new() };
+            let kept_items = items.iter().filter(|item| item.kept && item.state == StepState::Succeeded).count() as u32;
+            let lines = self.0.iter().filter(|line| line.step == name).cloned().collect();
+            recorder.record(Event::Order(OrderEvent::Planned { run, lines, step: Box::new(step), kept_items }));
+        }
+        Ok(())
+    }
+}
