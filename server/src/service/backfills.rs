@@ -1,6 +1,7 @@
 //! Operations on backfills, which run a task's past occurrences: preview, start, list and cancel.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use campanile_model::api::{BackfillPreview, BackfillRequest, BackfillView, Warning};
 use campanile_model::{
@@ -8,6 +9,7 @@ use campanile_model::{
     TaskId, TaskName, TaskState, Timestamp, limits,
 };
 use campanile_store::{LedgerQuery, View};
+use jiff::civil::Date;
 
 use super::definitions::undecided_after;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
@@ -283,17 +285,73 @@ fn fired_at_other_times(compiled: &CompiledTask, fired: &Fired, from: Timestamp)
     });
     let day_of = |at: &Timestamp| at.to_jiff().map(|at| zone.to_datetime(at).date());
     for fires in others.chunk_by(|one, other| day_of(one) == day_of(other)) {
-        let day = day_of(&fires[0]);
-        let times = plan.firings(fires[0].saturating_sub(DAY)).map(|next| next.scheduled_at);
-        let times = times.skip_while(|at| day_of(at) < day).take_while(|at| day_of(at) == day);
-        let mut free: BTreeSet<_> = times.filter(|at| !fired.contains_key(at) && !moved.contains_key(at)).collect();
-        for fire in fires {
-            let around = free.range(fire..).next().into_iter().chain(free.range(..fire).next_back());
-            if let Some(nearest) = around.copied().min_by_key(|at| at.millis_from(*fire).abs()) {
-                free.remove(&nearest);
-                moved.insert(nearest, *fire);
-            }
-        }
+        let midnight = |day: Date| day.to_zoned(zone.clone()).ok().map(|at| Timestamp::from_jiff(at.timestamp()));
+        let Some(day) = day_of(&fires[0]).and_then(|day| Some(midnight(day)?..midnight(day.tomorrow().ok()?)?)) else {
+            continue;
+        };
+        let pairs = pair_with_nearest(fires, day, |range| {
+            let times = plan.firings(range.start.saturating_sub(Millis(1))).map(|next| next.scheduled_at);
+            let times = times.take_while(|at| *at < range.end);
+            times.filter(|at| !fired.contains_key(at) && !moved.contains_key(at)).collect()
+        });
+        moved.extend(pairs);
     }
     moved
+}
+
+/// Gives each of a day's sorted fires the nearest free occurrence of that day. A day may have too many to list, so the
+/// search widens until nothing beyond it could be nearer. Returns the fires by those occurrences.
+fn pair_with_nearest(
+    fires: &[Timestamp],
+    day: Range<Timestamp>,
+    free_in: impl Fn(Range<Timestamp>) -> BTreeSet<Timestamp>,
+) -> BTreeMap<Timestamp, Timestamp> {
+    let distance = |at: &Timestamp, fire: &Timestamp| at.millis_from(*fire).unsigned_abs();
+    let mut reach = Millis::from_secs(1);
+    loop {
+        let from = fires[0].saturating_sub(reach).max(day.start);
+        let until = fires[fires.len() - 1].saturating_add(reach).min(day.end);
+        let (mut free, mut pairs) = (free_in(from..until), BTreeMap::new());
+        for fire in fires {
+            let around = free.range(fire..).next().into_iter().chain(free.range(..fire).next_back());
+            if let Some(nearest) = around.copied().min_by_key(|at| distance(at, fire)) {
+                free.remove(&nearest);
+                pairs.insert(nearest, *fire);
+            }
+        }
+        let are_near = pairs.len() == fires.len() && pairs.iter().all(|(at, fire)| distance(at, fire) < reach.0);
+        if are_near || (from..until) == day {
+            return pairs;
+        }
+        reach = Millis(reach.0 * 4);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn second(number: i64) -> Timestamp {
+        Timestamp::from_millis(number * 1000)
+    }
+
+    #[test]
+    fn a_fire_takes_the_nearest_occurrence_of_its_day() {
+        let free = [31_800, 36_030, 36_060].map(second);
+        let free_in = |range: Range<Timestamp>| free.into_iter().filter(|at| range.contains(at)).collect();
+        let fires = [32_400, 36_000].map(second);
+        let pairs = pair_with_nearest(&fires, second(0)..second(86_400), free_in);
+        assert_eq!(pairs, [(free[0], fires[0]), (free[1], fires[1])].into());
+        assert_eq!(pair_with_nearest(&fires, second(32_000)..second(36_040), free_in), [(free[1], fires[0])].into());
+    }
+
+    #[test]
+    fn a_day_with_many_occurrences_is_not_listed() {
+        let every_other_second = |range: Range<Timestamp>| {
+            assert!(range.end.since(range.start) < Millis::from_mins(1), "{range:?}");
+            (0..43_200).map(|nth| second(2 * nth)).filter(|at| range.contains(at)).collect()
+        };
+        let pairs = pair_with_nearest(&[second(501)], second(0)..second(86_400), every_other_second);
+        assert_eq!(pairs, [(second(502), second(501))].into());
+    }
 }
