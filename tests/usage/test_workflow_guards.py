@@ -162,6 +162,18 @@ class Guards(BooksCase):
         self.retried(self.failed(steps, text="closed"), "succeeded", None, force=True)
         self.expect_one_id("text", 2)
 
+    def test_a_plan_does_not_skip_a_step_behind_a_join_that_cannot_hold(self):
+        steps = {
+            "never": self.hook("never", **{"if": "false"}),
+            "first": self.hook("first"),
+            "both": self.hook("both", "never", "first", join=2, optional=True, **{"if": "false"}),
+            "last": self.hook("last", "both"),
+        }
+        run = self.failed(steps, first=400, last=400)
+        self.assertEqual(self.plan(run)["last"], "run")
+        self.retried(run, "succeeded")
+        self.expect_effects("first", "last")
+
     def test_the_plain_retry_of_a_success_in_doubt_is_refused(self):
         self.books.faults = {"mail": 504}
         steps = {**self.order(), "mail": self.hook("mail", "ship", optional=True)}

@@ -161,7 +161,16 @@ impl Planner<'_> {
                 is_certain: is_certain && !step.races && needs.iter().all(|need| need.is_certain),
                 newest: needs.iter().filter_map(|need| need.newest).max(),
             };
-            let outlook = self.step(&walk, step.numbered(number), before)?;
+            // A step whose join can never hold fails before its `if` is read, and its successors may then run.
+            let may_fail_join = match join {
+                Join::Count(count) => needs.len() - skipped < count as usize,
+                Join::First => needs.len() == skipped,
+                _ => false,
+            };
+            let mut outlook = self.step(&walk, step.numbered(number), before)?;
+            if may_fail_join && !outlook.is_copied {
+                (outlook.result, outlook.is_certain) = (None, false);
+            }
             walk.steps.insert(step.name, outlook);
             for next in edges.successors {
                 walk.run
