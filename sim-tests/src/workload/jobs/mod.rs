@@ -221,6 +221,10 @@ impl Driver {
             for ((job, request), run) in std::mem::take(&mut waiting).into_iter().zip(runs) {
                 let Some(run) = run else {
                     waiting.push((job, request));
+                    // A job that is stranded in the old queue may have filled the task's buffer.
+                    if self.has_old_queue {
+                        self.move_back(task).await?;
+                    }
                     self.nodes.rotate();
                     sleep(RETRY_DELAY).await;
                     continue;
