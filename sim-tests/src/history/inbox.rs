@@ -37,8 +37,9 @@ pub enum InboxEvent {
     },
     /// The log decided the occurrence of a match. Without a `reason`, it fired.
     Decided { at: Timestamp, task: TaskId, id: String, scheduled_at: Timestamp, reason: Option<Reason> },
-    /// The log ended a run of the workflow, which waits for the payment of its order.
-    WorkflowEnded { id: String, scheduled_at: Timestamp, has_succeeded: bool },
+    /// The log ended a run of the workflow, which waits for the payment of its order. That wait could not time out
+    /// before `open_until`.
+    WorkflowEnded { id: String, scheduled_at: Timestamp, has_succeeded: bool, open_until: Option<Timestamp> },
     /// The entry at `index` ended the run of one of that workflow's steps.
     StepEnded { index: u64, run: RunId },
     /// The entry at `index` removed such a run.

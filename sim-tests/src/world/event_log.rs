@@ -12,7 +12,7 @@ use campanile_store::schema::{self, EVENTS, LEDGER, NamedRow, RUNS, SOURCES};
 
 use crate::history::{Event, InboxEvent, Sample, SourceTiming};
 use crate::workload::events::NAMESPACE;
-use crate::workload::generate::events::{LOG_TOPIC, PING_TASK, RELAY_TASK, sample_of};
+use crate::workload::generate::events::{LOG_TOPIC, PAYMENT_TIMEOUT, PING_TASK, RELAY_TASK, sample_of};
 use crate::workload::recorder::Recorder;
 
 /// Stands for the ids of the cluster's own events, which the checker cannot predict.
@@ -26,6 +26,8 @@ pub struct EventLog {
     runs: BTreeSet<RunId>,
     /// The stored runs of steps that have ended, by the keys of their rows.
     step_runs: BTreeMap<Vec<u8>, RunId>,
+    /// When the first step of each workflow run has ended.
+    waits_from: BTreeMap<RunId, Timestamp>,
 }
 
 impl EventLog {
@@ -58,6 +60,7 @@ impl EventLog {
                 if self.tasks.contains_key(&run.task) && run.owned_step().is_some() && run.state.is_finished() =>
             {
                 self.step_runs.insert(schema::run_key(run.id).to_vec(), run.id);
+                self.waits_from.extend(run.owned_step().map(|step| step.run).zip(run.finished_at));
                 vec![InboxEvent::StepEnded { index, run: run.id }]
             }
             Row::Detail(Detail::Stored(family, key, None)) if *family == RUNS.name => {
@@ -98,7 +101,8 @@ impl EventLog {
         }
         let has_succeeded = run.state == RunState::Succeeded;
         if run.is_workflow() && run.state.is_finished() {
-            events.push(InboxEvent::WorkflowEnded { id, scheduled_at, has_succeeded });
+            let open_until = self.waits_from.get(&run.id).map(|from| from.saturating_add(PAYMENT_TIMEOUT));
+            events.push(InboxEvent::WorkflowEnded { id, scheduled_at, has_succeeded, open_until });
         } else if has_succeeded && name == RELAY_TASK {
             events.push(InboxEvent::PublishSucceeded { id: run.occurrence().to_string() });
         } else if has_succeeded && name == PING_TASK {

@@ -136,8 +136,8 @@ impl<'h> Model<'h> {
             InboxEvent::Decided { at, task, id, scheduled_at, reason } => {
                 return self.decide(*at, (*task, id, *scheduled_at), *reason);
             }
-            InboxEvent::WorkflowEnded { id, scheduled_at, has_succeeded } => {
-                return self.end_workflow(id, *scheduled_at, *has_succeeded);
+            InboxEvent::WorkflowEnded { id, scheduled_at, has_succeeded, open_until } => {
+                return self.end_workflow(id, *scheduled_at, *has_succeeded, *open_until);
             }
             InboxEvent::PublishSucceeded { id } => {
                 let message = || format!("the run of {id} succeeded, but the broker has no message of it");
@@ -284,7 +284,13 @@ impl<'h> Model<'h> {
         Ok(())
     }
 
-    fn end_workflow(&self, id: &str, fired_at: Timestamp, has_succeeded: bool) -> Result<(), String> {
+    fn end_workflow(
+        &self,
+        id: &str,
+        fired_at: Timestamp,
+        has_succeeded: bool,
+        open_until: Option<Timestamp>,
+    ) -> Result<(), String> {
         let is_order = |(at, event, _): &(Timestamp, &Sample, bool)| {
             *at <= fired_at && (event.id.as_str(), &*event.kind) == (id, ORDER)
         };
@@ -301,10 +307,11 @@ impl<'h> Model<'h> {
             true => require(was_overtaken || payments.next().is_some(), || {
                 format!("the workflow of order {id} ended without a payment")
             }),
-            // A step may time out while the inbox holds a payment that is not matched yet.
-            false => require(!payments.any(|(_, _, is_matched)| *is_matched), || {
-                format!("the workflow of order {id} missed its payment")
-            }),
+            // A step may time out while the inbox holds a payment that is not matched yet. Its run ends later.
+            false => require(
+                !payments.any(|(at, _, is_matched)| *is_matched && open_until.is_none_or(|until| *at < until)),
+                || format!("the workflow of order {id} missed its payment"),
+            ),
         }
     }
 }

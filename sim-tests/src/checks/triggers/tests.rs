@@ -113,10 +113,17 @@ fn the_order_of_sending_decides_for_a_source_that_catches_up() {
 #[test]
 fn a_step_ends_with_its_event_and_a_publication_with_its_message() {
     let on = &json!({"event": {"type": PAYMENT}});
-    let ended = |has_succeeded| InboxEvent::WorkflowEnded { id: "a".into(), scheduled_at: second(1), has_succeeded };
+    let ended_after = |has_succeeded, until| InboxEvent::WorkflowEnded {
+        id: "a".into(),
+        scheduled_at: second(1),
+        has_succeeded,
+        open_until: Some(second(until)),
+    };
+    let ended = |has_succeeded| ended_after(has_succeeded, 3);
     let paid = |last| history(on, [order(1, "a"), offered(2, "b", PAYMENT, None), decided(2, "b", None), last]);
     accepts(NAME, paid(ended(true)));
     refuses(NAME, paid(ended(false)));
+    accepts(NAME, paid(ended_after(false, 1)));
     refuses(NAME, history(on, [offered(0, "b", PAYMENT, None), order(1, "a"), ended(true)]));
     let succeeded = || InboxEvent::PublishSucceeded { id: "x".into() };
     accepts(NAME, history(on, [InboxEvent::Published { id: "x".into() }, succeeded()]));

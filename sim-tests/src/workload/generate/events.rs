@@ -28,6 +28,7 @@ pub const RELAY_TASK: &str = "relay";
 pub const CHANGING_TASKS: [&str; 4] = ["a", "b", "c", "d"];
 /// How long the task `summary` waits for another event with the same key.
 pub const DEBOUNCE: Millis = Millis(700);
+pub const PAYMENT_TIMEOUT: Millis = Millis::from_secs(2);
 
 const FILTER: &str = "event.data.passes";
 const KEY: &str = "event.data.key";
@@ -52,7 +53,7 @@ pub fn fixed_tasks() -> [(&'static str, TaskSpec); 6] {
     let after_ping = json!({"type": "campanile.run.succeeded", "if": format!("event.data.task == '{PING_TASK}'")});
     let steps = json!({
         "first": {"target": {"queue": {"name": QUEUE}}, "retry": {"max_attempts": 100, "initial": "100ms", "max": "1s"}},
-        "wait": {"needs": ["first"], "event": payment("payload.key"), "timeout": "2s"},
+        "wait": {"needs": ["first"], "event": payment("payload.key"), "timeout": PAYMENT_TIMEOUT},
     });
     let publish = json!({"publish": {"broker": BROKER, "topic": "out", "format": "cloudevents"}});
     [
