@@ -174,7 +174,9 @@ impl<'f> Expectations<'f> {
             let allowed = self.facts.allow(allowances::REMOVAL) + extra.0 * 1000 + self.facts.clock_error();
             quiet.is_some_and(|quiet| due.max(quiet).saturating_add(allowed) < t)
         };
-        let every = self.facts.history.header.time(Bound::GcInterval, GC_INTERVAL);
+        // A scan waits for the job before it, and then for its own trims. Each may commit once for every task.
+        let trims = self.facts.history.header.world.commits(2 * rows.tasks.len() as u64);
+        let every = Millis(self.facts.history.header.time(Bound::GcInterval, GC_INTERVAL).0 + trims.0);
         if let Some(first) = rows.first_key {
             report.check(!is_overdue(self.facts.since_start(first), every), t, || {
                 format!("an idempotency key expired at {first}, but still exists at entry {}", rows.index)
@@ -403,6 +405,8 @@ mod tests {
     fn expired_idempotency_key_is_removed() {
         accepts(NAME, counted(14_000, |rows| rows.first_key = Some(second(5))));
         refuses(NAME, counted(14_001, |rows| rows.first_key = Some(second(5))));
+        accepts(NAME, counted(14_220, |rows| rows.first_key = Some(second(5))).slow());
+        refuses(NAME, counted(14_221, |rows| rows.first_key = Some(second(5))).slow());
         let faulty = small(Script::new()).begin(0, Fault::AddNode).at(6_000).end(0).at(15_000);
         accepts(NAME, faulty.rows(3, |rows| rows.first_key = Some(second(1))));
     }

@@ -41,6 +41,9 @@ pub fn check(facts: &Facts) -> Finding {
                 match before.value.state {
                     RunState::Running => check_attempt_end(facts, run, before, after, &mut report),
                     RunState::Retrying => check_backoff_end(facts, before, after, &mut report),
+                    RunState::Pending if after.value.state == RunState::Failed => {
+                        check_backoff_end(facts, before, after, &mut report)
+                    }
                     _ => {}
                 }
             }
@@ -238,7 +241,8 @@ fn may_have_elapsed(facts: &Facts, span: Millis, run: &RunRow, at: Timestamp) ->
     Millis(at.since(run.fired_at).0.saturating_add(error)) > span
 }
 
-/// Checks the end of a backoff, given the run's rows before and after it.
+/// Checks the end of a backoff, or the failure of a run that waits for its first attempt. `before` and `after` are its
+/// rows.
 fn check_backoff_end(facts: &Facts, before: &At<&RunRow>, after: &At<&RunRow>, report: &mut Report) {
     let (old, new) = (before.value, after.value);
     let (Some(spec), Some(stamp)) = (facts.spec(old.occurrence.task, old.version), facts.entry_time(new.index)) else {
@@ -261,7 +265,7 @@ fn check_backoff_end(facts: &Facts, before: &At<&RunRow>, after: &At<&RunRow>, r
         RunState::Failed => {
             report.check(may_be_past_deadline(facts, spec, old, stamp) && new.last == old.last, after.t, || {
                 format!(
-                    "run {} failed during its backoff, {elapsed} after it fired; its deadline is {:?}",
+                    "run {} failed while it waited, {elapsed} after it fired; its deadline is {:?}",
                     new.run, spec.deadline
                 )
             });

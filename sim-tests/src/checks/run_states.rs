@@ -100,8 +100,8 @@ fn is_valid_transition(before: &RunRow, after: &RunRow) -> bool {
         // unchanged.
         (Running, Running) => next || (same && (after.token == before.token || before.is_unowned())),
         (Running, Retrying | Succeeded | Failed | TimedOut | Missed) => same,
-        // The run's deadline has passed.
-        (Retrying, Failed) => same,
+        // The run's deadline has passed, which `run_ends` verifies.
+        (Pending | Retrying, Failed) => same,
         (_, Cancelled) => same || next,
         _ => false,
     }
@@ -124,6 +124,7 @@ mod tests {
         let waiting = pending(&run);
         accepts(NAME, Script::new().row(&waiting).row(&attempt(&waiting, 1, 6)));
         refuses(NAME, Script::new().row(&waiting).row(&ended(&waiting, 6, RunState::Succeeded)));
+        accepts(NAME, Script::new().row(&waiting).row(&ended(&waiting, 6, RunState::Failed)));
         refuses(NAME, Script::new().row(&retrying));
         refuses(NAME, Script::new().row(&ended(&run, 5, RunState::Succeeded)));
         refuses(NAME, Script::new().row(&run).row(&attempt(&run, 3, 6)));
