@@ -47,10 +47,12 @@ pub fn check(facts: &Facts) -> Finding {
             OrderEvent::Settled { run, step, is_in_doubt } => {
                 report.check(!is_in_doubt, t, || format!("step {step} of run {run} is still in doubt after `settle`"));
             }
-            OrderEvent::Left { run, in_doubt, undo_owed, unsettled } => {
+            OrderEvent::Left { run, in_doubt, undo_owed, is_forced, unsettled } => {
                 let named_doubts = unsettled.iter().filter(|piece| piece.in_doubt).count();
                 let names_undo = unsettled.iter().any(|piece| piece.undo);
-                report.check(named_doubts == *in_doubt as usize && names_undo == *undo_owed, t, || {
+                // A forced cancel skips the pass that would find that nothing is left to undo.
+                let fits = names_undo == *undo_owed || (*undo_owed && *is_forced);
+                report.check(named_doubts == *in_doubt as usize && fits, t, || {
                     format!("run {run} has in_doubt {in_doubt} and undo_owed {undo_owed}, but names {unsettled:?}")
                 });
             }
@@ -192,11 +194,22 @@ mod tests {
         let mut undo = UnsettledWork::default();
         (undo.undo, undo.in_doubt) = (true, true);
         let left = |in_doubt, undo_owed| {
-            with(OrderEvent::Left { run: RunId(9), in_doubt, undo_owed, unsettled: vec![undo.clone()] })
+            with(OrderEvent::Left {
+                run: RunId(9),
+                in_doubt,
+                undo_owed,
+                is_forced: true,
+                unsettled: vec![undo.clone()],
+            })
         };
         accepts("recovery", left(1, true));
         refuses("recovery", left(2, true));
         refuses("recovery", left(1, false));
+        let names_nothing = |is_forced| {
+            with(OrderEvent::Left { run: RunId(9), in_doubt: 0, undo_owed: true, is_forced, unsettled: Vec::new() })
+        };
+        accepts("recovery", names_nothing(true));
+        refuses("recovery", names_nothing(false));
     }
 
     #[test]

@@ -59,6 +59,7 @@ pub enum OrderEvent {
         run: RunId,
         in_doubt: u32,
         undo_owed: bool,
+        is_forced: bool,
         unsettled: Vec<UnsettledWork>,
     },
     /// What the plan of a retry said of a step, and how that step has ended in the retry `run`.

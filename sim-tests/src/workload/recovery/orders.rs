@@ -117,7 +117,8 @@ impl Driver {
 
     fn record_left(&self, run: &RunView) {
         let RunView { id, in_doubt, undo_owed, .. } = *run;
-        self.record(OrderEvent::Left { run: id, in_doubt, undo_owed, unsettled: run.unsettled.clone() });
+        let is_forced = run.attempts.last().is_some_and(|last| last.error.is_empty());
+        self.record(OrderEvent::Left { run: id, in_doubt, undo_owed, is_forced, unsettled: run.unsettled.clone() });
     }
 
     /// Records what the end of a run promises. `done` has the pieces of the chain's success, if it has one.
