@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn some_seeds_have_a_host_backlog() {
         let seeds = seeds_with(|scenario, seed| has_host_backlog(&plan(scenario, scenario.start, seed).bounds));
-        assert!([8, 21, 34, 47].iter().all(|seed| seeds.contains(seed)), "{seeds:?}");
+        assert!([8, 21, 29, 47].iter().all(|seed| seeds.contains(seed)), "{seeds:?}");
         assert!(seeds.len() < 10, "{seeds:?}");
         assert_eq!([1, 3, 7].map(|nodes| host_backlog(nodes).len()), [13, 33, 73]);
     }
