@@ -158,7 +158,8 @@ class Guards(BooksCase):
         self.expect_effects("reserve", "note", "load", "free", "reserve", "load")
 
     def test_force_repeats_work_in_doubt_that_is_at_most_once_only_once(self):
-        steps = {"reserve": self.reserve(), "text": self.hook("text", "reserve", delivery="at_most_once")}
+        self.put("text", self.books.target("text"), delivery="at_most_once", retry=ONCE)
+        steps = {"reserve": self.reserve(), "text": step("reserve", task="text")}
         self.retried(self.failed(steps, text="closed"), "succeeded", None, force=True)
         self.expect_one_id("text", 2)
 
@@ -172,7 +173,7 @@ class Guards(BooksCase):
         run = self.failed(steps, first=400, last=400)
         self.assertEqual(self.plan(run)["last"], "run")
         self.retried(run, "succeeded")
-        self.expect_effects("first", "last")
+        self.assertCountEqual(self.books.names(), ["first", "last"])
 
     def test_the_plain_retry_of_a_success_in_doubt_is_refused(self):
         self.books.faults = {"mail": 504}
