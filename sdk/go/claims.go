@@ -56,7 +56,7 @@ type claimResponse struct {
 		Queue string `json:"queue"`
 		Error
 	} `json:"refused"`
-	Completions []Error `json:"completions"`
+	Completions []completed `json:"completions"`
 
 	sentAt time.Time // Of the request.
 }
@@ -106,7 +106,7 @@ func (s *session) claimUntilDrain() {
 		sentAt, request := time.Now(), s.newClaim(slots)
 		request.Wait = duration(wait)
 		request.Confirm = s.mayConfirm()
-		claimed := s.claim(&request)
+		claimed := s.claim(&request, false)
 		if claimed == nil {
 			return
 		}
@@ -121,17 +121,19 @@ func (s *session) claimUntilDrain() {
 	}
 }
 
-// claim repeats a claim under one id, which gets the same runs, until it has a response. At a drain it may return nil:
-// the cluster takes back the runs that nothing has confirmed.
-func (s *session) claim(request *claimRequest) *claimResponse {
+// claim repeats a claim under one id, which gets the same runs, until it has a response. Only in a drain can it return
+// nil.
+func (s *session) claim(request *claimRequest, mayHaveConfirmed bool) *claimResponse {
 	for {
 		wait := time.Duration(request.Wait)
 		claimed, err := s.postClaim(s.draining, request, Request{Idempotent: true, Wait: wait})
 		switch {
-		case err != nil && request.Confirm:
-			return s.recoverClaim(request)
-		case err == nil || s.draining.Err() != nil:
+		case err == nil:
 			return claimed
+		case request.Confirm:
+			return s.recoverClaim(request)
+		case s.draining.Err() != nil:
+			return s.lastClaim(request, mayHaveConfirmed)
 		case request.Handlers != "" && asError(err).isUnsupported():
 			s.handlersField.setMissing()
 			request.Handlers = ""
@@ -142,18 +144,24 @@ func (s *session) claim(request *claimRequest) *claimResponse {
 	}
 }
 
-// recoverClaim gets the runs that a failed or aborted claim may have confirmed. Only in a drain can it return nil.
+// recoverClaim gets the runs that a failed or aborted claim may have confirmed.
 func (s *session) recoverClaim(request *claimRequest) *claimResponse {
 	request.Confirm = false
 	request.Completions = nil
-	if claimed := s.claim(request); claimed != nil {
-		return claimed
-	}
+	return s.claim(request, true)
+}
+
+// lastClaim repeats a claim that a drain has aborted. That may have got runs, or a proxy may keep it open.
+func (s *session) lastClaim(request *claimRequest, mayHaveConfirmed bool) *claimResponse {
 	request.Wait = 0
 	ctx, cancel := context.WithTimeout(s.base, shortClaimTimeout)
 	defer cancel()
-	claimed, err := s.postClaim(ctx, request, Request{Idempotent: true})
-	if err != nil {
+	post := Request{Idempotent: true}
+	if !mayHaveConfirmed {
+		post.once = shortClaimTimeout // The cluster takes back the runs within seconds.
+	}
+	claimed, err := s.postClaim(ctx, request, post)
+	if err != nil && mayHaveConfirmed {
 		s.report("if the last claim got runs, they lose an attempt: %w", err)
 	}
 	return claimed
@@ -302,10 +310,11 @@ func (s *session) begin(l *lease, from time.Time, length duration) {
 // execute runs a handler, and hands its result to the goroutine that reports results.
 func (s *session) execute(ctx context.Context, l *lease) {
 	var result completion
+	var end ending
 	hasReturned := false
 	defer func() {
 		if !hasReturned {
-			result = s.resultOfAttempt(ctx, l, nil, newPanicError(recover(), "handler"))
+			result, end = resultOfAttempt(ctx, l, nil, newPanicError(recover(), "handler"))
 		}
 		l.cancel(nil)
 		l.stopDeadline()
@@ -318,17 +327,26 @@ func (s *session) execute(ctx context.Context, l *lease) {
 		defer s.mu.Unlock()
 		l.expiry.Stop()
 		delete(s.executing, l.Run)
-		if l.isLost || result.Result == "" {
+		l.ending.failure, l.ending.isExpected = end.failure, end.isExpected
+		switch {
+		case l.isLost:
 			s.forget(l)
-		} else {
+		case result.Result != "":
 			s.addResult(l, result)
+		case l.isAtDeadline():
+			// The heartbeats go on, because one of them tells whether the run has ended.
+			l.awaitsVerdict = true
+			s.freeSlot(l)
+		default:
+			l.noteLoss(errExpired, false)
+			s.forget(l)
 		}
 		if len(s.executing) == 0 {
 			s.resultAdded.notify()
 		}
 	}()
 	output, err := l.handler(ctx, l.job)
-	result = s.resultOfAttempt(ctx, l, output, err)
+	result, end = resultOfAttempt(ctx, l, output, err)
 	hasReturned = true
 }
 
@@ -375,59 +393,43 @@ func newPanicError(value any, function string) error {
 	return &panicError{reason, shorten(string(debug.Stack()), maxStackBytes)}
 }
 
-func (s *session) resultOfAttempt(ctx context.Context, l *lease, output any, err error) completion {
+// resultOfAttempt turns what a handler returned into a completion. That has no Result if the worker must send none.
+func resultOfAttempt(ctx context.Context, l *lease, output any, err error) (completion, ending) {
 	if l.journal != nil {
 		err = l.journal.overrule(err)
 	}
-	if err != nil {
-		if panicked := (*panicError)(nil); errors.As(err, &panicked) {
-			result := failure(err.Error(), "auto")
-			result.Stack = panicked.stack
-			s.report("run %s failed: %s\n%s", l.Run, result.Error, result.Stack)
-			return result
-		}
-	}
-	return s.resultOf(l.Run, output, err, context.Cause(ctx))
-}
-
-// resultOf turns what a handler returned into a completion. That has no Result if the worker must report nothing.
-func (s *session) resultOf(run string, output any, err, stopped error) completion {
-	_, hasTimedOut := stopped.(timeoutError)
-	if hasTimedOut {
-		s.report("run %s: %w", run, stopped)
-	}
-	var requested *outcome
-	switch {
-	case err == nil:
+	if err == nil {
 		encoded, err := marshalStored(output)
 		if err == nil {
-			return completion{Result: "succeed", Output: encoded}
+			return completion{Result: "succeed", Output: encoded}, ending{}
 		}
-		s.report("run %s failed: invalid output: %w", run, err)
+		err = fmt.Errorf("invalid output: %w", err)
 		// The work is done, and a retry would repeat it.
-		return failure("invalid output: "+err.Error(), "never")
+		return failure(err.Error(), "never"), ending{failure: err}
+	}
+	stopped, end := context.Cause(ctx), ending{failure: err}
+	var panicked *panicError
+	var requested *outcome
+	switch {
+	case errors.As(err, &panicked):
+		result := failure(err.Error(), "auto")
+		result.Stack = panicked.stack
+		return result, end
 	case errors.As(err, &requested) && requested.result == "release":
-		return completion{Result: "release", Retry: requested.retry}
-	case requested != nil && requested.isUnreadable:
-		s.report("cannot read run %s, which fails unless another worker can: %w", run, err)
-		result := failure(err.Error(), requested.retry)
-		result.Unreadable = true
-		return result
+		end.isExpected = true
+		return completion{Result: "release", Retry: requested.retry}, end
 	case requested != nil:
-		s.report("run %s failed: %w", run, err)
-		return failure(err.Error(), requested.retry)
+		result := failure(err.Error(), requested.retry)
+		result.Unreadable = requested.isUnreadable
+		return result, end
 	case errors.Is(stopped, ErrShutdown):
-		return completion{Result: "release"}
-	case hasTimedOut:
-		return completion{}
+		return completion{Result: "release"}, ending{failure: stopped, isExpected: true}
 	case errors.Is(stopped, ErrLeaseLost):
 		// A lease also ends at the attempt's timeout, and only the cluster knows which it was.
-		s.report("run %s was stopped: %w", run, stopped)
-		return completion{}
-	case stopped == nil:
-		s.report("run %s failed: %w", run, err)
+		return completion{}, ending{failure: because(stopped, err)}
 	}
-	return failure(err.Error(), "auto")
+	end.isExpected = stopped != nil
+	return failure(err.Error(), "auto"), end
 }
 
 // stopHandlers ends the time that a drain gives the handlers.

@@ -130,13 +130,22 @@ func ExampleVerifyWebhook() {
 func ExampleWorker_Use() {
 	worker.Use(func(next campanile.Handler) campanile.Handler {
 		return func(ctx context.Context, job *campanile.Job) (any, error) {
+			startedAt := time.Now()
 			output, err := next(ctx, job)
-			if err != nil && !errors.Is(err, campanile.ErrParked) && job.IsLastAttempt {
-				slog.Error("the last attempt failed", "task", job.Task, "region", job.Labels["region"], "error", err)
-			}
+			slog.Info("handled", "task", job.Task, "region", job.Labels["region"], "took", time.Since(startedAt))
 			return output, err
 		}
 	})
+}
+
+func ExampleErrDeadRun() {
+	worker.OnError = func(err error) {
+		if errors.Is(err, campanile.ErrDeadRun) {
+			slog.Error("a job is dead", "error", err) // Or give it to your error tracker.
+		} else {
+			slog.Warn("campanile worker", "error", err)
+		}
+	}
 }
 
 func ExampleClient_Use() {

@@ -210,6 +210,7 @@ func (j *journal) endTurn() {
 func (j *journal) updateJob() {
 	if isLast := j.AttemptsLeft == 0; j.lease.job.IsLastAttempt != isLast {
 		j.lease.job.IsLastAttempt = isLast
+		j.lease.isLast.Store(isLast)
 	}
 }
 

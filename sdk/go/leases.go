@@ -53,6 +53,7 @@ type lease struct {
 	journal  *journal // Only a durable handler has one.
 	progress atomic.Pointer[float64]
 	log      attemptLog
+	isLast   atomic.Bool  // As in the job, which belongs to the handler.
 	wasRead  atomic.Bool  // A typed handler has started.
 	failure  atomic.Value // What a failure would say now. It is not kept in the error, which middleware may replace.
 
@@ -69,6 +70,9 @@ type lease struct {
 	reachesDeadline      bool
 	hasSlot              bool
 	isLost, isForgotten  bool
+	hasGrace             bool // The run was cancelled with a grace period, whose end is no timeout.
+	awaitsVerdict        bool // The handler has ended at its timeout, which the cluster has yet to record.
+	ending               ending
 
 	// These belong to the goroutine that reports results, once the attempt is in session.results.
 	result    completion
@@ -80,6 +84,7 @@ func newLease(s *session, job *Job, expiresAt time.Time) *lease {
 	l := &lease{attemptID: id, session: s, job: job, log: attemptLog{attemptID: id}, expiresAt: expiresAt, hasSlot: true}
 	job.Payload, job.Checkpoint, job.lease = withoutNull(job.Payload), withoutNull(job.Checkpoint), l
 	l.failure.Store(failureRefused)
+	l.isLast.Store(job.IsLastAttempt)
 	return l
 }
 
@@ -143,18 +148,28 @@ func (s *session) forget(l *lease) {
 	}
 	l.isForgotten = true
 	delete(s.renewing, l)
-	if l.hasSlot {
-		s.freeSlots++
-		s.slotFreed.notify()
-	}
+	s.freeSlot(l)
+	s.reportEnd(l)
 	s.held.Done()
 }
 
+func (s *session) freeSlot(l *lease) {
+	if l.hasSlot {
+		l.hasSlot = false
+		s.freeSlots++
+		s.slotFreed.notify()
+	}
+}
+
 // lose stops the handler of a run that the worker no longer holds. The caller holds the lock.
-func (s *session) lose(l *lease, cause error) {
+func (s *session) lose(l *lease, cause error, hasRunEnded bool) {
+	l.noteLoss(cause, hasRunEnded)
 	l.isLost = true
 	l.stop(cause)
 	delete(s.renewing, l)
+	if l.awaitsVerdict {
+		s.forget(l)
+	}
 	if s.executing[l.Run] != l {
 		return
 	}
@@ -182,7 +197,7 @@ func (s *session) abandon(l *lease, cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !l.isLost {
-		s.lose(l, cause)
+		s.lose(l, cause, false)
 	}
 }
 
@@ -219,8 +234,8 @@ func (s *session) nextRenewal() (leases []*lease, shortest, dueIn time.Duration)
 	shortest, dueIn = s.Lease, s.Lease
 	for l := range s.renewing {
 		// A new leader may still renew an expired lease, but a drain does not wait for that.
-		if isDraining && l.hasExpired() {
-			s.lose(l, errExpired)
+		if (isDraining || l.awaitsVerdict) && s.isOverdue(l) {
+			s.lose(l, errExpired, false)
 			continue
 		}
 		leases = append(leases, l)
@@ -245,11 +260,12 @@ func (s *session) renew(
 		if beat.State == "cancel" {
 			cause = fmt.Errorf("%w: %s", ErrCancelled, beat.Reason)
 			l.cancel(cause)
+			l.hasGrace = l.hasGrace || beat.ExpiresIn > 0
 		}
 		switch {
 		case l.isLost:
 		case beat.State == "lost" || beat.State == "cancel" && beat.ExpiresIn == 0:
-			s.lose(l, cause)
+			s.lose(l, cause, beat.State == "cancel")
 		case beat.ExpiresIn > 0:
 			l.renew(sentAt, beat.ExpiresIn)
 		}

@@ -98,13 +98,13 @@ func (c *Client) send(ctx context.Context, req *Request, body []byte, out any) e
 		if last == nil || last.Status == 0 || failure.Code != CodeUnreachable {
 			last = failure
 		}
-		if !failure.isTransient() || errors.Is(ctx.Err(), context.Canceled) {
+		if !failure.isTransient() && failure.Code != CodeInvalidResponse || errors.Is(ctx.Err(), context.Canceled) {
 			break
 		}
 		// This call may have no time left, so the next one must not start at the same node either.
 		c.preferred.CompareAndSwap(index, (index+1)%count)
 		index = (index + 1) % count
-		if req.once > 0 || req.maybeApplied && !mayRepeat {
+		if !failure.isTransient() || req.once > 0 || req.maybeApplied && !mayRepeat {
 			break
 		}
 		var delay time.Duration

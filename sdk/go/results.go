@@ -1,21 +1,23 @@
 package campanile
 
-// Results are reported in batches, one call at a time. While runs are waiting, or if a healthy worker holds no others,
-// that call also claims the next runs.
+// Results are reported in batches, one call at a time unless a call is slow. While runs are waiting, or if a healthy
+// worker holds no others, that call also claims the next runs.
 
 import (
 	"context"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"time"
 )
 
 const (
-	gatherTime      = time.Millisecond      // How long a result waits for those of other handlers.
-	resultsWait     = 50 * time.Millisecond // How long a claim with results may wait for runs.
-	backlogClaims   = 2                     // So many full claims in a row suggest that more runs are waiting.
-	lateResultTime  = time.Minute           // How long after its lease a result is resent: a new leader renews leases.
+	gatherTime      = time.Millisecond       // How long a result waits for those of other handlers.
+	resultsWait     = 50 * time.Millisecond  // How long a claim with results may wait for runs.
+	backlogClaims   = 2                      // So many full claims in a row suggest that more runs are waiting.
+	holdTime        = 250 * time.Millisecond // How long results wait for an earlier call, to share the next one.
 	maxResults      = 1000
 	maxResultsBytes = 512 << 10 // The rest of the body limit is for the fields of a fixed size.
 	maxErrorBytes   = 4 << 10
@@ -39,6 +41,12 @@ type completion struct {
 
 	// Nodes of release 0.5 refuse this.
 	Failure failureKind `json:"failure,omitempty"`
+}
+
+// A completed is the cluster's answer to a completion.
+type completed struct {
+	Error
+	State string `json:"state"`
 }
 
 // A failureKind is what a failure says about the work.
@@ -117,7 +125,10 @@ func (s *session) addResult(l *lease, result completion) {
 	}
 }
 
+// reportResults runs in one goroutine. If a call is slow, a successor takes over, and this one ends with that call.
 func (s *session) reportResults(ctx context.Context) {
+	successor := time.AfterFunc(time.Hour, func() { s.reportResults(ctx) })
+	successor.Stop()
 	for ctx.Err() == nil {
 		s.mu.Lock()
 		isEmpty := len(s.results) == 0
@@ -136,28 +147,36 @@ func (s *session) reportResults(ctx context.Context) {
 		if expectsMore {
 			s.resultAdded.wait(ctx, time.After(gatherTime))
 		}
-		if mustPause := s.complete(ctx, s.takeResults()); mustPause {
+		batch, size := s.takeResults()
+		successor.Reset(holdTime + transferTime(size))
+		mustPause := s.complete(ctx, batch, size)
+		if !successor.Stop() {
+			return
+		}
+		if mustPause {
 			sleep(ctx, retryDelay)
 		}
 	}
 }
 
-func (s *session) takeResults() []*lease {
+func (s *session) takeResults() (batch []*lease, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	count, size := 1, s.results[0].result.size()
 	for ; count < min(len(s.results), maxResults) && !s.results[0].goesAlone; count++ {
-		if size += s.results[count].result.size(); size > maxResultsBytes || s.results[count].goesAlone {
+		larger := size + s.results[count].result.size()
+		if larger > maxResultsBytes || s.results[count].goesAlone {
 			break
 		}
+		size = larger
 	}
-	batch := s.results[:count]
+	batch = s.results[:count]
 	s.results = append([]*lease(nil), s.results[count:]...)
-	return batch
+	return batch, size
 }
 
 // complete reports results, and queues those again that need another call. It returns whether to pause before that.
-func (s *session) complete(ctx context.Context, batch []*lease) (mustPause bool) {
+func (s *session) complete(ctx context.Context, batch []*lease, size int) (mustPause bool) {
 	items := make([]completion, len(batch))
 	for index, l := range batch {
 		for group := range fieldGroups {
@@ -168,13 +187,12 @@ func (s *session) complete(ctx context.Context, batch []*lease) (mustPause bool)
 		items[index] = l.result
 		items[index].attemptID = l.attemptID
 	}
-	limit := max(s.Lease/3, 5*time.Second)
-	answers := s.completeAndClaim(ctx, batch, items, limit)
+	answers := s.completeAndClaim(ctx, batch, items, s.completionTimeout.limit(s.Lease, size))
 	var err error
 	if answers == nil {
-		answers, err = postRuns[Error](ctx, s.Client, "completions", s.Name, items, limit)
+		answers, err = postResults[completed](s, &s.completionTimeout, "completions", items, size)
 	}
-	s.isHealthy.Store(err == nil && !slices.ContainsFunc(answers, func(answer Error) bool { return answer.Code != "" }))
+	s.isHealthy.Store(err == nil && !slices.ContainsFunc(answers, func(answer completed) bool { return answer.Code != "" }))
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -183,35 +201,24 @@ func (s *session) complete(ctx context.Context, batch []*lease) (mustPause bool)
 		if err != nil {
 			answer = asError(err)
 		} else {
-			answer = &answers[index]
+			answer = &answers[index].Error
 		}
 		again := true
 		switch {
 		case err == nil && answer.Code == "":
+			l.ending.accept(answers[index].State)
 			again = false
 		case answer.isUnsupported() && newestFields(items) >= 0:
 			s.resultFields[newestFields(items)].setMissing()
-		case answer.isInvalid() && err != nil && len(batch) > 1:
-			l.goesAlone = true // That finds the result which spoils the request.
-		case answer.isInvalid():
-			s.report("the result of run %s was rejected: %w", l.Run, answer)
-			again = l.result.replaceRejected(answer.Detail)
-		case err != nil || answer.isTransient() || answer.Status == http.StatusForbidden:
-			s.report("a completion failed: %w", answer)
-			mustPause = true
-			again = !l.hasExpired() || s.draining.Err() == nil && time.Since(l.expiresAt) < lateResultTime
-			if !again {
-				s.report("the result of run %s was not reported in time", l.Run)
-			}
+		case err != nil && len(batch) > 1 && answer.mayBeDueToOneItem():
+			l.goesAlone = true
 		default:
-			// A rejected release is no error: the worker no longer holds the run either way.
-			if l.result.Result == "succeed" || l.result.Result == "fail" {
-				s.report("the result of run %s was rejected: %w", l.Run, answer)
-			}
-			again = false
+			var isLater bool
+			again, isLater = s.afterFailure(l, answer)
+			mustPause = mustPause || isLater
 		}
 		if again {
-			s.results = append(s.results, l)
+			s.addResult(l, l.result)
 		} else {
 			s.forget(l)
 		}
@@ -219,11 +226,41 @@ func (s *session) complete(ctx context.Context, batch []*lease) (mustPause bool)
 	return mustPause
 }
 
+// afterFailure returns whether to send a result again, and whether only after a pause. The caller holds the lock.
+func (s *session) afterFailure(l *lease, answer *Error) (again, isLater bool) {
+	fate := s.fateAfter(answer, l)
+	// A permission may take effect in a moment.
+	if fate == resend || answer.Status == http.StatusForbidden && !s.isOverdue(l) {
+		s.report("a completion failed: %w", answer)
+		return true, true
+	}
+	if fate == rejected && l.replaceRejected(answer.Detail) {
+		return true, false
+	}
+	if answer.Status == http.StatusConflict {
+		l.noteLoss(answer, answer.Code == "run_finished")
+	}
+	givesBack := l.result.Result != "succeed" && l.result.Result != "fail"
+	switch {
+	case fate == late:
+		// A node may have taken it all the same.
+		l.ending.fate, l.ending.problem = runGoesOn, errors.New("its result was not reported in time")
+		if l.result.Result == "fail" && !l.result.Unreadable && !l.hasGrace {
+			l.ending.fate = runExpired
+		}
+	case !givesBack && l.ending.problem == nil: // A refused release is no error: the run is gone either way.
+		l.ending.problem = fmt.Errorf("its result was refused: %w", answer)
+	}
+	return false, false
+}
+
 // replaceRejected changes a result whose contents the cluster rejected. It returns false if nothing can replace it.
-func (c *completion) replaceRejected(reason string) bool {
+func (l *lease) replaceRejected(reason string) bool {
+	c := &l.result
 	if c.Result == "succeed" {
+		l.ending.failure = errors.New("the cluster rejected the output: " + reason)
 		// The work is done, and a retry would repeat it.
-		*c = failure("the cluster rejected the output: "+reason, "never")
+		*c = failure(l.ending.failure.Error(), "never")
 		c.Failure = failureUnknown
 		return true
 	}
@@ -236,7 +273,7 @@ func (c *completion) replaceRejected(reason string) bool {
 }
 
 // completeAndClaim returns nil if the results must go in a call of their own. A claim's error must not hold them back.
-func (s *session) completeAndClaim(ctx context.Context, batch []*lease, items []completion, limit time.Duration) []Error {
+func (s *session) completeAndClaim(ctx context.Context, batch []*lease, items []completion, limit time.Duration) []completed {
 	s.mu.Lock()
 	confirms := s.mayConfirm()
 	// Later results would have to wait for the claim, so it waits only if there can be none.

@@ -5,7 +5,6 @@ package campanile
 
 import (
 	"encoding/json"
-	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -103,6 +102,7 @@ type stepQueue struct {
 	mu        sync.Mutex
 	waiting   []*stepsItem
 	isSending bool
+	timeout   answerTimeout
 }
 
 // add reports whether the caller must start a goroutine that sends.
@@ -129,7 +129,6 @@ func (q *stepQueue) take() []*stepsItem {
 func (s *session) sendSteps(l *lease, item *stepsItem) error {
 	item.attemptID = l.attemptID
 	item.done = make(chan error, 1)
-	sentAt := time.Now()
 	for {
 		if s.steps.add(item) {
 			go func() {
@@ -139,14 +138,18 @@ func (s *session) sendSteps(l *lease, item *stepsItem) error {
 			}()
 		}
 		err := <-item.done
-		// A proxy may be restarting, and a token may be replaced in a moment.
-		e := asError(err)
-		isProxy := e.Code == CodeInvalidResponse && !e.isInvalid() && time.Since(sentAt) < s.Lease
-		if !isProxy && !e.isTransient() && e.Status != http.StatusUnauthorized && e.Code != CodeTokenUnavailable {
+		if err == nil {
+			return nil
+		}
+		s.mu.Lock()
+		fate := s.fateAfter(asError(err), l)
+		isLost := l.isLost
+		s.mu.Unlock()
+		if fate == rejected || fate == refused {
 			return err
 		}
 		s.report("a request for steps failed: %w", err)
-		if !s.holds(l) {
+		if fate == late || isLost {
 			s.abandon(l, errExpired) // A completion would hide that a step may have been sent.
 			return err
 		}
@@ -155,12 +158,19 @@ func (s *session) sendSteps(l *lease, item *stepsItem) error {
 }
 
 func (s *session) postSteps(batch []*stepsItem) {
-	answers, err := postRuns[stepsAnswer](s.base, s.Client, "steps", s.Name, batch, max(s.Lease/3, 5*time.Second))
+	var bytes int
+	for _, item := range batch {
+		_, size := item.weight()
+		if bytes += size; item.After != nil {
+			bytes = maxStepsBytes // The answer to a read may be as large as a request.
+		}
+	}
+	answers, err := postResults[stepsAnswer](s, &s.steps.timeout, "steps", batch, bytes)
 	for index, item := range batch {
 		if err == nil {
 			item.answer = answers[index]
-		} else if len(batch) > 1 && asError(err).isInvalid() {
-			s.postSteps(batch[index : index+1]) // That finds the item which spoils the request.
+		} else if len(batch) > 1 && asError(err).mayBeDueToOneItem() {
+			s.postSteps(batch[index : index+1])
 			continue
 		}
 		item.done <- err

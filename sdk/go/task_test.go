@@ -26,6 +26,7 @@ func TestATypedJobGivesATypedResult(t *testing.T) {
 	_, err := Task[sum, string]{"job"}.Result(f.ctx, f.client, job.RunID)
 	f.contains(err, "cannot decode the output")
 
+	f.putTask("job", Definition{Queue: "jobs", MaxAttempts: 1})
 	invalid := f.enqueue("text")
 	_, err = add.Result(f.ctx, f.client, invalid)
 	f.contains(err, "ended as failed: invalid payload")

@@ -39,8 +39,8 @@ type Worker struct {
 	Labels map[string]string
 	// Default gets the runs that have no other handler. Without it, they are left to other workers.
 	Default Handler
-	// OnError gets the errors of handlers and of calls to the cluster, one at a time. The worker continues. The default
-	// logs a warning with [slog]. It gets each message at most once a minute.
+	// OnError gets the errors of attempts and of calls to the cluster, one at a time. The worker continues. The default
+	// logs with [slog]: an error for [ErrDeadRun], and otherwise a warning. It gets each message at most once a minute.
 	OnError func(error)
 
 	handlers   map[string]Handler // By the description of the runs that they take.
@@ -149,6 +149,7 @@ type session struct {
 
 	handlersField, completionsField, confirmField, durableField feature
 	resultFields                                                [fieldGroups]feature
+	completionTimeout                                           answerTimeout
 	slotFreed, leasesChanged, resultAdded                       signal
 
 	mu          sync.Mutex
@@ -168,7 +169,7 @@ func newSession(w Worker) (*session, error) {
 	w.Lease = cmp.Or(w.Lease, 30*time.Second)
 	w.handlers = maps.Clone(w.handlers)
 	if w.OnError == nil {
-		w.OnError = func(err error) { slog.Warn("campanile worker", "error", err) }
+		w.OnError = logError
 	}
 	switch {
 	case w.Client == nil:
@@ -213,6 +214,14 @@ func newSession(w Worker) (*session, error) {
 		s.handlersID = fmt.Sprintf("%x", hash[:8])
 	}
 	return s, nil
+}
+
+func logError(err error) {
+	level := slog.LevelWarn
+	if errors.Is(err, ErrDeadRun) {
+		level = slog.LevelError
+	}
+	slog.Log(context.Background(), level, "campanile worker", "error", err)
 }
 
 // report never blocks: a slow OnError loses errors, and not leases.
