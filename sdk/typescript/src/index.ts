@@ -9,6 +9,7 @@ export { callHandler } from './app/testing.js';
 export { StepFailed, WaitTimedOut } from './functions/step-failed.js';
 export type { DurableOptions, Step, Steps, StepWaitOptions } from './functions/steps.js';
 export {
+  DeadRunError,
   PermanentError,
   Release,
   RetryLater,

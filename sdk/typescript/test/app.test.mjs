@@ -43,7 +43,7 @@ test('a job goes from enqueue through its handler to its result, converted by th
 
 test('an invalid payload is refused by enqueue, and is a dead letter if it arrives another way', async (t) => {
   const app = createApp();
-  const strict = app.task('strict', { schema: z.object({ at: z.date() }) }, assert.fail);
+  const strict = app.task('strict', { schema: z.object({ at: z.date() }), ...ONCE }, assert.fail);
   await app.sync();
   await assert.rejects(strict.enqueue({ at: new Date() }), /payload for task "strict" is invalid: at: .*string/);
   await assert.rejects(strict.enqueueMany([{ at: new Map() }]), /at index 0 is invalid: a Map is not JSON/);
@@ -247,5 +247,8 @@ test('a handler that reaches its timeout is told so, and does not succeed by ret
   const errors = work(t, app);
   await assert.rejects((await slow.enqueue()).result(), RunFailedError);
   assert.match((await told).message, /reached its timeout, after about \d+ s/);
-  assert.match(errors.join(), /"slow"\) must stop: the attempt has reached its timeout/);
+  assert.match(
+    await waitFor('the report', () => errors[0]),
+    /"slow"\) failed for good: the attempt has reached its timeout/,
+  );
 });

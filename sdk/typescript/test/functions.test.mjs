@@ -35,7 +35,11 @@ test("an app's function calls a task through its schemas, and middleware sees th
   const errors = work(t, app);
   assert.deepEqual(await (await fulfil.enqueue(7)).result(), ['string', 7]);
   await assert.rejects((await fulfil.enqueue('7')).result(), /step "parcel": the payload for task "ship" is invalid/);
-  assert.deepEqual([thrown, errors], [[Release, PermanentError], []]);
+  await waitFor('the report', () => errors.length);
+  assert.deepEqual(
+    [thrown, errors.map((text) => text.includes('failed for good'))],
+    [[Release, PermanentError], [true]],
+  );
   assert.deepEqual(await app.sync(), { ship: 'unchanged', fulfil: 'unchanged' });
 });
 

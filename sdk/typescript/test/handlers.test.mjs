@@ -156,7 +156,7 @@ test('an older node gets the calls that it knows, and loses no result', async (t
   const separate = proxy.requests.filter(({ body }) => !body.includes('"completions":'));
   const count = (field) => separate.filter(({ body }) => body.includes(`"${field}":`)).length;
   assert.deepEqual(['handlers', 'failure', 'stack', 'unhandled'].map(count), [1, 1, 2, 0]);
-  assert.equal(queue.errors.length, 1);
+  assert.equal(queue.errors.filter((message) => !message.includes('failed for good')).length, 1);
   queue.work((job) => job.attempt);
   assert.equal((await queue.reach(unhandled, 'succeeded')).output, 1);
 });
@@ -209,7 +209,7 @@ test('the kind of error decides about the retry', async (t) => {
   assert.deepEqual(await attempts('release', 'succeeded'), ['succeeded']);
   const { retry_at, fired_at } = await queue.reach(await queue.trigger('later'), 'retrying');
   assert.ok(Date.parse(retry_at) - Date.parse(fired_at) >= 3_600_000);
-  assert.equal(queue.errors.length, 3, 'only errors that were not thrown on purpose are reported');
+  assert.equal(queue.errors.length, 4, 'an error that was thrown on purpose is reported only if it ends its run');
 });
 
 test("the SDK's errors also count from another copy of the package, and inside an AggregateError", async (t) => {

@@ -229,7 +229,11 @@ test('a claim with results is tried once, and then they go in a call of their ow
     const bodies = reports.map(({ body }) => JSON.parse(body));
     assert.ok(reports.some(isRefill));
     for (const [index, { completions }] of bodies.entries()) {
-      if (completions) assert.deepEqual(runsOf(bodies[index + 1].runs ?? []), runsOf(completions));
+      if (!completions) continue;
+      const next = bodies
+        .slice(index + 1)
+        .find((body) => runsOf(body.runs ?? body.completions).includes(completions[0].run));
+      assert.deepEqual(runsOf(next.runs ?? []), runsOf(completions));
     }
   }
 });

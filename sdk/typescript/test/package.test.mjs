@@ -18,7 +18,7 @@ const SDK = fileURLToPath(new URL('..', import.meta.url));
 const pages = ['guide/typescript.md', 'reference/sdks.md'];
 const guide = pages.map((page) => readFileSync(join(SDK, '../../docs', page), 'utf8')).join('');
 const examples = [...guide.matchAll(/^```[jt]s\n(.*?)^```/gms)].map(([, code]) => code);
-assert.equal(examples.length, 7, 'every example of the guide needs a test');
+assert.equal(examples.length, 8, 'every example of the guide needs a test');
 
 const node = await startNode();
 after(node.stop);
@@ -86,10 +86,11 @@ test("the guide's typed examples compile and work", async (t) => {
     await new Client().putTask('a', await new Client().getTask('a'));`;
   const files = {
     'app.ts': examples[1],
-    'worker.ts': examples[2],
-    'middleware.ts': examples[3],
-    'function.ts': examples[4],
-    'client.ts': examples[5],
+    'errors.ts': examples[2],
+    'worker.ts': examples[3],
+    'middleware.ts': examples[4],
+    'function.ts': examples[5],
+    'client.ts': examples[6],
     'mistakes.ts': mistakes,
   };
   for (const [name, code] of Object.entries(files)) writeFileSync(join(project, name), code);
@@ -113,7 +114,7 @@ test("the guide's typed examples compile and work", async (t) => {
 test("the guide's Express example accepts a node's webhook, and rejects stale and unsigned ones", async (t) => {
   const [key, port] = [seededKey('invoices'), await freePort()];
   const [secret, url] = [`whsec_${key.toString('base64')}`, `http://127.0.0.1:${port}/invoices`];
-  start(t, examples[6], { WEBHOOK_SECRET: secret, PORT: port });
+  start(t, examples[7], { WEBHOOK_SECRET: secret, PORT: port });
   const unsigned = await waitFor('the receiver', () => fetch(url, { method: 'POST', body: '{}' }).catch(() => false));
   assert.equal(unsigned.status, 401);
 

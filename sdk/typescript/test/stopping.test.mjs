@@ -1,10 +1,13 @@
-// Handlers that do not stop, and the signals that end a worker's process.
+// A worker's process: its preloads, handlers that do not stop, and the signals that end it.
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { after, describe, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 
+import { removePreloads } from '../dist/worker/preloads.js';
 import { createQueue, gate, ONCE } from './support/jobs.mjs';
 import { startNode, stopProcess, waitFor } from './support/node.mjs';
 
@@ -12,7 +15,7 @@ const node = await startNode();
 after(node.stop);
 
 /** Runs `code` as a process, in which `create(options)` returns a worker for this queue. */
-function spawnProgram(t, queue, code) {
+function spawnProgram(t, queue, code, variables) {
   const program = `import { once } from 'node:events';
     import { createServer } from 'node:http';
     import { setTimeout } from 'node:timers/promises';
@@ -20,13 +23,34 @@ function spawnProgram(t, queue, code) {
     const create = (options) => new Worker('${node.endpoint}', { queues: ['${queue.name}'], ...options });
     ${code}`;
   const cwd = fileURLToPath(new URL('..', import.meta.url));
-  const child = spawn(process.execPath, ['--input-type=module', '-e', program], { cwd });
+  const child = spawn(process.execPath, ['--input-type=module', '-e', program], {
+    cwd,
+    env: { ...process.env, ...variables },
+  });
   t.after(() => stopProcess(child));
   let output = '';
   for (const stream of [child.stdout, child.stderr]) stream.on('data', (chunk) => (output += chunk));
   const printed = (text) => waitFor(`"${text}"`, () => output.includes(text));
   return { child, printed, exit: once(child, 'close') };
 }
+
+test('only the preloads are removed from NODE_OPTIONS', () => {
+  const kept = '--tls-min-v1.3 --title "a \\" --require b"';
+  for (const preload of ['-r a', '--require="a b"', '"--import" "a b"', '--loader=a', '--experimental_loader  a']) {
+    assert.equal(removePreloads(`${preload} ${kept} ${preload}`), kept);
+  }
+});
+
+test('the lease thread does not load the preloads of NODE_OPTIONS again', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const id = await queue.trigger();
+  const file = join(node.directory, 'main only.cjs');
+  writeFileSync(file, `require('node:assert').ok(require('node:worker_threads').isMainThread);`);
+  const NODE_OPTIONS = `--require "${file}" --title=worker --import="${file}"`;
+  const code = 'const worker = create().default(() => (worker.drain(), process.env.NODE_OPTIONS)); await worker.run();';
+  assert.deepEqual(await spawnProgram(t, queue, code, { NODE_OPTIONS }).exit, [0, null]);
+  assert.equal((await queue.client.getRun(id)).output, NODE_OPTIONS);
+});
 
 // These tests mostly wait for the worker's own timers.
 describe('stopping', { concurrency: true }, () => {

@@ -15,6 +15,27 @@ import { startProxy } from './support/proxy.mjs';
 const node = await startNode();
 after(node.stop);
 
+test('fetch is told not to cache, unless the runtime refuses that option', async (t) => {
+  const { mock } = t.mock.method(globalThis, 'fetch');
+  await new Client(node.endpoint).whoami();
+  t.mock.method(globalThis, 'Request', function () {
+    throw new Error("The 'cache' field on 'RequestInitializerDict' is not implemented.");
+  });
+  const { fetchTransport } = await import('../dist/http/transport.js?elsewhere');
+  await fetchTransport({ endpoint: node.endpoint, target: '/readyz', method: 'GET', headers: {} }, {});
+  assert.deepEqual(
+    mock.calls.map(({ arguments: [, { cache }] }) => cache),
+    ['no-store', undefined],
+  );
+});
+
+test('the error with which Next.js makes a page dynamic passes unchanged', async (t) => {
+  const signal = Object.assign(new Error('Dynamic server usage'), { digest: 'DYNAMIC_SERVER_USAGE' });
+  const { mock } = t.mock.method(globalThis, 'fetch', () => Promise.reject(signal));
+  await assert.rejects(new Client(node.endpoint).getRun('r1'), (error) => error === signal);
+  assert.equal(mock.callCount(), 1);
+});
+
 test('a call uses fetch only if the program has replaced it, or has given it a dispatcher', async (t) => {
   const proxy = await startProxy(node.endpoint, (_, forward) => forward());
   const client = new Client(proxy.endpoint);

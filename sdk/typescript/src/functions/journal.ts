@@ -267,7 +267,7 @@ export class Journal {
 
   /** Empties the list. */
   async #store(reports: StepReport[]): Promise<void> {
-    while (reports.length > 0) await this.#request({ steps: takeBatch(reports, (report) => [report]) });
+    while (reports.length > 0) await this.#request({ steps: takeBatch(reports, (report) => [report]).batch });
   }
 
   async #request(item: StepsItem): Promise<RunStepsResult> {

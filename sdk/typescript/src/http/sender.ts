@@ -9,7 +9,14 @@ import type { Settings } from './settings.js';
 import { TriggerSharing, type Exchange } from './sharing.js';
 import { TokenCache } from './token.js';
 import { hasActiveSpan } from './trace.js';
-import { Cancellation, failedToConnect, fetchTransport, NotSentError, type Transport } from './transport.js';
+import {
+  Cancellation,
+  failedToConnect,
+  fetchTransport,
+  isRenderSignal,
+  NotSentError,
+  type Transport,
+} from './transport.js';
 import { Turns } from './turns.js';
 
 /** One node gets a third of a call's timeout, and at least this time. */
@@ -91,12 +98,12 @@ export class Sender {
       maybeApplied ||= kind === 'unknown' && call.effect !== 'read';
       // An error from a node says more than a connection error.
       if (kind === 'permanent' || error.problem || !lastError?.problem) lastError = error;
-      if (kind === 'permanent') break;
+      if (kind === 'permanent' && error.code !== 'invalid_response') break;
       const next = (index + 1) % endpoints.length;
       // This call may have no time left for another endpoint, so keep the next call from starting at the same one.
       if (this.#preferred === index) this.#preferred = next;
       index = next;
-      if (!call.mayRetry) break;
+      if (kind === 'permanent' || !call.mayRetry) break;
       if (maybeApplied && call.effect === 'once') throw outcomeUnknown(call, error);
       retryAfterMs = Math.max(retryAfterMs, (error.retryAfter ?? 0) * 1000);
       let delay = 0;
@@ -142,6 +149,7 @@ export class Sender {
       const renewed = await this.#awaitToken(this.#tokens.get(), cancellation);
       return renewed === token ? outcome : await sendWith(renewed);
     } catch (cause) {
+      if (isRenderSignal(cause)) throw cause;
       if (cause instanceof CampanileError) return { kind: 'permanent', error: cause };
       const error = new CampanileError('unreachable', `${endpoint}: ${describe(cause)}`, { cause });
       return { kind: failedToConnect(cause) ? 'node' : 'unknown', error };

@@ -38,13 +38,37 @@ export type Transport = (request: HttpRequest, cancellation: Cancellation) => Pr
 /** A full page of tasks with the largest payloads fits. */
 const MAX_RESPONSE_BYTES = 512 << 20;
 
+let cacheOption: { cache?: 'no-store' } | undefined;
+
+/** Next.js 14 caches what `fetch` returns, unless it gets this option. Older Cloudflare Workers throw for it. */
+function detectCacheOption(): { cache?: 'no-store' } {
+  const option = { method: 'GET', cache: 'no-store' } as const;
+  try {
+    new Request('http://localhost', option);
+    return { cache: option.cache };
+  } catch {
+    return {};
+  }
+}
+
+/** Returns whether `fetch` has thrown to tell Next.js that a page cannot be built ahead. Next.js must get that error. */
+export function isRenderSignal(error: unknown): boolean {
+  return isError(error) && typeof (error as { digest?: unknown }).digest === 'string';
+}
+
 export async function fetchTransport(
   { endpoint, target, ...request }: HttpRequest,
   cancellation: Cancellation,
 ): Promise<HttpResponse> {
   const controller = new AbortController();
   cancellation.onCancel = (reason) => controller.abort(reason);
-  const response = await fetch(endpoint + target, { ...request, signal: controller.signal, redirect: 'manual' });
+  cacheOption ??= detectCacheOption();
+  const response = await fetch(endpoint + target, {
+    ...request,
+    ...cacheOption,
+    signal: controller.signal,
+    redirect: 'manual',
+  });
   const reader = response.body?.getReader();
   const body = new BodyBuffer();
   try {

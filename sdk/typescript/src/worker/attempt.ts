@@ -1,4 +1,5 @@
-// The main thread's side of one attempt: it runs the handler, and turns the handler's end into a result.
+// The main thread's side of one attempt: it runs the handler, turns the handler's end into a result, and reports
+// how the attempt has ended.
 import { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
 
 import { checkRange } from '../checks.js';
@@ -11,10 +12,28 @@ import { traces, type TraceContext } from '../http/trace.js';
 import { toStoredJson } from '../json.js';
 import { runThrough } from '../middleware.js';
 import type { Registered } from './handlers.js';
-import { Release, SHUTTING_DOWN, taskHandlers, type JobHandler, type JobMiddleware, type RunningJob } from './job.js';
+import {
+  DeadRunError,
+  PermanentError,
+  Release,
+  SHUTTING_DOWN,
+  taskHandlers,
+  type JobHandler,
+  type JobMiddleware,
+  type RunningJob,
+} from './job.js';
 import { formatLine, LogWriter } from './log-writer.js';
 import { withLog } from './loggers.js';
-import { now, type Failure, type Result, type StepsAnswer, type StepsItem, type ToThread } from './messages.js';
+import {
+  now,
+  TIMED_OUT,
+  type Failure,
+  type Result,
+  type StepsAnswer,
+  type StepsItem,
+  type ToThread,
+  type Verdict,
+} from './messages.js';
 import { abortObserved } from './observed-abort.js';
 import { encodeOutput, failure, requestedResult } from './results.js';
 
@@ -57,6 +76,13 @@ export class Attempt {
   /** Whether the worker has stopped waiting for the handler. */
   isAbandoned = false;
   hasTimedOut = false;
+  #verdict: Verdict | undefined;
+  /** What has failed the attempt. An error that was thrown on purpose, or after a stop, `isExpected`. */
+  #thrown: { error: unknown; isExpected: boolean } | undefined;
+  #isLastAttempt: boolean;
+  /** The handler's output as JSON text. */
+  #output: string | undefined;
+  #isOutputInvalid = false;
   /** Set once the handler has been told to stop. */
   #stopReason: Error | undefined;
   #hasSeenStop = false;
@@ -73,7 +99,6 @@ export class Attempt {
   /** The checkpoints that the cluster has not acknowledged, by number. */
   readonly #saving = new Map<number, { resolve: () => void; reject: (error: Error) => void }>();
 
-  /** `report` gets the errors that the handler did not throw on purpose. */
   constructor(
     key: number,
     claimed: ClaimedRun,
@@ -88,6 +113,7 @@ export class Attempt {
     this.#post = post;
     this.#logBacklog = logBacklog;
     this.#report = report;
+    this.#isLastAttempt = claimed.last_attempt ?? false;
   }
 
   get signal(): AbortSignal {
@@ -109,8 +135,7 @@ export class Attempt {
     this.hasTimedOut = stopAt < 0 && this.#hasExpired;
     if (this.hasTimedOut) {
       const elapsedMs = performance.now() - this.#claimedAt - (now() + Number(stopAt));
-      reason = `the attempt has reached its timeout, after about ${Math.ceil(elapsedMs / 1000)} s`;
-      this.#report(new Error(`run ${this.claimed.run} (task "${this.claimed.task}") must stop: ${reason}`));
+      reason = `${TIMED_OUT}, after about ${Math.ceil(elapsedMs / 1000)} s`;
     }
     this.#stopReason = new DOMException(reason, 'AbortError');
     abortObserved((this.#controller ??= new AbortController()), this.#stopReason, () => (this.#hasSeenStop = true));
@@ -125,15 +150,12 @@ export class Attempt {
   /** Runs the handler inside the middleware. Never rejects. */
   async run(registered: Registered, middleware: readonly JobMiddleware[], channel: StepChannel): Promise<Result> {
     const { handler } = registered;
-    const report = this.#report;
     const job = this.#job();
     const { traceparent, tracestate } = job;
     const trace = traceparent ? { traceparent, tracestate } : undefined;
-    const { run } = this.claimed;
-    let output: unknown;
     try {
       // In a scope of its own, what the handler sets with `AsyncLocalStorage.enterWith` cannot reach a later job.
-      output = await new AsyncResource('CampanileJob').runInAsyncScope(() =>
+      await new AsyncResource('CampanileJob').runInAsyncScope(() =>
         traceStorage.run(trace, () =>
           withLog(
             (text, isError) => this.#write(text, isError),
@@ -141,31 +163,44 @@ export class Attempt {
           ),
         ),
       );
+      return { result: 'succeed', output: this.#output };
     } catch (error) {
       if (this.#isHandedOver || isRefusal(error, handler, job)) {
-        report(new Error(`this worker cannot read run ${run} (task "${job.task}"): ${describe(error)}`));
+        this.#thrown = { error, isExpected: false };
         return { ...failure(error, 'never'), unreadable: true };
       }
-      const requested = requestedResult(error);
-      if (requested) return requested;
-      if (this.#isReleasing) return { result: 'release' };
-      if (!this.#stopReason) report(new Error(`run ${run} failed: ${describe(error)}`, { cause: error }));
-      return failure(error, 'auto');
+      // The work is done, and a retry would repeat it.
+      const requested = this.#isOutputInvalid ? failure(error, 'never') : requestedResult(error);
+      if (!requested && this.#isReleasing) return { result: 'release' };
+      const isStopped = this.#stopReason !== undefined && !this.#hasExpired;
+      this.#thrown = { error, isExpected: requested !== undefined || isStopped };
+      return requested ?? failure(error, 'auto');
     } finally {
       this.#hasEnded = true;
     }
-    try {
-      const onOpaque = (problem: string): void =>
-        report(new Error(`an output of task "${job.task}" is incomplete: ${problem}`));
-      return { result: 'succeed', output: encodeOutput(output, onOpaque) };
-    } catch (error) {
-      report(new Error(`run ${run} failed: invalid output: ${describe(error)}`));
-      // The work is done, and a retry would repeat it.
-      return failure(`invalid output: ${describe(error)}`, 'never');
+  }
+
+  setVerdict(verdict: Verdict): void {
+    this.#verdict = verdict;
+  }
+
+  /** Reports how the attempt has ended, once the worker no longer holds its run. No other place reports that. */
+  reportEnd(): void {
+    const thrown = this.#thrown;
+    if (!this.#verdict && (!thrown || thrown.isExpected)) return;
+    const { run: fate, problem = this.hasTimedOut ? TIMED_OUT : undefined } = this.#verdict ?? {};
+    const text = thrown ? describe(thrown.error) : '';
+    const reason = [problem && !text.startsWith(problem) && problem, text].filter(Boolean).join(': ');
+    const options = thrown && { cause: thrown.error };
+    const { run, task, attempt } = this.claimed;
+    if (fate === 'dead' || (fate === 'expired' && this.#isLastAttempt)) {
+      this.#report(new DeadRunError(run, task, reason || 'the worker gave it back', options));
+    } else {
+      this.#report(new Error(`attempt ${attempt} of run ${run} (task "${task}"): ${reason}`, options));
     }
   }
 
-  /** Calls the handler, inside the middleware, and notes how far it got. */
+  /** Calls the handler, inside the middleware, and notes how far it got. Middleware sees an invalid output as an error. */
   async #call(registered: Registered, job: RunningJob, channel: StepChannel): Promise<unknown> {
     const { handler, durable } = registered;
     let output: unknown;
@@ -180,7 +215,20 @@ export class Attempt {
     }
     // The work may be done, whatever fails later.
     this.#failure = 'unknown';
-    return this.#checkReturn(handler, output);
+    this.#checkReturn(handler);
+    this.#encode(output);
+    return output;
+  }
+
+  #encode(output: unknown): void {
+    try {
+      this.#output = encodeOutput(output, (problem) =>
+        this.#report(new Error(`an output of task "${this.claimed.task}" is incomplete: ${problem}`)),
+      );
+    } catch (cause) {
+      this.#isOutputInvalid = true;
+      throw new PermanentError('invalid output', { cause });
+    }
   }
 
   #runFunction({ handler, changed }: Registered, job: RunningJob, channel: StepChannel): Promise<unknown> {
@@ -196,12 +244,12 @@ export class Attempt {
         const answer = await channel.send(this.#key, item);
         if ('error' in answer) return answer;
         if (answer.code === 'lease_lost') this.stop('the worker no longer holds the run');
-        if (!answer.code) job.isLastAttempt = answer.attempts_left === 0;
+        if (!answer.code) job.isLastAttempt = this.#isLastAttempt = answer.attempts_left === 0;
         return answer;
       },
       obstacle: () => {
         if (!this.cancelled && !channel.isDraining()) return undefined;
-        return this.hasTimedOut ? new Error('the attempt has reached its timeout') : new Release();
+        return this.hasTimedOut ? new Error(TIMED_OUT) : new Release();
       },
       hasSeenStop: () => this.#hasSeenStop,
       setFailure: (failure) => (this.#failure = failure),
@@ -209,15 +257,14 @@ export class Attempt {
     };
   }
 
-  /** Returns a handler's output. One that returns after it has seen the stop has probably not finished its work. */
-  #checkReturn(handler: JobHandler, output: unknown): unknown {
-    if (!this.#hasSeenStop) return output;
+  /** A handler that returns after it has seen the stop has probably not finished its work. */
+  #checkReturn(handler: JobHandler): void {
+    if (!this.#hasSeenStop) return;
     if (taskHandlers.has(handler)) throw this.#isReleasing ? new Release() : this.#stopReason;
     warn(
       `the handler of run ${this.claimed.run} (task "${this.claimed.task}") returned after it was told to stop, which counts as a success. ` +
         'If its work is unfinished, it must throw, as job.signal.throwIfAborted() does',
     );
-    return output;
   }
 
   /** Hands the last lines and the result to the lease thread. A failure carries its kind and the end of the log. */
@@ -278,7 +325,7 @@ export class Attempt {
       runId: claimed.run,
       firstRunId: claimed.journal?.first_run ?? claimed.run,
       attempt: claimed.attempt,
-      isLastAttempt: claimed.last_attempt ?? false,
+      isLastAttempt: this.#isLastAttempt,
       labels: claimed.labels ?? {},
       fencingToken: claimed.token,
       occurrence: claimed.occurrence,

@@ -2,7 +2,7 @@
 // without `confirm`.
 //
 // A claim with `confirm` must never be abandoned, because its runs would lose an attempt. If it fails, or a drain
-// aborts it, it is repeated with the same id.
+// aborts it, it is repeated with the same id. So is any other poll that a drain aborts, because a proxy may keep it open.
 import { randomUUID } from 'node:crypto';
 
 import { describe, type CampanileError } from '../errors.js';
@@ -106,6 +106,10 @@ export class Claimer {
     } catch (error) {
       return this.#recover(request, (error as CampanileError).code);
     }
+    // This spares a run only a few seconds, so it gets one try and no report.
+    claimed ??= await this.#clients.once
+      .claim({ ...request, wait: undefined }, { timeout: CONFIRM_TIMEOUT })
+      .catch(() => undefined);
     if (claimed?.runs.length === 0) this.pollNotBefore = sentAt + POLL_INTERVAL_MS;
     this.#onPolled(this.#settle(request, sentAt, claimed));
   }

@@ -26,6 +26,7 @@ import {
 } from './messages.js';
 import type { WorkerSettings } from './options.js';
 import { Poller } from './poller.js';
+import { withoutPreloads } from './preloads.js';
 import { THREAD_SOURCE } from './thread-source.js';
 
 /** The same error is reported again only after this time. */
@@ -117,7 +118,7 @@ export class Dispatcher {
       logBacklog: this.#logBacklog,
     };
     // The process's own flags, such as --import or --input-type, are meant for the application.
-    const thread = new Thread(THREAD_SOURCE, { eval: true, workerData, execArgv: [] });
+    const thread = withoutPreloads(() => new Thread(THREAD_SOURCE, { eval: true, workerData, execArgv: [] }));
     thread.on('message', (message: FromThread) => this.#onMessage(message));
     thread.on('error', (cause) => {
       const { message } = (this.#crash = new Error("the worker's lease thread failed", { cause }));
@@ -224,6 +225,8 @@ export class Dispatcher {
         return message.keys.forEach((key) => this.#free(key));
       case 'abandon':
         return this.#abandon(message.key);
+      case 'verdict':
+        return this.#attempts.get(message.key)?.setVerdict(message.verdict);
       case 'stop':
         return this.#attempts.get(message.key)?.stop(message.reason);
       case 'saved':
@@ -241,8 +244,10 @@ export class Dispatcher {
   }
 
   #free(key: number): void {
-    this.#attempts.get(key)?.settleCheckpoints(Infinity, 'the attempt has ended');
+    const attempt = this.#attempts.get(key);
     this.#attempts.delete(key);
+    attempt?.settleCheckpoints(Infinity, 'the attempt has ended');
+    attempt?.reportEnd();
   }
 
   #abandon(key: number): void {

@@ -59,7 +59,7 @@ export interface Job<Payload = unknown, Checkpoint = unknown> {
 export interface RunningJob<Payload = unknown, Checkpoint = unknown> extends Job<Payload, Checkpoint> {
   /** The job's own labels. Empty with a node of release 0.4. */
   readonly labels: Readonly<Record<string, string>>;
-  /** Whether a failure would end the run. False with a node of release 0.4. */
+  /** Whether the task allows no further attempt. False with a node of release 0.4. */
   readonly isLastAttempt: boolean;
   /** The steps of a durable function. In any other handler, its methods throw. */
   readonly steps: Steps;
@@ -92,6 +92,22 @@ export class PermanentError extends Error {
     shareClass(this, 'PermanentError');
   }
   override name = 'PermanentError';
+}
+
+/** Tells a worker's `onError` that a run has failed for good. `cause` is what its handler threw, if anything. */
+export class DeadRunError extends Error {
+  static {
+    shareClass(this, 'DeadRunError');
+  }
+  override name = 'DeadRunError';
+  readonly runId: string;
+  readonly task: string;
+
+  constructor(runId: string, task: string, reason: string, options?: ErrorOptions) {
+    super(`run ${runId} (task "${task}") failed for good: ${reason}`, options);
+    this.runId = runId;
+    this.task = task;
+  }
 }
 
 /** The message of the signal's reason at the end of a drain. */

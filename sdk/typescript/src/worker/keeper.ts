@@ -11,11 +11,11 @@ import { Claimer, type Answer, type Clients } from './claimer.js';
 import { Lease } from './lease.js';
 import type { LogSender } from './log-sender.js';
 import { now, type FromThread, type Permit, type Result, type ThreadData, type ToThread } from './messages.js';
+import { AnswerTimeout, fateAfter, FORBIDDEN, mayBeDueToOneItem, RETRY_DELAY_MS, transferMs } from './resending.js';
 import { StepSender } from './step-sender.js';
 import { FieldSupport, hasAny, INVALID, isRejectedBody, NEWER_FIELDS, without } from './support.js';
 import { Watchdog } from './watchdog.js';
 
-const RETRY_DELAY_MS = 250;
 /** How long the main thread has to accept the runs of a claim with `confirm`. After that it counts as blocked. */
 const ACCEPT_MS = 100;
 /** How long a permit lasts. A busy worker then needs no messages for most of its polls. */
@@ -24,15 +24,14 @@ const PERMIT_MS = 50;
 const LINGER_MS = 5;
 /** How long a result waits for those of the handlers that are about to start. */
 const GATHER_MS = 5;
+/** How long results wait for an earlier call, so that they share the next one. A silent call holds them no longer. */
+const HOLD_MS = 250;
 const MAX_COMPLETIONS = 1000;
 /** The most bytes of checkpoints, outputs and errors in one call. The rest of the body limit is for other fields. */
 const MAX_ATTACHED_BYTES = 512 << 10;
-/** How long after its lease a result is still resent, except in a drain. A new leader renews expired leases. */
-const LATE_RESULT_MS = 60_000;
 
 const OK = 200;
-/** A result with this status is sent again: a permission may take effect in a moment. */
-const FORBIDDEN = 403;
+const CONFLICT = 409;
 
 export class LeaseKeeper {
   readonly #client: Operations;
@@ -46,6 +45,7 @@ export class LeaseKeeper {
   readonly #isStarting: Int32Array;
   readonly #post: (message: FromThread) => void;
   readonly #watchdog: Watchdog;
+  readonly #completionTimeout: AnswerTimeout;
   readonly #newerFields = NEWER_FIELDS.map((fields) => ({ fields, support: new FieldSupport() }));
   /** The attempts that occupy a slot, by key. */
   readonly #leases = new Map<number, Lease>();
@@ -53,8 +53,8 @@ export class LeaseKeeper {
   #isPermitRequested = false;
   #permittedUntil = 0;
   #isBeating = false;
-  #isCompleting = false;
   #beatNotBefore = 0;
+  #completeNotBefore = 0;
   #completionBatch = MAX_COMPLETIONS;
   #timer: NodeJS.Timeout | undefined;
   #timerAt = Infinity;
@@ -76,6 +76,7 @@ export class LeaseKeeper {
     this.#hungAfterMs = hungAfterMs;
     this.#isStarting = isStarting;
     this.#post = post;
+    this.#completionTimeout = new AnswerTimeout(leaseMs);
     this.#watchdog = new Watchdog(hungAfterMs, () =>
       [...this.#leases.values()].some(({ isConfirmed, result }) => isConfirmed || result),
     );
@@ -94,11 +95,16 @@ export class LeaseKeeper {
     if (message.type === 'confirm') void this.#confirm(message.keys.map((key) => this.#leases.get(key) as Lease));
     else if (message.type === 'abandoned') this.#watchdog.stop();
     else if (message.type === 'permit') this.#onPermit(message);
-    else if (message.type === 'drain') this.#claimer.drain();
+    else if (message.type === 'drain') this.#drain();
     else if (message.type === 'progress' && lease) lease.progress = message.progress;
     else if (message.type === 'checkpoint' && lease) lease.checkpoint = message;
     else if (message.type === 'finish' && lease) lease.result = message.result;
     this.#schedule();
+  }
+
+  #drain(): void {
+    this.#claimer.drain();
+    this.#steps.isDraining = true;
   }
 
   /** Calls `#advance` once for all the changes of this turn of the event loop. */
@@ -114,7 +120,6 @@ export class LeaseKeeper {
   /** Does what is due, and sets the timer for what is due next. */
   #advance(): void {
     const time = now();
-    const ended: Lease[] = [];
     let beatAt = Infinity;
     let wakeAt = Infinity;
     for (const lease of this.#leases.values()) {
@@ -130,21 +135,18 @@ export class LeaseKeeper {
       wakeAt = Math.min(wakeAt, abandonAt);
       if (lease.isLost) {
         this.#settleCheckpoint(lease, lease.checkpoint, 'the worker no longer holds the run');
-        // A call in flight may be claiming a run for this slot.
-        if (lease.result && !this.#isCompleting) ended.push(lease);
         continue;
       }
       if (time < lease.expiresAt) wakeAt = Math.min(wakeAt, lease.expiresAt);
       else if (!lease.result) this.#stop(lease, 'the lease has expired: no node has acknowledged a heartbeat');
       beatAt = Math.min(beatAt, lease.beatAt);
     }
-    this.#free(ended);
     if (!this.#isBeating) {
       const dueAt = Math.max(beatAt, this.#beatNotBefore);
       if (dueAt <= time) void this.#beat();
       else wakeAt = Math.min(wakeAt, dueAt);
     }
-    if (!this.#isCompleting) void this.#complete();
+    wakeAt = Math.min(wakeAt, this.#completeIfDue(time));
     wakeAt = Math.min(wakeAt, this.#pollIfDue(time));
     if (this.#claimer.isDraining && this.#freeSlots === this.#concurrency) this.#post({ type: 'drained' });
     // Waking too early costs less than a new timer for each job.
@@ -187,10 +189,11 @@ export class LeaseKeeper {
     return result ? Infinity : (lostAt ?? (this.#claimer.isDraining ? expiresAt : Infinity)) + this.#hungAfterMs;
   }
 
-  #abandon({ key, held }: Lease): void {
-    this.#leases.delete(key);
-    this.#post({ type: 'abandon', key });
-    this.#watchdog.start(held.run);
+  #abandon(lease: Lease): void {
+    lease.lose(false);
+    this.#forget([lease]);
+    this.#post({ type: 'abandon', key: lease.key });
+    this.#watchdog.start(lease.held.run);
   }
 
   #free(leases: Lease[]): void {
@@ -200,6 +203,7 @@ export class LeaseKeeper {
 
   /** Returns the keys of those that were still held. */
   #forget(leases: Lease[]): number[] {
+    for (const { key, verdict } of leases) if (verdict) this.#post({ type: 'verdict', key, verdict });
     return leases.map(({ key }) => key).filter((key) => this.#leases.delete(key));
   }
 
@@ -289,8 +293,9 @@ export class LeaseKeeper {
       this.#report(`a heartbeat failed: ${describe(error)}`);
       // Losing a checkpoint is better than losing the leases, or than waiting for it without a lease.
       for (const [index, lease] of leases.entries()) {
+        const isOverdue = lease.result ? lease.isOverdue(this.#claimer.isDraining) : now() >= lease.expiresAt;
         if (isRejectedBody(error)) this.#settleCheckpoint(lease, checkpoints[index], describe(error));
-        else if (this.#isOverdue(lease)) this.#settleCheckpoint(lease, lease.checkpoint, 'the lease has expired');
+        else if (isOverdue) this.#settleCheckpoint(lease, lease.checkpoint, 'the lease has expired');
       }
     }
     this.#isBeating = false;
@@ -301,8 +306,9 @@ export class LeaseKeeper {
     const reason = item?.reason ?? 'no reason was given';
     // This comes first, because the short lease of a grace period would look like a timeout.
     if (item?.state === 'cancel') this.#stop(lease, `the run was cancelled: ${reason}`);
+    if (item?.state === 'cancel' && item.expires_in) lease.hasGrace = true;
     if (item?.state === 'lost' || (item?.state === 'cancel' && !item.expires_in)) {
-      lease.lostAt ??= now();
+      lease.lose(item.state === 'cancel');
     } else if (item?.state !== 'refused' && item?.expires_in) {
       lease.renew(sentAt, parseDuration(item.expires_in));
       this.#settleCheckpoint(lease, checkpoint, item.code ? reason : undefined);
@@ -322,59 +328,58 @@ export class LeaseKeeper {
     this.#post({ type: 'saved', key: lease.key, number: checkpoint.number, error });
   }
 
-  /** Returns whether to stop resending the checkpoint or the result of this attempt. */
-  #isOverdue({ expiresAt, result }: Lease): boolean {
-    return now() >= expiresAt + (result && !this.#claimer.isDraining ? LATE_RESULT_MS : 0);
-  }
-
-  /** Reports the results that are ready, in one call. */
-  async #complete(): Promise<void> {
+  /** Reports the results that are ready, in one call. Returns when to try again. */
+  #completeIfDue(time: number): number {
     const leases: Lease[] = [];
     const runs: CompleteRun[] = [];
-    let budget = MAX_ATTACHED_BYTES;
-    const rejected = this.#newerFields.filter(({ support }) => !support.isLikely);
+    let bytes = 0;
+    let wakeAt = Infinity;
+    let hasMore = false;
     for (const lease of this.#leases.values()) {
-      for (const { fields } of rejected) lease.result &&= without(lease.result, fields);
+      if (!lease.result) continue;
+      if (time < lease.reportAt) {
+        wakeAt = Math.min(wakeAt, lease.reportAt);
+        continue;
+      }
+      if (time < this.#completeNotBefore) return this.#completeNotBefore;
+      for (const { fields, support } of this.#newerFields) {
+        if (lease.result.result !== 'succeed' && !support.isLikely) lease.result = without(lease.result, fields);
+      }
       const { result } = lease;
       // A pending checkpoint goes first, because the cluster rejects it after the completion.
-      if (!result || (lease.checkpoint && result.result !== 'succeed') || this.#logs.holdsBack(lease.key)) continue;
-      if (leases.length === this.#completionBatch || (budget -= attachedBytes(result)) < 0) break;
+      if ((lease.checkpoint && result.result !== 'succeed') || this.#logs.holdsBack(lease.key)) continue;
+      const size = attachedBytes(result);
+      hasMore = leases.length === this.#completionBatch || bytes + size > MAX_ATTACHED_BYTES;
+      if (hasMore) break;
+      bytes += size;
+      lease.reportAt = Infinity;
       leases.push(lease);
       const output = 'output' in result && result.output ? JSON.parse(result.output) : undefined;
       runs.push({ run: lease.held.run, token: lease.held.token, ...result, output });
     }
-    if (leases.length === 0) return;
-    this.#isCompleting = true;
-    const unreported = await this.#sendCompletions(leases, runs);
-    if (unreported.length > 0) {
-      const overdue = unreported.filter((lease) => this.#isOverdue(lease));
-      overdue.forEach(({ held }) => this.#report(`the result of run ${held.run} was not reported in time`));
-      this.#free(overdue);
-      await pause(RETRY_DELAY_MS);
+    if (leases.length > 0) void this.#complete(leases, runs, bytes);
+    return hasMore ? this.#completeNotBefore : wakeAt;
+  }
+
+  async #complete(leases: Lease[], runs: CompleteRun[], bytes: number): Promise<void> {
+    const heldUntil = (this.#completeNotBefore = now() + HOLD_MS + transferMs(bytes));
+    try {
+      const answer = await this.#completeAndClaim(leases, runs, this.#completionTimeout.seconds(bytes));
+      const items = answer?.claimed.completions ?? (await this.#completeAlone(runs, bytes));
+      this.#completionBatch = MAX_COMPLETIONS;
+      const ended = leases.filter((lease, index) => !this.#requeueAfterAnswer(lease, items[index]));
+      if (answer) this.#offer(answer, ended);
+      else this.#free(ended);
+    } catch (error) {
+      this.#free(this.#requeueAfterError(leases, error));
     }
-    this.#isCompleting = false;
+    if (this.#completeNotBefore === heldUntil) this.#completeNotBefore = 0;
     this.#schedule();
   }
 
-  /** Returns the attempts whose results must be sent again after a pause. */
-  async #sendCompletions(leases: Lease[], runs: CompleteRun[]): Promise<Lease[]> {
-    const timeout = Math.max(this.#leaseMs / 3000, 5);
-    try {
-      const answer = await this.#completeAndClaim(leases, runs, timeout);
-      const items =
-        answer?.claimed.completions ?? (await this.#client.complete({ worker: this.#worker, runs }, { timeout })).runs;
-      this.#completionBatch = MAX_COMPLETIONS;
-      const ended = leases.filter((lease, index) => this.#onCompleted(lease, items[index]));
-      if (answer) this.#offer(answer, ended);
-      else this.#free(ended);
-      return leases.filter((_, index) => items[index]?.status === FORBIDDEN);
-    } catch (error) {
-      if (this.#dropsField(leases, (error as CampanileError).code)) return [];
-      this.#report(`a completion failed: ${describe(error)}`);
-      if (!isRejectedBody(error)) return leases;
-      this.#isolateRejected(leases, describe(error));
-      return [];
-    }
+  async #completeAlone(runs: CompleteRun[], bytes: number): Promise<CompletedRun[]> {
+    const request = { worker: this.#worker, runs };
+    return (await this.#completionTimeout.call(bytes, (timeout) => this.#client.complete(request, { timeout }))).runs;
   }
 
   /** Returns nothing if the results must go in a call of their own. */
@@ -388,27 +393,62 @@ export class LeaseKeeper {
   }
 
   /** Takes the error code of these results. Returns whether to send them again without their newest field. */
-  #dropsField(leases: Lease[], code: string): boolean {
+  #dropsField(leases: Lease[], code: string | null | undefined): boolean {
     const newest = this.#newerFields.find(({ fields }) => leases.some(({ result }) => hasAny(result, fields)));
     return newest?.support.isRejectedBy(code) ?? false;
   }
 
-  /** Returns whether the attempt has ended. Otherwise its result is sent again. */
-  #onCompleted(lease: Lease, item: CompletedRun | undefined): boolean {
-    const { status = 0, code, detail } = item ?? {};
-    if (code && this.#dropsField([lease], code)) return false;
-    // A rejected release is no error: the worker no longer holds the run either way.
-    const isRelease = ['release', 'decline'].includes(lease.result?.result ?? '');
-    if (status === OK && !isRelease) this.#claimer.isHealthy = true;
-    if (detail && !isRelease) this.#report(`the result of run ${lease.held.run} was rejected: ${detail}`);
-    return status !== FORBIDDEN && !(INVALID.includes(status) && replaceRejected(lease, detail ?? `status ${status}`));
+  /** Returns false if the attempt has ended. Otherwise its result is sent again. */
+  #requeueAfterAnswer(lease: Lease, item: CompletedRun | undefined): boolean {
+    const { status = 0, code, state } = item ?? {};
+    lease.reportAt = 0;
+    if (status === OK) {
+      if (!lease.givesBack) this.#claimer.isHealthy = true;
+      lease.accept(state);
+      return false;
+    }
+    if (this.#dropsField([lease], code)) return true;
+    const reason = item?.detail ?? `status ${status}`;
+    if (status === FORBIDDEN) {
+      this.#report(`the result of run ${lease.held.run} was refused: ${reason}`);
+      return this.#requeueLater(lease);
+    }
+    if (!lease.givesBack) this.#claimer.isHealthy = false;
+    if (INVALID.includes(status) && replaceRejected(lease, reason)) return true;
+    if (status === CONFLICT) lease.lose(code === 'run_finished');
+    lease.refuse(reason);
+    return false;
   }
 
-  /** Halves a rejected batch until the cause is alone, and then replaces that result or forgets it. */
-  #isolateRejected(leases: Lease[], reason: string): void {
-    this.#completionBatch = Math.floor(leases.length / 2) || MAX_COMPLETIONS;
-    const [lease] = leases;
-    if (lease && leases.length === 1 && !replaceRejected(lease, reason)) this.#free(leases);
+  /** Returns the attempts whose results are given up. */
+  #requeueAfterError(leases: Lease[], error: unknown): Lease[] {
+    for (const lease of leases) lease.reportAt = 0;
+    if (this.#dropsField(leases, (error as CampanileError).code)) return [];
+    this.#report(`a completion failed: ${describe(error)}`);
+    if (mayBeDueToOneItem(error)) {
+      // Halving the batch finds that item.
+      this.#completionBatch = Math.floor(leases.length / 2) || MAX_COMPLETIONS;
+      if (leases.length > 1) return [];
+    }
+    return leases.filter((lease) => !this.#requeueAfterOwnError(lease, error));
+  }
+
+  #requeueAfterOwnError(lease: Lease, error: unknown): boolean {
+    const fate = fateAfter(error, lease, this.#claimer.isDraining);
+    if (fate === 'rejected' && replaceRejected(lease, describe(error))) return true;
+    // A permission may take effect in a moment.
+    const isFinal = fate === 'rejected' || (fate === 'refused' && (error as CampanileError).status !== FORBIDDEN);
+    if (isFinal) lease.refuse(describe(error));
+    return !isFinal && this.#requeueLater(lease);
+  }
+
+  /** Returns false if it is too late for the result. */
+  #requeueLater(lease: Lease): boolean {
+    // The results of different calls become due together, and share the next one.
+    lease.reportAt = (Math.floor(now() / RETRY_DELAY_MS) + 1) * RETRY_DELAY_MS;
+    if (!lease.isOverdue(this.#claimer.isDraining)) return true;
+    lease.expireUnanswered();
+    return false;
   }
 }
 
@@ -419,12 +459,9 @@ export class LeaseKeeper {
 function replaceRejected(lease: Lease, reason: string): boolean {
   const { result } = lease;
   if (result?.result === 'succeed') {
-    lease.result = {
-      result: 'fail',
-      failure: 'unknown',
-      error: `the cluster rejected the output: ${reason}`,
-      retry: 'never',
-    };
+    const error = `the cluster rejected the output: ${reason}`;
+    lease.result = { result: 'fail', failure: 'unknown', error, retry: 'never' };
+    lease.rejection = error;
   } else {
     lease.result &&= without(lease.result, NEWER_FIELDS.findLast((fields) => hasAny(result, fields)) ?? []);
   }

@@ -3,7 +3,7 @@
 // The cluster counts a lease from the arrival of a heartbeat, the worker from its sending. The lease therefore expires
 // on the worker first, however long the request or the response was delayed.
 import type { ClaimedRun } from '../generated/types.js';
-import { take, type Offer, type Result } from './messages.js';
+import { now, take, TIMED_OUT, type Offer, type Result, type Verdict } from './messages.js';
 
 /** Near an attempt's timeout each renewal grants a shorter lease, which must not speed up heartbeats without limit. */
 const MIN_BEAT_INTERVAL_MS = 250;
@@ -13,6 +13,8 @@ const MIN_LEASE_MS = 1000;
 const MAX_LAST_LEASE_MS = 10_000;
 /** A call with heartbeats gets at least this time. */
 const MIN_BEAT_TIMEOUT_MS = 500;
+/** How long after its lease a result is still resent, except in a drain. A new leader renews expired leases. */
+const LATE_RESULT_MS = 60_000;
 
 export class Lease {
   readonly key: number;
@@ -38,6 +40,14 @@ export class Lease {
   result: Result | undefined;
   /** Whether a claim may carry its result. A result that is sent again frees no second slot. */
   mayRefill = true;
+  /** When its result may be sent: never while a call has it. */
+  reportAt = 0;
+  /** Whether the run was cancelled with a grace period, whose end is no timeout. */
+  hasGrace = false;
+  /** Why a failure has replaced the handler's output. */
+  rejection: string | undefined;
+  /** What the main thread must know to report the attempt's end. A success has none. */
+  verdict: Verdict | undefined;
 
   constructor(
     key: number,
@@ -59,6 +69,10 @@ export class Lease {
     return this.lostAt !== undefined;
   }
 
+  get givesBack(): boolean {
+    return this.result?.result === 'release' || this.result?.result === 'decline';
+  }
+
   /** Usually after a third of the lease, so that two heartbeats may fail before it expires. */
   get beatAt(): number {
     if (this.checkpoint || this.isBeatRequested) return 0;
@@ -78,6 +92,11 @@ export class Lease {
   /** The cluster shortens a lease so that it ends with the attempt's timeout or the run's deadline. */
   get #endsAtTimeout(): boolean {
     return this.durationMs < Math.min(this.#longestMs * 0.9, MAX_LAST_LEASE_MS);
+  }
+
+  /** Returns whether it is too late to send a result again. */
+  isOverdue(isDraining: boolean): boolean {
+    return now() >= this.expiresAt + (isDraining ? 0 : LATE_RESULT_MS);
   }
 
   /** Takes the lease that the claim has granted, unless less than half of the worker's `leaseMs` is left of it. */
@@ -102,6 +121,32 @@ export class Lease {
     this.#longestMs = Math.max(this.#longestMs, durationMs);
     if (this.isStopped) return;
     Atomics.store(this.#cells, this.#index, BigInt(this.#endsAtTimeout ? -this.expiresAt : this.expiresAt));
+  }
+
+  /** Notes that the cluster has taken the result, which has left the run in this state. */
+  accept(state: string | null | undefined): void {
+    const isDead = state === 'failed' || state === 'timed_out';
+    this.verdict = isDead ? { run: 'dead', problem: this.rejection } : undefined;
+  }
+
+  /** Notes that the worker no longer holds the run. Before the lease expires, the cause is a cancellation. */
+  lose(hasRunEnded: boolean): void {
+    if (this.isLost) return;
+    this.lostAt = now();
+    if (!this.isConfirmed || this.hasGrace || this.lostAt < this.expiresAt) return;
+    const problem = this.#endsAtTimeout ? TIMED_OUT : 'the lease has expired';
+    this.verdict = { run: hasRunEnded ? 'dead' : 'expired', problem };
+  }
+
+  /** Notes that the cluster will not take the result. A refused release is no error: the run is gone either way. */
+  refuse(reason: string): void {
+    if (!this.givesBack && !this.isStopped) this.verdict ??= { problem: `its result was refused: ${reason}` };
+  }
+
+  /** Notes that no node has answered in time. One may have taken the result all the same. */
+  expireUnanswered(): void {
+    const run = this.result?.result === 'fail' && !this.result.unreadable && !this.hasGrace ? 'expired' : undefined;
+    this.verdict = { run, problem: 'its result was not reported in time' };
   }
 
   stop(time: number): void {

@@ -42,6 +42,16 @@ export type Result =
   | { result: 'release'; delay?: string }
   | { result: 'decline'; unhandled?: true };
 
+/** What the lease thread has learnt about the end of an attempt. */
+export interface Verdict {
+  /** `dead`: the run has failed for good. `expired`: the attempt is used up, and no node has said what follows. */
+  run?: 'dead' | 'expired';
+  /** What went wrong outside the handler. */
+  problem?: string;
+}
+
+export const TIMED_OUT = 'the attempt has reached its timeout';
+
 /** Returns a run without a handler to a cluster that does not know `unhandled`. */
 export const RELEASE_UNHANDLED: Result = { result: 'release', delay: '5s' };
 
@@ -121,6 +131,8 @@ export type FromThread =
   | { type: 'needPermit' | 'needToken' | 'drain' | 'drained' | 'flushed' }
   /** `start`: the first heartbeat has confirmed the runs. `free`: the worker no longer holds them. */
   | { type: 'start' | 'free'; keys: number[] }
+  /** It comes before the attempt is freed or abandoned. */
+  | { type: 'verdict'; key: number; verdict: Verdict }
   | { type: 'stop'; key: number; reason: string }
   /** The worker no longer holds the run, and its handler has had its time to stop. */
   | { type: 'abandon'; key: number }

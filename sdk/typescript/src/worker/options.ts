@@ -6,7 +6,7 @@ import { checkRange } from '../checks.js';
 import { stackOf } from '../errors.js';
 import { resolveSettings, type ClientOptions, type Endpoints, type Settings } from '../http/settings.js';
 import { kindOf } from '../values.js';
-import { WEEK_SECONDS } from './job.js';
+import { DeadRunError, WEEK_SECONDS } from './job.js';
 import type { Weights } from './rotation.js';
 
 export interface WorkerOptions extends ClientOptions {
@@ -35,7 +35,8 @@ export interface WorkerOptions extends ClientOptions {
    */
   signals?: readonly string[];
   /**
-   * Gets the errors of handlers and of calls to the cluster. The worker continues. Default: prints them.
+   * Gets the errors of attempts and of calls to the cluster. The worker continues. A run that has failed for good gives a
+   * `DeadRunError`. By default that goes to `console.error`, and the others to `console.warn`.
    *
    * It gets each message at most once a minute.
    */
@@ -51,8 +52,9 @@ const MAX_QUEUES = 16;
 const QUEUE_NAME = /^[A-Za-z0-9][\w.:/-]{0,99}$/;
 
 function printError(error: Error): void {
-  const stack = error.name === 'Error' ? stackOf(error.cause) : '';
-  console.error(`campanile worker: ${error.message}${stack && `\n${stack}`}`);
+  const isDead = error instanceof DeadRunError;
+  const stack = isDead || error.name === 'Error' ? stackOf(error.cause) : '';
+  console[isDead ? 'error' : 'warn'](`campanile worker: ${error.message}${stack && `\n${stack}`}`);
 }
 
 function checkWeights(weights: Weights, queues: readonly string[]): void {
