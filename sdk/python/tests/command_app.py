@@ -4,6 +4,7 @@ import asyncio
 import ctypes
 import os
 import subprocess
+import sys
 import time
 from contextvars import ContextVar
 from pathlib import Path
@@ -92,3 +93,4 @@ app.task("block", concurrency=ORDERED)(block)
 app.task("time_out", concurrency=ORDERED, timeout=2, retry=ONCE)(block)
 app.task("block_once", delivery="at_most_once")(block)
 app.task("wait_once", delivery="at_most_once")(wait.function)
+app.task("flags")(lambda: [sys.flags.utf8_mode, sys.flags.optimize, sys.warnoptions, sys._xoptions])

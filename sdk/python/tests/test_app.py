@@ -51,7 +51,8 @@ class Apps(Case):
         printed = self.output(self.spawn("-c", guide_example("enqueue_many")))
         self.assertEqual(printed, "['ann@example.org', 'bob@example.org']\n")
         self.output(self.spawn("-c", f"from shop import app\n{guide_example('def clean_up')}app.sync()"))
-        self.output(self.spawn("-c", guide_example("campanile.testing") + "\ntest_mail()"))
+        self.output(self.spawn("-c", guide_example("FakeJob(") + "\ntest_mail()"))
+        self.output(self.spawn("-c", guide_example("capture_jobs(") + "\ntest_a_reminder()"))
         worker.terminate()
         self.output(worker)
 
@@ -107,7 +108,7 @@ class Apps(Case):
 
     @pytest.mark.short
     def test_a_failure_reaches_the_caller_with_its_stack(self):
-        app, move = self.app()
+        app, move = self.app(retry={"max_attempts": 1})
         app.sync()
         self.start(app.worker())
         with self.assertRaises(RunFailedError) as caught:

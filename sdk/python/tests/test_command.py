@@ -126,6 +126,22 @@ class Command(CommandCase):
         self.assertIn("the worker drains; running jobs: 1", self.log.read_text())
         self.ended(run)
 
+    def test_sighup_drains_unless_it_is_ignored(self):
+        program = "import signal, campanile.__main__ as m; signal.signal(signal.SIGHUP, signal.{}); m.main()"
+        ignoring = self.work("", program=("-c", program.format("SIG_IGN")))
+        self.result("version")
+        ignoring.send_signal(signal.SIGHUP)
+        self.assertEqual([self.result("version") for _ in range(2)], [1, 1])
+        ignoring.terminate()
+        ignoring.wait(DEADLINE_SECONDS)
+        worker = self.work("", program=("-c", program.format("SIG_DFL")))
+        run = self.enqueue("wait", True)
+        self.started()
+        worker.send_signal(signal.SIGHUP)
+        self.logged("the worker drains")
+        (self.directory / "proceed").touch()
+        self.assertEqual((worker.wait(DEADLINE_SECONDS), self.ended(run)["output"]), (0, 1))
+
     def test_reload_drains_and_survives_a_syntax_error(self):
         worker = self.work("--reload")
         run = self.enqueue("wait", True)
@@ -159,11 +175,16 @@ class Processes(CommandCase):
         os.killpg(worker.pid, signal.SIGINT)
         for pid in (child, os.getsid(child)):
             os.kill(pid, signal.SIGTERM)
+            os.kill(pid, signal.SIGHUP)
         self.logged("the worker drains")
         (self.directory / "proceed").touch()
         self.assertEqual(worker.wait(DEADLINE_SECONDS), 0)
         self.assertEqual(self.ended(run)["output"], 1)
         self.assertFalse(exists(child))
+
+    def test_a_process_has_the_flags_of_the_workers_interpreter(self):
+        self.work("--processes 1", program=("-X", "utf8", "-X", "own=1", "-OO", "-Wonce", "-m", "campanile"))
+        self.assertEqual(self.result("flags"), [1, 2, ["once"], {"utf8": True, "own": "1"}])
 
     def test_a_timeout_or_cancel_kills_all_of_a_job_before_its_key_continues(self):
         self.work("--processes 2")

@@ -35,13 +35,16 @@ class Project:
             file.write(example("django.md", "def send_receipt") + example("django.md", "def greet"))
         with open(self.directory / "shop/models.py", "a") as file:
             file.write(example("django.md", "class Outbox"))
+        with open(self.directory / "shop/tests.py", "a") as file:
+            file.write(example("django.md", "class Receipts"))
         self.database = Postgres()
         stack.callback(self.database.remove)
         self.database.start()
         node = shared_node()
         options = {"endpoints": f"http://{HOST}:{node.port}", "namespace": unique(), "token": node.token}
         self.client = stack.enter_context(Client(**options))
-        self.client.create_namespace(options["namespace"], {})
+        self.namespace = options["namespace"]
+        self.client.create_namespace(self.namespace, {})
         given = {
             "database": {"HOST": HOST, "PORT": self.database.port},
             "campanile": {name.upper(): value for name, value in options.items()},
@@ -52,7 +55,7 @@ class Project:
             "HOME": str(directory),
         }
         self.manage("migrate", "--run-syncdb")
-        self.manage("campanile", "sync")
+        self.first_sync = self.manage("campanile", "sync")
         stack.callback(self.client.pause_task, "relay")
         stack.enter_context(self.running("manage.py", "campanile", "worker", "--concurrency=2"))
         with socket.create_server((HOST, 0)) as listener:
@@ -97,6 +100,13 @@ class Project:
     def ended(self, run):
         return self.client.wait_for_run(run, DEADLINE_SECONDS)
 
+    def refused(self, task, payload):
+        """Returns a run whose payload the worker has refused without starting the function."""
+        run = self.client.trigger(task, payload)["run"]
+        wait_for("the refusal", lambda: "1 worker cannot read" in self.client.why(run)["detail"])
+        assert self.signals(run) == []
+        return run
+
     def outputs(self, task, count=1):
         """Runs jobs, which must succeed at their first attempt."""
         runs = [self.ended(job["run"]) for job in self.client.trigger_many(task, [{}] * count)]
@@ -140,8 +150,7 @@ def test_an_open_transaction_fails_only_its_job(project):
 def test_decorated_tasks(project):
     assert project.outputs("shop.tasks.injected") == ["injected"]
     for task, args in (("in_transaction", [1, 2]), ("in_transaction", []), ("injected", [1, 2])):
-        run = project.client.trigger(f"shop.tasks.{task}", {"args": args, "kwargs": {}})["run"]
-        assert (project.ended(run)["state"], project.signals(run)) == ("failed", [])
+        project.client.cancel_run(project.refused(f"shop.tasks.{task}", {"args": args, "kwargs": {}}))
 
 
 def test_async_jobs_do_not_share_a_thread(project):
@@ -191,8 +200,61 @@ def test_enqueue_in_a_transaction_stores_and_warns_once(project):
     assert warning.startswith("the task 'plain' is enqueued inside atomic()")
 
 
+def test_a_django_task_becomes_due_when_all_transactions_have_committed(project):
+    runs, before, after = project.play("held")
+    assert (before, after) == ([True, True], [False, False])
+    [warning] = project.log
+    assert "is enqueued inside atomic(): its job runs even after a rollback" in warning
+    assert [project.ended(run)["output"] for run in runs] == ["new", "new"]
+
+
+def test_the_commit_restores_the_requested_time(project):
+    assert project.play("held_for_a_time") == [[True, True, False], True, True]
+
+
+def test_a_job_with_a_key_or_beyond_the_quota_is_not_held(project):
+    assert project.play("not_held") == [0, 0]
+    project.client.create_namespace(project.namespace, {"quota": {"delayed_runs": 0}})
+    try:
+        assert project.play("without_delayed_runs") == 0
+    finally:
+        project.client.create_namespace(project.namespace, {"quota": {}})
+
+
+@pytest.mark.parametrize(
+    ("fault", "warning"),
+    [("rollback", ""), ("savepoint", ""), ("outage", "up to 60 s late"), ("late", "may have started before")],
+)
+def test_a_held_job_is_never_lost(project, fault, warning):
+    assert project.play("held_on", fault=fault)
+    assert warning in "".join(project.log)
+
+
+def test_a_results_times_come_from_the_node_and_a_late_success_is_signalled(project):
+    run = project.play("times")
+    wait_for("the signal", lambda: project.signals(run) == ["READY", "RUNNING", "SUCCESSFUL"])
+
+
+def test_a_dropped_result_sends_no_signal_of_success(project):
+    run = project.client.trigger("shop.tasks.overrun")["run"]
+    assert project.ended(run)["state"] == "timed_out"
+    project.database.query("INSERT INTO shop_order (email) VALUES ('proceed') RETURNING id")
+    # These two jobs need both slots.
+    project.outputs("meet", 2)
+    assert project.signals(run) == ["RUNNING"]
+
+
+def test_sync_warns_of_a_cron_that_ignores_the_projects_time_zone(project):
+    change = """TIME_ZONE = "Europe/London"
+TASKS["default"]["OPTIONS"]["TASKS"]["shop.tasks.greet"] = {"cron": "0 3 * * *", "time_zone": "UTC"}
+TASKS["default"]["OPTIONS"]["TASKS"]["shop.tasks.flaky"] = {"cron": "CRON_TZ=Asia/Tokyo 0 3 * * *"}"""
+    printed = project.manage("campanile", "sync", "--dry-run", project.settings(change))
+    assert re.findall(r"'(\S+)' has a cron without a time_zone", printed) == ["shop.tasks.clean_up"]
+    assert "time_zone" not in project.first_sync
+
+
 def test_a_projects_own_tests_keep_their_transaction(project):
-    assert "Ran 3 tests" in project.manage("test", "shop.tests")
+    assert "Ran 7 tests" in project.manage("test", "shop.tests")
 
 
 def test_the_guides_outbox(project):
@@ -257,11 +319,15 @@ def test_run_after_and_priority(project, is_aware):
     assert (result["status"], result["attempts"], len(result["errors"])) == ("FAILED", 0, 1)
 
 
-@pytest.mark.parametrize("payload", ["shop.tasks.clean_up", {"args": ["Ann"], "kwargs": {"added_later": 1}}])
-def test_an_unreadable_payload_does_not_start_the_function(project, payload):
-    run = project.client.trigger("shop.tasks.greet", payload)["run"]
-    assert project.result(run)["status"] == "FAILED"
-    assert project.signals(run) == []
+def test_an_unreadable_payload_waits_unstarted_for_the_new_code(project, tmp_path):
+    project.client.cancel_run(project.refused("shop.tasks.greet", "shop.tasks.clean_up"))
+    run = project.refused("shop.tasks.greet", {"args": ["Ann"], "kwargs": {"added_later": 1}})
+    assert project.play("result", id=run)["status"] == "READY"
+    tasks = shutil.copytree(project.directory, tmp_path / "deployed") / "shop/tasks.py"
+    tasks.write_text(tasks.read_text().replace("def greet(name, ", "def greet(name, added_later=0, "))
+    with project.running("manage.py", "campanile", "worker", cwd=tmp_path / "deployed"):
+        result = project.result(run)
+    assert (result["status"], result["value"], result["attempts"]) == ("SUCCESSFUL", "Hello, Ann", 1)
 
 
 def test_the_class_of_an_error_is_never_imported(project):

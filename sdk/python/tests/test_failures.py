@@ -2,7 +2,7 @@
 
 from unittest import mock
 
-from campanile import PermanentError, UnreadablePayload
+from campanile import ApiError, PermanentError, UnreadablePayload
 from harness import wait_for
 from sdk_support import Case, problem
 
@@ -11,6 +11,10 @@ POOL_APP = """
 import os, signal, time, campanile
 app = campanile.App(queue="q")
 app.task("die", retry={"max_attempts": 1})(lambda: os.kill(os.getpid(), signal.SIGKILL))
+app.task("pay", delivery="at_most_once")(app.tasks["die"].function)
+app.task("ship", durable=True, retry={"max_attempts": 2, "initial": "10ms"})(
+    lambda job: job.steps.run("ship", lambda key: app.tasks["die"]())
+)
 app.task("hang", retry={"max_attempts": 1}, timeout=1)(lambda: time.sleep(120))
 """
 CAUSES = {
@@ -55,7 +59,7 @@ class Failures(Case):
     def start_pool(self, endpoint):
         (self.directory / "pool_app.py").write_text(POOL_APP)
         self.spawn("-m", "campanile", "worker", "pool_app:app", "--sync", "--processes=1", CAMPANILE_ENDPOINT=endpoint)
-        wait_for("the tasks", lambda: len(self.client.list_tasks()["items"]) == 2)
+        wait_for("the tasks", lambda: len(self.client.list_tasks()["items"]) == 4)
 
     def check_kinds(self, cases, middleware=None):
         endpoint, reports = self.newer_node()
@@ -107,9 +111,11 @@ class Failures(Case):
 
     def test_a_killed_process_leaves_its_run_in_doubt(self):
         self.start_pool(self.endpoint)
-        run = self.client.wait_for_run(self.client.trigger("die")["run"], 60)
-        self.assertIn("killed by SIGKILL", run["attempts"][0]["error"])
-        self.assertTrue(run.get("in_doubt"), run)
+        for task in ("die", "ship", "pay"):
+            run = self.client.wait_for_run(self.client.trigger(task)["run"], 60)
+            self.assertIn("killed by SIGKILL", run["attempts"][0]["error"])
+            self.assertTrue(run.get("in_doubt"), run)
+        self.assertRaises(ApiError, self.client.retry_run, run["id"])
 
     def test_older_nodes_get_a_dead_process_as_a_timeout_if_they_know_that(self):
         def rule(path, body, forward):
@@ -124,7 +130,7 @@ class Failures(Case):
 
     def test_a_claim_that_is_rejected_for_the_field_loses_only_that(self):
         endpoint, requests = self.older_node("failure")
-        self.client.put_task("job", queue="q")
+        self.client.put_task("job", queue="q", retry=ONCE)
         runs = self.client.trigger_many("job", [{"payload": n} for n in range(10)])
         worker = self.worker(endpoint, concurrency=1)
         worker.task("function", durable=True)(str)
@@ -143,7 +149,7 @@ class Failures(Case):
         later = [body for _, body in requests if "'unreadable'" in str(body) and body is not rejected]
         self.assertTrue(any("confirm" in body for body in later))
 
-    @mock.patch("campanile._protocol.OLD_CLUSTER_SECONDS", 1)
+    @mock.patch("campanile._completion_sender.OLD_CLUSTER_SECONDS", 1)
     def test_the_field_is_tried_again_after_a_time(self):
         endpoint, requests = self.older_node("failure")
         worker = self.worker(endpoint)

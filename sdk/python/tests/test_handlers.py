@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import functools
 import json
+import re
 import threading
 from datetime import timedelta
 from unittest import mock
@@ -214,7 +215,8 @@ class Handlers(Case):
                     run = self.ended(self.submit(task, queue=queue), "failed")
                     self.assertEqual(run["attempt"], attempts)
                     self.assertRegex(run["attempts"][0]["error"], message)
-                    self.assertIn("Traceback", "".join(logs.output))
+                    report = f"(?s)ERROR:campanile:run {run['id']} .*Traceback"
+                    wait_for("the report", lambda report=report: re.search(report, "".join(logs.output)))
 
     def test_retry_later_counts_an_attempt_and_release_does_not(self):
         errors = {"later": [RetryLater("busy", delay=3600)], "release": [Release(3600), Release()]}

@@ -193,6 +193,103 @@ class Leases(Case):
         self.serve(handle, [first, second], lease=6)
         self.assertEqual((self.ended(self.submit())["output"], len(jobs)), (False, 1))
 
+    def serve_behind_a_silent_completion(self):
+        """The first endpoint never answers the first completion, and no request times out. Returns that run."""
+        resume, silent = threading.Event(), []
+
+        def rule(path, body, forward):
+            if path.endswith("completions") and not silent:
+                silent.append(body)
+                return resume.wait() and DROP
+            return forward()
+
+        for module in ("_failover", "_completion_sender"):
+            self.enterContext(mock.patch(f"campanile.{module}.REQUEST_TIMEOUT", 3600))
+        second, requests = self.proxy()
+        self.serve(lambda job: None, [self.proxy(rule)[0], second], concurrency=2, lease=60, timeout=3600)
+        self.addCleanup(resume.set)
+        run = self.submit()
+        wait_for("the completion", lambda: silent)
+        return run, requests
+
+    def test_a_silent_completion_is_repeated_on_the_next_node(self):
+        run, requests = self.serve_behind_a_silent_completion()
+        self.assertEqual(self.ended(run)["attempt"], 1)
+        self.assertTrue(count(requests, "completions"))
+
+    @mock.patch("campanile._completion_sender.REPEAT_AFTER", 3600)
+    def test_later_results_pass_a_silent_completion(self):
+        run, _ = self.serve_behind_a_silent_completion()
+        self.ended(self.submit())
+        self.assertEqual(self.client.get_run(run)["state"], "running")
+
+    @mock.patch("campanile._completion_sender.REPEAT_AFTER", 0)
+    def test_a_slow_answer_counts_although_its_completion_was_repeated(self):
+        resume = self.gate()
+
+        def rule(path, body, forward):
+            if not path.endswith("completions"):
+                return forward()
+            if count(requests, "completions") > 1:
+                return resume.wait() and DROP
+            wait_for("the repeat", lambda: count(requests, "completions") > 1)
+            return forward()
+
+        url, requests = self.proxy(rule)
+        run = self.submit()
+        with self.assertNoLogs("campanile", "WARNING"):
+            worker, thread = self.serve(lambda job: None, url, lease=60)
+            self.ended(run)
+            worker.drain()
+            self.join(thread)
+
+    @mock.patch("campanile._failover.REQUEST_TIMEOUT", 3600)
+    @mock.patch("campanile._step_sender.REQUEST_TIMEOUT", 3600)
+    def test_a_silent_step_is_repeated(self):
+        def rule(path, body, forward):
+            return resume.wait() and DROP if path.endswith("steps") and count(requests, "steps") == 1 else forward()
+
+        (url, requests), calls = self.proxy(rule), []
+        worker = self.worker(url, timeout=3600)
+        worker.task("job", durable=True)(lambda job: job.steps.run("pay", calls.append))
+        self.start(worker)
+        resume = self.gate()
+        self.assertEqual((self.ended(self.submit(durable={}))["attempt"], len(calls)), (1, 1))
+
+    def test_a_drain_ends_the_claim_that_a_proxy_may_keep_open(self):
+        self.client.put_task("job", queue="q")
+        url, requests = self.proxy()
+        worker, thread = self.serve(lambda job: None, url)
+        waiting = wait_for("a long poll", lambda: next((body for _, body in requests if body["wait"] == "20000ms"), 0))
+        worker.drain()
+        self.join(thread)
+        self.assertEqual((requests[-1][1]["claim_id"], requests[-1][1]["wait"]), (waiting["claim_id"], "0ms"))
+
+    def test_a_proxys_own_errors_cost_no_result_while_the_lease_lasts(self):
+        statuses, calls = {"steps": 404, "completions": 408}, []
+
+        def rule(path, body, forward):
+            status = statuses.get(path.rpartition("/")[2])
+            return (status, b"no route") if status else forward()
+
+        url, requests = self.proxy(rule)
+        worker = self.worker(url, lease=LEASE)
+        worker.task("job", durable=True)(lambda job: job.steps.run("pay", calls.append))
+        self.start(worker)
+        run = self.submit(durable={})
+        wait_for("the step", lambda: count(requests, "steps"))
+        worker.drain(0)
+        self.outlast_a_lease(requests)
+        del statuses["steps"]
+        wait_for("the repeat of the completion", lambda: count(requests, "completions") > 1)
+        statuses.clear()
+        self.assertEqual((self.ended(run)["attempt"], len(calls)), (1, 1))
+
+    def test_a_worker_leaves_an_endpoint_whose_proxy_has_no_node(self):
+        first, _ = self.proxy(lambda path, body, forward: (404, b"") if path.endswith("completions") else forward())
+        self.serve(lambda job: None, [first, self.endpoint])
+        self.assertEqual(self.ended(self.submit())["attempt"], 1)
+
     def test_a_run_that_arrives_as_the_drain_starts_is_declined(self):
         def rule(path, body, forward):
             if path.endswith("heartbeats"):

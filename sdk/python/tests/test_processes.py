@@ -3,6 +3,7 @@
 import signal
 import subprocess
 import sys
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -171,6 +172,14 @@ class Processes(Case):
         (self.directory / "proceed").touch()
         self.output(process)
         self.assertEqual(self.ended(spinning)["output"], 1)
+
+    def test_the_source_distribution_has_the_licence(self):
+        build = [sys.executable, "-m", "hatchling", "build", "--target", "sdist", "--directory", self.directory]
+        subprocess.run(build, cwd=SDK, check=True)
+        with tarfile.open(*self.directory.glob("*.tar.gz")) as archive:
+            [licence] = [member for member in archive if member.name.endswith("/LICENSE")]
+            self.assertTrue(licence.isfile())
+            self.assertEqual(archive.extractfile(licence).read(), (SDK / "../../LICENSE").read_bytes())
 
     @pytest.mark.long
     def test_the_wheel_runs_the_guides_first_example_outside_the_checkout(self):

@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextvars import Context
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 from ._encode import encode_json
@@ -74,6 +75,21 @@ class Attempt:
     has_timed_out = False
     failure: Failure = "refused"
     """What a failure would say now. It is not kept in the error, which middleware may replace."""
+    failed_with: Completion | None = None
+    """The failure as it first was. An older cluster gets less of it."""
+    error: BaseException | None = None
+    """What the handler has raised in this process, unless it was asked to stop."""
+    context: Context | None = None
+    """The handler's, in which that error is logged."""
+    has_grace = False
+    """The run was cancelled with a grace period."""
+    is_dead: bool | None = None
+    """Whether the run has failed for good with this attempt. It is known once a heartbeat has found the lease gone."""
+    verdict_until = math.inf
+    """How long an attempt whose result is dropped waits for that heartbeat."""
+    is_reported_dead = False
+    on_accepted: Callable[[str | None], None] | None = None
+    """Gets the run's state if a node accepts the completion. A pool's process never calls it."""
 
     def __init__(
         self,
@@ -89,11 +105,11 @@ class Attempt:
         self.renew(sent_at, lease)
         self.progress: float | None = None
         self.completion: Completion | None = None
-        """What to report, once the handler has ended."""
+        """What to report, from the handler's end until a node has answered."""
         self.ended_at = math.inf
         """When the handler ended."""
         self.is_reporting = False
-        """A request with its completion is in flight."""
+        """A request with its completion is in flight, and is not yet to be repeated."""
         self.task: asyncio.Task[Any] | None = None
         self.thread: int | None = None
         """The thread that runs the handler."""
@@ -127,6 +143,12 @@ class Attempt:
         """The cluster no longer accepts a completion."""
         return self.lost_at < math.inf
 
+    @property
+    def has_expired_as_last(self) -> bool:
+        """The lease of the last attempt that the task allows has run out."""
+        is_counted = self.is_confirmed and not self.has_grace
+        return is_counted and self.is_expired and bool(self.run.get("last_attempt"))
+
     def renew(self, sent_at: float, lease: float) -> None:
         self.lease = lease
         # Two heartbeats may fail before the lease ends.
@@ -140,6 +162,9 @@ class Attempt:
             self.is_expired = True
             self.cancel(self.cancel_reason or self._why_expired(), 0)
         return self.is_expired or self.cancel_reason is not None
+
+    def has_lease_ended(self) -> bool:
+        return self.is_cancelled() and (self.is_lost or self.is_expired)
 
     def _why_expired(self) -> str:
         """No lease reaches beyond the timeout, so the last one shows how long that is."""

@@ -60,6 +60,9 @@ class Client(Operations):
       redirects. A success that is not a node's answer, such as a maintenance page, counts as a lost response.
     """
 
+    _stores_jobs = True
+    """False for the client of `testing.capture_jobs`."""
+
     def __init__(self, endpoints: Endpoints = None, **options: Unpack[ClientOptions]) -> None:
         super().__init__(Sender(Settings(endpoints, options)))
         self._jobs = Jobs(self._sender.settings)

@@ -54,6 +54,11 @@ class BatchError(CampanileError):
         return any(error.retryable for error in self.errors.values())
 
 
+def is_refusal(error: CampanileError) -> bool:
+    """Whether a node has refused a worker's result. A proxy may be restarting, and a token may be replaced soon."""
+    return error.problem is not None and not error.retryable and error.status != 401
+
+
 def batch_error(results: Sequence[Any], errors: Mapping[int, CampanileError]) -> BatchError:
     index = min(errors)
     first = errors[index]

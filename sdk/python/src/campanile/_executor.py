@@ -8,10 +8,10 @@ import inspect
 import os
 import threading
 import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import Context
+from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Protocol
 
@@ -19,10 +19,9 @@ from ._attempt import Attempt, Completion
 from ._call import adopt_trace
 from ._completion import DECLINE, RELEASE, error_completion, leaves, output_completion, release
 from ._handlers import Handler, Handlers
-from ._job import Cancelled, Job, Parked, Release, UnreadablePayload
-from ._log import log
+from ._job import Cancelled, Job, Parked, PermanentError, Release, UnreadablePayload
 from ._log_handler import current_job
-from ._middleware import enter_middleware
+from ._middleware import Middleware, enter_middleware
 
 
 class Runner(Protocol):
@@ -77,29 +76,21 @@ class Executor:
             return self._on_exit(attempt, DECLINE)
         attempt.thread = threading.get_ident()
         try:
-            adopt_trace(job.traceparent, job.tracestate)
-            current_job.set(job)
-            if self._handlers.middleware:
-                output = self._call_in_middleware(attempt, job, handler)
+            adopt(job)
+            if chain := self._handlers.middleware:
+                completion = call_in_middleware(chain, job, handler, partial(self._wait_for, attempt))
             else:
                 with _HandlerCall(attempt):
                     output = handler(job)
-            if output is not None and inspect.isawaitable(output):
-                # A plain decorator has wrapped an async function.
-                attempt.thread = None
-                self._loop.call_soon_threadsafe(self._create_tasks, [(attempt, job, lambda _: output)])
-                return
-            _exit_if_forked(attempt, None)
-            completion = output_completion(output)
+                if output is not None and inspect.isawaitable(output):
+                    # A plain decorator has wrapped an async function.
+                    attempt.thread = None
+                    self._loop.call_soon_threadsafe(self._create_tasks, [(attempt, job, lambda _: output)])
+                    return
+                completion = _succeeded(attempt, output)
         except BaseException as error:
-            completion = _failed(attempt, job, error)
+            completion = _failed(attempt, error)
         self._on_exit(attempt, completion)
-
-    def _call_in_middleware(self, attempt: Attempt, job: Job, handler: Handler) -> Any:
-        with enter_middleware(self._handlers.middleware, job), _HandlerCall(attempt):
-            output = handler(job)
-            # The middleware must end on the thread and in the context where it began.
-            return self._wait_for(attempt, output) if inspect.isawaitable(output) else output
 
     def _wait_for(self, attempt: Attempt, awaitable: Awaitable[Any]) -> Any:
         ended: Future[Any] = Future()
@@ -134,20 +125,42 @@ class Executor:
             return DECLINE
         attempt.thread = threading.get_ident()
         try:
-            adopt_trace(job.traceparent, job.tracestate)
-            current_job.set(job)
-            if self._handlers.middleware:
-                with enter_middleware(self._handlers.middleware, job), _HandlerCall(attempt):
-                    output = await handler(job)
-            else:
-                with _HandlerCall(attempt):
-                    output = await handler(job)
-            _exit_if_forked(attempt, None)
-            return output_completion(output)
+            adopt(job)
+            if chain := self._handlers.middleware:
+                return await await_in_middleware(chain, job, handler)
+            with _HandlerCall(attempt):
+                output = await handler(job)
+            return _succeeded(attempt, output)
         except KeyboardInterrupt:
             raise
         except BaseException as error:
-            return _failed(attempt, job, error)
+            return _failed(attempt, error)
+
+
+def adopt(job: Job) -> None:
+    """Makes the current context that of the job."""
+    adopt_trace(job.traceparent, job.tracestate)
+    current_job.set(job)
+
+
+def call_in_middleware(
+    chain: Sequence[Middleware[Job]], job: Job, handler: Handler, wait_for: Callable[[Awaitable[Any]], Any]
+) -> Completion:
+    """The middleware also sees the error of an output that cannot be stored."""
+    with enter_middleware(chain, job):
+        with _HandlerCall(job._attempt):
+            output = handler(job)
+            if inspect.isawaitable(output):
+                # The middleware must end on the thread and in the context where it began.
+                output = wait_for(output)
+        return _succeeded(job._attempt, output)
+
+
+async def await_in_middleware(chain: Sequence[Middleware[Job]], job: Job, handler: Handler) -> Completion:
+    with enter_middleware(chain, job):
+        with _HandlerCall(job._attempt):
+            output = await handler(job)
+        return _succeeded(job._attempt, output)
 
 
 class _HandlerCall:
@@ -167,15 +180,24 @@ class _HandlerCall:
             self._attempt.failure = "refused"
 
 
-def _failed(attempt: Attempt, job: Job, error: BaseException) -> Completion:
+def _succeeded(attempt: Attempt, output: object) -> Completion:
+    _exit_if_forked(attempt, None)
+    try:
+        return output_completion(output)
+    except PermanentError as error:
+        attempt.error = error
+        raise
+
+
+def _failed(attempt: Attempt, error: BaseException) -> Completion:
     _exit_if_forked(attempt, error)
+    # Middleware may have replaced the error of an unusable output with one that would repeat the work.
+    error = attempt.error or error
     if isinstance(error, Parked):
         return release(error.delay) if error.delay else RELEASE
     expected = (Release, Cancelled, asyncio.CancelledError) if attempt.has_noticed else Release
-    if isinstance(error, UnreadablePayload):
-        log.warning("the worker cannot read the payload of %s, which fails unless another can: %s", attempt, error)
-    elif not all(isinstance(leaf, expected) for leaf in leaves(error)):
-        log.warning("attempt %d of run %s (%s) failed", job.attempt, job.run_id, job.task, exc_info=error)
+    if not all(isinstance(leaf, expected) for leaf in leaves(error)):
+        attempt.error, attempt.context = error, copy_context()
     return error_completion(error, attempt.failure)
 
 

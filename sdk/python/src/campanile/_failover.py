@@ -154,12 +154,12 @@ class Failover:
             self._has_refreshed_token = self.must_read_token = True
             return 0.0
         if failure.kind in (Kind.PERMANENT, Kind.UNAUTHENTICATED):
+            if self.call.timeout is not None and failure.error.problem is None:
+                # A worker repeats this call, and another endpoint's proxy may have a node behind it.
+                settings.turn_from(self._index)
             raise self._final(failure.error) from None
 
-        following = (self._index + 1) % len(settings.endpoints)
-        if settings.preferred == self._index:
-            settings.preferred = following
-        self._index = following
+        self._index = settings.turn_from(self._index)
         if self.call.is_retried_by_caller:
             raise failure
         if failure.kind is Kind.INDETERMINATE and not self.call.is_read:

@@ -127,7 +127,7 @@ class Job:
 
     @property
     def is_last_attempt(self) -> bool:
-        """Whether a failure of this attempt ends the run."""
+        """Whether the task allows no further attempt. A `PermanentError` or the `deadline` can end a run earlier."""
         return bool(self._attempt.run.get("last_attempt"))
 
     @property

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
 from ._attempt import Attempt, run_item
 from ._completion import describe, leaves, shorten
 from ._encode import encode_json
-from ._errors import REJECTED_BODY, CampanileError
+from ._errors import REJECTED_BODY, CampanileError, is_refusal
 from ._job import (
     Cancelled,
     Parked,
@@ -351,7 +351,6 @@ class Journal:
     def _send(self, fields: bytes, names: Sequence[str]) -> Work[Any]:
         """Repeats a request while the lease lasts."""
         attempt = self._attempt
-        refused_since = None
         while True:
             try:
                 return (yield Send(run_item(attempt.run, fields), len(names)))
@@ -359,12 +358,10 @@ class Journal:
                 problem = f"{_label(names[0]) if names else 'the journal'}: {error}"
                 if error.status in REJECTED_BODY:
                     self._halt(StepMisuse(problem))
-                # A proxy may be restarting, and a token may be replaced in a moment.
-                refused_since = None if error.retryable or error.status == 401 else refused_since or time.monotonic()
-                if refused_since and (error.problem or time.monotonic() - refused_since > attempt.lease):
+                if is_refusal(error):
                     self._halt(StepError(problem))
-            # A release would hide that a step may have been sent.
-            if attempt.is_cancelled() and (attempt.is_lost or attempt.is_expired or attempt.is_overdue):
+            # A release would hide that a step may have been sent. A drain waits for a result, as for a completion.
+            if attempt.has_lease_ended() or (attempt.is_overdue and not self._unstored):
                 self._halt(StepError(problem))
             yield RETRY_DELAY
 

@@ -64,7 +64,7 @@ def main(pipe: int, command: list[str]) -> None:
     os.set_blocking(pipe, False)
     os.set_inheritable(pipe, False)
     signal.set_wakeup_fd(wake)
-    for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT):
+    for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, lambda *_: None)
     _prctl(PR_SET_CHILD_SUBREAPER, 1)
     if (child := os.fork()) == 0:

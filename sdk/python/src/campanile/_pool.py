@@ -209,7 +209,7 @@ class ProcessPool:
             process.kill()
             process.completion = completion
             attempt.has_noticed = True
-            log.warning("the worker kills process %d with %s: %s", process.pid, attempt, reason)
+            log.info("the worker kills process %d with %s: %s", process.pid, attempt, reason)
 
     async def wait_for_kills(self) -> None:
         if dying := [process.ended for process in self.busy.values() if process.is_ending]:
@@ -294,8 +294,6 @@ class ProcessPool:
         if process in self.idle:
             self.idle.remove(process)
         if process.attempt:
-            if not process.completion:
-                log.warning("%s failed: its process %d %s", process.attempt, process.pid, how)
             died = failure_completion("unknown", f"the job's process {how}", "auto")._replace(has_died=True)
             self._finish(process.attempt, process.completion or died)
         elif not was_expected and process.pid:

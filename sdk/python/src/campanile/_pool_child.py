@@ -99,6 +99,8 @@ class _Child:
 
     def _on_exit(self, attempt: Attempt, completion: Completion) -> None:
         attempt.refuse_checkpoints()
+        # The worker logs the failure. The error's frames must not stay in memory until the next job.
+        attempt.error = attempt.context = None
         memory = _resident_bytes() if self._reports_memory else 0
         self._send("exit", attempt.run["token"], completion.to_json(), attempt.has_noticed, memory)
 

@@ -155,7 +155,7 @@ class PoolProtocol(Protocol):
             turn.append(unconfirmed.popleft())
         if not turn:
             return deque()
-        self._completion_ready.set()
+        self._completions.ready.set()
         # A new run may have the key of a running one that was cancelled, so those are checked too.
         confirmed = await self._confirm(turn, beat_within, list(self._executing.values()))
         await self._pool.wait_for_kills()

@@ -5,6 +5,7 @@ import inspect
 import io
 import logging
 import os
+import subprocess
 import sys
 
 from ._app import App
@@ -18,15 +19,21 @@ class CommandError(Exception):
 
 
 def python_command(module: str, function: str, *arguments: object) -> list[str]:
-    """Calls a function of this package with literals, in a new interpreter that has the same import path."""
+    """Calls a function of this package with literals, in a new interpreter with the same flags and import path."""
     call = f"from campanile.{module} import {function}; sys.exit({function}(*{arguments!r}))"
     return [
         sys.executable,
-        *["-O"] * sys.flags.optimize,
+        *_interpreter_flags(),
         "-c",
         f"import sys; sys.path[:] = sys.argv[1:]; del sys.argv[1:]; {call}",
         *map(os.path.abspath, sys.path),
     ]
+
+
+def _interpreter_flags() -> list[str]:
+    """Those that `multiprocessing` passes on, and the `-X` options that it leaves out."""
+    flags: list[str] = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]
+    return flags + [f"-X{name}" if value is True else f"-X{name}={value}" for name, value in sys._xoptions.items()]
 
 
 def load_app(target: str) -> App:

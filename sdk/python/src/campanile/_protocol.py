@@ -1,4 +1,4 @@
-"""The worker protocol: claims, heartbeats and completions, with at most one call of each kind in flight.
+"""The worker protocol: claims and heartbeats, one call of each kind at a time, and the end of each attempt.
 
 It runs on the heartbeat thread's own event loop. It must never start a run that no claim or heartbeat has confirmed,
 report a run whose handler still runs, run two attempts of one run at once, or stop because the cluster is unreachable.
@@ -10,23 +10,21 @@ import logging
 import math
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence, Sized
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence, Sized
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from ._attempt import SHORTEST_LEASE, Attempt, Completion, run_item
 from ._call import Call, build_call, random_key
-from ._completion import (
-    DECLINE,
-    DETAILS,
-    NEWER_FIELDS,
-    NEWER_THAN_CARRYING,
-    RELEASE,
-    UNHANDLED,
-    release,
-    replace_rejected,
-    without_fields,
+from ._completion import DECLINE, DETAILS, NEWER_THAN_CARRYING, RELEASE, UNHANDLED, release
+from ._completion_sender import (
+    ATTACHED_BYTES,
+    OLD_CLUSTER,
+    OLD_CLUSTER_SECONDS,
+    CompletionSender,
+    completion_items,
+    mark_reporting,
 )
 from ._encode import encode_json
 from ._errors import REJECTED_BODY, CampanileError
@@ -35,10 +33,11 @@ from ._handlers import Handler, Handlers, keys_of
 from ._hung import HungHandlers
 from ._log import log
 from ._log_sender import LogSender
+from ._reports import Reports
 from ._sender import AsyncSender
 from ._threads import GreenletPool, ThreadPool
 from ._times import duration, seconds
-from .types import BeatenRun, Claimed, ClaimedRun, ClaimRequest
+from .types import BeatenRun, Claimed, ClaimedRun, ClaimRequest, CompletedRun
 
 CLAIM_WAIT = 20.0
 SHORT_CLAIM_WAIT = 1.0
@@ -47,12 +46,6 @@ RETRY_DELAY = 1.0
 HEARTBEAT_RETRY_DELAY = 0.25
 MIN_HEARTBEAT_TIMEOUT = 0.5
 BUSY_TICK, IDLE_TICK = 0.05, 0.2
-COMPLETION_BATCH = 1000
-ATTACHED_BYTES = 512 * 1024
-"""Of checkpoints or results in one request. The other half of the body limit is for the remaining fields."""
-OLD_CLUSTER = ("unknown_field", "level_too_low")
-OLD_CLUSTER_SECONDS = 300.0
-"""How long the worker leaves out the fields that an older cluster has rejected."""
 BACKLOG_CLAIMS = 2
 """After this many claims in a row that filled every slot, the next claim carries the completions that free slots."""
 GATHER_DELAY = 0.002
@@ -61,6 +54,8 @@ CARRY_WAIT = 0.05
 """How long it waits for runs, if it has `confirm`. The answers to its completions wait too."""
 CARRY_TIMEOUT = 2.0
 """How long a claim without a response may hold back the completions that it carries."""
+VERDICT_WAIT = 3.0
+"""How long after its lease an attempt keeps its slot, to hear whether its timeout has ended the run."""
 CONTACT_SECONDS = 45.0
 """How long a response shows that the cluster is reachable. A claim or a heartbeat ends at least every 20 s."""
 
@@ -111,6 +106,7 @@ class Protocol:
         self._logs = LogSender(sender.settings, claim["worker"], self._announce_completions)
         self._attempts: dict[tuple[str, int], Attempt] = {}
         """Those that occupy a slot."""
+        self._completions = CompletionSender(self, self._attempts, self._logs, sender.settings)
         self._executing: dict[str, Attempt] = {}
         """Those whose handler has not ended, by run."""
         control.running = self._executing
@@ -118,15 +114,13 @@ class Protocol:
         self._has_posted_exits = False
         self._slot_freed = asyncio.Event()
         self._heartbeat_due = asyncio.Event()
-        self._completion_ready = asyncio.Event()
+        self._reports = Reports(pool.submit, self._slot_freed.set)
         self._gathered = asyncio.Event()
         self._claim_id = random_key()
         self._claimed_at = -math.inf
         """When the last claim was sent."""
         self._unanswered: dict[str, object] = {}
         """The first claim with the current id, once it is sent."""
-        self._is_healthy = False
-        """A completion was accepted, and no call has failed since."""
         self._confirms_from = self._durable_from = -math.inf
         self._is_confirming = False
         self._full_claims = 0
@@ -134,13 +128,14 @@ class Protocol:
         """The next claim waits for completions to carry."""
         self._carries_from = -math.inf
         self._refused: set[str] | None = None
-        self._completion_batch = COMPLETION_BATCH
         self._heartbeat_route = "heartbeats"
         self._last_errors: dict[str, str] = {}
         self._last_unhandled: deque[str] = deque(maxlen=100)
-        self._rejected_until = dict.fromkeys(NEWER_FIELDS, -math.inf)
-        """A claim's `handlers` and `grace` count as `DETAILS`, which are as old."""
         self._draining_since = math.inf
+
+    @property
+    def is_draining(self) -> bool:
+        return self._control.drain_until is not None
 
     async def run(self) -> None:
         """Returns when the drain is complete, or at once after an abort. Raises if hung handlers stall it."""
@@ -148,9 +143,9 @@ class Protocol:
         tasks = [
             claims,
             asyncio.create_task(self._repeat("heartbeat", self._send_heartbeat, HEARTBEAT_RETRY_DELAY)),
-            asyncio.create_task(self._repeat("completion", self._send_completions, RETRY_DELAY)),
             asyncio.create_task(self._repeat("log request", self._logs.send, RETRY_DELAY)),
         ]
+        self._completions.start()
         try:
             while not self._control.is_aborted and self._handler_loop.is_running():
                 self._control.ticked_at = time.monotonic()
@@ -160,7 +155,7 @@ class Protocol:
                         self._draining_since = time.monotonic()
                         log.info("the worker drains; running jobs: %d", self._control.running_at_drain)
                         tasks.append(asyncio.create_task(self._decline_unanswered()))
-                    if not self._attempts and "confirm" not in self._unanswered:
+                    if not self._attempts and not self._reports.is_writing and not self._unanswered:
                         await self._logs.flush()
                         break
                 self._check_deadlines()
@@ -170,24 +165,31 @@ class Protocol:
             for attempt in self._attempts.values():
                 attempt.lose("the worker has stopped")
                 self._executor.interrupt(attempt)
+                if attempt.failed_with:
+                    self._reports.dropped(attempt, "the worker has stopped")
+            tasks += self._completions.tasks
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
             await self._sender.close()
             await self._logs.close()
+            self._reports.write()
 
     async def _repeat(self, kind: str, step: Callable[[], Awaitable[None]], retry_delay: float) -> None:
         while True:
             try:
                 await step()
-                self._last_errors.pop(kind, None)
+                self.note_call(kind, None)
             except Exception as error:
-                self._warn(kind, error)
+                self.note_call(kind, error)
                 await asyncio.sleep(retry_delay)
 
-    def _warn(self, kind: str, error: Exception) -> None:
+    def note_call(self, kind: str, error: Exception | None) -> None:
         """Logs a failure, unless it repeats the previous one."""
-        self._is_healthy = False
+        if error is None:
+            self._last_errors.pop(kind, None)
+            return
+        self._completions.is_healthy = False
         is_expected = isinstance(error, CampanileError)
         cause = getattr(error, "code", None) or type(error).__name__
         if kind in ("claim", "heartbeat"):
@@ -198,7 +200,8 @@ class Protocol:
 
     def _check_deadlines(self) -> None:
         now, drain_until = time.monotonic(), self._control.drain_until
-        for attempt in self._attempts.values():
+        self._completions.check_silence(now)
+        for attempt in list(self._attempts.values()):
             if now >= attempt.heartbeat_at and attempt.is_confirmed and not attempt.is_lost:
                 self._heartbeat_due.set()
             if drain_until is not None and now >= drain_until and not attempt.is_overdue:
@@ -209,10 +212,10 @@ class Protocol:
                     attempt.refuse_checkpoints()
                     self._announce_completions()
                 if now >= attempt.interrupt_at:
-                    if attempt.has_timed_out and not (attempt.is_lost or attempt.completion):
-                        log.warning("the handler of %s must stop: %s", attempt, attempt.cancel_reason)
                     attempt.interrupt_at = math.inf
                     self._executor.interrupt(attempt)
+                if now >= attempt.verdict_until:
+                    self.drop(attempt, attempt.cancel_reason)
 
     def _check_hung_handlers(self) -> None:
         for attempt in list(self._attempts.values()):
@@ -239,7 +242,7 @@ class Protocol:
         call.is_repeatable, call.wait, call.timeout = True, wait, timeout
         return call
 
-    async def _post_items(self, operation: str, path: str, items: Iterable[bytes], timeout: float = 0) -> list[Any]:
+    async def post_items(self, operation: str, path: str, items: list[bytes], timeout: float) -> list[Any]:
         body = b'{"worker":%b,"runs":[%b]}' % (encode_json(self._claim["worker"]), b",".join(items))
         results: list[Any] = (await self._sender.send(self._call(operation, path, body, timeout=timeout)))["runs"]
         self._control.connected_until = time.monotonic() + CONTACT_SECONDS
@@ -247,13 +250,13 @@ class Protocol:
 
     async def _post_heartbeats(self, items: list[bytes], timeout: float) -> list[Any]:
         try:
-            return await self._post_items("beat", self._heartbeat_route, items, timeout)
+            return await self.post_items("beat", self._heartbeat_route, items, timeout)
         except CampanileError as error:
             if error.code != "not_found":
                 raise
         # The oldest nodes know only this name, and all nodes accept it.
         self._heartbeat_route = "beats"
-        return await self._post_items("beat", self._heartbeat_route, items, timeout)
+        return await self.post_items("beat", self._heartbeat_route, items, timeout)
 
     async def _wait_for_slots(self) -> list[Attempt]:
         """Returns when the worker may claim, with the attempts whose completions the claim is to carry."""
@@ -264,15 +267,15 @@ class Protocol:
             await self._wait(self._gathered, will_carry=True)
             timer.cancel()
         while True:
-            may_claim = not self._hung.stall and self._control.drain_until is None
+            may_claim = not self._hung.stall and self._control.drain_until is None and not self._reports.is_full
             carries = may_claim and (has_backlog or self._may_confirm())
-            carried = self._next_completions() if carries else []
+            carried = self._completions.next_batch() if carries else []
             if may_claim and self._free_slots(len(carried)) > 0:
                 return carried
             await self._wait(self._slot_freed, will_carry=carries and not carried)
 
     def _may_confirm(self) -> bool:
-        return self._is_healthy and not self._unanswered and time.monotonic() >= self._confirms_from
+        return self._completions.is_healthy and not self._unanswered and time.monotonic() >= self._confirms_from
 
     def _can_start(self, runs: int) -> bool:
         """Whether a claim for this many runs would start them all at once."""
@@ -292,26 +295,15 @@ class Protocol:
             log.warning("a node is too old for durable functions, so the worker leaves them to others for now")
         return drops
 
-    def _drops_newest(
-        self, code: str | None, attempts: list[Attempt], suspects: Iterable[tuple[str, ...]] = NEWER_FIELDS
-    ) -> bool:
-        """Takes the error code of these completions. Returns whether to send them again without their newest fields."""
-        if code in OLD_CLUSTER:
-            for names in suspects:
-                if any(one.completion and one.completion.fields.keys() & names for one in attempts):
-                    self._rejected_until[names] = time.monotonic() + OLD_CLUSTER_SECONDS
-                    return True
-        return False
-
     async def _wait(self, event: asyncio.Event, will_carry: bool) -> None:
         self._will_carry = will_carry
         if not will_carry:
-            self._completion_ready.set()
+            self._completions.ready.set()
         event.clear()
         try:
             await event.wait()
         except asyncio.CancelledError:
-            self._completion_ready.set()
+            self._completions.ready.set()
             raise
         finally:
             self._will_carry = False
@@ -326,21 +318,21 @@ class Protocol:
         else:
             wait = CLAIM_WAIT if self._refused == set() else SHORT_CLAIM_WAIT
         request = {**self._claim, "claim_id": self._claim_id, "max": free, "wait": duration(wait)}
-        if started_at >= self._rejected_until[DETAILS]:
+        if started_at >= self._completions.rejected_until[DETAILS]:
             request.update(self._newer_fields())
         self._handlers.gets_journals = "durable" in request
         if confirms:
             request["confirm"] = True
         self._unanswered = self._unanswered or request
         # Completions that the claim does not carry need not wait.
-        self._completion_ready.set()
+        self._completions.ready.set()
         full_claims, self._full_claims = self._full_claims, 0
         # A drain does not abandon a claim that carries completions.
         self._is_confirming = bool(carried)
         try:
             claimed = await (self._claim_with(carried, request) if carried else self._claim_alone(request, wait))
             if not claimed:
-                self._is_healthy = False
+                self._completions.is_healthy = False
                 return
             self._control.connected_until = time.monotonic() + CONTACT_SECONDS
             self._is_confirming = True
@@ -367,14 +359,17 @@ class Protocol:
             await asyncio.sleep(started_at + RETRY_DELAY - time.monotonic())
 
     async def _decline_unanswered(self) -> None:
-        """Repeats the claim that a drain has ended. Without `confirm`, the cluster takes its runs back by itself."""
+        """Repeats the claim that a drain has ended. It may have got runs, or a proxy may keep it open."""
         request = {**self._unanswered, "max": 1, "wait": duration(0)}
+        has_confirmed = request.pop("confirm", False)
         try:
-            if request.pop("confirm", False):
+            if self._unanswered:
                 call = self._call("claim", "claims", encode_json(request), timeout=CARRY_TIMEOUT)
                 await self._accept(await self._sender.send(call))
         except CampanileError as error:
-            log.warning("if the last claim got runs, they lose an attempt: %s", error)
+            # Without `confirm`, the cluster takes the runs back by itself.
+            if has_confirmed:
+                log.warning("if the last claim got runs, they lose an attempt: %s", error)
         finally:
             self._unanswered = {}
 
@@ -393,7 +388,7 @@ class Protocol:
                 self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
                 return None
             if error.code in OLD_CLUSTER and ("handlers" in request or "grace" in request):
-                self._rejected_until[DETAILS] = time.monotonic() + OLD_CLUSTER_SECONDS
+                self._completions.rejected_until[DETAILS] = time.monotonic() + OLD_CLUSTER_SECONDS
                 return None
             self._refused = self._refused or None
             raise
@@ -401,16 +396,18 @@ class Protocol:
     async def _claim_with(self, carried: list[Attempt], request: dict[str, object]) -> Claimed | None:
         """Claims, and reports completions. After a failure, separate calls repeat both parts."""
         timeout = min(self._sender.settings.timeout, CARRY_TIMEOUT)
-        body = b'%b,"completions":[%b]}' % (encode_json(request)[:-1], b",".join(_completion_items(carried)))
+        body = b'%b,"completions":[%b]}' % (encode_json(request)[:-1], b",".join(completion_items(carried)))
+        mark_reporting(carried, True)
         try:
-            with _reporting(carried):
-                claimed: Claimed = await self._sender.send_once(self._call("claim", "claims", body, timeout=timeout))
+            claimed: Claimed = await self._sender.send_once(self._call("claim", "claims", body, timeout=timeout))
             for attempt, result in zip(carried, claimed.get("completions", ()), strict=False):
                 if result["status"] != 403:
-                    self._on_completion(attempt, result["status"], result.get("code"), result.get("detail"))
+                    self._completions.take_answer(attempt, result)
             return claimed
         except CampanileError as error:
-            if self._drops_newest(error.code, carried, NEWER_THAN_CARRYING) or self._drops_durable(error, request):
+            if self._completions.drops_newest(error.code, carried, NEWER_THAN_CARRYING):
+                return None
+            if self._drops_durable(error, request):
                 return None
             if error.code in OLD_CLUSTER and "confirm" in request:
                 self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
@@ -418,7 +415,8 @@ class Protocol:
                 self._carries_from = self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
             return None
         finally:
-            self._completion_ready.set()
+            mark_reporting(carried, False)
+            self._completions.ready.set()
 
     async def _accept(self, claimed: Claimed) -> None:
         """Starts the runs that the worker can do now, and returns the others."""
@@ -479,7 +477,7 @@ class Protocol:
                 if sent_at >= give_up_at:
                     raise
                 # The heartbeat may have confirmed the runs although its response was lost.
-                self._warn("claim", error)
+                self.note_call("claim", error)
                 await asyncio.sleep(HEARTBEAT_RETRY_DELAY)
         for attempt in reversed(running):
             self._on_heartbeat(attempt, 0, results.pop(), sent_at)
@@ -548,16 +546,29 @@ class Protocol:
         if state == "refused":
             return
         if state == "lost" or not expires_in:
-            # A pending completion is still sent, because its response says whether it came too late.
-            attempt.lose(reason or "the worker has lost the lease")
-            return
+            return self._on_lost(attempt, reason or "the worker has lost the lease", has_ended_run=state == "cancel")
         attempt.renew(sent_at, seconds(expires_in))
         if state == "cancel":
             # The handler has the grace period, which ends with the lease.
+            attempt.has_grace = True
             attempt.cancel(reason or "the run was cancelled", math.inf)
         if checkpoint_count:
             rejection = ValueError(f"the checkpoint was rejected: {reason}") if result.get("code") else None
             attempt.settle_checkpoints(checkpoint_count, rejection or True)
+
+    def _on_lost(self, attempt: Attempt, reason: str, has_ended_run: bool) -> None:
+        if attempt.is_lost:
+            return
+        # This names a timeout that the last tick has not seen.
+        attempt.is_cancelled()
+        # The answer has no field that tells a run that has failed from one that was cancelled.
+        attempt.is_dead = has_ended_run and (attempt.has_timed_out or attempt.has_expired_as_last)
+        attempt.lose(reason)
+        # A pending completion is still sent, because its response says whether it came too late.
+        if attempt.verdict_until < math.inf:
+            self.drop(attempt, attempt.cancel_reason)
+        elif attempt.ended_at == math.inf:
+            self._reports.lost(attempt)
 
     def _post_exit(self, attempt: Attempt, completion: Completion) -> None:
         """Called on a handler's thread. Exits that follow each other closely share one wake-up."""
@@ -579,20 +590,24 @@ class Protocol:
                 log.debug(
                     "%s ended after %.3f s: %s", attempt, attempt.ended_at - attempt.started_at, completion.result
                 )
-            if attempt.log:
-                if completion.result == "fail":
+            if completion.result == "fail":
+                attempt.failed_with = completion
+                if attempt.log:
                     completion = completion.adding(output_tail=attempt.log.tail)
+            if attempt.log:
                 self._logs.end(attempt, attempt.log)
             if attempt in self._hung.attempts:
                 self._hung.attempts.remove(attempt)
-                log.warning("the hung handler of %s has ended, and its result is dropped", attempt)
+                self._reports.dropped(attempt, "its handler was hung, and has ended now")
                 continue
             # A handler that knew of its cancellation may have returned with its work half done.
             if attempt.is_lost or (attempt.has_noticed and attempt.is_expired):
-                log.warning("the result of run %s is dropped: %s", attempt.run["run"], attempt.cancel_reason)
-                self._remove(attempt)
+                # Heartbeats would renew a lease that has not reached the timeout.
+                self._give_up(attempt, attempt.cancel_reason, may_ask=attempt.has_timed_out)
             elif attempt.has_noticed and attempt.is_overdue:
                 attempt.completion = RELEASE
+                if not attempt.error:
+                    attempt.failed_with = None
             else:
                 attempt.completion = completion
         if not self._executing:
@@ -600,96 +615,34 @@ class Protocol:
         self._announce_completions()
 
     def _announce_completions(self) -> None:
-        (self._slot_freed if self._will_carry else self._completion_ready).set()
+        (self._slot_freed if self._will_carry else self._completions.ready).set()
+
+    def on_answer(self, attempt: Attempt, answer: CompletedRun) -> None:
+        """Ends an attempt whose completion a node has accepted or refused."""
+        if answer["status"] == 200:
+            if answer.get("state") != "succeeded" or attempt.on_accepted:
+                self._reports.accepted(attempt, answer.get("state"))
+            self._remove(attempt)
+        elif attempt.completion and attempt.completion.result == "decline":
+            self._remove(attempt)
+        else:
+            is_late = answer.get("code") == "lease_lost" and attempt.is_confirmed and attempt.is_expired
+            self._give_up(attempt, attempt.cancel_reason if is_late else answer.get("detail"), may_ask=is_late)
+
+    def _give_up(self, attempt: Attempt, reason: str | None, may_ask: bool) -> None:
+        """Drops the result. With `may_ask`, it first waits for the heartbeat that says what has become of the run."""
+        if attempt.is_lost or not may_ask:
+            return self.drop(attempt, reason)
+        attempt.completion = None
+        attempt.verdict_until = max(time.monotonic(), attempt.expires_at + attempt.lease * 0.1) + VERDICT_WAIT
+
+    def drop(self, attempt: Attempt, reason: str | None) -> None:
+        self._reports.dropped(attempt, reason)
+        self._remove(attempt)
 
     def _remove(self, attempt: Attempt) -> None:
         attempt.refuse_checkpoints()
+        # Answers to requests that are still in flight find nothing to do.
+        attempt.completion, attempt.verdict_until = None, math.inf
         del self._attempts[attempt.run["run"], attempt.run["token"]]
         self._slot_freed.set()
-
-    def _next_completions(self) -> list[Attempt]:
-        """Returns as many of the attempts that can be reported as one request takes."""
-        batch, budget, awaited = [], ATTACHED_BYTES, self._logs.awaited
-        now = time.monotonic()
-        rejected = [names for names, until in self._rejected_until.items() if now < until]
-        for attempt in self._attempts.values():
-            # The cluster rejects a checkpoint that arrives after the completion.
-            if attempt.completion is None or attempt.checkpoints or attempt.is_reporting or attempt in awaited:
-                continue
-            for names in rejected:
-                attempt.completion = without_fields(attempt.completion, names)
-            if (size := sum(map(len, attempt.completion.fields.values()))) <= budget:
-                budget -= size
-                batch.append(attempt)
-                if len(batch) == self._completion_batch:
-                    break
-        return batch
-
-    async def _send_completions(self) -> None:
-        if not (batch := self._next_completions()):
-            self._completion_ready.clear()
-            await self._completion_ready.wait()
-            return
-        try:
-            # A draining worker soon gives up on an unreachable cluster.
-            timeout = min(self._sender.settings.timeout, 10)
-            with _reporting(batch):
-                results = await self._post_items("complete", "completions", _completion_items(batch), timeout)
-        except CampanileError as error:
-            if self._drops_newest(error.code, batch):
-                return
-            if error.status not in REJECTED_BODY:
-                # A new leader renews the leases, so a result can outlast an outage.
-                if not error.retryable or self._control.drain_until is not None:
-                    self._drop_expired_completions()
-                raise
-            if len(batch) > 1:
-                self._completion_batch = len(batch) // 2
-                return
-            results = [{"status": error.status, "detail": str(error)}]
-        self._completion_batch = COMPLETION_BATCH
-        forbidden = None
-        for attempt, result in zip(batch, results, strict=True):
-            if result["status"] == 403:
-                forbidden = result
-            else:
-                self._on_completion(attempt, result["status"], result.get("code"), result.get("detail"))
-        if forbidden:
-            # The permission may take effect in a moment.
-            self._drop_expired_completions()
-            raise CampanileError(f"run {forbidden['run']}: {forbidden.get('detail')}")
-
-    def _on_completion(self, attempt: Attempt, status: int, code: str | None, detail: str | None) -> None:
-        completion = attempt.completion
-        assert completion is not None
-        self._is_healthy = status == 200
-        if self._drops_newest(code, [attempt]):
-            return
-        if status in REJECTED_BODY and (replacement := replace_rejected(completion, detail)):
-            attempt.completion = replacement
-            return
-        if status != 200 and completion.result in ("succeed", "fail"):
-            log.warning("the result of run %s was rejected: %s", attempt.run["run"], detail)
-        self._remove(attempt)
-
-    def _drop_expired_completions(self) -> None:
-        now = time.monotonic()
-        for attempt in list(self._attempts.values()):
-            if attempt.completion is not None and not attempt.is_reporting and now >= attempt.expires_at:
-                log.warning("the result of run %s is dropped: no node accepted it in time", attempt.run["run"])
-                self._remove(attempt)
-
-
-def _completion_items(attempts: list[Attempt]) -> list[bytes]:
-    return [run_item(attempt.run, attempt.completion.encode()) for attempt in attempts if attempt.completion]
-
-
-@contextmanager
-def _reporting(attempts: list[Attempt]) -> Iterator[None]:
-    for attempt in attempts:
-        attempt.is_reporting = True
-    try:
-        yield
-    finally:
-        for attempt in attempts:
-            attempt.is_reporting = False

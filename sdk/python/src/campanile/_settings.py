@@ -59,6 +59,13 @@ class Settings:
         if reason := options.get("reason") or _variable("REASON"):
             self.headers["campanile-reason"] = reason
 
+    def turn_from(self, failed: int) -> int:
+        """Returns the index of the next endpoint, which later calls prefer unless they have turned already."""
+        following = (failed + 1) % len(self.endpoints)
+        if self.preferred == failed:
+            self.preferred = following
+        return following
+
 
 class Token:
     """The bearer token. A function or a file is read before the first request, and again after a 401."""

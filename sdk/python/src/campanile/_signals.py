@@ -7,18 +7,21 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _previous_handlers: dict[int, Any] = {}
 _forking = threading.local()
 
 
 @contextmanager
 def handling_signals(handler: Callable[[int], None]) -> Iterator[None]:
-    """Calls `handler` on SIGTERM and SIGINT. Does nothing on other threads than the main one, as Python requires."""
+    """Calls `handler` on SIGTERM, SIGINT and SIGHUP. Python allows that only on the main thread."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    for number in _SIGNALS:
+    numbers = [signal.SIGTERM, signal.SIGINT]
+    # `nohup` ignores SIGHUP, and a program may have its own use for it. Windows has none.
+    if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
+        numbers.append(signal.SIGHUP)
+    for number in numbers:
         _previous_handlers[number] = signal.signal(number, lambda received, _: handler(received))
     try:
         yield
@@ -34,7 +37,7 @@ def _restore_handlers() -> None:
 
 def _block_signals() -> None:
     # Python discards a handled signal that reaches the child while it starts.
-    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS) if _previous_handlers else None
+    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, list(_previous_handlers)) if _previous_handlers else None
 
 
 def _unblock_signals() -> None:

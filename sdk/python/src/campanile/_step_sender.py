@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ._call import JSON, Call, build_call
+from ._completion_sender import patience
 from ._encode import encode_json
 from ._errors import REJECTED_BODY, CampanileError, UnreachableError
 from ._failover import REQUEST_TIMEOUT
@@ -52,7 +53,10 @@ class StepSender:
         """Called when the worker starts, and so has its name and its process."""
         settings = self._sender.settings
         call = build_call("store_steps", "POST", "/v1/namespaces/{}/steps", settings.namespace, expects=("runs",))
-        self._call = replace(call, headers={"content-type": JSON}, timeout=min(settings.timeout, REQUEST_TIMEOUT))
+        self._call = replace(call, headers={"content-type": JSON})
+        self._timeout = min(settings.timeout, REQUEST_TIMEOUT)
+        self._has_failed = False
+        """A silent request is soon repeated, but the repeat has all the time that a slow cluster needs."""
         self._worker = encode_json(worker)
         self._answered = threading.Condition()
         self._waiting: deque[_Entry] = deque()
@@ -105,7 +109,9 @@ class StepSender:
         try:
             for entry, answer in zip(batch, (yield self._call_for(batch))["runs"], strict=True):
                 entry.answer = answer
+            self._has_failed = False
         except Exception as error:
+            self._has_failed = True
             for entry in batch:
                 if len(batch) > 1 and isinstance(error, CampanileError) and error.status in REJECTED_BODY:
                     yield from self._exchange([entry])
@@ -116,7 +122,8 @@ class StepSender:
 
     def _call_for(self, batch: list[_Entry]) -> Call:
         items = b",".join([entry.request.item for entry in batch])
-        return replace(self._call, content=b'{"worker":%b,"runs":[%b]}' % (self._worker, items))
+        timeout = self._timeout if self._has_failed else min(self._timeout, patience(len(items)))
+        return replace(self._call, content=b'{"worker":%b,"runs":[%b]}' % (self._worker, items), timeout=timeout)
 
 
 def _take(waiting: deque[_Entry]) -> list[_Entry]:

@@ -5,6 +5,7 @@ import inspect
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from contextvars import copy_context
 from copy import deepcopy
 from dataclasses import dataclass
 from types import SimpleNamespace
@@ -202,7 +203,8 @@ class Task(Generic[P, R]):
     def prepare(self, payload: Any = NO_PAYLOAD, /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]:
         """Checks and encodes a job now, and returns a function that enqueues it, such as after a commit.
 
-        All calls of that function have the same idempotency key.
+        All calls of that function have the same idempotency key. They send the job with the context variables that are
+        set now, so middleware and traces see the tenant or the span of this call.
         """
         encoded, fields = self._checked(payload), copy_options(options)
         key = key_or_random(fields.pop("idempotency_key", None))
@@ -210,14 +212,15 @@ class Task(Generic[P, R]):
         encode_json(trigger_body(None, fields))
         fields.update(idempotency_key=key, idempotency_ttl=ttl)
         first: dict[str, Any] = {}
+        context, client = copy_context(), self._clients.client
 
         def send() -> Run[R]:
             with self._around_one(deepcopy(encoded), fields) as (call, arguments):
                 # The key fits only the job as the middleware first left it.
                 first.update(first or arguments)
-                return self._runs(call, [self._clients.client.trigger(self.name, **first)])[0]
+                return self._runs(call, [client.trigger(self.name, **first)])[0]
 
-        return send
+        return lambda: context.copy().run(send)
 
     @overload
     async def enqueue_async(self: "Task[None, R]", /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...

@@ -54,9 +54,12 @@ class Worker:
 
     Each plain handler has a thread to itself, and all async handlers share one event loop. Every job starts with empty
     context variables. What a handler returns is the run's output, and `None` means no output. Its exceptions go to the
-    logger `campanile` and to the run, where messages beyond 1,000 characters and stack traces beyond 16 kB lose their
-    middle. In an exception group, the most severe member decides: `PermanentError`, then any other failure, then
-    `Release`. `sys.exit` in an asyncio task that a job has started raises `RuntimeError` there.
+    run, where messages beyond 1,000 characters and stack traces beyond 16 kB lose their middle. In an exception group,
+    the most severe member decides: `PermanentError`, then any other failure, then `Release`. `sys.exit` in an asyncio
+    task that a job has started raises `RuntimeError` there.
+
+    Once the cluster has answered, the logger `campanile` gets each failed attempt with its cause: as an error if the
+    run has failed for good, and otherwise as a warning.
 
     About threads and processes:
 
@@ -163,7 +166,8 @@ class Worker:
     def run(self) -> None:
         """Works until a drain is complete. SIGTERM and SIGINT start one, and a second SIGINT stops at once.
 
-        After a second SIGINT, the leases of the running jobs expire.
+        SIGHUP starts one too, unless the program handles or ignores that signal. After a second SIGINT, the leases of
+        the running jobs expire.
 
         The worker stops claiming if ten more handlers are hung than it has slots, or if a hung async handler blocks the
         event loop. If that lasts three times `hung_after`, this raises `RuntimeError` once the other handlers have

@@ -1,32 +1,35 @@
 """Calls handlers without a cluster, or starts a real node.
 
-Without a cluster, payloads, outputs and checkpoints still pass through JSON, as they do in a worker.
+Without a cluster, a handler still takes the path that it takes in a worker: it starts with empty context variables, and
+payloads, outputs and checkpoints pass through JSON.
 """
 
 import asyncio
 import inspect
 import json
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
-from contextvars import copy_context
+import os
+from collections.abc import Callable, Mapping, Sequence
+from contextvars import Context
 from typing import Any, TypeVar, overload
 
 from typing_extensions import TypedDict, Unpack
 
-from ._completion import output_completion
+from ._attempt import Completion
+from ._capture import CapturedJob, capture_jobs
 from ._crash_test import CrashTest
 from ._decode import Mismatch
 from ._definition import calls_of
 from ._encode import encode_json
+from ._executor import adopt, await_in_middleware, call_in_middleware
 from ._fake_job import FakeJob
 from ._function import StepStore, durable_handler
 from ._job import Job
 from ._local_node import LocalNode
-from ._middleware import enter_middleware
+from ._middleware import Middleware
 from ._steps import NO_PAYLOAD
 from ._task import Task
 
-__all__ = ["FakeJob", "LocalNode", "call", "call_async", "crash_test"]
+__all__ = ["CapturedJob", "FakeJob", "LocalNode", "call", "call_async", "capture_jobs", "crash_test"]
 
 P = TypeVar("P")
 R = TypeVar("R")
@@ -48,14 +51,13 @@ def call(handler: Any, payload: Any = NO_PAYLOAD, *, job: FakeJob | None = None)
 
 def _call(handler: Any, function: Callable[[Job], Any], job: Job) -> Any:
     if inspect.iscoroutinefunction(function):
-        return _result(handler, asyncio.run(_attempt(handler, function, job)))
+        return _result(handler, Context().run(asyncio.run, _attempt(handler, function, job)))
 
-    def attempt() -> Any:
-        with _middleware(handler, job):
-            output = function(job)
-            return asyncio.run(_finish(output)) if inspect.isawaitable(output) else output
+    def attempt() -> Completion:
+        adopt(job)
+        return call_in_middleware(_middleware(handler), job, function, lambda output: asyncio.run(_finish(output)))
 
-    return _result(handler, copy_context().run(attempt))
+    return _result(handler, Context().run(attempt))
 
 
 @overload
@@ -66,7 +68,8 @@ async def call_async(handler: Task[P, R], payload: P, *, job: FakeJob | None = N
 async def call_async(handler: Callable[[Job], Any], payload: Any = None, *, job: FakeJob | None = None) -> Any: ...
 async def call_async(handler: Any, payload: Any = NO_PAYLOAD, *, job: FakeJob | None = None) -> Any:
     """Like `call`, on the current event loop."""
-    return _result(handler, await asyncio.create_task(_attempt(handler, *_prepare(handler, payload, job))))
+    attempt = _attempt(handler, *_prepare(handler, payload, job))
+    return _result(handler, await Context().run(asyncio.create_task, attempt))
 
 
 class CrashOptions(TypedDict, total=False):
@@ -112,6 +115,8 @@ def crash_test(handler: Any, payload: Any = NO_PAYLOAD, **options: Unpack[CrashO
 
 def _prepare(handler: Any, payload: Any, job: FakeJob | None) -> tuple[Callable[[Job], Any], FakeJob]:
     job = job or FakeJob()
+    # A test runner may have forked since the job was made.
+    job._attempt.process = os.getpid()
     if not isinstance(handler, Task):
         job.payload = json.loads(encode_json(None if payload is NO_PAYLOAD else payload))
         return handler, job
@@ -125,21 +130,19 @@ def _prepare(handler: Any, payload: Any, job: FakeJob | None) -> tuple[Callable[
     return handler.handler, job
 
 
-def _middleware(handler: Any, job: Job) -> ExitStack:
-    return enter_middleware(handler.app._job_middleware if isinstance(handler, Task) else (), job)
+def _middleware(handler: Any) -> Sequence[Middleware[Job]]:
+    return handler.app._job_middleware if isinstance(handler, Task) else ()
 
 
-async def _attempt(handler: Any, function: Callable[[Job], Any], job: Job) -> Any:
-    with _middleware(handler, job):
-        return await _finish(function(job))
+async def _attempt(handler: Any, function: Callable[[Job], Any], job: Job) -> Completion:
+    adopt(job)
+    return await await_in_middleware(_middleware(handler), job, lambda job: _finish(function(job)))
 
 
 async def _finish(output: Any) -> Any:
     return await output if inspect.isawaitable(output) else output
 
 
-def _result(handler: Any, output: Any) -> Any:
-    # This raises for an output that a worker would refuse.
-    output_completion(output)
-    stored = json.loads(encode_json(output))
+def _result(handler: Any, completion: Completion) -> Any:
+    stored = json.loads(completion.fields.get("output", b"null"))
     return handler.read_output(stored) if isinstance(handler, Task) else stored

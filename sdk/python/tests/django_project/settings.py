@@ -7,6 +7,7 @@ given = json.loads(os.environ["SHOP"])
 
 SECRET_KEY = "only for tests"
 ALLOWED_HOSTS = ["*"]
+TIME_ZONE = "UTC"
 ROOT_URLCONF = "shop.urls"
 DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
 INSTALLED_APPS = ["shop", "campanile.django", *["django_tasks"] * (django.VERSION < (6,))]
@@ -18,7 +19,8 @@ DATABASES = {
         "CONN_MAX_AGE": None,
         "CONN_HEALTH_CHECKS": True,
         **given["database"],
-    }
+    },
+    "other": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
 }
 CAMPANILE = {"NAME": "shop", **given["campanile"]}
 TASKS = {
@@ -27,7 +29,12 @@ TASKS = {
         "QUEUES": ["default", "mail"],
         "OPTIONS": {
             "DEFAULTS": {"retry": {"max_attempts": 2, "initial": "10ms"}},
-            "TASKS": {"shop.tasks.clean_up": {"cron": "0 3 * * *"}},
+            "TASKS": {
+                "shop.tasks.clean_up": {"cron": "0 3 * * *"},
+                "shop.tasks.deduplicated": {"dedup": {"key": "one", "ttl": "1h"}},
+                "shop.tasks.ordered": {"concurrency": {"key": "one", "limit": 1, "ordered": True}},
+                "shop.tasks.overrun": {"timeout": 2, "retry": {"max_attempts": 1}},
+            },
         },
     }
 }

@@ -1,7 +1,10 @@
 """The project's `App`, made from the setting `CAMPANILE`."""
 
 from collections.abc import Mapping
+from datetime import datetime, timezone
 from importlib import import_module
+from typing import Any
+from zoneinfo import ZoneInfo
 
 import django
 from django.apps import apps
@@ -10,11 +13,32 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management import BaseCommand
 
 from .._app import App
+from .._log import log
 from .._settings import ClientOptions
+from .._sync import Change
 from ._connections import close_connections
 from ._transactions import warn_in_transaction
 
 _KEYS = ["NAME", "QUEUE", "IMPORTS", "ENDPOINTS", *map(str.upper, ClientOptions.__annotations__)]
+
+
+class _DjangoApp(App):
+    def sync(self, **options: Any) -> dict[str, Change]:
+        if not _is_utc(settings.TIME_ZONE):
+            for task in self.tasks.values():
+                if any(map(_lacks_zone, task.definition.get("schedules") or ())):
+                    message = "the task %r has a cron without a time_zone, so it follows UTC, and not TIME_ZONE. "
+                    log.warning(message + "Set its time_zone to %r, or to 'UTC'", task.name, settings.TIME_ZONE)
+        return super().sync(**options)
+
+
+def _is_utc(zone: str | None) -> bool:
+    year = datetime.now(timezone.utc).year
+    return not zone or not any(datetime(year, month, 1, tzinfo=ZoneInfo(zone)).utcoffset() for month in (1, 7))
+
+
+def _lacks_zone(schedule: Mapping[str, Any]) -> bool:
+    return "cron" in schedule and not schedule.get("time_zone") and "TZ=" not in str(schedule["cron"])
 
 
 def _create_app() -> App:
@@ -28,7 +52,7 @@ def _create_app() -> App:
         raise ImproperlyConfigured('CAMPANILE["IMPORTS"] must be a list of module names')
     options.setdefault("queue", options["name"])
     try:
-        created = App(**options)
+        created = _DjangoApp(**options)
     except (TypeError, ValueError) as error:
         raise ImproperlyConfigured(f"CAMPANILE: {error}") from error
     created.around_job(close_connections)

@@ -35,7 +35,7 @@ def close_connections(job: Job) -> Iterator[None]:
     SyncToAsync.context_to_thread_executor[context] = thread
     previous = SyncToAsync.thread_sensitive_context.set(context)
     try:
-        _close_old()
+        close_old()
         yield
         if thread.is_in_transaction or open_blocks():
             raise left_open()
@@ -43,7 +43,7 @@ def close_connections(job: Job) -> Iterator[None]:
         SyncToAsync.thread_sensitive_context.reset(previous)
         del SyncToAsync.context_to_thread_executor[context]
         thread.release()
-        _close_old()
+        close_old()
         close_caches()
 
 
@@ -60,7 +60,7 @@ class _JobThread(Executor):
                 self._thread = _idle_threads.pop()
             except IndexError:
                 self._thread = ThreadPoolExecutor(1, "campanile-django")
-            self._thread.submit(_close_old)
+            self._thread.submit(close_old)
 
         def call() -> T:
             try:
@@ -73,11 +73,11 @@ class _JobThread(Executor):
     def release(self) -> None:
         """The query of a cancelled job may still run, and no other job must wait behind it."""
         if thread := self._thread:
-            thread.submit(_close_old)
+            thread.submit(close_old)
             thread.submit(_idle_threads.append, thread)
 
 
-def _close_old() -> None:
+def close_old() -> None:
     for connection in connections.all(initialized_only=True):
         if connection.in_atomic_block:
             roll_back()

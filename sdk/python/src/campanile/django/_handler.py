@@ -4,6 +4,7 @@ import inspect
 import traceback
 from collections.abc import Awaitable, Callable
 from contextlib import ContextDecorator
+from contextvars import copy_context
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,7 +14,8 @@ from django.utils import timezone
 from .._completion import leaves
 from .._job import Cancelled, Job, PermanentError, Release, encode_value
 from ._api import Task, TaskContext, TaskResultStatus, normalize_json, signals
-from ._results import UNKNOWN_WORKER, RunError, class_path, new_result, read_time, update
+from ._connections import close_old
+from ._results import UNKNOWN_WORKER, RunError, class_path, enqueue_time, new_result, read_time, update
 from ._transactions import left_open, open_blocks, roll_back
 
 _ANY_ARGUMENTS = [inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD]
@@ -77,7 +79,7 @@ class _Attempt:
             args,
             kwargs,
             status=TaskResultStatus.RUNNING,
-            enqueued_at=read_time(job.scheduled_at),
+            enqueued_at=enqueue_time(job.occurrence) or read_time(job.scheduled_at),
             started_at=now,
             last_attempted_at=now,
             worker_ids=[UNKNOWN_WORKER] * job.attempt,
@@ -128,5 +130,23 @@ class _Attempt:
 
     def _finish(self, **fields: Any) -> None:
         update(self._result, finished_at=timezone.now(), **fields)
+        attempt = self._job._attempt
+        may_be_dropped = attempt.has_lease_ended() or (attempt.is_overdue and attempt.has_noticed)
+        is_success = self._result.status == TaskResultStatus.SUCCESSFUL
+        # After the last attempt, a dropped failure is a failure all the same.
+        if may_be_dropped and (is_success or not self._job.is_last_attempt):
+            context, expected = copy_context(), "succeeded" if is_success else "failed"
+            attempt.on_accepted = lambda state: context.run(self._send_if, expected, state)
+        else:
+            self._send_finished()
+
+    def _send_if(self, expected: str, state: str | None) -> None:
+        if state == expected:
+            # The job's middleware has ended, and this is another thread.
+            close_old()
+            self._send_finished()
+            close_old()
+
+    def _send_finished(self) -> None:
         # A receiver's error must not change the outcome. Django logs it.
         signals.task_finished.send_robust(self._sender, task_result=self._result)

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 from django.conf import settings
@@ -14,7 +14,11 @@ from ..types import RunView
 from ._api import Task, TaskError, TaskResult, TaskResultStatus
 
 UNKNOWN_WORKER = "unknown"
-"""Django counts attempts by their workers, and the cluster keeps only the last one's name."""
+"""Django counts attempts by their workers, and the cluster does not keep all their names."""
+_EPOCH = datetime.fromisoformat("1970-01-01T00:00:00+00:00")
+_JOB_OCCURRENCE = re.compile(r"t[0-9]+-([0-9]+)-m([0-9]+)")
+_FIRST_DERIVED_NUMBER = 1 << 30
+"""The id of a run that another run or an event has caused has such a number, and a hash in place of its time."""
 
 _STATUSES = {
     **dict.fromkeys(ENDED, TaskResultStatus.FAILED),
@@ -54,7 +58,21 @@ def update(result: TaskResult, **fields: Any) -> None:
 def read_time(timestamp: str | None) -> datetime | None:
     if timestamp is None:
         return None
-    time = datetime.fromisoformat(timestamp.replace("Z", "+00:00"))
+    return _local(datetime.fromisoformat(timestamp.replace("Z", "+00:00")))
+
+
+def enqueue_time(occurrence: str) -> datetime | None:
+    """When the cluster accepted a job, which only its occurrence id has: a run's times move with its delay.
+
+    Returns None for a run that is no submitted job.
+    """
+    job = _JOB_OCCURRENCE.fullmatch(occurrence)
+    if not job or int(job[2]) >= _FIRST_DERIVED_NUMBER:
+        return None
+    return _local(_EPOCH + timedelta(milliseconds=int(job[1])))
+
+
+def _local(time: datetime) -> datetime:
     return time if settings.USE_TZ else timezone.make_naive(time, timezone.get_default_timezone())
 
 
@@ -63,19 +81,20 @@ def read_result(task: Task, run: RunView) -> TaskResult:
     run_after = read_time(run["due_at"]) if run.get("delayed") else None
     # Any client may have enqueued any payload.
     payload = given if isinstance(given := run.get("payload"), dict) else {}
-    workers = [UNKNOWN_WORKER] * run["attempt"]
-    if workers and (worker := run.get("worker")):
-        workers[-1] = worker
+    starts = run.get("starts", [])
+    names = {run["attempt"]: run.get("worker"), **{start["attempt"]: start["worker"] for start in starts}}
     result = new_result(
         replace(task, priority=run.get("priority") or 0, run_after=run_after),
         run["id"],
         payload.get("args", []),
         payload.get("kwargs", {}),
         status=status,
-        enqueued_at=read_time(run["fired_at"]),
+        enqueued_at=enqueue_time(run["occurrence_id"]) or read_time(run["fired_at"]),
+        started_at=read_time(starts[0]["at"]) if starts else None,
+        last_attempted_at=read_time(starts[-1]["at"]) if starts else None,
         finished_at=read_time(run.get("finished_at")),
         errors=_read_errors(run),
-        worker_ids=workers,
+        worker_ids=[names.get(attempt) or UNKNOWN_WORKER for attempt in range(1, run["attempt"] + 1)],
     )
     update(result, _return_value=run.get("output"))
     return result

@@ -13,10 +13,11 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
 from .._errors import ApiError
+from . import _hold
 from ._api import BaseTaskBackend, InvalidTask, Task, TaskResult, TaskResultDoesNotExist, normalize_json, signals
 from ._app import app, import_views
 from ._handler import handler
-from ._results import new_result, read_result
+from ._results import enqueue_time, new_result, read_result
 
 __all__ = ["CampanileBackend"]
 
@@ -27,9 +28,10 @@ _declared: dict[str, Task] = {}
 class CampanileBackend(BaseTaskBackend):
     """Runs Django's tasks on Campanile. A payload is `{"args": […], "kwargs": {…}}`, and nothing is ever unpickled.
 
-    - `enqueue` and `aenqueue` store the job at once. In a transaction, use
-      `transaction.on_commit(partial(greet.enqueue, "Ann"))`. Arguments that the function does not take raise
-      `TypeError`.
+    - `enqueue` and `aenqueue` store the job at once. Arguments that the function does not take raise `TypeError`.
+    - Inside `atomic()`, the job becomes due when all open transactions have committed, or after 60 seconds, even after
+      a rollback. The job of a task with `dedup` or an ordered key does not wait, nor does one that is enqueued in a
+      `TestCase`, or beyond the namespace's quota of delayed runs.
     - If a decorator under `@task` has a wrapper that takes only `*args, **kwargs`, the arguments must fit the function
       that it wraps. The wrapper may add arguments. One that it keeps for itself must be in its own signature.
     - `priority`, `run_after` and async functions are supported. `run_after` is at most 366 days ahead.
@@ -38,12 +40,13 @@ class CampanileBackend(BaseTaskBackend):
     - With `takes_context`, `context.attempt` counts from 1. The context's result has only this attempt's start, and no
       earlier errors.
     - A result's id is the run's. `get_result` and `refresh` need the `read` permission, and work within the task's
-      retention. `started_at` and `last_attempted_at` are None, and only the last of `worker_ids` is a name.
+      retention.
     - `status` is READY between attempts. A cancelled or missed run is FAILED.
     - In `errors`, only the latest failure has a full traceback and class path. `exception_class` is `Exception` unless
       the process has loaded that class.
     - `task_enqueued` is sent after the job is stored, and `task_started` before each attempt. `task_finished` is sent
       when the function returns, or raises with no attempt left, but not when the cluster ends the run, as at a timeout.
+      If the lease has ended by then, the signal waits until a node has accepted the result, and is otherwise not sent.
     - An error in a receiver of `task_started` fails the attempt. Errors in the other receivers are only logged.
     """
 
@@ -84,7 +87,7 @@ class CampanileBackend(BaseTaskBackend):
         priority = None if task.priority == _declared[name].priority else int(task.priority)
         payload = normalize_json({"args": args, "kwargs": kwargs})
         try:
-            run = app.tasks[name].enqueue(payload, at=at, priority=priority)
+            job = _hold.enqueue(app.tasks[name], payload, at=at, priority=priority)
         except ApiError as error:
             if error.code != "task_not_found":
                 raise
@@ -92,7 +95,8 @@ class CampanileBackend(BaseTaskBackend):
                 f"the cluster has no task {name!r}. Declare it for the backend {self.alias!r} in an installed app's "
                 'tasks.py or a module of CAMPANILE["IMPORTS"], and run `manage.py campanile sync`'
             ) from error
-        result = new_result(task, run.id, args, kwargs, enqueued_at=timezone.now())
+        enqueued_at = enqueue_time(job["occurrence_id"]) or timezone.now()
+        result = new_result(task, job["run"], args, kwargs, enqueued_at=enqueued_at)
         # The job is stored, so a receiver's error must not look like a failed enqueue. Django logs it.
         signals.task_enqueued.send_robust(type(self), task_result=result)
         return result

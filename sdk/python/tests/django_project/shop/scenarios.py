@@ -1,13 +1,16 @@
 """What the tests do inside the web server."""
 
 import sys
-from contextlib import suppress
-from datetime import datetime
+from contextlib import nullcontext, suppress
+from datetime import datetime, timedelta
+from unittest import mock
 
 from asgiref.sync import async_to_sync
 from django.db import transaction
 from django.test import override_settings
+from django.utils import timezone
 
+from campanile import UnreachableError
 from campanile.django import enqueue_on_commit
 
 from . import models, tasks
@@ -50,6 +53,74 @@ def at_once():
     return runs
 
 
+def due_in(result):
+    """The seconds from when a job was stored to when it is due."""
+    due_at = datetime.fromisoformat(tasks.app.client.get_run(result.id)["due_at"])
+    return (due_at - result.enqueued_at).total_seconds()
+
+
+def is_held(result):
+    return due_in(result) == 60
+
+
+def held():
+    order = Order.objects.create(email="old")
+    with transaction.atomic():
+        with transaction.atomic(using="other"), transaction.atomic():
+            results = [tasks.read_email.enqueue(order.pk), async_to_sync(tasks.read_email.aenqueue)(order.pk)]
+        Order.objects.filter(pk=order.pk).update(email="new")
+        before = list(map(is_held, results))
+    return [result.id for result in results], before, list(map(is_held, results))
+
+
+def held_for_a_time():
+    times = [timezone.now().replace(microsecond=0) + timedelta(seconds=seconds) for seconds in (-5, 50, 3600)]
+    with transaction.atomic():
+        results = [tasks.clean_up.using(run_after=time).enqueue() for time in times]
+        before = list(map(is_held, results))
+    due = [datetime.fromisoformat(tasks.app.client.get_run(result.id)["due_at"]) for result in results]
+    for result in results[1:]:
+        tasks.app.client.cancel_run(result.id)
+    return before, due[0] <= timezone.now(), due[1:] == times[1:]
+
+
+@transaction.atomic
+def not_held():
+    return [due_in(task.enqueue()) for task in (tasks.deduplicated, tasks.ordered)]
+
+
+@transaction.atomic
+def without_delayed_runs():
+    return due_in(tasks.clean_up.enqueue())
+
+
+def held_on(fault):
+    faults = {
+        "outage": mock.patch.object(tasks.app.client, "reschedule_run", side_effect=UnreachableError("no node")),
+        "late": mock.patch("campanile.django._hold.time", **{"monotonic.side_effect": [0, 61]}),
+    }
+    with faults.get(fault, nullcontext()), transaction.atomic():
+        with transaction.atomic():
+            result = tasks.clean_up.enqueue()
+            transaction.set_rollback(fault == "savepoint")
+        transaction.set_rollback(fault == "rollback")
+    is_stored = is_held(result)
+    tasks.app.client.cancel_run(result.id)
+    return is_stored
+
+
+def times():
+    with transaction.atomic():
+        result = tasks.outlast_lease.enqueue()
+    first = result.enqueued_at
+    run = tasks.app.client.wait_for_run(result.id, 60)
+    result.refresh()
+    assert first == result.enqueued_at == datetime.fromisoformat(run["output"])
+    assert first <= result.started_at == result.last_attempted_at <= result.finished_at
+    assert result.worker_ids == [run["worker"]]
+    return result.id
+
+
 @transaction.atomic
 def outbox():
     order = Order.objects.create(email="ann@example.org")
@@ -80,6 +151,7 @@ def defer(at):
 def result(id):
     found = async_to_sync(tasks.greet.get_backend().aget_result)(id)
     found.refresh()
+    assert found.attempts < 2 or (found.started_at < found.last_attempted_at and "unknown" not in found.worker_ids)
     assert not found.is_finished or found.enqueued_at <= found.finished_at
     return {
         "status": found.status,

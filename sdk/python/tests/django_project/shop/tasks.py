@@ -1,11 +1,13 @@
 import functools
 import threading
+import time
 
 from asgiref.sync import sync_to_async
 from django import VERSION
 from django.db import connection, transaction
 from django.dispatch import receiver
 
+from campanile._log_handler import current_job
 from campanile.django import app
 
 from .models import Order, Signal
@@ -59,6 +61,34 @@ async def flaky(context):
 @task
 def find_order(order):
     return Order.objects.get(pk=order)
+
+
+@task
+def read_email(order):
+    return Order.objects.get(pk=order).email
+
+
+@task
+def deduplicated():
+    pass
+
+
+@task
+def ordered():
+    pass
+
+
+@task
+def overrun():
+    while not Order.objects.filter(email="proceed").exists():
+        time.sleep(0.05)
+
+
+@task(takes_context=True)
+def outlast_lease(context):
+    """The worker's own count of the lease ends, as in an outage, but the node still takes the result."""
+    current_job.get()._attempt.is_expired = True
+    return context.task_result.enqueued_at.isoformat()
 
 
 @task

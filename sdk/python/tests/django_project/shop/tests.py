@@ -1,7 +1,10 @@
+from unittest import mock
+
+from django.db import transaction
 from django.test import TestCase
 
 from campanile.django import app, enqueue_on_commit
-from campanile.testing import call, call_async
+from campanile.testing import call, call_async, capture_jobs
 
 from . import tasks
 from .models import Order
@@ -20,3 +23,18 @@ class Tasks(TestCase):
         with self.assertNoLogs("campanile"), self.captureOnCommitCallbacks(execute=True) as callbacks:
             enqueue_on_commit(app.tasks["plain"])
         self.assertEqual(len(callbacks), 1)
+
+    def test_jobs_are_captured(self):
+        with self.captureOnCommitCallbacks(execute=True), capture_jobs(app) as jobs, transaction.atomic():
+            enqueue_on_commit(tasks.send_receipt, 7)
+            tasks.greet.enqueue("Ann")
+        expected = [("shop.tasks.greet", {"args": ["Ann"], "kwargs": {}}, {}), ("send_receipt", 7, {})]
+        self.assertEqual([(job.task, job.payload, job.options) for job in jobs], expected)
+
+    def test_a_mock_passes_for_a_task(self):
+        enqueue_on_commit(task := mock.Mock(), 7)
+        task.prepare.assert_called_once_with(7)
+
+    def test_no_job_waits_for_a_commit_that_never_comes(self):
+        with transaction.atomic():
+            self.assertNotIn("delayed", app.client.get_run(tasks.clean_up.enqueue().id))

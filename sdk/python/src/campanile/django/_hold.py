@@ -1,0 +1,97 @@
+"""Stores a job of Django's tasks API inside a transaction, and makes it due at the commit.
+
+The API returns the job's id at once, so the job cannot wait in this process. It is stored with a delay instead, which
+the commit takes back. Whatever fails after that, the job is only late, and never lost.
+"""
+
+import math
+import time
+from collections.abc import Mapping
+from datetime import datetime, timezone
+from typing import Any
+
+from django.db import connections
+
+from .._client import Client
+from .._errors import ApiError, CampanileError
+from .._log import log
+from .._task import Task
+from .._times import seconds
+from ..types import RescheduleRequest, Triggered
+from ._transactions import warn_once
+
+HOLD_SECONDS = 60.0
+_NO_DELAYED_JOBS = ("quota_exceeded", "unknown_field", "level_too_low")
+
+
+def enqueue(task: Task[Any, Any], payload: Any, **options: Any) -> Triggered:
+    """Like `Task.enqueue`. Middleware sees the job as its caller has asked for it."""
+    encoded, client = task._checked(payload), task._clients.client
+    databases = _open_transactions() if _may_be_held(task.definition) and client._stores_jobs else []
+    if databases:
+        warn_once(task.name, "its job runs even after a rollback")
+    with task._around_one(encoded, options) as (call, arguments):
+        job = _store_held(client, task.name, arguments, databases) if databases else None
+        job = job or client.trigger(task.name, **arguments)
+        call.runs = [job["run"]]
+        return job
+
+
+def _may_be_held(task: Mapping[str, Any]) -> bool:
+    """A delayed job takes its `dedup` key, and its place in an order, only when it is due."""
+    return not task.get("dedup") and not (task.get("concurrency") or {}).get("ordered")
+
+
+def _open_transactions() -> list[Any]:
+    """The connections that are about to commit. Those of a `TestCase` never do."""
+    return [
+        connection
+        for connection in connections.all(initialized_only=True)
+        if connection.atomic_blocks and not getattr(connection.atomic_blocks[0], "_from_testcase", False)
+    ]
+
+
+def _store_held(client: Client, task: str, arguments: dict[str, Any], databases: list[Any]) -> Triggered | None:
+    """Returns None if the job is to be stored as it is."""
+    at, delay = arguments.get("at"), seconds(arguments.get("delay") or 0)
+    if (_seconds_until(at) if at else delay) >= HOLD_SECONDS:
+        return None
+    sent_at = time.monotonic()
+    delayed: dict[str, Any] = {**arguments, "at": None, "delay": HOLD_SECONDS}
+    try:
+        job = client.trigger(task, **delayed)
+    except ApiError as error:
+        if error.code in _NO_DELAYED_JOBS:
+            return None
+        raise
+    uncommitted = len(databases)
+
+    def on_commit() -> None:
+        nonlocal uncommitted
+        uncommitted -= 1
+        if not uncommitted:
+            held = time.monotonic() - sent_at
+            _release(client, task, job["run"], {"at": at} if at else {"delay": max(delay - held, 0)}, held)
+
+    for connection in databases:
+        connection.on_commit(on_commit, robust=True)
+    return job
+
+
+def _seconds_until(at: object) -> float:
+    """Middleware may give a time as text, which is left to the cluster."""
+    return (at - datetime.now(timezone.utc)).total_seconds() if isinstance(at, datetime) else math.inf
+
+
+def _release(client: Client, task: str, run: str, due: RescheduleRequest, held: float) -> None:
+    # This also bounds how long an outage holds up a commit with many jobs.
+    if held >= HOLD_SECONDS:
+        message = "run %s (%s) was not held beyond %g s, and may have started before its transaction committed"
+        return log.warning(message, run, task, HOLD_SECONDS)
+    try:
+        client.reschedule_run(run, due)
+    except CampanileError as error:
+        # Somebody has cancelled the job, or has made it due.
+        if error.code not in ("run_live", "run_finished"):
+            message = "run %s (%s) is stored, but may start up to %g s late: making it due at the commit failed: %s"
+            log.warning(message, run, task, HOLD_SECONDS, error)
