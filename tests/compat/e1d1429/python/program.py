@@ -82,7 +82,7 @@ def pay(cents: int, job: Job) -> int:
     return job.steps.run("charge", charge, cents)
 
 
-@app.task()
+@app.task(retry={"max_attempts": 1})
 def picky() -> None:
     raise UnreadablePayload("a newer format")
 
