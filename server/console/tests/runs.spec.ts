@@ -64,6 +64,15 @@ test("a command's output appears while it runs", async ({ page, cluster, ns, ope
   await expect(page.getByRole('log')).toHaveText('first second');
 });
 
+test('a run whose processes were killed says so in the list, and on the overview', async ({ page, ns, open }) => {
+  await ns.put('backup', { target: { exec: { shell: true, argv: ['sleep 600 &'] } } });
+  await ns.trigger('backup');
+  await open('runs');
+  await expect(rows(card(page, 'Runs'))).toHaveText([/backup.*Succeeded\s*Processes killed/s]);
+  await open();
+  await expect(card(page, 'Findings')).toContainText(/Task backup.*left processes that were killed/s);
+});
+
 test("a worker's log appears while it runs, and says what is missing @long", async ({ page, cluster, ns, open }) => {
   await ns.put('job');
   await open(`runs/${await ns.trigger('job')}`);

@@ -32,6 +32,17 @@ test('a search by keyboard is part of the URL @long', async ({ page, ns, open })
   await expect(page).toHaveTitle('daily-report · Campanile');
 });
 
+test("the list shows a task's target, and only the labels that people gave it", async ({ page, ns, open }) => {
+  const labels = { crontab: 'web-1', 'crontab-line': '1f-2e', 'crontab-queue': 'web-1', team: 'shop' };
+  await ns.put('index.php-22c39921', { labels, target: { queue: { name: 'web-1' } } });
+  await open('tasks');
+  const row = rows(card(page, 'Tasks'));
+  await expect(row.getByRole('link')).toHaveText(['index.php-22c39921', 'team=shop']);
+  await expect(row.getByRole('cell').first()).toHaveText(/team=shop\s*Queue web-1$/);
+  await link(page, 'index.php-22c39921').click();
+  await expect(link(page, 'crontab=web-1')).toBeVisible();
+});
+
 test('actions apply to all matches, after a preview', async ({ page, ns, open }) => {
   const names = Array.from({ length: 60 }, (_, index) => `task-${index}`);
   await Promise.all(names.map((name) => ns.put(name, { labels: { team: 'a' }, schedules: [{ every: '7d' }] })));

@@ -4,6 +4,13 @@ import { textOf, type Schemas } from './client';
 /** The label that names the set in which `campanile apply` keeps a task. */
 export const SET_LABEL = 'campanile/set';
 
+/** The labels by which `campanile import crontab` finds its tasks again. */
+const IMPORT_LABELS = ['crontab', 'crontab-line', 'crontab-queue'];
+
+export function withoutImportLabels(labels: Record<string, string> = {}): Record<string, string> {
+  return Object.fromEntries(Object.entries(labels).filter(([key]) => !IMPORT_LABELS.includes(key)));
+}
+
 /** The fields of a task or a version that the cluster sets. */
 const READ_ONLY = new Set(
   `id namespace name version state created_at updated_at next decided_until remaining_fires tally problem status

@@ -3508,6 +3508,7 @@ paused?: boolean;
 payload?: null | components["schemas"]["Json"];
 /** Format: int32 */
 priority?: number | null;
+processes_killed?: boolean;
 progress?: null | components["schemas"]["Ratio"];
 queue?: string | null;
 replaced_by?: null | components["schemas"]["RunId"];

@@ -12,7 +12,7 @@ export function readFindings(ns: string, signal: AbortSignal): Promise<Listed<Fi
   );
 }
 
-/** A lost machine, and a queue that nobody serves, are shown with the failures instead of the other findings. */
+/** A lost machine, and a queue that nobody is free to serve, are shown with the failures, not with other findings. */
 export function needsAttention({ code }: Finding): boolean {
-  return code === 'worker_lost' || code === 'no_workers';
+  return ['worker_lost', 'no_workers', 'worker_full'].includes(code);
 }

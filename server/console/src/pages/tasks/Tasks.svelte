@@ -2,7 +2,7 @@
   import { Plus } from 'lucide';
 
   import { api, call, collect, nodeTime, repeated, type Page, type Schemas } from '../../api/client';
-  import { describeFiring } from '../../api/definition';
+  import { describeFiring, describeTarget, withoutImportLabels } from '../../api/definition';
   import type { operations } from '../../api/schema';
   import Bulk from '../../components/Bulk.svelte';
   import Card from '../../components/Card.svelte';
@@ -129,8 +129,11 @@
                 <td>
                   <div class="row">
                     <a class="strong" href={route.to(['tasks', task.name])}><Text value={task.name} clip={36} /></a>
-                    <span class="wide-only"><span class="row"><Labels labels={task.labels} max={2} /></span></span>
+                    <span class="wide-only">
+                      <span class="row"><Labels labels={withoutImportLabels(task.labels)} max={2} /></span>
+                    </span>
                   </div>
+                  <div class="muted wide-only target"><Text value={describeTarget(task.target)} clip={42} /></div>
                 </td>
                 <td><TaskBadge {task} /></td>
                 <td class="muted wide-only">
@@ -175,6 +178,10 @@
 {/if}
 
 <style>
+  .target {
+    font-size: 12px;
+  }
+
   .next {
     min-width: 120px;
   }
