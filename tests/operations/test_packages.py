@@ -73,7 +73,7 @@ def path_with_binary(directory):
 class Units(Case):
     @pytest.mark.requires("systemd-analyze")
     def test_systemd_accepts_the_units(self):
-        for name in ("campanile.service", "campanile-agent@.service"):
+        for name in ("campanile.service", "campanile-agent@.service", "campanile-crontab@.service"):
             unit = self.directory / name
             text = (REPOSITORY / "deploy/systemd" / name).read_text()
             unit.write_text(text.replace("/usr/bin/campanile", str(BINARY)))
@@ -119,6 +119,8 @@ class Packages(Case):
         self.assertIn(f"\nExecStart={prefix}/bin/campanile serve --config /etc/campanile/campanile.toml\n", unit)
         unit = (root / "lib/systemd/system/campanile-agent@.service").read_text()
         self.assertIn(f"\nExecStart={prefix}/bin/campanile worker run $AGENT_ARGUMENTS\n", unit)
+        unit = (root / "lib/systemd/system/campanile-crontab@.service").read_text()
+        self.assertIn(f"\nExecStart={prefix}/bin/campanile worker run --allow-setuid ", unit)
         for recipe in ("docker-run.sh", "kubernetes-job.sh"):
             self.assertTrue(os.access(root / "share/campanile/agent" / recipe, os.X_OK), recipe)
         self.assertTrue((root / "share/campanile/handover/split.py").is_file())
