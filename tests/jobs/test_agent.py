@@ -177,8 +177,11 @@ class AgentTest(AgentCase):
         self.assertEqual(self.log_of(self.job(task="greet")["id"]).strip(), "hello cron\ninput")
 
         translate = ["import", "cronjob", "-", *for_agents, "--output", tasks]
-        self.assertIn("--force", self.cli(*translate, stdin=json.dumps(cronjob), status=1))
-        self.assertIn("other tasks: greet", self.cli(*translate, "--force", stdin=json.dumps(cronjob)))
+        self.assertIn("other tasks: greet", self.cli(*translate, stdin=json.dumps(cronjob)))
+        changed = crontab.replace("hello", "bye")
+        self.assertIn(
+            "--force", self.cli("import", "crontab", "-", "--source", "a", *for_agents, stdin=changed, status=1)
+        )
         self.assertEqual(sorted(tomllib.loads(programs.read_text())["programs"]), ["greet", "pod"])
         same_file = ["import", "cronjob", "-", "--tz", "UTC", "--queue", "q", "--programs", tasks, "--output", tasks]
         self.assertIn("would both write", self.cli(*same_file, "--force", stdin=json.dumps(cronjob), status=2))

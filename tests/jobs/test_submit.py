@@ -1,6 +1,7 @@
 """Options of a trigger, batches, idempotency keys, and waiting for a result."""
 
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 
 import pytest
 
@@ -56,6 +57,16 @@ class Options(JobCase):
         (run,) = self.work(1, {**GIVE_UP, "stack": "Traceback\n  line 3"})
         self.assertEqual(self.run_of(run)["stack"], "Traceback\n  line 3")
         self.assertIn("line 3", self.cli("run", "get", run))
+
+    def test_a_time_without_an_offset_is_utc_and_says_so(self):
+        self.put("mail", schedules=[{"cron": "0 8 29 2 *", "time_zone": "Europe/Berlin"}])
+        day = f"{datetime.now(UTC).year + 1}-01-01"
+        printed = self.cli("task", "trigger", "mail", "--at", f"{day}T09:00")
+        self.assertRegex(printed, rf"read as UTC, which is {day}T10:00\S*\+01:00 .* write {day}T09:00\S*\+01:00")
+        (run,) = self.find("delayed=true")
+        self.assertEqual(self.run_of(run)["due_at"], f"{day}T09:00:00.000Z")
+        self.assertIn("read as UTC", self.cli("run", "reschedule", run, "--at", f"{day}T08:00"))
+        self.assertNotIn("warning", self.cli("run", "reschedule", run, "--at", f"{day}T08:00:00+01:00"))
 
     @pytest.mark.short
     def test_the_command_line(self):

@@ -68,8 +68,47 @@ class ImportAgain(ImportCase):
         (old,) = self.results(SHARED, "--start-at", "1h")
         self.cli("task", "pause", old)
         switch = self.tasks()[old]["start_at"]
-        self.assertIn(f"the paused task {old}", self.load("* * * * * echo rotate\n", "--prune"))
+        self.assertIn(f"the paused task {old}", self.load("* * * * * echo rotate all\n", "--prune"))
         self.assertEqual([task["start_at"] for task in self.tasks().values()], [switch])
+
+    def test_a_new_schedule_does_not_make_another_job(self):
+        for queue, job, flags in [("q", "backup", []), (None, "dump", ["--exec"]), (None, f"http://{HOST}:9/a", [])]:
+            flags = [*flags, "--prune"]
+            first, second = (f"KEY=hunter22\n{minute} 8 29 2 * {job}\n" for minute in (0, 5))
+            (name,) = self.results(first, *flags, queue=queue)
+            self.cli("task", "update", name, "--overlap", "skip")
+            self.cli("task", "pause", name)
+            self.assertEqual(self.results(second, *flags, queue=queue), {name: "updated"})
+            self.assertEqual(self.results(second, *flags, queue=queue), {name: "unchanged"})
+            # The line that the task was named after is now another job.
+            (other,) = self.results(first + second, *flags, queue=queue).keys() - {name}
+            minutes = {name: task["schedules"][0]["cron"][0] for name, task in self.tasks().items()}
+            self.assertEqual(minutes, {name: "5", other: "0"})
+            self.load(second, *flags, queue=queue)
+
+            named = second.replace("\n", "\n# name: nightly\n", 1)
+            self.assertEqual(self.results(named, *flags, queue=queue), {"nightly": "created", name: "deleted"})
+            (task,) = self.tasks().values()
+            self.assertEqual((task["overlap"], task["state"]), ("skip", "paused"))
+            self.cli("task", "delete", "nightly")
+
+    def test_lines_that_would_be_misread_are_reported(self):
+        (name,) = self.results(SHARED)
+        guarded = SHARED.replace("echo", r"[ $(/bin/date +\%s) -lt 1898848830 ] || exit 0; echo")
+        self.assertIn("test of the time", self.load(guarded, "--prune", status=1))
+        self.assertEqual(list(self.tasks()), [name])
+        printed = self.load("CRON_TZ=America/New_York\n# name: off\n0 0 31 2 * client%login secret\n")
+        for warning in ("cron of Debian", "never occurs", "the text after %"):
+            self.assertIn(warning, printed)
+        self.assertEqual(self.tasks()["off"]["schedules"], [])
+        self.assertIn("differ only in a hash", self.load(f"{RARELY} php index.php a\n{RARELY} php index.php b\n"))
+
+    def test_lists_have_a_filter_for_a_machine(self):
+        for queue in "qr":
+            self.load(f"# name: of-{queue}\n{SHARED}", queue=queue)
+            self.node.trigger(DEFAULT, f"of-{queue}")
+        for noun in ("task", "run"):
+            self.assertEqual(re.findall(r"of-\w", self.cli(noun, "list", "--queue", "r")), ["of-r"])
 
     def test_the_files_of_another_machine_are_kept(self):
         directory = self.directory / "tasks"
@@ -86,7 +125,7 @@ class ImportAgain(ImportCase):
         printed = self.load(f'# name: job\n{RARELY} echo "<$INHERITED>"\n')
         task = self.tasks()["job"]
         self.assertEqual((task["delivery"], task["coalesce"], task["retry"]["max_attempts"]), ("at_most_once", True, 1))
-        self.agent(*shlex.split(re.search("`campanile worker run --queue q (.* --concurrency 20)`", printed)[1]))
+        self.agent(*shlex.split(re.search("`campanile worker run --queue q (.* --allow-setuid)`", printed)[1]))
         self.assertEqual(self.log_of(self.job()["id"]), "<>\n")
 
     def test_a_program_keeps_what_a_crontab_cannot_state(self):
@@ -143,7 +182,7 @@ class ImportAgain(ImportCase):
         (self.directory / "q.json").write_text(json.dumps({"programs": {name: {"argv": [command], "shell": True}}}))
         before = self.tasks()
         printed = self.load(f"{RARELY} {command}\n", "--prune")
-        for offer in (f"update {name} --delivery at_most_once", f"update {name} --coalesce", "inherit"):
+        for offer in (f"update {name} --delivery at_most_once", f"update {name} --coalesce", "inherit", "keep_"):
             self.assertIn(offer, printed)
         self.assertEqual(self.tasks(), before)
         self.assertEqual(self.results(f"A=1\n{RARELY} {command}\n", "--prune"), {name: "updated"})

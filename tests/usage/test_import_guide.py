@@ -21,7 +21,7 @@ from support import Case
 
 PAGE = (ROOT / "docs/guide/cron.md").read_text()
 # The first three blocks set up real machines. The tests choose their own instants.
-_, _, _, TOKENS, _, IMPORT, AGENT, STOP_CRON, ALERTS, AGAIN, _, BACK, CLEAN_UP = blocks(PAGE)
+_, _, _, TOKENS, _, IMPORT, AGENT, STOP_CRON, SYSTEM, ALERTS, AGAIN, _, BACK, CLEAN_UP = blocks(PAGE)
 MACHINES = ("web-1", "web-2", "web-3")
 FAKE_CRONTAB = 'crontab() { if [ "$1" = -l ]; then cat spool; else cp "$1" spool; fi; }\n'
 CRONTAB = """\
@@ -126,6 +126,24 @@ class CronGuide(Case):
             ]
             self.assertEqual(sorted((datetime.fromisoformat(at), job, by) for job, at, by in lines), expected)
             self.assertEqual((home / "spool").read_text(), CRONTAB.format(home=home))
+
+    def test_a_system_crontab_is_imported_again_after_its_guard(self):
+        self.variables["SWITCH"] = "2099-01-01T00:00:30Z"
+        file = self.directory / "web-1/billing"
+        file.write_text("0 3 * * * root /opt/bill\n")
+        move = STOP_CRON.partition("guard -lt")[0] + SYSTEM.replace("/etc/cron.d/", "")
+        self.assertEqual(self.shell("web-1", move).wait(DEADLINE_SECONDS), 0)
+        self.assertRegex(file.read_text(), r"^0 3 \* \* \* root \[ .* exit 0; /opt/bill\n$")
+        (first,) = self.node.items(f"{DEFAULT}/tasks")
+
+        again = AGAIN.replace("--programs ", "--system --source billing --programs ../")
+        edit = "echo '0 4 * * * root /opt/remind' >> jobs.cron\n"
+        self.assertEqual(self.shell("web-1", edit + again).wait(DEADLINE_SECONDS), 0)
+        tasks = self.node.items(f"{DEFAULT}/tasks")
+        self.assertEqual((len(tasks), tasks[0]), (2, first))
+        # The installed file has the test of the time.
+        self.assertEqual(self.shell("web-1", again.replace("jobs.cron", "billing")).wait(DEADLINE_SECONDS), 1)
+        self.assertEqual(self.node.items(f"{DEFAULT}/tasks"), tasks)
 
     def test_a_failure_is_mailed_with_its_output(self):
         crontab, _, shown = blocks(PAGE, "text")
