@@ -27,13 +27,15 @@ class Call:
 
 
 class Proxy(ThreadingHTTPServer):
-    def __init__(self, node):
+    def __init__(self, upstream_port):
         super().__init__((HOST, 0), Handler)
-        self.node = node
+        self.upstream_port = upstream_port
         self.endpoint = f"http://{HOST}:{self.server_port}"
         self.recorded = []
         self.drop_requests = set()
         """Calls of these kinds do not reach the node."""
+        self.swallow = None
+        """A function of a call. If it returns true, the call neither reaches the node nor gets an answer."""
         self.drop_response = None
         """The next successful response to a call of this kind is dropped, if it lists a run."""
         self.drops_silently = False
@@ -51,6 +53,8 @@ class Proxy(ThreadingHTTPServer):
         self.edit = None
         """A function of a call and its successful answer, which it may change."""
         self.keeps_connections = True
+        self.hides_disconnects = False
+        """A request stays open at the node after its worker has hung up."""
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def __exit__(self, *_):
@@ -113,6 +117,9 @@ class Handler(BaseHTTPRequestHandler):
             return True
         if call.kind in proxy.drop_requests:
             return False
+        if (swallow := proxy.swallow) and swallow(call):
+            select.select([self.connection], [], [], DEADLINE_SECONDS)
+            return False
         if proxy.unknown_field in (call.request or ()):
             # The node words the error.
             body = json.dumps({**call.request, f"{proxy.unknown_field}_": True}).encode()
@@ -120,10 +127,11 @@ class Handler(BaseHTTPRequestHandler):
         headers = {
             name: value for name, value in self.headers.items() if name.lower() not in ("accept-encoding", "host")
         }
-        with closing(http.client.HTTPConnection(HOST, proxy.node.port, timeout=DEADLINE_SECONDS)) as upstream:
+        with closing(http.client.HTTPConnection(HOST, proxy.upstream_port, timeout=DEADLINE_SECONDS)) as upstream:
             upstream.request(self.command, self.path, body, headers)
             # If the worker abandons a waiting claim, the node must see its connection close too.
-            if upstream.sock not in select.select([upstream.sock, self.connection], [], [])[0]:
+            watched = [upstream.sock] if proxy.hides_disconnects else [upstream.sock, self.connection]
+            if upstream.sock not in select.select(watched, [], [])[0]:
                 return False
             response = upstream.getresponse()
             content = response.read()

@@ -35,6 +35,13 @@ LONG_LEASE = 30
 EMBEDDED_IDS = itertools.count(4)
 
 
+class Member(Node):
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.workers_port = self.port
+        """Where the programs connect, which may be a load balancer. The test's own requests go to `port`."""
+
+
 @pytest.mark.slow
 class ClusterCase(unittest.TestCase):
     """Its tests share a cluster."""
@@ -55,7 +62,7 @@ class ClusterCase(unittest.TestCase):
             common += KEY_ARGUMENTS
         token = create_keys(BINARY, directory)
         cls.nodes = [
-            Node(directory, ["--node", str(n), "--data", f"data{n}", *common], own, token, directory / f"{n}.log")
+            Member(directory, ["--node", str(n), "--data", f"data{n}", *common], own, token, directory / f"{n}.log")
             for n, own in ports.items()
         ]
         for node in cls.nodes:
@@ -70,8 +77,7 @@ class ClusterCase(unittest.TestCase):
 
     def side_by_side(self, test, languages=LANGUAGES):
         """Calls `test(scenario)` on a thread for each language, and reports each result as a subtest."""
-        if chosen := os.environ.get("CONFORMANCE_LANGUAGES"):
-            languages = [one for one in languages if one in chosen.split(",")] or pytest.skip(f"not for {chosen}")
+        languages = chosen_languages(languages) or pytest.skip("not for CONFORMANCE_LANGUAGES")
 
         def run(language):
             with self.scenario(language) as scenario:
@@ -87,9 +93,14 @@ class ClusterCase(unittest.TestCase):
             worker_command(language)
 
 
+def chosen_languages(languages):
+    chosen = os.environ.get("CONFORMANCE_LANGUAGES")
+    return [language for language in languages if not chosen or language in chosen.split(",")]
+
+
 def available_languages(languages=LANGUAGES):
     available = []
-    for language in languages:
+    for language in chosen_languages(languages):
         with suppress(pytest.skip.Exception, pytest.fail.Exception):
             worker_command(language)
             available.append(language)
@@ -134,7 +145,7 @@ class Scenario(ExitStack):
         return name, self.node.call("POST", "/v1/tokens", body)["secret"]
 
     def start_proxy(self):
-        return self.enter_context(Proxy(self.node))
+        return self.enter_context(Proxy(self.node.workers_port))
 
     def start_worker(self, *endpoints, lease=LONG_LEASE, concurrency=1):
         """Starts a worker for the queue. By default it connects to all nodes."""
@@ -214,7 +225,7 @@ class Scenario(ExitStack):
 
 
 def endpoint(node):
-    return f"http://{HOST}:{node.port}"
+    return f"http://{HOST}:{node.workers_port}"
 
 
 def wait_for_heartbeats(scenario, proxy, worker, leases):

@@ -1,5 +1,7 @@
 """A healthy worker's claims confirm their runs, which must not cost a run that never started its attempt."""
 
+import re
+
 import pytest
 
 from harness import wait_for
@@ -9,9 +11,10 @@ from worker import SDKS
 in_every_sdk = only_in(*SDKS)
 
 
-def start_healthy_worker(scenario):
+def start_healthy_worker(scenario, hides_disconnects=False):
     """Returns a worker that has done one job and waits in a claim with `confirm`, and its proxy."""
     proxy = scenario.start_proxy()
+    proxy.hides_disconnects = hides_disconnects
     scenario.trigger("echo")
     worker = scenario.start_worker(proxy.endpoint)
     wait_for("a claim with confirm", lambda: any(call.request.get("confirm") for call in proxy.calls("claims")))
@@ -94,3 +97,35 @@ class Confirm(ClusterCase):
     @in_every_sdk
     def test_a_drain_gives_back_the_run_of_an_unanswered_claim_with_completions(self, scenario):
         self.check_drain(scenario, has_completions=True)
+
+
+class CleanStops(ClusterCase):
+    """A proxy keeps a stopped worker's long poll open, and sends the worker's last claim to another node."""
+
+    def check_stop(self, scenario, worker, proxy):
+        def long_poll():
+            waiting = [call for call in proxy.calls("claims")[-1:] if call.status is None]
+            return [call for call in waiting if re.fullmatch("20(s|000ms)", call.request.get("wait", ""))]
+
+        [abandoned] = wait_for("a long poll", long_poll)
+        # This write passes the same node, behind the poll.
+        scenario.put_task(description="later")
+        proxy.upstream_port = self.nodes[1].workers_port
+        worker.process.terminate()
+        self.assertEqual(worker.exit_status(), 0)
+        run = scenario.trigger("echo")
+        wait_for("the end of the long poll", lambda: abandoned.status)
+        self.assertEqual(scenario.get(run)["state"], "pending")
+        scenario.finish_by_hand("done")
+        self.assertEqual(results(scenario.ended(run)), ["succeeded"])
+
+    @in_every_sdk
+    def test_the_abandoned_poll_takes_no_run(self, scenario):
+        self.check_stop(scenario, *start_healthy_worker(scenario, hides_disconnects=True))
+
+    @only_in("typescript", "go")
+    def test_nor_does_a_poll_without_confirm(self, scenario):
+        scenario.put_task()
+        proxy = scenario.start_proxy()
+        proxy.hides_disconnects = True
+        self.check_stop(scenario, scenario.start_worker(proxy.endpoint), proxy)

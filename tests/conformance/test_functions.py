@@ -2,12 +2,15 @@
 
 import functools
 import hashlib
+import itertools
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 
+import pytest
+
 from functions import THROW, FunctionScenario, attempt, ignore, run, sleep, together, wait
 from harness import DEFAULT, wait_for
-from scenario import SHORT_LEASE, ClusterCase, only_in, results
+from scenario import LONG_LEASE, SHORT_LEASE, ClusterCase, only_in, results
 from worker import ASYNCIO, EMBEDDED, LANGUAGES, SDKS
 
 everywhere = only_in(*LANGUAGES, ASYNCIO)
@@ -465,6 +468,31 @@ class Workers(FunctionCase):
         self.assert_one_key(function, "charge", 2)
         doubts = [(step["step"], "took" in step) for step in function.sent() if "doubt" in step]
         self.assertEqual(doubts, [("charge", False)])
+
+    def check_result_outlasts_the_proxy(self, s, kinds, lease, seconds):
+        """While a step ends, the proxy answers these calls with its own page, until steps have failed for that long."""
+
+        def refuse(call):
+            times = [one.received_at for one in s.proxy.calls("steps")]
+            return call.kind in kinds and (not times or times[-1] - times[0] < seconds) and next(statuses)
+
+        gate, statuses = s.gate(), itertools.cycle((404, 408))
+        s.work(lease=lease)
+        function = s.start(run("charge", 5, file=gate), run("mail"))
+        function.wait_for_body("charge")
+        s.proxy.refuses_as_node, s.proxy.refuse = False, refuse
+        gate.touch()
+        ended = function.ended()
+        self.assertEqual((ended["output"], ended["attempt"], function.bodies()), ([5, None], 1, ["charge", "mail"]))
+
+    @through_the_proxy
+    def test_a_result_outlasts_a_proxy_that_answers_every_call_itself(self, s):
+        self.check_result_outlasts_the_proxy(s, ("claims", "heartbeats", "steps", "completions"), LONG_LEASE, seconds=4)
+
+    @pytest.mark.long
+    @through_the_proxy
+    def test_a_result_is_sent_again_for_as_long_as_its_lease_is_renewed(self, s):
+        self.check_result_outlasts_the_proxy(s, ("steps",), SHORT_LEASE, seconds=1.5 * SHORT_LEASE)
 
     @through_the_proxy
     def test_code_that_does_not_fit_a_journal_leaves_it_to_other_workers(self, s):

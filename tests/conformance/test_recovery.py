@@ -76,3 +76,19 @@ class Recovery(ClusterCase):
     def test_a_completion_is_repeated_if_its_response_is_lost(self, scenario):
         lost, repeated = self.lose_response(scenario, "completions")
         self.assertEqual(repeated, lost)
+
+    @over_the_network
+    def test_a_silent_completion_costs_no_run_its_timeout(self, scenario):
+        def swallow_first(call):
+            if call.kind == "completions":
+                proxy.swallow = None
+                scenario.let_finish()
+                return True
+
+        # A call that waited for a third of the lease would outlast the timeout.
+        scenario.put_task(timeout="18s")
+        runs, proxy = [scenario.trigger_held("wait"), scenario.trigger("echo")], scenario.start_proxy()
+        proxy.swallow = swallow_first
+        worker = scenario.start_worker(proxy.endpoint, lease=60, concurrency=3)
+        for run in runs:
+            self.assert_runs_once(scenario, worker, run)

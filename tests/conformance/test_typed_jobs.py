@@ -2,6 +2,9 @@
 
 import json
 import re
+import time
+
+import pytest
 
 from harness import DEFAULT, HOST, free_ports, unique, wait_for
 from scenario import ClusterCase, only_in, results
@@ -57,11 +60,36 @@ class TypedJobs(ClusterCase):
         self.assertIn(run, old.stderr.read_text())
 
     @in_every_sdk
-    def test_a_payload_that_no_worker_can_read_fails_without_a_retry(self, scenario):
-        scenario.put_task()
+    def test_a_payload_that_no_worker_can_read_fails_in_its_last_attempt(self, scenario):
+        scenario.put_task(retry={"max_attempts": 1})
         scenario.start_script("work", {scenario.task: {"numbers": True}})
         [attempt] = scenario.ended(scenario.submit("text"), "failed")["attempts"]
         self.assertIn("payload", attempt["error"])
+
+    def check_producer_deploys_first(self, scenario, jobs, seconds):
+        """For this time, the only worker is one that cannot read the jobs."""
+
+        def is_refused_by_all(run):
+            why = scenario.node.get(f"{DEFAULT}/runs/{run}/why")["detail"]
+            self.assertNotEqual(scenario.get(run)["state"], "failed")
+            return "cannot read" in why
+
+        scenario.put_task()
+        scenario.start_script("work", {scenario.task: {"numbers": True}})
+        runs = [scenario.submit("text") for _ in range(jobs)]
+        wait_for("the refusals", lambda: all(map(is_refused_by_all, runs)))
+        time.sleep(seconds)
+        scenario.start_script("work", {scenario.task: {}})
+        self.assertEqual([results(scenario.ended(run)) for run in runs], [["succeeded"]] * jobs)
+
+    @in_every_sdk
+    def test_an_unreadable_payload_waits_for_a_worker_that_has_not_started(self, scenario):
+        self.check_producer_deploys_first(scenario, jobs=1, seconds=0)
+
+    @pytest.mark.long
+    @in_every_sdk
+    def test_no_job_dies_if_the_producer_deploys_a_minute_before_its_workers(self, scenario):
+        self.check_producer_deploys_first(scenario, jobs=20, seconds=60)
 
     @in_every_sdk
     def test_middleware_has_labels_and_the_last_attempt_and_fails_only_its_attempt(self, scenario):

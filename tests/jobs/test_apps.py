@@ -27,6 +27,19 @@ class Lists(JobCase):
             self.cli("task", "trigger", task, "--file", "-", "--idempotency-key", "k", stdin=lines, status=status)
         self.assertEqual([run["task"] for run in self.claim(9)], ["mail"])
 
+    def test_a_key_with_another_body_names_the_run_that_stands(self):
+        headers = {"idempotency-key": "k"}
+        first = self.submit({"a": 1, "b": 2}, headers)["run"]
+        problem = self.refused("idempotency_mismatch", "POST", self.trigger_path, {"payload": {"a": 2}}, headers)
+        self.assertIn(f"run {first}, stands", problem["detail"])
+        self.assertEqual(self.find(""), [first])
+
+    def test_several_jobs_in_one_line_get_advice(self):
+        _, answers = self.batch(['{"payload": 1}{"payload": 2}', '[{"payload": 1}]', "{not json"])
+        advice = "one job per line, with curl by --data-binary"
+        self.assertEqual([advice in one["error"]["detail"] for one in answers], [True, True, False], answers)
+        self.assertEqual(self.find(""), [])
+
     def test_the_command_line_knows_jobs_that_have_moved(self):
         for payloads, status in (("bc", 0), ("abc", 1)):
             lines = "\n".join(json.dumps({"payload": payload}) for payload in payloads)
@@ -67,6 +80,7 @@ class Deploys(JobCase):
         self.assertEqual([run.get("last_attempt") for run in (first, *self.take())], [None, True])
 
     def test_a_refusal_expires(self):
+        self.put("mail", retry={"max_attempts": 1})
         self.claim(worker="busy")
         wait_for("the other worker", lambda: self.node.get(f"{self.path}/workers")["items"])
         run = self.submit()["run"]
