@@ -1,7 +1,9 @@
 """What the set-ups of test_accounting.py play with, and the count of what became of their messages."""
 
 import json
+import signal
 from collections import Counter
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
@@ -10,9 +12,15 @@ import pytest
 import support
 from harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, Node, free_ports, highest_level, run, unique, wait_for
 from programs import require
-from servers import PASSWORD, KafkaMock, Message, Mosquitto, Nats, RabbitMq
+from servers import PASSWORD, Kafka, KafkaMock, Message, Mosquitto, Nats, RabbitMq
 
-PROGRAMS = {Nats: "nats-server", Mosquitto: "mosquitto", RabbitMq: "rabbitmq-server", KafkaMock: "openssl"}
+PROGRAMS = {
+    Nats: "nats-server",
+    Mosquitto: "mosquitto",
+    RabbitMq: "rabbitmq-server",
+    Kafka: "kafka-java",
+    KafkaMock: "openssl",
+}
 ON_SHOP_EVENTS = {"triggers": [{"event": {"type": "shop.*"}}], "target": support.QUEUE}
 ROWS = []
 
@@ -116,6 +124,14 @@ class Play(Stage):
     def use_own_server(self, *config):
         self.server = self.new_server(type(self.server), *config)
         self.put_broker()
+
+    @contextmanager
+    def frozen_node(self):
+        self.node.process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.node.process.send_signal(signal.SIGCONT)
 
     def call(self, method, path, body=None):
         return self.node.call(method, f"{self.path}/{path}", body)

@@ -3,24 +3,29 @@
 import asyncio
 import atexit
 import ctypes
+import itertools
 import os
 import re
 import shutil
 import signal
 import socket
-import ssl
 import subprocess
 import tempfile
-import threading
-import unittest
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import confluent_kafka
 import nats
 import pika
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import (
+    AclBinding,
+    AclPermissionType,
+    AdminClient,
+    NewTopic,
+    ResourcePatternType,
+    ResourceType,
+)
 from paho.mqtt import client as mqtt
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
@@ -29,6 +34,7 @@ from harness import DEADLINE_SECONDS, HOST, environment, expect, free_ports, uni
 from programs import require
 
 USER, PASSWORD = "tester", f"password-{unique()}"
+KAFKA_IDS = itertools.count(1)
 
 
 @dataclass
@@ -323,30 +329,120 @@ class Mosquitto(Server):
 
 
 class Kafka(Server):
-    """The cluster that CAMPANILE_TEST_KAFKA names, without credentials. The tests cannot stop it."""
+    """Apache's broker, which is also the controller. `url` needs SASL, and the tests' own clients use a port without.
 
-    kind, attribute_prefix, username, partitions = "kafka", "ce_", None, 3
+    With `joins`, it is a further broker of that server's cluster.
+    """
 
-    def start(self):
-        self.use(os.environ["CAMPANILE_TEST_KAFKA"])
+    kind, attribute_prefix, partitions = "kafka", "ce_", 3
+
+    def __init__(self, joins=None):
+        super().__init__()
+        self.controller, self.id = joins or self, next(KAFKA_IDS)
+        self.use(f"{HOST}:{self.other_ports[0]}")
 
     def use(self, hosts):
-        self.url, self.settings = f"kafka://{hosts}", {"bootstrap.servers": hosts, "log_level": 0}
+        self.settings = {"bootstrap.servers": hosts, "log_level": 0, "reconnect.backoff.max.ms": 200}
 
-    def tls(self):
-        raise unittest.SkipTest("CAMPANILE_TEST_KAFKA names no address for TLS")
+    def configure(self):
+        ports = {"SASL_PLAINTEXT": self.port, "SASL_SSL": self.tls_port, "PLAINTEXT": self.other_ports[0]}
+        ports |= {"CONTROLLER": self.other_ports[1]} if self.controller is self else {}
+        settings = {
+            "node.id": self.id,
+            "process.roles": "broker,controller" if self.controller is self else "broker",
+            "controller.quorum.voters": f"{self.controller.id}@{HOST}:{self.controller.other_ports[1]}",
+            "controller.listener.names": "CONTROLLER",
+            "listeners": ",".join(f"{name}://{HOST}:{port}" for name, port in ports.items()),
+            "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,"
+            + ",".join(f"{name}:{name}" for name in ("SASL_PLAINTEXT", "SASL_SSL", "PLAINTEXT")),
+            "log.dirs": self.directory / "data",
+            "offsets.topic.num.partitions": 1,
+            "offsets.topic.replication.factor": 1,
+            "transaction.state.log.num.partitions": 1,
+            "transaction.state.log.replication.factor": 1,
+            "transaction.state.log.min.isr": 1,
+            "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            "allow.everyone.if.no.acl.found": "true",
+            "super.users": "User:ANONYMOUS",
+            "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
+            "ssl.keystore.type": "PEM",
+            "ssl.keystore.location": self.write("keystore.pem", self.key.read_text(), self.certificate.read_text()),
+            "ssl.truststore.type": "PEM",
+            "ssl.truststore.location": self.ca,
+            "listener.name.sasl_ssl.ssl.client.auth": "required",
+        }
+        self.write("kafka.properties", *(f"{name}={value}" for name, value in settings.items()))
+        plain = f'org.apache.kafka.common.security.plain.PlainLoginModule required user_{USER}="{PASSWORD}";'
+        scram = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
+        self.write("jaas.conf", f"KafkaServer {{ {plain} {scram} }};")
+        users = [f"--add-scram=SCRAM-SHA-{bits}=[name={USER},password={PASSWORD}]" for bits in (256, 512)]
+        command = ["kafka-java", "kafka.tools.StorageTool", "format", "-t", "A" * 21 + "w", "-c", "kafka.properties"]
+        done = subprocess.run([*command, *users], cwd=self.directory, capture_output=True, text=True, check=False)
+        expect(done.returncode == 0, f"cannot format Kafka's directory: {done.stdout}{done.stderr}")
 
-    def create_topic(self, topic):
-        admin = AdminClient(self.settings)
-        admin.create_topics([NewTopic(topic, self.partitions)])[topic].result(DEADLINE_SECONDS)
+    def start(self):
+        if not (self.directory / "data").exists():
+            self.configure()
+        options = ["-Djava.security.auth.login.config=jaas.conf", f"-Djava.io.tmpdir={self.directory}"]
+        self.spawn(self.port, "kafka-java", *options, "kafka.Kafka", "kafka.properties")
+        wait_for("the broker to join", lambda: self.id in self.metadata().brokers)
+
+    def close(self):
+        # The cluster would list a broker that was killed for some seconds more.
+        if self.controller is not self:
+            self.stop()
+        super().close()
+
+    def admin(self, call, *arguments):
+        """Calls the method of `AdminClient` with this name, and waits for its results."""
+        client = AdminClient(self.settings)
+        futures = getattr(client, call)(*arguments)
+        for future in futures.values() if isinstance(futures, dict) else [futures]:
+            future.result(DEADLINE_SECONDS)
+
+    def metadata(self):
+        # Asking for one topic would create it.
+        return AdminClient(self.settings).list_topics(timeout=DEADLINE_SECONDS)
+
+    def wait_for_partition(self, topic, number, condition=lambda partition: partition.leader >= 0):
+        def probe():
+            partitions = getattr(self.metadata().topics.get(topic), "partitions", {})
+            return number in partitions and condition(partitions[number])
+
+        wait_for(f"partition {number} of {topic}", probe)
+
+    def create_topic(self, topic, replicas=None):
+        """`replicas` has the brokers of each partition, of which the first leads."""
+        ids = [[broker.id for broker in brokers] for brokers in replicas or [[self]] * self.partitions]
+        self.admin("create_topics", [NewTopic(topic, len(ids), replica_assignment=ids)])
+        self.wait_for_partition(topic, 0)
 
     def delete_topic(self, topic):
-        admin = AdminClient(self.settings)
-        with suppress(confluent_kafka.KafkaException):
-            admin.delete_topics([topic])[topic].result(DEADLINE_SECONDS)
+        self.admin("delete_topics", [topic])
+        wait_for("the deletion", lambda: topic not in self.metadata().topics)
+
+    def discard(self, topic, partition, before):
+        """Removes the records before an offset, as retention does."""
+        self.admin("delete_records", [confluent_kafka.TopicPartition(topic, partition, before)])
+
+    def allow(self, topic, operation):
+        """From the first such right on, `USER` has no others on the topic."""
+        resource = (ResourceType.TOPIC, topic, ResourcePatternType.LITERAL)
+        self.admin("create_acls", [AclBinding(*resource, f"User:{USER}", "*", operation, AclPermissionType.ALLOW)])
+
+    def open_transaction(self, topic, body):
+        """Writes a record to partition 0, and returns the producer that can commit or abort it."""
+        settings = {"transactional.id": unique(), "transaction.timeout.ms": 600_000}
+        producer = confluent_kafka.Producer(self.settings | settings)
+        producer.init_transactions(DEADLINE_SECONDS)
+        producer.begin_transaction()
+        producer.produce(topic, body, partition=0)
+        expect(producer.flush(DEADLINE_SECONDS) == 0, "cannot produce in a transaction")
+        return producer
 
     def publish(self, topic, messages):
-        producer, errors = confluent_kafka.Producer(self.settings | {"enable.idempotence": True}), []
+        settings = {"enable.idempotence": True, "queue.buffering.max.messages": 0}
+        producer, errors = confluent_kafka.Producer(self.settings | settings), []
         for n, one in enumerate(messages):
             place = {"partition": n % self.partitions, "headers": one.headers_with("message-id", "content-type")}
             producer.produce(topic, one.body, on_delivery=lambda error, _: errors.append(error), **place | one.native)
@@ -354,7 +450,8 @@ class Kafka(Server):
 
     def unread(self, topic, position):
         consumer = confluent_kafka.Consumer(self.settings | {"group.id": unique()})
-        partitions = [confluent_kafka.TopicPartition(topic, n) for n in range(self.partitions)]
+        count = len(consumer.list_topics(topic, DEADLINE_SECONDS).topics[topic].partitions)
+        partitions = [confluent_kafka.TopicPartition(topic, n) for n in range(count)]
         ranges = [consumer.get_watermark_offsets(one, DEADLINE_SECONDS) for one in partitions]
         consumer.close()
         return sum(max(0, end - max(first, position.get(n, 0))) for n, (first, end) in enumerate(ranges))
@@ -370,9 +467,13 @@ class Kafka(Server):
 
 
 class KafkaMock(Kafka):
-    """librdkafka's mock cluster, in this process. The Python package hides its controls, so ctypes calls them."""
+    """librdkafka's mock cluster, in this process, which can stand for brokers from before Kafka had topic ids.
+
+    The Python package hides its controls, so ctypes calls them.
+    """
 
     BROKERS = (1, 2, 3)
+    username = None
 
     def __init__(self):
         super().__init__()
@@ -385,7 +486,7 @@ class KafkaMock(Kafka):
         owner = ctypes.c_void_p(library.rd_kafka_new(0, settings, error, len(error)))
         self.cluster = ctypes.c_void_p(library.rd_kafka_mock_cluster_new(owner, len(self.BROKERS)))
         hosts = library.rd_kafka_mock_cluster_bootstraps(self.cluster).decode()
-        self.ports = [int(host.split(":")[1]) for host in hosts.split(",")]
+        self.url = f"kafka://{hosts}"
         self.use(hosts)
 
     def control(self, name, *arguments):
@@ -407,7 +508,6 @@ class KafkaMock(Kafka):
         self.control("topic_delete", topic.encode())
 
     def discard(self, topic, partition, before):
-        """Removes the records before an offset, as retention does."""
         error = self.control("partition_delete_records", topic.encode(), partition, ctypes.c_int64(before))
         expect(error == 0, f"cannot delete records: {error}")
 
@@ -416,53 +516,3 @@ class KafkaMock(Kafka):
         self.stop()
         self.control("set_apiversion", 3, 0, 12 if has_ids else 8)
         self.start()
-
-    def advertise(self, ports):
-        for broker, port in zip(self.BROKERS, ports, strict=True):
-            self.control("broker_set_host_port", broker, HOST.encode(), port)
-
-    @contextmanager
-    def tls(self):
-        """The mock has no TLS, so each broker advertises a proxy that has."""
-        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=self.ca)
-        context.load_cert_chain(self.certificate, self.key)
-        context.verify_mode = ssl.CERT_REQUIRED
-        with tls_proxies(context, self.ports) as ports:
-            self.advertise(ports)
-            try:
-                yield f"kafkas://{HOST}:{ports[0]}"
-            finally:
-                self.advertise(self.ports)
-
-
-@contextmanager
-def tls_proxies(context, targets):
-    """Yields a port for each target port."""
-    ports, is_ready, is_done = free_ports(len(targets)), threading.Event(), threading.Event()
-
-    async def copy(reader, writer):
-        with suppress(OSError):
-            while data := await reader.read(1 << 16):
-                writer.write(data)
-                await writer.drain()
-        writer.close()
-
-    async def forward(reader, writer):
-        target = targets[ports.index(writer.get_extra_info("sockname")[1])]
-        with suppress(asyncio.CancelledError):
-            target_reader, target_writer = await asyncio.open_connection(HOST, target)
-            await asyncio.gather(copy(reader, target_writer), copy(target_reader, writer))
-
-    async def serve():
-        servers = [await asyncio.start_server(forward, HOST, port, ssl=context) for port in ports]
-        is_ready.set()
-        await asyncio.to_thread(is_done.wait)
-        for server in servers:
-            server.close()
-
-    threading.Thread(target=asyncio.run, args=(serve(),), daemon=True).start()
-    try:
-        wait_for("the proxies", is_ready.is_set)
-        yield ports
-    finally:
-        is_done.set()

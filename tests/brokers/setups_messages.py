@@ -9,7 +9,7 @@ import pytest
 
 from accounting import ON_SHOP_EVENTS, Account, now, own_connections, row, start
 from harness import DEADLINE_SECONDS, DEFAULT, HOST, free_ports, wait_for
-from servers import PASSWORD, KafkaMock, Message, Mosquitto, Nats, RabbitMq
+from servers import PASSWORD, Kafka, Message, Mosquitto, Nats, RabbitMq
 
 # Rejected messages.
 
@@ -37,7 +37,7 @@ def a_source_without_a_type_stops_and_leaves_dead_letters(play):
     return Account(kept=20, in_broker=80)
 
 
-@row(Nats, KafkaMock, Mosquitto, RabbitMq)
+@row(Nats, Kafka, Mosquitto, RabbitMq)
 def a_corrected_source_replays_what_it_rejected(play):
     play.server.create_topic(play.name)
     play.read(type=None)
@@ -169,7 +169,7 @@ def a_payment_counts_after_an_outage_of(play, stops_server):
     return Account(ran=601)
 
 
-@row(Nats, KafkaMock)
+@row(Nats, Kafka)
 def a_payment_that_is_read_before_its_order_counts(play):
     payments = f"{play.name}paid"
     unless = {"type": "payment", "key": "event.data.n", "match": "event.data.pays"}
@@ -193,6 +193,95 @@ def a_payment_that_is_read_before_its_order_counts(play):
     cancelled = [play.call("GET", f"runs/{one['id']}")["payload"]["n"] for one in play.items("tasks/cancel/runs")]
     assert sorted(cancelled) == [early, unpaid]
     return Account(ran=3)
+
+
+OTHER_EVENT = json.dumps({"specversion": "1.0", "type": "other", "source": "/other", "id": "ID"})
+
+
+def place_orders(play):
+    """Sends two orders by HTTP. A trigger with `unless` and an event step each give them 4 s to be paid."""
+    payment = {"type": "shop.plain", "match": "event.data.pays"}
+    trigger = {"event": {"type": "order"}, "delay": "4s", "unless": payment | {"key": "event.data.id"}}
+    play.call("PUT", "tasks/cancel", {"triggers": [trigger], "target": {"queue": {"name": "cancellations"}}})
+    steps = {"paid": {"event": payment | {"key": "payload.id"}, "timeout": "4s"}}
+    ship = {"triggers": [{"event": {"type": "order"}}], "target": {"workflow": {"steps": steps}}}
+    play.call("PUT", "tasks/ship", ship | {"retry": {"max_attempts": 1}})
+    for order in ("paid", "unpaid"):
+        play.cli("event", "send", "order", "--data", json.dumps({"id": order}))
+
+
+def orders_of(play, task):
+    runs = [play.call("GET", f"runs/{one['id']}") for one in play.items(f"tasks/{task}/runs")]
+    return {one["payload"]["id"]: one["state"] for one in runs}
+
+
+def expect_only_the_unpaid_order_to_fail(play):
+    wait_for("both decisions", lambda: len(play.items("tasks/cancel/ledger")) == 2)
+    assert list(orders_of(play, "cancel")) == ["unpaid"]
+    wait_for("both workflows", lambda: sum("finished_at" in one for one in play.items("tasks/ship/runs")) == 2)
+    assert orders_of(play, "ship") == {"paid": "succeeded", "unpaid": "failed"}
+
+
+def let_timers_fire(play, span):
+    """Waits for a timer of the cluster, which shows that the earlier ones have had their turn."""
+    play.call("PUT", "tasks/witness", {"target": {"workflow": {"steps": {"nap": {"sleep": span}}}}})
+    play.node.wait_for_run(play.path, play.node.trigger(play.path, "witness", None), "succeeded")
+
+
+@row(Kafka, long=True)
+def a_payment_behind_a_burst_counts(play):
+    play.use_own_node()
+    play.begin()
+    # The source has caught up once.
+    let_timers_fire(play, "2s")
+    first = {"partition": 0}
+    burst = [Message(OTHER_EVENT.replace("ID", str(n)).encode(), native=first) for n in range(200_000)]
+    with play.frozen_node():
+        play.server.publish(play.name, burst)
+    place_orders(play)
+    play.send(1, data={"pays": "paid"}, native=first)
+    wait_for("the end of the burst", lambda: play.source()["accepted"] > len(burst), seconds=3 * DEADLINE_SECONDS)
+    expect_only_the_unpaid_order_to_fail(play)
+    return Account(ran=1)
+
+
+@row(Kafka, that_is_aborted=False)
+@row(Kafka, long=True, and_a_new_connection=True)
+def a_payment_counts_behind_an_open_transaction(play, reconnects):
+    play.begin()
+    play.ran(play.send(1, data={"pays": "another"}, native={"partition": 1}))
+    producer = play.server.open_transaction(play.name, OTHER_EVENT.encode())
+    place_orders(play)
+    play.send(1, data={"pays": "paid"}, native={"partition": 0})
+    wait_for("the lag", lambda: play.source()["partitions"][0]["lag"] == 2)
+    # Beside a source that keeps up, the orders would be decided after 9 s.
+    let_timers_fire(play, "10s")
+    if reconnects:
+        play.put_source(content_type="application/json")
+        let_timers_fire(play, "4s")
+    assert orders_of(play, "cancel") == {}
+    (producer.commit_transaction if reconnects else producer.abort_transaction)(DEADLINE_SECONDS)
+    expect_only_the_unpaid_order_to_fail(play)
+    play.source(accepted=3 if reconnects else 2)
+    return Account(ran=2)
+
+
+@row(Kafka, long=True)
+def a_payment_counts_that_is_read_a_moment_too_late(play):
+    play.begin()
+    play.server.create_topic(other := f"{play.name}b")
+    producer = play.server.open_transaction(other, b"")
+    producer.list_topics(play.name, DEADLINE_SECONDS)
+    place_orders(play)
+    matches = wait_for("a match", lambda: play.items("tasks/cancel/matches"))
+    due = min(datetime.fromisoformat(one["due_at"]) for one in matches)
+    # The source is never behind for long enough to count as catching up.
+    wait_for("the last moment", lambda: now() > due - timedelta(milliseconds=500))
+    producer.produce(play.name, json.dumps({"n": play.numbers(1)[0], "pays": "paid"}), partition=0)
+    wait_for("the end of the delay", lambda: now() > due + timedelta(milliseconds=300))
+    producer.commit_transaction(DEADLINE_SECONDS)
+    expect_only_the_unpaid_order_to_fail(play)
+    return Account(ran=1)
 
 
 @row(Nats)
@@ -309,22 +398,20 @@ def the_consumer_of_a_killed_node_is_replaced(play):
     return Account(ran=5)
 
 
-@row(KafkaMock, long=True, before_the_connection=True, while_the_source_reads=False)
+@row(Kafka, long=True, before_the_connection=True, while_the_source_reads=False)
 def a_leader_goes_down(play, is_paused):
-    play.use_own_server()
-    play.server.create_topic(play.name)
-    for partition, broker in enumerate(play.server.BROKERS):
-        play.server.control("partition_set_leader", play.name.encode(), partition, broker)
+    other = play.new_server(Kafka, play.server)
+    play.server.create_topic(play.name, [[play.server], [play.server], [other]])
     play.read()
     if is_paused:
         play.pause()
         play.send(5, native={"partition": 2})
-    play.server.control("broker_set_down", 3)
+    other.stop()
     play.resume()
     assert wait_for("the warning", lambda: play.source().get("warning")).endswith("wait: 2")
     play.ran(play.send(5, native={"partition": 0}) + play.send(5, native={"partition": 1}))
     assert "no leader that answers" in play.doctor()
-    play.server.start()
+    other.start()
     play.send(5, native={"partition": 2})
     play.source(warning=None)
     return Account(ran=20 if is_paused else 15)
@@ -364,7 +451,7 @@ NATIVE = {
 }
 
 
-@row(Nats, KafkaMock, Mosquitto, RabbitMq)
+@row(Nats, Kafka, Mosquitto, RabbitMq)
 def headers_reach_the_run(play):
     play.begin()
     native, expected = NATIVE[play.server.kind]
@@ -374,7 +461,7 @@ def headers_reach_the_run(play):
     return Account(ran=1)
 
 
-@row(KafkaMock)
+@row(Kafka)
 def a_tombstone_has_its_key_and_no_payload(play):
     play.call("PUT", "tasks/t", ON_SHOP_EVENTS | {"payload": "the task's own"})
     play.begin()

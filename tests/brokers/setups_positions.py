@@ -6,9 +6,12 @@ import subprocess
 from datetime import timedelta
 from pathlib import Path
 
+from confluent_kafka import ElectionType, TopicPartition
+from confluent_kafka.admin import NewPartitions
+
 from accounting import Account, now, own_connections, row, start
 from harness import ROOT, wait_for
-from servers import KafkaMock, Message, Mosquitto, Nats, RabbitMq
+from servers import Kafka, KafkaMock, Message, Mosquitto, Nats, RabbitMq
 
 # Which stream a subject of NATS means.
 
@@ -114,7 +117,7 @@ def a_wider_subject_keeps_the_position(play):
     return Account(ran=30)
 
 
-@row(Nats, KafkaMock)
+@row(Nats, Kafka)
 def seeks_go_to_the_end_to_a_number_and_to_the_start(play):
     is_kafka = play.server.kind == "kafka"
     send = functools.partial(play.send, native={"partition": 1} if is_kafka else {})
@@ -137,8 +140,7 @@ def seeks_go_to_the_end_to_a_number_and_to_the_start(play):
     return Account(ran=11)
 
 
-# The mock of Kafka finds no offsets by time.
-@row(Nats)
+@row(Nats, Kafka)
 def a_seek_goes_to_a_time(play):
     play.server.create_topic(play.name)
     play.send(4)
@@ -155,7 +157,7 @@ def a_seek_goes_to_a_time(play):
     return Account(ran=10)
 
 
-@row(Nats, KafkaMock)
+@row(Nats, Kafka)
 def a_place_beyond_the_end_asks_for_a_seek(play):
     play.server.create_topic(play.name)
     play.send(6)
@@ -296,12 +298,11 @@ def other_subjects_that_are_discarded_while_the_source_reads_are_no_gap(play):
     return Account(ran=4)
 
 
-@row(KafkaMock)
+@row(Kafka)
 def retention_in_one_partition_is_a_counted_gap(play):
     play.begin()
     play.ran(play.send(21))
     play.pause()
-    # The mock discards whole batches.
     play.send(4, native={"partition": 0})
     play.send(6)
     play.server.discard(play.name, partition=0, before=7 + 4)
@@ -309,6 +310,80 @@ def retention_in_one_partition_is_a_counted_gap(play):
     play.source(gap_count=1)
     assert "partition 0" in play.doctor()
     return Account(ran=27, lost=4)
+
+
+@row(Kafka)
+def retention_in_a_partition_that_was_added_is_a_counted_gap(play):
+    play.begin()
+    play.pause()
+    play.server.admin("create_partitions", [NewPartitions(play.name, 4, [[play.server.id]])])
+    play.server.wait_for_partition(play.name, 3)
+    play.send(30, native={"partition": 3})
+    play.server.discard(play.name, partition=3, before=25)
+    play.resume()
+    play.source(gap_count=1)
+    return Account(ran=5, lost=25)
+
+
+@row(Kafka, long=True)
+def a_partition_that_was_unreachable_at_the_first_start_has_no_gap(play):
+    other = play.new_server(Kafka, play.server)
+    play.server.create_topic(play.name, [[play.server], [other]])
+    play.server.publish(play.name, [Message(b"{}", native={"partition": 1})] * 25)
+    play.server.discard(play.name, partition=1, before=25)
+    play.send(5, native={"partition": 1})
+    other.stop()
+    play.read()
+    # The next connection has only what this one has stored.
+    play.pause()
+    other.start()
+    play.resume()
+    return Account(ran=5)
+
+
+@row(Kafka)
+def a_last_record_that_has_expired_is_no_alarm(play):
+    play.begin()
+    play.ran(play.send(5, native={"partition": 0}))
+    play.pause()
+    play.server.discard(play.name, partition=0, before=5)
+    later = play.send(3, native={"partition": 0})
+    play.resume()
+    play.ran(later)
+    assert not play.source().keys() & {"gap_count", "warning"}
+    return Account(ran=8)
+
+
+@row(Kafka, long=True, during_a_pause="paused", after_a_read="reading", before_the_connection_has_read="idle")
+def an_unclean_election_asks_for_a_seek(play, state):
+    play.use_own_node()
+    server, send = play.server, functools.partial(play.send, native={"partition": 0})
+    leader, follower = play.new_server(Kafka, server), play.new_server(Kafka, server)
+    # The second partition keeps the source connected.
+    server.create_topic(play.name, [[leader, follower], [server, leader]])
+    play.read()
+    play.ran(send(10))
+    follower.stop()
+    play.ran(send(20))
+    if state != "reading":
+        play.pause()
+    if state == "idle":
+        play.resume()
+        play.ran(play.send(1, native={"partition": 1}))
+    leader.stop()
+    follower.start()
+    # The node must not see the partition before it has grown past the position.
+    with play.frozen_node():
+        server.admin("elect_leaders", ElectionType.UNCLEAN, [TopicPartition(play.name, 0)])
+        server.wait_for_partition(play.name, 0, lambda partition: partition.leader == follower.id)
+        newer = send(50)
+    if state == "paused":
+        play.resume()
+    wait_for("an error or runs", lambda: play.source().get("error") or play.work().keys() & set(newer))
+    assert not play.work().keys() & set(newer)
+    assert "source seek" in play.failing("partition 0 has replaced records")
+    play.seek(10, "--partition", "0")
+    return Account(ran=play.sent)
 
 
 @row(Mosquitto)

@@ -1,7 +1,6 @@
 """Sources and the publish target, on one cluster of three nodes. Each test has its own namespace, broker and topic."""
 
 import json
-import os
 import re
 import threading
 import unittest
@@ -9,10 +8,11 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from confluent_kafka.admin import AclOperation
 
 import support
 from harness import DEFAULT, HOST, run, unique, wait_for
-from servers import PASSWORD, Kafka, KafkaMock, Message, Mosquitto, Nats, RabbitMq
+from servers import PASSWORD, Kafka, Message, Mosquitto, Nats, RabbitMq
 
 STRUCTURED = "application/cloudevents+json"
 WRONG_PASSWORD = f"wrong-{unique()}"
@@ -69,8 +69,7 @@ class EveryBroker:
 
     def put_broker(self, **fields):
         spec = {"kind": self.server.kind, "url": self.server.url, "namespaces": [self.name]}
-        if self.server.username:
-            spec |= {"username": self.server.username, "password": {"secret": "password"}}
+        spec |= {"username": self.server.username, "password": {"secret": "password"}}
         spec = {name: value for name, value in (spec | fields).items() if value is not None}
         self.node.call("PUT", f"/v1/brokers/{self.name}", spec)
 
@@ -240,8 +239,6 @@ class EveryBroker:
         self.flow_during(kill)
 
     def test_the_broker_is_down_and_comes_back(self):
-        if type(self.server) is Kafka:
-            self.skipTest("the tests cannot stop a real Kafka cluster")
         self.server.create_topic(out := f"{self.name}out")
         self.put_publisher(topic=out)
         self.publish_run("before")
@@ -265,7 +262,7 @@ class EveryBroker:
     def test_a_wrong_password(self):
         self.put_broker(password={"secret": "wrong"})
         self.put_source("failing")
-        self.expect_failing("authoriz|refused|password")
+        self.expect_failing("authoriz|authenticat|refused|password")
         self.put_publisher()
         self.assertNotIn(WRONG_PASSWORD, json.dumps(self.publish_run(1, "failed")))
         self.put_broker()
@@ -387,10 +384,51 @@ class NatsTest(StoredPosition, unittest.TestCase):
             self.expect_runs([0])
 
 
+@pytest.mark.requires("kafka-java")
 class KafkaTest(StoredPosition, unittest.TestCase):
-    new_server = Kafka if os.environ.get("CAMPANILE_TEST_KAFKA") else KafkaMock
-    # The mock has no SASL, and CAMPANILE_TEST_KAFKA takes no credentials.
-    test_a_wrong_password = None
+    new_server = Kafka
+
+    @pytest.mark.long
+    def test_the_broker_is_down_and_comes_back(self):
+        super().test_the_broker_is_down_and_comes_back()
+
+    @pytest.mark.long
+    def test_scram(self):
+        self.put_source()
+        self.put_publisher()
+        for number, mechanism in enumerate(["scram-sha-256", "scram-sha-512"]):
+            self.put_source("paused", paused=True)
+            self.put_broker(sasl=mechanism)
+            self.put_source()
+            self.publish_run({"n": number})
+            self.expect_runs(range(number + 1))
+
+    def expect_advice(self, port, advice):
+        self.put_source("failing")
+        self.put_publisher()
+        for error in (self.publish_run(1, "failed")["attempts"][0]["error"], self.source(state="failing")["error"]):
+            self.assertIn(f"{HOST}:{port}", error)
+            self.assertIn(advice, error)
+
+    def test_a_port_with_tls_asks_for_the_other_scheme(self):
+        self.put_broker(url=f"kafka://{HOST}:{self.server.tls_port}")
+        self.expect_advice(self.server.tls_port, "kafkas://")
+
+    @pytest.mark.long
+    def test_a_port_with_sasl_asks_for_a_user(self):
+        self.put_broker(username=None, password=None)
+        self.expect_advice(self.server.port, "--username")
+
+    def test_a_source_that_may_not_read_fails_until_it_may(self):
+        self.server.allow(self.name, AclOperation.WRITE)
+        self.put_publisher()
+        self.publish_run({"n": 0})
+        # A source that had counted as reading for a moment would have stored a position.
+        source = self.put_source("failing")
+        self.assertRegex(source["error"], "(?i)authorization")
+        self.assertFalse(source.get("partitions"))
+        self.server.allow(self.name, AclOperation.READ)
+        self.expect_runs([0])
 
 
 @pytest.mark.requires("rabbitmq-server")

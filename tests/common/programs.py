@@ -23,6 +23,7 @@ from harness import ROOT, environment
 
 CACHE = Path(os.environ.get("CAMPANILE_CACHE") or Path.home() / ".cache/campanile").resolve()
 GO = "go-nocgo=1.26.3"
+KAFKA = "4.4.0"
 
 
 class InstallError(Exception):
@@ -116,6 +117,27 @@ def unpack_chromium(directory: Path) -> None:
     write_launcher(directory / "bin/chromium", "env", *variables, directory / "usr/lib/chromium/chromium")
 
 
+def unpack_haproxy(directory: Path) -> None:
+    unpack_debian(directory, "haproxy")
+    libraries = ":".join(map(str, [directory / "usr/lib", *directory.glob("**/lib/*-linux-gnu")]))
+    write_launcher(directory / "bin/haproxy", "env", f"LD_LIBRARY_PATH={libraries}", directory / "usr/sbin/haproxy")
+
+
+def fetch_kafka(directory: Path) -> None:
+    """Provides `kafka-java`: Java with the classes of Apache Kafka's broker, and with settings for a quick start."""
+    java, maven = require("java"), require("mvn")
+    name = "<groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>".format
+    with tempfile.TemporaryDirectory() as scratch:
+        Path(scratch, "pom.xml").write_text(
+            f"<project><modelVersion>4.0.0</modelVersion>{name('tests', 'broker', 1)}<dependencies>"
+            f"<dependency>{name('org.apache.kafka', 'kafka_2.13', KAFKA)}</dependency></dependencies></project>"
+        )
+        settings = [f"-Dmaven.repo.local={scratch}/repository", f"-DoutputDirectory={directory}/libs"]
+        call(maven, "--batch-mode", "--quiet", *settings, "dependency:copy-dependencies", cwd=Path(scratch))
+    options = ["-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData"]
+    write_launcher(directory / "bin/kafka-java", java, *options, "-cp", f"{directory}/libs/*")
+
+
 def wasi_clang() -> Path:
     """Provides `wasi-clang`: the system's clang, with the linker and the libraries for WASI."""
     version, resources = call("clang", "-dumpversion").split(".")[0], Path(call("clang", "-print-resource-dir"))
@@ -145,14 +167,18 @@ SOURCES: dict[str, Callable[[], Path]] = {
     "go": lambda: conda_forge(GO),
     "gofmt": lambda: conda_forge(GO),
     "grpcurl": lambda: conda_forge("grpcurl=1.9"),
+    "haproxy": lambda: install("haproxy", unpack_haproxy),
     "helm": lambda: conda_forge("kubernetes-helm"),
+    "java": lambda: conda_forge("openjdk=17"),
     "jq": lambda: conda_forge("jq"),
+    "kafka-java": lambda: install(f"kafka-{KAFKA}", fetch_kafka),
     "kube-apiserver": lambda: conda_forge("kubernetes-server=1.34"),
     "kube-controller-manager": lambda: conda_forge("kubernetes-server=1.34"),
     "mdbook": lambda: conda_forge("mdbook=0.5"),
     "minio": lambda: conda_forge("minio-server"),
     "mosquitto": lambda: conda_forge("mosquitto=2.0"),
     "mosquitto_passwd": lambda: conda_forge("mosquitto=2.0"),
+    "mvn": lambda: conda_forge("maven"),
     "nats-server": lambda: debian("nats-server"),
     "nginx": lambda: debian("nginx"),
     "postcat": lambda: debian("postfix"),
