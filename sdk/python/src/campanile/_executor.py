@@ -62,14 +62,14 @@ class Executor:
     def interrupt(self, attempt: Attempt) -> None:
         """Raises `CancelledError` in an async handler. A thread cannot be interrupted."""
 
-        def cancel() -> None:
-            if attempt.task and attempt.task.cancel():
+        def cancel(task: asyncio.Task[Any]) -> None:
+            if task.cancel():
                 attempt.has_noticed = True
 
         if task := attempt.task:
             # The loop may have been closed.
             with suppress(RuntimeError):
-                task.get_loop().call_soon_threadsafe(cancel)
+                task.get_loop().call_soon_threadsafe(cancel, task)
 
     def _run_plain(self, attempt: Attempt, job: Job, handler: Handler) -> None:
         if attempt.is_cancelled():

@@ -586,6 +586,8 @@ class Protocol:
             attempt, completion = self._exits.popleft()
             del self._executing[attempt.run["run"]]
             attempt.ended_at = time.monotonic()
+            # The task's context refers to the attempt, and that cycle would leave both to the garbage collector.
+            attempt.task = None
             if logs_jobs:
                 log.debug(
                     "%s ended after %.3f s: %s", attempt, attempt.ended_at - attempt.started_at, completion.result
