@@ -1,9 +1,9 @@
 //! Kafka: connections and publishing. librdkafka's calls block, so they run on blocking threads.
 
 mod identity;
+mod native;
 mod reader;
 mod topic;
-mod topic_id;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -97,10 +97,19 @@ fn refused_settings(error: KafkaError) -> String {
 }
 
 /// Describes a failed request. It discards the client's queued records, so the client cannot read afterwards.
-fn explain(client: &Client, error: impl ToString) -> String {
+fn explain(broker: &BrokerSpec, client: &Client, error: impl ToString) -> String {
     (0..PREFETCH).take_while(|_| client.poll(Duration::from_millis(10)).is_some()).for_each(drop);
     let reason = client.context().0.lock().expect("no holder panics").take();
-    format!("cannot connect: {}", reason.unwrap_or_else(|| error.to_string()))
+    let Ok(address) = broker.address() else { return format!("cannot connect: {}", error.to_string()) };
+    let hosts: Vec<String> = address.hosts.iter().map(|(host, port)| format!("{host}:{port}")).collect();
+    // A broker only closes the connection if the client lacks either.
+    let advice = match (address.is_tls, broker.username.is_some()) {
+        (false, false) => "; a port with TLS needs kafkas://, and one with SASL needs --username",
+        (false, true) => "; a port with TLS needs kafkas://",
+        (true, false) => "; a port with SASL needs --username",
+        (true, true) => "",
+    };
+    format!("cannot connect to {}: {}{advice}", hosts.join(", "), reason.unwrap_or_else(|| error.to_string()))
 }
 
 async fn blocking<T: Send + 'static>(call: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
@@ -130,7 +139,7 @@ pub async fn connect(broker: BrokerSpec) -> Result<Arc<dyn Publisher>, String> {
         // A producer hides why it cannot connect until its messages time out, so a consumer tries first.
         let probe = open(&broker, &[])?;
         let cluster = probe.client().fetch_cluster_id(REQUEST_TIMEOUT);
-        cluster.ok_or_else(|| explain(&probe, KafkaError::Global(RDKafkaErrorCode::OperationTimedOut)))?;
+        cluster.ok_or_else(|| explain(&broker, &probe, KafkaError::Global(RDKafkaErrorCode::OperationTimedOut)))?;
         let mut config = settings(&broker)?;
         config.set("enable.idempotence", "true").set("message.timeout.ms", "20000").set("linger.ms", "1");
         let producer = config.create_with_context(LastFailure::default()).map_err(refused_settings)?;

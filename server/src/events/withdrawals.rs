@@ -7,12 +7,17 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use campanile_model::{
-    EventKey, EventWait, Inbox, Late, ListenerId, LogPosition, SourceRow, StoredEvent, Timestamp, patterns_of,
+    EventKey, EventWait, Inbox, Late, ListenerId, LogPosition, Millis, SourceRow, StoredEvent, Timestamp, limits,
+    patterns_of,
 };
 use campanile_store::{StoreResult, View};
 
 /// The longest backlog that is searched for late events. A longer one is taken to have some.
 const SEARCHED_BACKLOG: u64 = 1000;
+
+/// A source that does not get a message has reported within this time that it is behind. It asks its broker every second,
+/// has two to three seconds of patience, and reports every second.
+const TIME_TO_FALL_BEHIND: Millis = Millis::from_secs(5);
 
 /// The most events that are remembered.
 const MAX_EVENTS: usize = 1_000_000;
@@ -122,6 +127,15 @@ impl Withdrawals {
             None => Found::TooMany,
         })
     }
+}
+
+/// Returns how long a match with `unless`, or a step's timeout, waits past its time for an event that a broker may have.
+pub fn wait_for_sources(view: &View, namespace: &str, inbox: Inbox, term: u64) -> StoreResult<Millis> {
+    if is_catching_up(view, namespace, inbox, term)? {
+        return Ok(limits::SOURCE_CATCH_UP);
+    }
+    let sources: Vec<(_, _, SourceRow)> = view.all_named(Some(namespace))?;
+    Ok(if sources.iter().any(|(.., source)| !source.spec.paused) { TIME_TO_FALL_BEHIND } else { Millis(0) })
 }
 
 /// Returns whether a source is behind, or whether events that it read while it was may still be unmatched. A source

@@ -1,12 +1,13 @@
 //! Tells whether a position was made for this topic, or for an earlier one with its name: by the ids if both are known,
-//! and otherwise by the last records that were read. What is unknown must never count as a new topic.
+//! and otherwise by the last records that were read. Those also show whether the topic has lost records. What is
+//! unknown must never count as a new topic.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use campanile_model::{BrokerSpec, RecordFingerprint, SourcePosition};
 use rdkafka::consumer::Consumer;
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::BorrowedMessage;
 use rdkafka::{Message as _, Offset, TopicPartitionList};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -15,8 +16,10 @@ use super::topic::Topic;
 use super::{REQUEST_TIMEOUT, open};
 use crate::support::{cannot, needs_seek};
 
-/// The most partitions from which a connection reads a record again. Each may cost a fetch of 1 MiB.
+/// The most partitions whose records tell which topic this is.
 const SAMPLED_PARTITIONS: usize = 16;
+/// Marks a partition that could not be reached when the source began. It starts at whatever it has, without a gap.
+pub const NOT_STARTED: RecordFingerprint = RecordFingerprint { offset: -1, hash: 0 };
 
 /// By partition.
 pub type Fingerprints = BTreeMap<i32, RecordFingerprint>;
@@ -59,6 +62,35 @@ pub fn check(broker: &BrokerSpec, name: &str, topic: &Topic, position: &SourcePo
     }
 }
 
+/// Checks that the partitions still have the records that were read last, which an unclean election can replace while
+/// the topic keeps its id. A record that has expired or was compacted proves nothing. A partition that does not answer
+/// becomes unreachable, so that it is checked again before it is read.
+pub fn check_records(broker: &BrokerSpec, name: &str, topic: &mut Topic, stored: &Fingerprints) -> Result<(), String> {
+    let wanted = retained(topic, stored.iter().map(|(id, record)| (*id, record.offset))).collect();
+    let found = read_records(broker, name, &wanted)?;
+    for id in wanted.into_keys() {
+        match found.get(&id) {
+            Some(Some(record)) if *record != stored[&id] => return Err(replaced(id)),
+            Some(_) => {}
+            None => {
+                topic.ranges.remove(&id);
+                topic.unreachable.push(id);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the user may not read the topic. The right to write it is enough for all that comes before a fetch.
+pub fn check_readable(broker: &BrokerSpec, name: &str, topic: &Topic) -> Result<(), String> {
+    let wanted = topic.ranges.iter().take(1).map(|(id, (_, end))| (*id, *end)).collect();
+    read_records(broker, name, &wanted).map(drop)
+}
+
+fn replaced(partition: i32) -> String {
+    needs_seek(format!("partition {partition} has replaced records that were read"))
+}
+
 /// Returns the fingerprints of those records before the offsets in `next` that can be read now.
 pub fn fingerprints_before(broker: &BrokerSpec, name: &str, topic: &Topic, next: &BTreeMap<i32, i64>) -> Fingerprints {
     let wanted = sample(topic, next.iter().map(|(id, next)| (*id, *next - 1)));
@@ -70,7 +102,7 @@ fn compare(stored: &Fingerprints, found: &Found) -> Result<Identity, String> {
     let has_match = found.iter().any(|(id, record)| record.is_some() && record.as_ref() == stored.get(id));
     match found.iter().find(|(id, record)| record.is_some() && record.as_ref() != stored.get(*id)) {
         // An unclean election does this. Reading the topic from its start would repeat all that is left.
-        Some((id, _)) if has_match => Err(needs_seek(format!("partition {id} has replaced records that were read"))),
+        Some((id, _)) if has_match => Err(replaced(*id)),
         Some(_) => Ok(Identity::New),
         None if has_match => Ok(Identity::Same),
         None => Ok(Identity::Unknown),
@@ -78,11 +110,12 @@ fn compare(stored: &Fingerprints, found: &Found) -> Result<Identity, String> {
 }
 
 /// Selects offsets that their partitions still have.
+fn retained(topic: &Topic, offsets: impl Iterator<Item = (i32, i64)>) -> impl Iterator<Item = (i32, i64)> {
+    offsets.filter(|(id, offset)| topic.ranges.get(id).is_some_and(|(first, end)| (*first..*end).contains(offset)))
+}
+
 fn sample(topic: &Topic, offsets: impl Iterator<Item = (i32, i64)>) -> BTreeMap<i32, i64> {
-    offsets
-        .filter(|(id, offset)| topic.ranges.get(id).is_some_and(|(first, end)| (*first..*end).contains(offset)))
-        .take(SAMPLED_PARTITIONS)
-        .collect()
+    retained(topic, offsets).take(SAMPLED_PARTITIONS).collect()
 }
 
 /// Uses a client of its own, whose records cannot reach the source.
@@ -91,7 +124,13 @@ fn read_records(broker: &BrokerSpec, name: &str, wanted: &BTreeMap<i32, i64>) ->
     if wanted.is_empty() {
         return Ok(found);
     }
-    let client = open(broker, &[("enable.partition.eof", "true"), ("isolation.level", "read_uncommitted")])?;
+    let settings = [
+        ("enable.partition.eof", "true"),
+        ("isolation.level", "read_uncommitted"),
+        ("fetch.wait.max.ms", "10"),
+        ("max.partition.fetch.bytes", "16384"),
+    ];
+    let client = open(broker, &settings)?;
     let mut partitions = TopicPartitionList::new();
     for (id, offset) in wanted {
         partitions.add_partition_offset(name, *id, Offset::Offset(*offset)).map_err(cannot("seek"))?;
@@ -102,6 +141,9 @@ fn read_records(broker: &BrokerSpec, name: &str, wanted: &BTreeMap<i32, i64>) ->
         let (id, record) = match client.poll(Duration::from_millis(100)) {
             Some(Ok(record)) => (record.partition(), Some(fingerprint(&record))),
             Some(Err(KafkaError::PartitionEOF(id))) => (id, None),
+            Some(Err(error)) if error.rdkafka_error_code() == Some(RDKafkaErrorCode::TopicAuthorizationFailed) => {
+                return Err(cannot("read the topic")(error));
+            }
             _ => continue,
         };
         // If compaction has removed the record, a later one comes first.

@@ -6,7 +6,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use campanile_model::{RecordFingerprint, SourcePartition, SourcePosition, SourceSeek, SourceStart, Timestamp};
+use campanile_model::{
+    BrokerSpec, RecordFingerprint, SourcePartition, SourcePosition, SourceSeek, SourceStart, Timestamp,
+};
 use campanile_seam::broker::{Call, Gap, Message, Reader, Subscription};
 use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode;
@@ -14,7 +16,8 @@ use rdkafka::message::{BorrowedHeaders, BorrowedMessage, Header, Headers};
 use rdkafka::{Message as _, Offset, TopicPartitionList};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::identity::{self, Fingerprints, Identity, fingerprint, is_known};
+use super::identity::{self, Fingerprints, Identity, NOT_STARTED, fingerprint, is_known};
+use super::native::high_watermark;
 use super::topic::{self, Failure, Topic};
 use super::{Client, Shared, blocking, explain, open};
 use crate::support::{Checks, ID_HEADER, PREFETCH, cannot, needs_seek};
@@ -24,16 +27,20 @@ const UNCHECKED: &str = "the position was kept without a check, because there wa
     compare; if the topic was created again, records may have been skipped, and `campanile source seek` reads them";
 /// How long a connection warns of that.
 const UNCHECKED_WARNING: Duration = Duration::from_secs(24 * 3600);
+/// A check takes about a second. After this time, the reader no longer knows the end of the topic.
+const SLOW_CHECK: Duration = Duration::from_millis(2500);
 
 pub async fn subscribe(subscription: Subscription) -> Result<Box<dyn Reader>, String> {
     blocking(move || {
         let client = open(&subscription.broker, &[])?;
         let name = subscription.source.topic;
-        let topic = topic::describe(&client, &name).map_err(|failure| match failure {
-            Failure::Connection(error) => explain(&client, error),
+        let mut topic = topic::describe(&client, &name).map_err(|failure| match failure {
+            Failure::Connection(error) => explain(&subscription.broker, &client, error),
             Failure::Other(why) => why,
         })?;
+        identity::check_readable(&subscription.broker, &name, &topic)?;
         let mut seeks = subscription.seeks;
+        let mut is_first_start = subscription.position.is_none();
         let (mut next, mut gaps) = (BTreeMap::new(), Vec::new());
         let mut id = topic.id.clone();
         let mut fingerprints = Fingerprints::new();
@@ -46,6 +53,7 @@ pub async fn subscribe(subscription: Subscription) -> Result<Box<dyn Reader>, St
                 let identity = identity::check(&subscription.broker, &name, &topic, &position)?;
                 if identity == Identity::New {
                     gaps.push((None, CREATED_AGAIN.to_owned()));
+                    is_first_start = true;
                 } else {
                     next.extend(position.partitions.iter().map(|stored| (stored.id as i32, stored.next as i64)));
                     let has_moved = position.partitions.iter().any(|stored| stored.next > 0 && stays(stored.id));
@@ -63,15 +71,23 @@ pub async fn subscribe(subscription: Subscription) -> Result<Box<dyn Reader>, St
             }
             None => {}
         }
+        if is_first_start {
+            next.extend(topic.ranges.iter().map(|(id, (first, _))| (*id, *first)));
+        }
+        identity::check_records(&subscription.broker, &name, &mut topic, &fingerprints)?;
         for seek in seeks {
             next.extend(sought(&client, &name, &topic, seek)?);
         }
-        if fingerprints.is_empty() && !is_known(&topic.id) {
-            fingerprints = identity::fingerprints_before(&subscription.broker, &name, &topic, &next);
+        let mut unread = next.clone();
+        unread.retain(|id, _| !fingerprints.contains_key(id));
+        fingerprints.extend(identity::fingerprints_before(&subscription.broker, &name, &topic, &unread));
+        if is_first_start {
+            fingerprints.extend(topic.unreachable.iter().map(|id| (*id, NOT_STARTED)));
         }
         let partitions = next.into_iter().map(|(id, next)| (id, Offsets { next, end: next, is_assigned: false }));
         let mut reader = KafkaReader {
             client: Shared(Some(Arc::new(client))),
+            broker: subscription.broker,
             name,
             id,
             fingerprints,
@@ -82,6 +98,7 @@ pub async fn subscribe(subscription: Subscription) -> Result<Box<dyn Reader>, St
             gaps,
             check: None,
             checks: Checks::default(),
+            checked_at: Instant::now(),
         };
         reader.assign(topic)?;
         Ok(Box::new(reader) as Box<dyn Reader>)
@@ -170,6 +187,7 @@ fn fetch_records(client: &Client, mut wait: Duration) -> Result<VecDeque<Record>
 
 struct KafkaReader {
     client: Shared<Client>,
+    broker: BrokerSpec,
     name: String,
     /// The last id that was known to be the topic's, or zero.
     id: String,
@@ -184,6 +202,8 @@ struct KafkaReader {
     /// Runs beside the reading, which must not wait for a leader that is down.
     check: Option<JoinHandle<Result<Topic, Failure>>>,
     checks: Checks,
+    /// When the last check began.
+    checked_at: Instant,
 }
 
 impl KafkaReader {
@@ -196,7 +216,13 @@ impl KafkaReader {
         }
         let mut added = TopicPartitionList::new();
         for (id, (first, end)) in topic.ranges {
-            let offsets = self.partitions.entry(id).or_insert(Offsets { next: first, end, is_assigned: false });
+            // A partition that was added has every record from offset 0 on.
+            let mut start = 0;
+            if self.fingerprints.get(&id) == Some(&NOT_STARTED) {
+                self.fingerprints.remove(&id);
+                start = first;
+            }
+            let offsets = self.partitions.entry(id).or_insert(Offsets { next: start, end, is_assigned: false });
             let next = offsets.next;
             offsets.end = end;
             if std::mem::replace(&mut offsets.is_assigned, true) {
@@ -211,7 +237,10 @@ impl KafkaReader {
                 self.gaps.push((Some((first - next) as u64), detail));
                 offsets.next = first;
             }
-            added.add_partition_offset(&self.name, id, Offset::Offset(offsets.next)).map_err(cannot("seek"))?;
+            // The client notices an unclean election only once it has fetched a record, so it begins with the last one.
+            let last = self.fingerprints.get(&id).map(|last| last.offset).filter(|last| (first..next).contains(last));
+            let from = Offset::Offset(last.unwrap_or(offsets.next));
+            added.add_partition_offset(&self.name, id, from).map_err(cannot("seek"))?;
         }
         self.unreachable = topic.unreachable;
         if added.count() == 0 {
@@ -227,6 +256,8 @@ impl Reader for KafkaReader {
             if self.records.is_empty() {
                 let client = self.client.get();
                 self.records = blocking(move || fetch_records(&client, wait)).await?;
+                let next = |record: &Record| self.partitions.get(&record.partition).map_or(0, |offsets| offsets.next);
+                self.records.retain(|record| record.fingerprint.offset >= next(record));
             }
             let Some(record) = self.records.pop_front() else { return Ok(None) };
             self.partitions.entry(record.partition).and_modify(|offsets| offsets.next = record.fingerprint.offset + 1);
@@ -246,8 +277,15 @@ impl Reader for KafkaReader {
                 )?)?;
             }
             if self.check.is_none() && self.checks.is_due() {
-                let (client, name) = (self.client.get(), self.name.clone());
-                self.check = Some(spawn_blocking(move || topic::describe(&client, &name)));
+                let (client, broker, name) = (self.client.get(), self.broker.clone(), self.name.clone());
+                let mut unchecked = self.fingerprints.clone();
+                unchecked.retain(|id, _| self.partitions.get(id).is_some_and(|offsets| !offsets.is_assigned));
+                self.checked_at = Instant::now();
+                self.check = Some(spawn_blocking(move || {
+                    let mut topic = topic::describe(&client, &name)?;
+                    identity::check_records(&broker, &name, &mut topic, &unchecked).map_err(Failure::Other)?;
+                    Ok(topic)
+                }));
             }
             if self.records.is_empty() {
                 // Offsets have gaps where transactions ended or were aborted.
@@ -259,10 +297,10 @@ impl Reader for KafkaReader {
                     }
                 }
             }
-            let partition = |(id, Offsets { next, end, .. }): (&i32, &Offsets)| SourcePartition {
-                id: *id as u32,
-                next: *next as u64,
-                lag: (end - next).max(0) as u64,
+            let client = self.client.get();
+            let partition = |(id, Offsets { next, end, .. }): (&i32, &Offsets)| {
+                let end = high_watermark(client.client(), &self.name, *id).max(*end);
+                SourcePartition { id: *id as u32, next: *next as u64, lag: (end - next).max(0) as u64 }
             };
             let partitions = self.partitions.iter().map(partition).collect();
             let fingerprints = self.fingerprints.clone();
@@ -284,6 +322,10 @@ impl Reader for KafkaReader {
 
     fn warning(&self) -> Option<String> {
         let ids: Vec<String> = self.unreachable.iter().map(i32::to_string).collect();
-        (!ids.is_empty()).then(|| format!("these partitions have no leader that answers, and wait: {}", ids.join(", ")))
+        if !ids.is_empty() {
+            return Some(format!("these partitions have no leader that answers, and wait: {}", ids.join(", ")));
+        }
+        let is_silent = self.check.is_some() && self.checked_at.elapsed() > SLOW_CHECK;
+        is_silent.then(|| "the brokers are slow to answer".to_owned())
     }
 }

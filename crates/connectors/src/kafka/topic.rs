@@ -8,7 +8,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::TopicPartitionListElem;
 use rdkafka::{Offset, TopicPartitionList};
 
-use super::topic_id::topic_id;
+use super::native::topic_id;
 use super::{Client, REQUEST_TIMEOUT};
 
 /// How long a leader has for its offsets. A connection makes several such requests within the node's timeout.

@@ -210,6 +210,12 @@ rules! {
         CallsWaitForRoom,
         /// A task records the UTC offsets of its next occurrence.
         ZoneOffsets,
+        /// A run with attempts left waits some minutes for a worker that can read its payload, although none is live.
+        UnreadablePayloadsWait,
+        /// A repeated claim ends its earlier request on other nodes too.
+        RepeatsEndClaims,
+        /// Every event of a source reaches an overdue match or step, also if the source has not fallen behind.
+        SourcesReachOverdueWaits,
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A source belongs to a shard, so the shard's owner holds it under its delivery lease, and it moves when the shard does.
 
+mod progress;
 mod publish;
 mod room;
 mod sessions;

@@ -14,6 +14,7 @@ use campanile_seam::{self as seam};
 use futures::FutureExt;
 use rand::Rng;
 
+use super::progress::Progress;
 use super::room::{is_full_of_rejects, room};
 use super::{Signal, sessions, usable_broker, with_timeout};
 use crate::events::message;
@@ -82,6 +83,7 @@ struct Connection {
     kept: BTreeMap<u128, u64>,
     /// The current Raft term, and since when the connection has been read in it.
     term: (u64, Instant),
+    progress: Progress,
     /// When the broker's secrets were last compared.
     checked_at: Instant,
 }
@@ -183,7 +185,18 @@ impl Source {
         };
         let (now, streak) = (self.service.clock.instant(), row.details.streak);
         let term = (self.service.replica.status().term, now);
-        Ok(Connection { reader, row, broker, client_id, streak, read, kept, term, checked_at: now })
+        Ok(Connection {
+            reader,
+            row,
+            broker,
+            client_id,
+            streak,
+            read,
+            kept,
+            term,
+            progress: Progress::default(),
+            checked_at: now,
+        })
     }
 
     async fn kept_messages(&self, first: u64) -> Result<BTreeMap<u128, u64>, Stop> {
@@ -235,7 +248,7 @@ impl Source {
 
     /// Completes the connection's next commit, and returns whether it has anything to record.
     async fn prepare_commit(&self, connection: &mut Connection, is_drained: bool) -> Result<bool, Stop> {
-        let Connection { reader, read, term, .. } = connection;
+        let Connection { reader, read, term, progress, .. } = connection;
         let (mut position, clock) = (with_timeout(reader.position()).await?, &self.service.clock);
         let (gaps, warning) = (reader.take_gaps(), reader.warning());
         for (messages, detail) in &gaps {
@@ -251,10 +264,15 @@ impl Source {
                 (*term, read.caught_up_in) = ((current_term, clock.instant()), None);
             }
             let is_at_end = is_drained && position.partitions.iter().all(|partition| partition.lag == 0);
-            if is_at_end && clock.instant().saturating_duration_since(term.1) >= IDLE_WAIT {
+            // A busy source may never drain its broker. These two tell its lag with every message.
+            let is_current = is_drained || matches!(connection.broker.kind, BrokerKind::Kafka | BrokerKind::Nats);
+            // A new connection does not know its lag yet.
+            let is_new = clock.instant().saturating_duration_since(term.1) < IDLE_WAIT;
+            if is_new || !progress.keeps_up(&position.partitions, clock.instant()) || warning.is_some() {
+                read.caught_up_in = None;
+            } else if is_current {
                 read.caught_up_in = Some(current_term);
             }
-            read.caught_up_in = read.caught_up_in.filter(|_| warning.is_none());
             read.warning = warning.or_else(|| reader.position_warning());
             read.gaps =
                 gaps.into_iter().map(|(messages, detail)| SourceGap::new(clock.now(), messages, detail)).collect();

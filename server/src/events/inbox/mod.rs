@@ -14,7 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::matcher::Matcher;
-use super::withdrawals::{Withdrawals, is_catching_up};
+use super::withdrawals::{Withdrawals, is_catching_up, wait_for_sources};
 use crate::expression::Engine;
 use crate::leader::leading::{wait_for_resume, while_leading};
 
@@ -185,8 +185,8 @@ impl Worker {
                 && (inbox.late_runs > 0 || is_catching_up(view, namespace, inbox, self.replica.status().term)?)))
     }
 
-    /// Returns the step that fires the delayed matches that are due. While a source is catching up, those with `unless`
-    /// wait for a limited time, because the event that withdraws them may be on its way.
+    /// Returns the step that fires the delayed matches that are due. Those with `unless` wait for the sources, because
+    /// the event that withdraws them may be on its way.
     fn delayed_step(
         &self,
         view: &View,
@@ -196,12 +196,11 @@ impl Worker {
     ) -> StoreResult<Option<EventStep>> {
         let now = self.now();
         let Some(due_at) = inbox.next_due.filter(|at| *at <= now) else { return Ok(None) };
-        let term = self.replica.status().term;
-        if !view.level().has(Rule::SourceProgress) || !is_catching_up(view, namespace, inbox, term)? {
+        let wait = wait_for_sources(view, namespace, inbox, self.replica.status().term)?;
+        if !view.level().has(Rule::SourceProgress) || wait == Millis(0) {
             return Ok(Some(EventStep::FireDelayed));
         }
-        let after =
-            Some(now.saturating_sub(limits::SOURCE_CATCH_UP)).filter(|at| *at >= leads_since).unwrap_or(Timestamp::MIN);
+        let after = Some(now.saturating_sub(wait)).filter(|at| *at >= leads_since).unwrap_or(Timestamp::MIN);
         let first = view.next_delayed_match(namespace, MatchId::first_at(due_at))?;
         let is_held = first.is_some_and(|(id, first)| id.at <= now && id.at > after && first.delay.unless.is_some());
         Ok((!is_held).then_some(EventStep::FireDelayedHolding { after }))

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::{Evaluation, EventKey, Millis, StepRow, Timestamp, WorkflowRun, limits};
+use campanile_model::{Evaluation, EventKey, Millis, StepRow, Timestamp, WorkflowRun};
 use campanile_store::{StoreResult, View};
 
 use crate::events::matcher::Matcher;
-use crate::events::withdrawals::{Found, Wanted, Withdrawals, is_catching_up};
+use crate::events::withdrawals::{Found, Wanted, Withdrawals, wait_for_sources};
 use crate::expression::Engine;
 
 /// How long the leader remembers the events that it has searched.
@@ -20,8 +20,8 @@ pub(super) struct Waits {
     now: Timestamp,
     /// By namespace, with the time at which each is dropped.
     searched: BTreeMap<String, (Timestamp, Withdrawals)>,
-    /// By namespace: whether a source is behind in the view of this batch.
-    is_behind: BTreeMap<String, bool>,
+    /// By namespace: how long a timeout waits for the sources, in the view of this batch.
+    source_waits: BTreeMap<String, Millis>,
     /// Whether a timeout is being held back, and has to be checked again.
     pub is_holding: bool,
 }
@@ -30,7 +30,7 @@ impl Waits {
     /// Prepares for the checks of a new view.
     pub fn begin_batch(&mut self, term: u64, now: Timestamp) {
         self.leads_since = if term == self.term { self.leads_since } else { now };
-        (self.term, self.now, self.is_behind) = (term, now, BTreeMap::new());
+        (self.term, self.now, self.source_waits) = (term, now, BTreeMap::new());
         self.searched.retain(|_, (until, _)| now < *until);
     }
 
@@ -58,13 +58,12 @@ impl Waits {
         }
         // Sources are not read while a restored cluster is on hold.
         self.leads_since = if view.is_held() { self.now } else { self.leads_since };
-        let is_recent = |at: Timestamp| self.now.since(at.max(self.leads_since)) < limits::SOURCE_CATCH_UP;
-        if event.is_none() && row.finished_at.is_some_and(is_recent) {
-            if !self.is_behind.contains_key(namespace) {
-                self.is_behind
-                    .insert(namespace.clone(), is_catching_up(view, namespace, view.inbox(namespace)?, self.term)?);
+        if let (None, Some(timed_out_at)) = (&event, row.finished_at) {
+            if !self.source_waits.contains_key(namespace) {
+                let wait = wait_for_sources(view, namespace, view.inbox(namespace)?, self.term)?;
+                self.source_waits.insert(namespace.clone(), wait);
             }
-            if self.is_behind[namespace] {
+            if self.now.since(timed_out_at.max(self.leads_since)) < self.source_waits[namespace] {
                 self.is_holding = true;
                 return Ok(None);
             }

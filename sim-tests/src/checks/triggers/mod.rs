@@ -200,9 +200,14 @@ impl<'h> Model<'h> {
         let is_unknown = matches!(arrival, Arrival::Unknown);
         let can_cancel = |open: &&mut Match| open.reason.is_none() && at < open.due_at && open.event.key == event.key;
         let listens_when_overdue = self.has(Rule::OverdueMatchesListen);
+        let may_be_late = match arrival {
+            Arrival::Late(_) => true,
+            Arrival::Prompt => self.has(Rule::SourcesReachOverdueWaits),
+            Arrival::Direct | Arrival::Unknown => false,
+        };
         for open in &mut self.open {
             if open.trigger.unless.as_ref().is_some_and(|unless| selects(&unless.kind, event)) {
-                let is_late = matches!(arrival, Arrival::Late(_)) && open.event.key == event.key;
+                let is_late = may_be_late && open.event.key == event.key;
                 open.may_be_withdrawn |= is_late || (is_unknown && open.event.key == event.key);
                 let is_held = open.reason.is_none() && open.is_listening && at.since(open.due_at) > FIRE_IN_FLIGHT;
                 open.is_listening &= listens_when_overdue || open.event.key != event.key;

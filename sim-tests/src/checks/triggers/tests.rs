@@ -99,7 +99,8 @@ fn the_order_of_sending_decides_for_a_source_that_catches_up() {
         ([paid(3), read(order(5, "a"), 5, false)], false),
         ([read(paid(5), 1, true), read(order(5, "a"), 2, true)], false),
         ([order(5, "a"), read(paid(9), 6, true)], true),
-        ([order(5, "a"), read(paid(8), 8, false)], false),
+        ([order(5, "a"), read(paid(9), 7, false)], true),
+        ([order(5, "a"), paid(9)], false),
     ] {
         let ends = |is_withdrawn| {
             let last = if is_withdrawn { decided(5, "a", Some(Reason::Withdrawn)) } else { decided(8, "a", None) };

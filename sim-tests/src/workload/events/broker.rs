@@ -155,7 +155,9 @@ impl Reader for TopicReader {
     }
 
     fn position(&mut self) -> Call<'_, SourcePosition> {
-        let partitions = vec![SourcePartition { id: 0, next: self.next as u64, lag: 0 }];
+        let state = self.broker.state();
+        let lag = if self.is_log { state.log.len().saturating_sub(self.next) } else { state.queue.len() };
+        let partitions = vec![SourcePartition { id: 0, next: self.next as u64, lag: lag as u64 }];
         Box::pin(async move { Ok(SourcePosition { stream: String::new(), partitions, ..Default::default() }) })
     }
 

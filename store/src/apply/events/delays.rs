@@ -1,8 +1,8 @@
 //! Matches that wait: `delay`, `debounce` and `unless`.
 //!
 //! Only the times at which events were accepted decide whether a later event replaces or withdraws a match. The
-//! results are therefore the same however far matching has fallen behind. The exception is an event from a source that
-//! is catching up: it withdraws any match that has not fired.
+//! results are therefore the same however far matching has fallen behind. The exception is an event from a source, which may
+//! be late: it withdraws any match that has not fired.
 
 use campanile_model::api::MatchState;
 use campanile_model::{
@@ -104,6 +104,12 @@ impl Apply<'_> {
         self.inbox(namespace).pending < self.pending_quota(namespace)
     }
 
+    /// Returns whether an event may have been sent before a match or a step's timeout that is overdue now.
+    pub(super) fn may_be_late(&self, stored: &StoredEvent) -> bool {
+        let is_from_source = stored.may_wait;
+        stored.late.is_some() || (is_from_source && self.level().has(Rule::SourcesReachOverdueWaits))
+    }
+
     /// Records a delayed match as not fired because of the event `by`, and returns it, unless it was due when that event
     /// arrived. The caller writes the task.
     pub(super) fn cancel_delayed(
@@ -114,7 +120,8 @@ impl Apply<'_> {
         reason: Reason,
     ) -> StoreResult<Option<DelayedMatch>> {
         let is_in_time = |delayed: &DelayedMatch| {
-            by.accepted_at < delayed.fires_at(id.at, self.gap()) || (by.late.is_some() && reason == Reason::Withdrawn)
+            by.accepted_at < delayed.fires_at(id.at, self.gap())
+                || (self.may_be_late(by) && reason == Reason::Withdrawn)
         };
         let delayed = self.delayed_matches(&task.namespace).get(&self.read(), id)?.filter(is_in_time);
         if let Some(delayed) = &delayed {

@@ -104,7 +104,7 @@ impl Apply<'_> {
         let key = self.listener_key(namespace, id);
         let data = stored.event.data.clone().unwrap_or_else(Json::null);
         let mut waits = schema::waits(&self.read(), key, Some(value), 0..number + 1, *wakes_left + 1)?;
-        if stored.late.is_some() {
+        if self.may_be_late(stored) {
             waits.extend(schema::waits(&self.read(), key, Some(overdue_key(value)), 0..number + 1, *wakes_left + 1)?);
         }
         for wait in waits {

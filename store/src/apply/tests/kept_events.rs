@@ -118,7 +118,13 @@ fn a_match_of_a_pause_is_still_withdrawn_and_fires_only_if_it_is_replayed() {
 }
 
 #[test]
-fn a_source_that_is_catching_up_withdraws_a_match_that_is_held() {
+fn a_source_withdraws_a_match_that_is_held() {
+    withdraws_a_held_match(2);
+    // The source has caught up, and has not fallen behind since.
+    withdraws_a_held_match(1);
+}
+
+fn withdraws_a_held_match(caught_up_in: u64) {
     let mut m = with_source(BrokerKind::Nats, "orders");
     let (task, payment) = (listen(&mut m, "a", Trigger::on("order").only_if("true")), EventWait::on("payment"));
     read_event(&mut m, "order", "1", Some(1));
@@ -126,7 +132,7 @@ fn a_source_that_is_catching_up_withdraws_a_match_that_is_held() {
     match_next(&mut m, vec![(Candidate::Task(task), Match::Delay(Box::new(delay)))]);
     m.now = at(60);
     assert_eq!(step(&mut m, EventStep::FireDelayedHolding { after: at(0) }), Reply::Lines { done: 0 });
-    read_event(&mut m, "payment", "2", Some(2));
+    read_event(&mut m, "payment", "2", Some(caught_up_in));
     match_next(&mut m, vec![(Candidate::Listener(ListenerId::of(&payment)), Match::Key(EventKey(0)))]);
     assert_eq!((m.task(task).tally.withdrawn, inbox(&m).pending), (1, 0));
 }

@@ -246,7 +246,7 @@ pub struct SourceRead {
     pub gaps: Vec<SourceGap>,
     /// Why a part of the topic is not being read, or may have been skipped.
     pub warning: Option<String>,
-    /// The Raft term in which the holder, on this connection, has come to the end of the topic.
+    /// The Raft term, if the holder has come to the end of the topic in it, on this connection, and still keeps up.
     pub caught_up_in: Option<u64>,
     /// When each message was sent, if that is known. The others were not sent before `behind_since`.
     pub sent_at: Vec<Option<Timestamp>>,

@@ -1,4 +1,4 @@
-//! Reads a topic's id, which changes when the topic is created again. rdkafka has no safe call for it.
+//! The calls of librdkafka that rdkafka has no safe function for.
 
 use std::ffi::CString;
 use std::time::Duration;
@@ -7,8 +7,8 @@ use rdkafka::ClientContext;
 use rdkafka::bindings as c;
 use rdkafka::client::Client;
 
-/// Asks one broker. Returns `None` if it does not answer in time, or the topic does not exist. Brokers before Kafka 2.8
-/// answer 0.
+/// Asks one broker for a topic's id, which changes when the topic is created again. Returns `None` if it does not answer
+/// in time, or the topic does not exist. Brokers before Kafka 2.8 answer 0.
 pub fn topic_id<C: ClientContext>(client: &Client<C>, broker: i32, topic: &str, timeout: Duration) -> Option<u128> {
     let topic = CString::new(topic).ok()?;
     // SAFETY: the client outlives the call, and librdkafka copies the name and the options. Each object that is created
@@ -39,4 +39,14 @@ pub fn topic_id<C: ClientContext>(client: &Client<C>, broker: i32, topic: &str, 
         c::rd_kafka_event_destroy(event);
         id
     }
+}
+
+/// Returns a partition's high watermark as of the last fetch, or a negative number before the first. Unlike the end that
+/// a reader of committed records can ask for, it counts what lies behind an open transaction.
+pub fn high_watermark<C: ClientContext>(client: &Client<C>, topic: &str, partition: i32) -> i64 {
+    let Ok(topic) = CString::new(topic) else { return -1 };
+    let (mut low, mut high) = (-1, -1);
+    // SAFETY: the client, the name and both numbers outlive the call, which only reads the client's memory.
+    unsafe { c::rd_kafka_get_watermark_offsets(client.native_ptr(), topic.as_ptr(), partition, &mut low, &mut high) };
+    high
 }
