@@ -121,6 +121,9 @@ fn all_recorded_peer_formats_still_decode() {
     load.samples.push(Default::default());
     (load.samples[0].decisions, load.samples[0].webhooks, load.samples[0].requests) = (1, 2, 3);
     fixtures.add(&LoadRequest);
+    let worker = campanile_model::WorkerName { namespace: "default".into(), name: "w".into() };
+    fixtures.add(&EndClaimRequest { worker, claim_id: "17".into() });
+    fixtures.add(&EndClaimResponse);
     fixtures.add(&LoadResponse(load));
     let mut types = types_in(&["src"]);
     types.extend(MESSAGES.iter().map(|name| (*name).to_owned()));

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use campanile_model::api::NodeLoad;
-use campanile_model::{Command, NodeId, Partition, Reply, RunId};
+use campanile_model::{Command, NodeId, Partition, Reply, RunId, WorkerName};
 use campanile_seam::{self as seam, Clock, Failure, Supervisor, Threads};
 use campanile_store::engine::{Disk, Statistic};
 use campanile_store::{Effect, Store};
@@ -287,6 +287,7 @@ impl Replica {
             supervisor,
             receiving: Semaphore::new(1),
             run_query_handler: OnceLock::new(),
+            end_claim_handler: OnceLock::new(),
             load: watch::Sender::default(),
         });
         let server = peer_server::serve(listener, node.clone(), stopping);
@@ -402,6 +403,24 @@ impl Replica {
         };
         let response = channel.call(wire::RUN_QUERY, &RunQueryRequest { run, query }, wait + RUN_QUERY_TIMEOUT).await;
         response.map_err(|error| error.to_string())
+    }
+
+    /// Sets what other nodes' [`Self::end_claim`] calls. Only the first call has an effect.
+    pub fn set_end_claim_handler(&self, handler: impl Fn(&WorkerName, &str) + Send + Sync + 'static) {
+        drop(self.node.end_claim_handler.set(Box::new(handler)));
+    }
+
+    /// Asks the other members to end a worker's waiting claim, and waits at most `timeout` for them.
+    pub async fn end_claim(&self, worker: WorkerName, claim_id: String, timeout: Duration) {
+        let request = &wire::EndClaimRequest { worker, claim_id };
+        let others = self.status().nodes.into_iter().map(|node| node.id).filter(|node| *node != self.node_id());
+        let calls = others.map(|node| async move {
+            let channel =
+                self.node.peers.channel(node, &leadership::address_of(&self.node.raft, node)?, Traffic::Output);
+            let response: Result<wire::EndClaimResponse, _> = channel.call(wire::END_CLAIM, request, timeout).await;
+            response.ok()
+        });
+        futures::future::join_all(calls).await;
     }
 
     /// Changes what this node reports about its load.

@@ -28,6 +28,9 @@ use campanile_seam::{Clock, Supervisor};
 pub type RunQueryHandler =
     Box<dyn Fn(RunId, RunQuery) -> BoxFuture<'static, Result<RunQueryReply, String>> + Send + Sync>;
 
+/// Ends the waiting claims that a worker has made with an id.
+pub type EndClaimHandler = Box<dyn Fn(&campanile_model::WorkerName, &str) + Send + Sync>;
+
 pub struct Components {
     pub identity: Identity,
     pub log: LogStore,
@@ -54,6 +57,7 @@ pub struct Components {
     pub receiving: Semaphore,
     /// Run queries are refused until this is set.
     pub run_query_handler: OnceLock<RunQueryHandler>,
+    pub end_claim_handler: OnceLock<EndClaimHandler>,
     /// What this node reports about its load.
     pub load: tokio::sync::watch::Sender<campanile_model::api::NodeLoad>,
 }

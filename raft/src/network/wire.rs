@@ -69,10 +69,13 @@ pub const APPLIED: Call = call("/peer/applied", SMALL, SMALL);
 /// [`SNAPSHOT`]. Older builds refuse this call.
 pub const FETCH_SNAPSHOT: Call = call("/peer/fetch-snapshot", SMALL, 0);
 
+/// Ends a worker's claim that waits on the called node. Made only from level 19.
+pub const END_CLAIM: Call = call("/peer/end-claim", SMALL, SMALL);
+
 /// The calls whose time is that of the link.
 pub const ANSWERED_AT_ONCE: [Call; 3] = [HEARTBEAT, HELLO, SELF_CHECK];
 
-pub const CALLS: [Call; 16] = [
+pub const CALLS: [Call; 17] = [
     VOTE,
     PRE_VOTE,
     TRANSFER,
@@ -89,6 +92,7 @@ pub const CALLS: [Call; 16] = [
     LOAD,
     APPLIED,
     FETCH_SNAPSHOT,
+    END_CLAIM,
 ];
 
 /// Implements `Versioned` for messages. The names key the format fixtures, and must not change.
@@ -132,7 +136,18 @@ messages! {
     LoadResponse: "load response",
     AppliedRequest: "applied request",
     AppliedResponse: "applied response",
+    EndClaimRequest: "end claim request",
+    EndClaimResponse: "end claim response",
 }
+
+#[derive(Debug, Encode, Decode)]
+pub struct EndClaimRequest {
+    pub worker: campanile_model::WorkerName,
+    pub claim_id: String,
+}
+
+#[derive(Debug, Encode, Decode)]
+pub struct EndClaimResponse;
 
 #[derive(Debug, Encode, Decode)]
 pub struct AppliedRequest {

@@ -334,6 +334,13 @@ impl Server {
                     node.run_query_handler.get().ok_or_else(|| unavailable("the node is still starting".to_owned()))?;
                 encoded(&handler(run, query).await.map_err(unavailable)?, level)
             }
+            path if path == wire::END_CLAIM.path => {
+                let wire::EndClaimRequest { worker, claim_id } = decoded(&body)?;
+                if let Some(end) = node.end_claim_handler.get() {
+                    end(&worker, &claim_id);
+                }
+                encoded(&wire::EndClaimResponse, level)
+            }
             path if path == wire::LOAD.path => encoded(&wire::LoadResponse(node.load.borrow().clone()), level),
             path if path == wire::APPLIED.path => {
                 let wire::AppliedRequest { index } = decoded(&body)?;

@@ -198,8 +198,9 @@ pub fn is_relevant(effect: &Effect) -> bool {
 }
 
 impl Executor {
-    /// Creates the executor. Handlers run on the caller's threads, whichever runtime drives the executor.
+    /// Creates the executor. Handlers run on `handler_threads`, whichever runtime drives the executor.
     pub fn new(
+        handler_threads: Threads,
         service: Service,
         settings: watch::Receiver<ExecutorSettings>,
         (handlers, publishers, backups): (
@@ -226,7 +227,7 @@ impl Executor {
             plugins: Arc::new(crate::executor::plugins::Plugins::new(service.scan_threads.clone())),
             logs: service.logs.clone(),
             clock: clock.clone(),
-            threads: Threads::current(),
+            threads: handler_threads,
             unrunnable: Unrunnable::default(),
         };
         let next_registration = clock.instant();

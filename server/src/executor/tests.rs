@@ -12,6 +12,7 @@ fn executor(node: &OneNode) -> Executor {
     let service = Service::new(crate::service::Deps::for_test(node));
     let effects = node.replica.subscribe("a test", EFFECT_BUFFER, is_relevant);
     Executor::new(
+        Threads::current(),
         service,
         watch::channel(ExecutorSettings::default()).1,
         (Handlers::default(), None, None),

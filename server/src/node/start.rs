@@ -61,10 +61,25 @@ impl Node {
     /// The future is boxed, like that of [`Node::shutdown`]. Otherwise each crate that awaits it would compile it
     /// again, with everything that it starts.
     pub fn start(config: NodeConfig, disk: Arc<dyn Disk>, clock: Clock) -> BoxFuture<'static, Result<Self, NodeError>> {
-        Box::pin(Self::start_components(config, disk, clock))
+        Box::pin(async move { Self::start_with_handlers_on(Threads::current(), config, disk, clock).await })
     }
 
-    async fn start_components(mut config: NodeConfig, disk: Arc<dyn Disk>, clock: Clock) -> Result<Self, NodeError> {
+    /// Like [`Node::start`], but handlers run on other threads than requests, so that they cannot delay those.
+    pub fn start_with_handlers_on(
+        handler_threads: Threads,
+        config: NodeConfig,
+        disk: Arc<dyn Disk>,
+        clock: Clock,
+    ) -> BoxFuture<'static, Result<Self, NodeError>> {
+        Box::pin(Self::start_components(handler_threads, config, disk, clock))
+    }
+
+    async fn start_components(
+        handler_threads: Threads,
+        mut config: NodeConfig,
+        disk: Arc<dyn Disk>,
+        clock: Clock,
+    ) -> Result<Self, NodeError> {
         check_node_labels(&config.labels).map_err(|rejection| NodeError::Labels(rejection.message))?;
         let listening = match &config.listen {
             Some(address) => Some(listen(address).await?),
@@ -240,6 +255,7 @@ impl Node {
         let executor_effects =
             replica.subscribe("executor", knob!(ExecutorEffects, executor::EFFECT_BUFFER), executor::is_relevant);
         let executor = Executor::new(
+            handler_threads,
             service.clone(),
             settings.executor.subscribe(),
             (
@@ -272,6 +288,8 @@ impl Node {
             running.await;
             Ok(())
         });
+        let ending = waiters.clone();
+        replica.set_end_claim_handler(move |worker, claim_id| ending.end(worker, claim_id));
         let changes =
             replica.subscribe("claim-waiters", knob!(WaiterEffects, waiters::EFFECT_BUFFER), waiters::is_relevant);
         let running = waiters.clone().run(changes, replica.leadership(), clock.clone());

@@ -17,6 +17,8 @@ use super::tasks::{check_payload, triggered};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
 use crate::definition::check_labels;
 
+/// Proxies commonly give up after a minute, and may then take the node for dead.
+const LONGEST_WAIT: Millis = Millis::from_secs(55);
 /// How long a wait goes on after its time is up, for this node to catch up with the run.
 const CATCH_UP: Duration = Duration::from_millis(250);
 /// Stands for the task of a batch whose jobs each name their own. No task can have this name. Under any other path a
@@ -229,7 +231,7 @@ impl Service {
     /// Waits until this node's state shows that a run has ended or is gone, for at most `wait`. Returns early if too
     /// many callers wait, or the node shuts down.
     async fn wait_for_end(&self, id: RunId, wait: Millis) {
-        let deadline = self.clock.instant() + wait.to_std();
+        let deadline = self.clock.instant() + wait.min(LONGEST_WAIT).to_std();
         if !self.replica.wait_applied(id.place().index(), wait.to_std().min(CATCH_UP) + CATCH_UP).await {
             // The run is not here yet, but its end will be reported like any other.
             tracing::debug!(run = %id, "this node is behind the run that a caller waits for");

@@ -55,6 +55,8 @@ pub const STACK_BYTES: usize = 16 << 10;
 pub const UNHANDLED_DELAY: Millis = Millis::from_secs(5);
 /// How long a run waits for a worker that can read its payload, while some live worker has not refused it.
 pub const UNREADABLE_WAIT: Millis = Millis::from_hours(1);
+/// How long it waits although all live workers have refused it, if it has attempts left.
+pub const UNREADABLE_WAIT_MIN: Millis = Millis::from_mins(5);
 /// Bytes of the id of a worker's set of handlers.
 pub const HANDLERS_BYTES: usize = 16;
 /// Active `dedup` keys in one namespace, and separately `rate_limit` keys.

@@ -298,7 +298,7 @@ pub(crate) fn decide_retry(
 }
 
 /// Decides the runs whose leases end with this timer, skipping leases that were renewed since. Returns `None` while a
-/// worker may still rely on one of them: the whole timer must then be decided later.
+/// worker may still rely on one of them, or report its result: the whole timer must then be decided later.
 pub(crate) fn decide_leases(
     context: &Context,
     view: &View,
@@ -311,7 +311,7 @@ pub(crate) fn decide_leases(
     // The clock may have gone back since the timer expired. `apply` arms again what is not due by the log's time.
     let has_ended = |run: &Run| run.lease().is_some_and(|lease| lease.until <= now.max(wake_at));
     for run in view.live_among(&runs)?.iter().filter(|run| has_ended(run)) {
-        if run.lease().is_some_and(|lease| worker_may_hold(context, lease)) {
+        if run.lease().is_some_and(|lease| worker_may_hold(context, lease) || awaits_result(context, run, lease, now)) {
             return Ok(None);
         }
         lines.extend(next_action(context, view, run, now, now)?);
@@ -326,6 +326,16 @@ fn worker_may_hold(context: &Context, lease: &Lease) -> bool {
     let distrusted_until = context.replica.clock_distrusted_until().filter(|_| !planted!(JumpEndsLeases));
     let max_silence = lease.max_silence(knob!(ConfirmWithin, limits::CONFIRM_WITHIN)).to_std();
     distrusted_until.is_some_and(|until| context.clock.instant() < until + max_silence)
+}
+
+/// Returns whether an attempt that is past its timeout may have ended in time, while no leader could take its result. Its
+/// worker gets one lease from the start of this term to report. A deadline and a cancellation do not wait.
+fn awaits_result(context: &Context, run: &Run, lease: &Lease, now: Timestamp) -> bool {
+    let started_at = run.details.starts.last().map_or(lease.renewed_at, |start| start.at);
+    let spans_outage = started_at < context.leader_since && now < context.leader_since.saturating_add(lease.period);
+    let is_cancelled = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
+    let is_past_deadline = run.ends_by().is_some_and(|deadline| deadline <= now);
+    spans_outage && lease.confirmed && lease.ends_at_timeout() && !is_cancelled && !is_past_deadline
 }
 
 /// Decides the next action for a run whose timer is due: start an attempt, end a worker's attempt, create child runs,

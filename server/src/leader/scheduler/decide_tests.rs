@@ -237,6 +237,29 @@ async fn lease_expiry_depends_on_heartbeats_and_leader_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_waits_one_lease_before_it_times_an_attempt_out() {
+    for (deadline, verdict_at) in [(None, 48_000), (Some(Millis::from_secs(25)), 25_000)] {
+        let node = OneNode::start().await;
+        node.put("a", TaskSpec { timeout: Millis::from_secs(15), deadline, ..queue_task() }).await;
+        let run = node.trigger("a").await;
+        let worker = WorkerName { namespace: "default".into(), name: "w".into() };
+        let (queues, lease, about) = (vec!["mail".into()], Millis::from_secs(30), AboutWorker::default());
+        let claim = Claim { worker: worker.clone(), id: None, queues, max: 1, lease, about, confirm: false };
+        node.write(Command::Claim(Box::new(claim))).await;
+        let lines = vec![HeartbeatItem { run, token: node.run(run).token, progress: None, checkpoint: None }];
+        node.write(Command::Beat(Box::new(Beat { worker, lines }))).await;
+        let context = leader_context(&node);
+        let after_outage = Context { leader_since: at(18), ..Context::clone(&context) };
+        let times_out = |context: &Context| matches!(actions(context).last(), Some(AttemptAction::TimeOut { .. }));
+        node.clock.shift(verdict_at - 1);
+        assert_eq!((times_out(&context), times_out(&after_outage)), (true, false));
+        node.clock.shift(verdict_at);
+        assert!(times_out(&after_outage));
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn child_runs_and_successors_start_at_once() {
     let node = OneNode::start().await;
     node.put("whole", TaskSpec { shards: Some(2), ..webhook(Vec::new()) }).await;

@@ -36,6 +36,8 @@ const DEADLINE_GRANULARITY: Millis = Millis(250);
 const MIN_ROUNDED_WAIT: Millis = Millis::from_secs(10);
 /// How long to wait for this node to apply a committed claim.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a claim waits for the other nodes to end the requests that it repeats.
+const END_CLAIM_TIMEOUT: Duration = Duration::from_millis(250);
 /// Delay for a worker on probation, so that other waiters get runs first.
 const PROBATION_DELAY: Duration = Duration::from_millis(200);
 /// A busy worker that finds only a few new runs waits this long for more. Under a steady stream of jobs, it would
@@ -87,6 +89,7 @@ impl Service {
         check_claim(&request)?;
         let (completions, heartbeats) = (take(&mut request.completions), take(&mut request.heartbeats));
         if completions.is_empty() && heartbeats.is_empty() {
+            self.end_earlier_requests(&namespace, &request).await;
             return self.claim_runs(by, namespace, request, Effort::Thorough).await;
         }
         let worker = request.worker.clone();
@@ -109,6 +112,17 @@ impl Service {
         response.completions = completed.transpose()?.map_or_else(Vec::new, |completed| completed.runs);
         response.heartbeats = renewed.transpose()?.map_or_else(Vec::new, |renewed| renewed.runs);
         Ok(response)
+    }
+
+    /// Ends the requests that a claim repeats. A proxy may keep them open after the worker has left, and they would take
+    /// runs that nobody receives. Only a repeat that does not wait, as that of a stopping worker, asks the other nodes.
+    async fn end_earlier_requests(&self, namespace: &str, request: &ClaimRequest) {
+        let Some(claim_id) = request.claim_id.as_ref().filter(|id| !id.is_empty()) else { return };
+        let worker = WorkerName { namespace: namespace.to_owned(), name: request.worker.clone() };
+        self.waiters.end(&worker, claim_id);
+        if request.wait == Millis(0) && self.replica.levels().current().has(Rule::RepeatsEndClaims) {
+            Box::pin(self.replica.end_claim(worker, claim_id.clone(), END_CLAIM_TIMEOUT)).await;
+        }
     }
 
     /// Returns whether runs wait for a claim, but far fewer than it has room for.
@@ -170,7 +184,7 @@ impl Service {
             self.clock.sleep(PROBATION_DELAY).await;
         }
         let info = request.worker_info();
-        let handle = self.waiters.add(&worker, &request.queues, info.clone());
+        let handle = self.waiters.add(&worker, request.claim_id.clone(), &request.queues, info.clone());
         // Read the worker's mode after adding the waiter, so that a later change wakes it.
         let mut initial_mode = Some(self.register_worker(&worker, info)?);
         // Two kinds of claim need a read barrier before they can return empty. One with an id may have been granted
@@ -197,6 +211,9 @@ impl Service {
                 let stored = self.view().worker(&worker)?;
                 has_claimable |=
                     stored.is_some_and(|stored| stored.claims.iter().any(|id| Some(id) == request.claim_id.as_ref()));
+            }
+            if handle.is_ended() {
+                return self.empty_response(handle.take_cancelled(), mode);
             }
             if !has_claimable {
                 // The run that woke this waiter may match another worker's labels.

@@ -87,6 +87,7 @@ impl QueueWaiters {
 #[derive(Default)]
 struct Waiter {
     info: AboutWorker,
+    claim_id: Option<String>,
     notify: Notify,
     state: Mutex<WakeState>,
 }
@@ -104,6 +105,8 @@ struct WakeState {
     in_flight: u64,
     /// The worker's runs that were cancelled during the wait.
     cancelled: Vec<Held>,
+    /// The worker has repeated the claim, so nobody reads this request's response.
+    is_ended: bool,
 }
 
 impl Waiter {
@@ -266,16 +269,32 @@ impl Waiters {
     }
 
     /// Adds a waiter for these queues. It stays until the handle is dropped.
-    pub fn add(&self, worker: &WorkerName, queues: &[String], info: AboutWorker) -> WaitHandle {
+    pub fn add(
+        &self,
+        worker: &WorkerName,
+        claim_id: Option<String>,
+        queues: &[String],
+        info: AboutWorker,
+    ) -> WaitHandle {
         let mut registry = self.lock();
         registry.last_number += 1;
-        let waiter = Arc::new(Waiter { info: info.clone(), ..Waiter::default() });
+        let waiter = Arc::new(Waiter { info: info.clone(), claim_id, ..Waiter::default() });
         let number = registry.last_number;
         let queues = queues.iter().map(|queue| (worker.namespace.clone(), queue.clone())).collect();
         registry.workers.entry(worker.clone()).or_default().insert(number, waiter.clone());
         *registry.per_namespace.entry(worker.namespace.clone()).or_default() += 1;
         record(&mut registry.seen, worker, info);
         WaitHandle { waiters: self.clone(), number, waiter, worker: worker.clone(), queues }
+    }
+
+    /// Ends the worker's waiting claims that have this id.
+    pub fn end(&self, worker: &WorkerName, claim_id: &str) {
+        for waiter in self.lock().workers.get(worker).into_iter().flat_map(BTreeMap::values) {
+            if waiter.claim_id.as_deref() == Some(claim_id) {
+                waiter.state().is_ended = true;
+                waiter.notify.notify_one();
+            }
+        }
     }
 
     /// Queues a registration for a worker that the log does not know, or whose metadata has changed.
@@ -402,6 +421,10 @@ impl WaitHandle {
         let mut state = self.waiter.state();
         state.woken |= std::mem::take(&mut state.woken_again);
         state.woken
+    }
+
+    pub fn is_ended(&self) -> bool {
+        self.waiter.state().is_ended
     }
 
     /// Returns whether a job was announced to the waiter since the last call.

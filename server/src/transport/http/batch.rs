@@ -154,13 +154,26 @@ pub(super) fn parse_lines<T>(
             let message = format!("the line has {} bytes, the limit is {}", text.len(), limits::BATCH_LINE_BYTES);
             Err(Rejection::new(Code::LimitExceeded, message))
         } else {
-            parse(number, text)
+            parse(number, text).map_err(|mut rejection| {
+                if has_several_values(text) {
+                    rejection.message +=
+                        &format!("; send one {what} per line, with curl by --data-binary instead of -d");
+                }
+                rejection
+            })
         });
     }
     if items.is_empty() {
         return Err(ServiceError::new(Code::MalformedJson, format!("the batch is empty; send one {what} per line")));
     }
     Ok((numbers, items))
+}
+
+/// Returns whether a line begins an array, or has objects whose line breaks were removed.
+fn has_several_values(line: &[u8]) -> bool {
+    let mut values = serde_json::Deserializer::from_slice(line).into_iter::<serde::de::IgnoredAny>();
+    line.trim_ascii_start().starts_with(b"[")
+        || (values.next().is_some_and(|first| first.is_ok()) && values.next().is_some())
 }
 
 /// Returns the idempotency key that a line gets from the key of its batch. A header cannot contain a newline, so it

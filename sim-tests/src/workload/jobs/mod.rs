@@ -145,7 +145,7 @@ impl Driver {
         let retention = self.rng.random_bool(0.3).then_some(Millis::from_secs(10));
         let settings = &QueueSettings { retention, ..QueueSettings::default() };
         self.nodes.call_with_retry(|client| async move { client.put_queue(QUEUE, settings).await }).await?;
-        for (name, unknown_task, unreadable) in [("old", Some("ordered"), 3), ("new", None, 15)] {
+        for (name, unknown_task, unreadable) in [("old", Some("ordered"), 3), ("new", None, 3)] {
             let (rng, recorder) = (SmallRng::from_rng(&mut self.rng), self.recorder.clone());
             let worker = Worker { name, unknown_task, unreadable, confirm: self.confirm, rng, recorder };
             campanile_seam::spawn(worker.run(self.nodes.clone()));

@@ -7,6 +7,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use tokio::time::sleep;
 
+use super::MAX_ATTEMPTS;
 use crate::history::{Event, Job, JobEvent};
 use crate::workload::generate::QUEUE;
 use crate::workload::nodes::{Nodes, RETRY_DELAY};
@@ -73,7 +74,10 @@ impl Worker {
         let (run, token) = (claimed.run, claimed.token);
         self.recorder.record(Event::Job(JobEvent::Claimed { job: job.clone(), run, token }));
         let is_unhandled = self.unknown_task == Some(claimed.task.as_str());
-        let is_unreadable = !is_unhandled && claimed.task != EARLY_TASK && job.number.is_multiple_of(self.unreadable);
+        // A run that all workers refuse before its last attempt would wait for minutes.
+        let may_refuse = self.unknown_task.is_some() || claimed.attempt >= MAX_ATTEMPTS;
+        let is_unreadable =
+            may_refuse && !is_unhandled && claimed.task != EARLY_TASK && job.number.is_multiple_of(self.unreadable);
         let result = if is_unhandled {
             WorkResult::Decline
         } else if self.rng.random_bool(0.02) {

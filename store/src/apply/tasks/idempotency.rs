@@ -61,10 +61,14 @@ impl Apply<'_> {
         match stored {
             Some(row) if row.expires_at > self.time && !planted!(IdempotencyForgotten) => {
                 if row.fingerprint != *fingerprint {
-                    return reject(
-                        Code::IdempotencyMismatch,
-                        format!("idempotency key {key:?} was used for another request; use a new key"),
-                    );
+                    let advice = match row.reply {
+                        Reply::Run(first) => {
+                            format!("its job, run {}, stands, and a new key would start a second one", first.run)
+                        }
+                        _ => "use a new key".to_owned(),
+                    };
+                    let message = format!("idempotency key {key:?} was used for another request; {advice}");
+                    return reject(Code::IdempotencyMismatch, message);
                 }
                 sometimes!(ResponseReplayed);
                 self.is_repeated = true;

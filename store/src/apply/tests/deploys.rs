@@ -73,6 +73,30 @@ fn it_fails_when_the_other_worker_is_gone_or_has_had_an_hour() {
 }
 
 #[test]
+fn a_run_with_attempts_left_waits_for_workers_that_have_not_started() {
+    for (level, is_deployed, state, ends_within) in [
+        (Level::V19, true, RunState::Succeeded, 60..=75),
+        (Level::V19, false, RunState::Failed, 300..=375),
+        (Level::V18, true, RunState::Failed, 0..=0),
+    ] {
+        let mut m = Machine::at_level(level).with_node();
+        m.create("a", queue_task(), None);
+        let run = m.trigger("a");
+        while refuse(&mut m, "old") == RunState::Pending {
+            if is_deployed && m.now >= at(60) {
+                let held = claim(&mut m, "new").unwrap();
+                m.complete("new", held, Completion::Succeeded { output: None });
+                break;
+            }
+            m.now = m.get_run(run).refusals_expire_at().unwrap();
+            assert!(m.attempt(run, Token::default(), AttemptAction::Retry));
+        }
+        assert_eq!((m.get_run(run).state, m.get_run(run).attempts.len()), (state, 1));
+        assert!(ends_within.contains(&(m.now.since(at(0)).0 / 1000)), "{}", m.now);
+    }
+}
+
+#[test]
 fn a_strict_queue_does_not_age_its_runs() {
     for strict_priority in [false, true] {
         let (mut m, old) = with_job(&[]);

@@ -352,7 +352,8 @@ impl Apply<'_> {
         let is_declined = matches!(item.result, Completion::Declined | Completion::Unhandled);
         let refusals = if is_declined { None } else { take_refusals(&mut run) };
         if item.result.is_unreadable()
-            && let Some(delay) = self.refuse_payload(&mut run, refusals, worker, workers)
+            && let least_wait = self.least_unreadable_wait(&run)?
+            && let Some(delay) = self.refuse_payload(&mut run, refusals, worker, workers, least_wait)
         {
             self.requeue_after(run, delay)?;
             return Ok(CompleteReply::Taken(RunState::Pending));

@@ -1,10 +1,12 @@
 //! Leaves a run to other workers if the one that claimed it cannot read its payload, as during a rolling deploy. No
-//! attempt is counted until every live worker has refused it, or [`limits::UNREADABLE_WAIT`] has passed.
+//! attempt is counted until every live worker has refused it, or [`limits::UNREADABLE_WAIT`] has passed. A run with attempts
+//! left waits at least [`limits::UNREADABLE_WAIT_MIN`], because the new workers may not have started yet.
 //!
 //! Refusals expire, and the workers are then asked again: the others may be gone, or a name may have new code.
 
 use campanile_model::{
-    EXCLUDED_WORKERS_LABEL, Millis, Refusals, Run, WorkerName, WorkerState, labels_match, limits, worker_tag,
+    Delivery, EXCLUDED_WORKERS_LABEL, Millis, Refusals, Rule, Run, WorkerName, WorkerState, labels_match, limits,
+    worker_tag,
 };
 
 use crate::apply::context::Apply;
@@ -40,6 +42,18 @@ impl Apply<'_> {
         Ok(Some(live))
     }
 
+    /// Returns how long a leased run waits for new workers. A function that has begun is refused for its journal, and
+    /// the code that wrote that has gone.
+    pub(super) fn least_unreadable_wait(&self, run: &Run) -> StoreResult<Millis> {
+        if !self.level().has(Rule::UnreadablePayloadsWait) || run.details.journal.is_some() {
+            return Ok(Millis(0));
+        }
+        let has_attempts_left = crate::lookups::run_spec(&self.read(), run.definition_key())?.is_some_and(|spec| {
+            spec.delivery != Delivery::AtMostOnce && run.counted_attempts() < spec.retry.max_attempts
+        });
+        Ok(if has_attempts_left { limits::UNREADABLE_WAIT_MIN } else { Millis(0) })
+    }
+
     /// Adds a worker to the `earlier` refusals of a leased run. Returns the delay with which the run goes back to its
     /// queue, or `None` if it fails.
     pub(super) fn refuse_payload(
@@ -48,6 +62,7 @@ impl Apply<'_> {
         earlier: Option<Box<Refusals>>,
         worker: &WorkerName,
         live: &LiveWorkers,
+        least_wait: Millis,
     ) -> Option<Millis> {
         let mut refusals = earlier.unwrap_or_else(|| Box::new(Refusals { since: self.time, ..Refusals::default() }));
         let waited = self.time.since(refusals.since);
@@ -63,7 +78,8 @@ impl Apply<'_> {
                 && row.about.queues.contains(&work.route.queue)
                 && labels_match(&work.route.labels, &row.about.labels)
         };
-        if waited >= limits::UNREADABLE_WAIT || live.as_ref().is_some_and(|live| !live.iter().any(may_read)) {
+        let have_all_refused = live.as_ref().is_some_and(|live| !live.iter().any(may_read));
+        if waited >= if have_all_refused { least_wait } else { limits::UNREADABLE_WAIT } {
             return None;
         }
         let is_excluded = self.has_room_for_exclusion(&work.route);

@@ -8,7 +8,7 @@ fn worker(name: &str) -> WorkerName {
 }
 
 fn add_waiter(waiters: &Waiters, name: &str) -> WaitHandle {
-    let handle = waiters.add(&worker(name), &["mail".into(), "post".into()], AboutWorker::default());
+    let handle = waiters.add(&worker(name), Some("1".into()), &["mail".into(), "post".into()], AboutWorker::default());
     check(&handle);
     handle
 }
@@ -64,7 +64,7 @@ fn one_namespace_cannot_take_the_last_slots() {
     let waiters = Waiters::default();
     let mut handles = Vec::new();
     while waiters.has_capacity("default") {
-        handles.push(waiters.add(&worker("a"), &["mail".into()], AboutWorker::default()));
+        handles.push(waiters.add(&worker("a"), None, &["mail".into()], AboutWorker::default()));
     }
     assert_eq!(handles.len(), limits::CLAIMS_WAITING * 5 / 6);
     assert!(waiters.has_capacity("other"));
@@ -77,7 +77,12 @@ fn only_waiters_with_matching_labels_are_woken() {
     let waiters = Waiters::default();
     let labels = |value: &str| Labels::from([("gpu".to_owned(), value.to_owned())]);
     let with = |name, labels| {
-        let handle = waiters.add(&worker(name), &["mail".into()], AboutWorker { labels, ..AboutWorker::default() });
+        let handle = waiters.add(
+            &worker(name),
+            Some("1".into()),
+            &["mail".into()],
+            AboutWorker { labels, ..AboutWorker::default() },
+        );
         check(&handle);
         handle
     };
@@ -231,7 +236,7 @@ fn take_seen_returns_current_and_recent_waiters() {
     assert_eq!(names(), ["a"]);
     let by_itself = |queue: &str| {
         let info = AboutWorker { queues: vec![queue.to_owned()], ..AboutWorker::default() };
-        waiters.add(&worker("c"), &info.queues.clone(), info)
+        waiters.add(&worker("c"), None, &info.queues.clone(), info)
     };
     let _both = ["mail", "post"].map(by_itself);
     drop(by_itself("mail"));
@@ -239,4 +244,14 @@ fn take_seen_returns_current_and_recent_waiters() {
     assert_eq!(names(), ["a", "c", "c"]);
     waiters.close();
     assert!(is_woken(&stays) && waiters.is_closed());
+}
+
+#[test]
+fn a_repeat_ends_only_the_claim_with_its_worker_and_id() {
+    let waiters = Waiters::default();
+    let handles = ["a", "b"].map(|name| add_waiter(&waiters, name));
+    waiters.end(&worker("a"), "1");
+    waiters.end(&worker("b"), "2");
+    assert_eq!(handles.each_ref().map(WaitHandle::is_ended), [true, false]);
+    assert!(handles[0].woken().now_or_never().is_some());
 }
