@@ -131,7 +131,7 @@ format: tools
 
 # The only files with unsafe code.
 UNSAFE := tools/bench/src/cluster/launcher.rs tools/globals/src/allocator.rs cli/src/commands/serve.rs \
-	raft/tests/memory.rs crates/connectors/src/kafka/topic_id.rs crates/runner/src/process/child.rs sim-tests/src/world/allocator.rs
+	raft/tests/memory.rs crates/connectors/src/kafka/native.rs crates/runner/src/process/child.rs sim-tests/src/world/allocator.rs
 
 lint: setup
 	cargo fmt --all --check
@@ -148,7 +148,7 @@ lint-sim: tools
 
 # Builds the tests with the binary, so that all of them share one build of each dependency.
 test-build: linux setup
-	cargo build $(WORKSPACE) --locked --bins --tests --example conformance
+	cargo build $(WORKSPACE) --locked --bins --tests --example conformance --example service
 
 unit: test-build
 	$(if $(call on,$(FULL)),PATH=$$PATH:$$($(find-program) beanstalkd)) $(run-tests) $(WORKSPACE) --lib --bins --tests

@@ -1,73 +1,110 @@
-//! A service with an embedded node. It schedules reminders, and serves the node's HTTP API to operators under
-//! `/schedule`.
+//! A shop on axum. Each of its three replicas embeds a node, and works on the jobs.
 //!
 //! ```sh
-//! cargo run -p campanile --example service
-//! curl -X POST 'http://127.0.0.1:8080/remind/ann?in=5s'
-//! curl http://127.0.0.1:8080/schedule/v1/namespaces/default/tasks
+//! campanile init keys --cluster 1=10.0.0.1:7801,2=10.0.0.2:7801,3=10.0.0.3:7801
+//! cargo run -p campanile --example service -- keys/node-1 127.0.0.1:8080 effects.log
+//! curl http://127.0.0.1:8080/orders -H 'content-type: application/json' -d '{"id": 1, "cents": 250000}'
 //! ```
 //!
-//! Press Ctrl-C to stop it.
+//! A file stands in for the payment provider and the carrier.
 
-use std::error::Error;
+use std::io::Write;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::{Path, Query, State};
+use anyhow::Context as _;
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::post;
-use campanile::client::{Client, NamedTask};
-use campanile::model::{HandlerTarget, Json, Millis, Schedule, Target, TaskSpec};
-use campanile::{HandlerContext, HandlerError, Listen, Node};
-use serde::Deserialize;
+use axum::{Json, Router};
+use campanile::client::{Client, Removed, SyncOptions};
+use campanile::{App, Node, Task, Wait};
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
-/// Starts a single-node cluster. For a larger cluster, set `peers` from the first start.
-pub async fn start_node(data: &std::path::Path) -> Result<Node, Box<dyn Error>> {
-    let listen = Listen::Routes("127.0.0.1:8080".into());
-    Ok(Node::builder().data(data).listen(listen).handler("remind", remind).start().await?)
+const DRAIN: Duration = Duration::from_secs(10);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// With `deny_unknown_fields`, an old replica leaves an order with a new field to the new replicas.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Order {
+    id: u64,
+    cents: u64,
 }
 
-/// The handler that the node calls when a reminder is due. If it returns an error, the run is retried later.
-async fn remind(context: HandlerContext, who: String) -> Result<String, HandlerError> {
-    println!("{who}, it is {}", context.scheduled_at);
-    Ok(format!("reminded {who}"))
+struct Shop {
+    effects: PathBuf,
 }
 
-pub fn routes(node: &Node) -> Router {
-    let router = Router::new().route("/remind/{who}", post(remind_later)).with_state(node.client());
-    router.nest("/schedule", node.router())
+impl Shop {
+    fn record(&self, effect: &str, order: &Order) -> anyhow::Result<()> {
+        let mut file = std::fs::File::options().append(true).create(true).open(&self.effects)?;
+        file.write_all(format!("{effect} {}\n", order.id).as_bytes()).context("cannot record the effect")
+    }
 }
 
-#[derive(Deserialize)]
-struct RemindQuery {
-    r#in: Millis,
+fn shop_app(client: Client, shop: Shop) -> (App<Shop>, Task<Order, ()>) {
+    let mut app = App::with_state("shop", client, shop);
+    let mail = app.task("mail").handler(async |job, order: Order| Ok(job.state().record("mail", &order)?));
+
+    // A handler that captures a value clones it for each job.
+    app.task("ship").handler(move |job, order: Order| {
+        let mail = mail.clone();
+        async move {
+            job.state().record("ship", &order)?;
+            mail.enqueue(&order).idempotency_key(format!("mail-{}", order.id)).await?;
+            Ok(())
+        }
+    });
+
+    let fulfil = app.task("fulfil").durable(&["ship"]).handler(async |job, order: Order| {
+        let (steps, shop) = (job.steps(), job.state());
+        steps.run("charge", &order, async |order, _key| shop.record("charge", order)).await?;
+        if order.cents > 100_000
+            && let Err(failure) = steps.wait::<()>("approve", Wait::new().prompt("Ship it?").timeout(DAY)).await
+        {
+            steps.run("refund", &order, async |order, _key| shop.record("refund", order)).await?;
+            return Err(failure.into());
+        }
+        Ok(steps.call::<()>("parcel", "ship", &order).await?)
+    });
+    (app, fulfil)
 }
 
-async fn remind_later(
-    State(client): State<Client>,
-    Path(who): Path<String>,
-    Query(query): Query<RemindQuery>,
-) -> Result<String, (StatusCode, String)> {
-    let target = Target::Handler(HandlerTarget::new("remind"));
-    let mut spec = TaskSpec::new(vec![Schedule::Delay(query.r#in)], target);
-    spec.payload = Some(Json::from_value(&who.into()));
-    let task = NamedTask { name: None, state: None, decided_until: None, spec };
-    match client.create_task(&task, None).await {
-        Ok(created) => Ok(format!("{}\n", created.id)),
-        Err(error) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))),
+async fn place_order(State(fulfil): State<Task<Order, ()>>, Json(order): Json<Order>) -> (StatusCode, String) {
+    match fulfil.enqueue(&order).idempotency_key(format!("order-{}", order.id)).await {
+        Ok(run) => (StatusCode::ACCEPTED, run.id.to_string()),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
     }
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let node = start_node("service-example".as_ref()).await?;
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:8080").await?;
-    println!("http://{}", listener.local_addr()?);
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().with_env_filter("info,openraft=warn").init();
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [keys, address, effects] = &arguments[..] else { anyhow::bail!("usage: service KEYS ADDRESS EFFECTS") };
+
+    let node = Node::builder().init_directory(keys)?.start().await?;
+    node.ready().await?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let (app, fulfil) = shop_app(node.client(), Shop { effects: effects.into() });
+    app.sync(SyncOptions::default().removed(Removed::Pause)).await?;
+    let worker = app.worker()?.spawn()?;
+
+    let routes = Router::new().route("/orders", post(place_order)).nest_service("/jobs", node.router());
+    let (stop, stopped) = oneshot::channel::<()>();
+    let server = axum::serve(TcpListener::bind(address).await?, routes.with_state(fulfil));
+    let server = tokio::spawn(server.with_graceful_shutdown(async { drop(stopped.await) }).into_future());
+
     tokio::select! {
-        served = axum::serve(listener, routes(&node)) => served?,
         error = node.failed() => return Err(error.into()),
-        pressed = tokio::signal::ctrl_c() => pressed?,
+        _ = terminate.recv() => drop(stop),
     }
-    node.shutdown(Duration::from_secs(10)).await?;
-    Ok(())
+    // Both waits need a limit: a stream keeps the server open, and a handler that blocks keeps the worker.
+    let _ = timeout(DRAIN + Duration::from_secs(5), async { tokio::join!(worker.shutdown(DRAIN), server) }).await;
+    Ok(node.shutdown(DRAIN).await?)
 }

@@ -1,18 +1,23 @@
 //! Configures and starts an embedded node.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use campanile_model::{LEASE_CLOCK_MARGIN, NodeId};
 use campanile_raft::ReplicaConfig;
-use campanile_seam::Clock;
+use campanile_seam::{Clock, ThreadPool, Threads};
+use campanile_server::keys::{KeyError, Keys};
 use campanile_server::{Exposed, HandlerContext, HandlerError, Handlers, NodeConfig, NodeError, Port};
 use campanile_store::engine::{Disk, FsDisk};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::init::InitSettings;
 use crate::node::{Node, Stopping};
+
+/// The most threads for requests, and for the claims and heartbeats of the node's own workers.
+const API_THREADS: usize = 8;
 
 /// How the node's HTTP API is exposed. [`Node::client`] works in every case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -71,6 +76,8 @@ pub struct NodeBuilder {
     listen: Listen,
     clock: Clock,
     config: NodeConfig,
+    /// The files that the node reloads, beside its certificates.
+    keys: Keys,
 }
 
 impl Default for NodeBuilder {
@@ -80,7 +87,15 @@ impl Default for NodeBuilder {
         let config = NodeConfig { connector: Some(std::sync::Arc::new(campanile_connectors::Connectors)), ..config };
         #[cfg(feature = "backup")]
         let config = NodeConfig { backups: Some(Arc::new(campanile_exporters::Backups)), ..config };
-        Self { id: NodeId(1), data: None, peers: BTreeMap::new(), listen: Listen::None, clock: Clock::system(), config }
+        Self {
+            id: NodeId(1),
+            data: None,
+            peers: BTreeMap::new(),
+            listen: Listen::None,
+            clock: Clock::system(),
+            config,
+            keys: Keys::default(),
+        }
     }
 }
 
@@ -92,6 +107,25 @@ impl Node {
 }
 
 impl NodeBuilder {
+    /// Takes the id, the addresses, the data directory, the certificates and the tokens from a node's directory that
+    /// `campanile init` has written, such as `keys/node-1`. The node reloads the certificates and tokens when they
+    /// change. Later calls override these settings.
+    pub fn init_directory(self, directory: impl AsRef<Path>) -> Result<Self, StartError> {
+        let unusable = |error: KeyError| StartError::Setting(error.to_string());
+        let settings = InitSettings::read(directory.as_ref()).map_err(unusable)?;
+        let keys = Keys::load(&settings.key_files(directory.as_ref())).map_err(unusable)?;
+        let builder = self.id(settings.node).data(settings.data).peers(settings.cluster);
+        let builder = builder.listen(Listen::Tcp(settings.listen)).configure(|config| {
+            config.replica.peer_listen = settings.peer;
+            config.replica.join = settings.join;
+            config.replica.tls = keys.peers.clone();
+            config.tls = keys.api.clone();
+            config.access = keys.tokens.as_ref().map(|(_, tokens)| tokens.clone());
+            config.vault = keys.vault.as_ref().map(|(_, vault)| vault.clone()).unwrap_or_default();
+        });
+        Ok(Self { keys, ..builder })
+    }
+
     /// Sets the data directory, which is created if it is missing. Every node needs its own.
     pub fn data(mut self, directory: impl Into<PathBuf>) -> Self {
         self.data = Some(Data::Directory(directory.into()));
@@ -190,10 +224,10 @@ impl NodeBuilder {
         self
     }
 
-    /// Starts the node, which runs on its own threads and on the caller's runtime. It may not have found its peers yet:
-    /// see [`Node::ready`].
+    /// Starts the node on threads of its own. Only handlers run on the caller's runtime. The node may not have found its
+    /// peers yet: see [`Node::ready`].
     pub async fn start(self) -> Result<Node, StartError> {
-        let Self { id, data, peers, listen, clock, mut config } = self;
+        let Self { id, data, peers, listen, clock, mut config, mut keys } = self;
         let data = data.ok_or(StartError::NoData)?;
         if config.slots_by_handler.values().chain([&config.handler_slots]).any(|slots| *slots == 0) {
             return Err(StartError::Setting("handlers need at least one slot".into()));
@@ -219,6 +253,9 @@ impl NodeBuilder {
         }
         // The node warns periodically while this is set, so set it only if a port really is exposed.
         config.insecure = exposed.is_some();
+        // A test cluster's clock waits for what runs on the test's runtime.
+        let own_threads = matches!(data, Data::Directory(_)).then(|| ThreadPool::start("api", API_THREADS));
+        let own_threads = own_threads.transpose().map_err(NodeError::Threads)?;
         let disk = match data {
             // The nodes of a test cluster share one clock, so the skew limit does not apply.
             Data::Disk(disk) => disk,
@@ -232,13 +269,27 @@ impl NodeBuilder {
             }
         };
         let handlers = config.handlers.clone();
-        let node = campanile_server::Node::start(config, disk, clock).await?;
+        keys.api = config.tls.clone();
+        keys.peers = config.replica.tls.clone();
+        let starting = campanile_server::Node::start_with_handlers_on(Threads::current(), config, disk, clock);
+        let node = match &own_threads {
+            Some(threads) => {
+                let node = threads.run(starting).await.map_err(NodeError::Threads)??;
+                if keys.has_files() {
+                    let watching = keys.watch(None, node.unusable_files_reporter());
+                    node.replica().supervisor().start_on(threads, "key-reload", watching);
+                }
+                node
+            }
+            None => starting.await?,
+        };
         Ok(Node {
             _stopping: Stopping(node.replica().supervisor().clone()),
             node,
             handlers,
             #[cfg(feature = "traces")]
             traces,
+            own_threads,
         })
     }
 }

@@ -15,6 +15,7 @@
 //! `tracing` subscriber or crypto provider. [`Node::failed`] reports fatal errors.
 
 mod builder;
+mod init;
 mod node;
 pub mod testing;
 

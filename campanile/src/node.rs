@@ -19,6 +19,8 @@ pub struct Node {
     pub(crate) handlers: Handlers,
     #[cfg(feature = "traces")]
     pub(crate) traces: Option<std::sync::Arc<campanile_exporters::Otlp>>,
+    /// Declared last, so that it is dropped after the node. A test cluster's node has none.
+    pub(crate) own_threads: Option<campanile_seam::ThreadPool>,
 }
 
 /// Says, when it is dropped, that the end of the node's components is no failure.
@@ -45,13 +47,18 @@ impl Node {
 
     /// Returns a client that calls this node in process, without a connection. It has the same type as a client of a
     /// remote cluster. It may outlive the node; its calls then fail with an error that says the node has shut down.
+    /// A worker that is spawned with it sends its heartbeats from the node's threads, and ends with the node.
     pub fn client(&self) -> Client {
-        Client::in_process(self.node.own_router())
+        let client = Client::in_process(self.node.own_router());
+        match self.own_threads.as_deref() {
+            Some(threads) => client.with_worker_threads(threads.clone()),
+            None => client,
+        }
     }
 
-    /// Returns the routes of the HTTP API for the host service to serve, optionally under a prefix (`Router::nest`).
-    /// The service is then responsible for who can reach them, with a `layer` or `route_layer`, and for limiting their
-    /// load. With the `console` feature, they include the web console at `/console`.
+    /// Returns the routes of the HTTP API for the host service to serve, optionally under a prefix
+    /// (`Router::nest_service`). The service is then responsible for who can reach them, with a `layer` or
+    /// `route_layer`, and for limiting their load. With the `console` feature, they include the web console at `/console`.
     pub fn router(&self) -> Router {
         self.node.router()
     }

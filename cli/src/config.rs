@@ -18,11 +18,12 @@ use std::path::{Path, PathBuf};
 
 use campanile_globals::log::LogFormat;
 use campanile_model::{Level, Millis, limits};
+use campanile_server::keys::{ENV_PREFIX, EXEC_PREFIX};
 use campanile_server::{DENIED_NETWORKS, humanize};
 use serde::{Deserialize, Serialize};
 
 pub use resolved::ServeConfig;
-pub use values::{ByteSize, Cluster, ENV_PREFIX, EXEC_PREFIX, List, NodeLabels};
+pub use values::{ByteSize, Cluster, List, NodeLabels};
 
 /// The settings that SIGHUP reloads.
 const RELOADED: [&str; 10] = [

@@ -2,9 +2,9 @@
 
 mod commands;
 mod config;
-mod files;
-mod keys;
 mod process;
+
+use campanile_server::files;
 
 fn main() -> std::process::ExitCode {
     campanile_globals::allocator::shorten_purge_delay();

@@ -8,6 +8,7 @@ use campanile_exporters::{Backups, Otlp};
 use campanile_raft::{ReplicaConfig, SnapshotPolicy, Timing};
 use campanile_runner::load_check;
 use campanile_seam::Clock;
+use campanile_server::keys::{KeyError, Keys};
 use campanile_server::{CommandsConfig, Handlers, Node, NodeConfig, NodeError, Proxies, Rules};
 use campanile_store::engine::FsDisk;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -15,7 +16,6 @@ use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::ServeConfig;
-use crate::keys::{KeyError, Keys};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
@@ -77,7 +77,7 @@ pub async fn serve(config: ServeConfig, reread: impl Fn() -> Result<ServeConfig,
         let opened = std::fs::OpenOptions::new().append(true).create(true).mode(0o640).open(path);
         opened.map_err(|source| ServeError::RunLog { path: path.display().to_string(), source })?;
     }
-    let keys = Keys::load(&config)?;
+    let keys = Keys::load(&config.keys)?;
     let node_config =
         NodeConfig { spans: spans.clone().map(|spans| spans as _), ..node_config(config, commands, &keys, proxies) };
     let start = Node::start(node_config.clone(), Arc::new(disk), Clock::system());
@@ -88,7 +88,7 @@ pub async fn serve(config: ServeConfig, reread: impl Fn() -> Result<ServeConfig,
         _ = interrupt.recv() => return Ok(()),
     };
     // Without the watcher, a token that is removed from the file would stay valid.
-    node.replica().supervisor().start("key-reload", keys.watch(hangup, node.unusable_files_reporter()));
+    node.replica().supervisor().start("key-reload", keys.watch(Some(hangup), node.unusable_files_reporter()));
     tracing::info!(node = %node_id, api = node.api_address().map(tracing::field::display), "serving");
     notify_systemd(NotifyState::Ready);
     let signal = loop {

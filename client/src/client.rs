@@ -22,6 +22,8 @@ pub struct Client {
     namespace: Arc<str>,
     /// The `traceparent` header to send with every request.
     trace: Option<HeaderValue>,
+    #[cfg(not(madsim))]
+    pub(crate) worker_threads: Option<campanile_seam::Threads>,
 }
 
 impl Client {
@@ -48,7 +50,20 @@ impl Client {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         let sender = Sender::in_process(Transport::in_process(service));
-        Self { sender: Arc::new(sender), namespace: Options::default().namespace.into(), trace: None }
+        Self {
+            sender: Arc::new(sender),
+            namespace: Options::default().namespace.into(),
+            trace: None,
+            #[cfg(not(madsim))]
+            worker_threads: None,
+        }
+    }
+
+    /// Makes the workers that are spawned with this client run on these threads, apart from their handlers.
+    #[cfg(not(madsim))]
+    #[doc(hidden)]
+    pub fn with_worker_threads(self, threads: campanile_seam::Threads) -> Self {
+        Self { worker_threads: Some(threads), ..self }
     }
 
     /// Returns a clone of this client that works in another namespace.
@@ -100,6 +115,12 @@ impl ClientBuilder {
     /// `http://host:port` or `https://host:port`, or if the CA certificates are invalid.
     pub fn build(self) -> Result<Client> {
         let namespace = self.options.namespace.as_str().into();
-        Ok(Client { sender: Arc::new(Sender::new(&self.endpoints, self.options)?), namespace, trace: None })
+        Ok(Client {
+            sender: Arc::new(Sender::new(&self.endpoints, self.options)?),
+            namespace,
+            trace: None,
+            #[cfg(not(madsim))]
+            worker_threads: None,
+        })
     }
 }

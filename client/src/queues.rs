@@ -73,6 +73,10 @@ impl Client {
 
     /// Like [`complete`](Self::complete), with all fields of a report, such as a failure's stack trace.
     pub async fn report(&self, worker: &str, runs: &[RunReport]) -> Result<Completed> {
+        self.report_within(worker, runs, Duration::MAX).await
+    }
+
+    pub(crate) async fn report_within(&self, worker: &str, runs: &[RunReport], limit: Duration) -> Result<Completed> {
         #[derive(serde::Serialize)]
         struct Request<'a> {
             worker: &'a str,
@@ -80,7 +84,9 @@ impl Client {
         }
         let request = &Request { worker, runs };
         let target = self.namespace_path().literal("/completions").finish();
-        self.send(Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?).await?.json()
+        self.send(Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?.max_timeout(limit))
+            .await?
+            .json()
     }
 
     /// Stores or reads the steps of the durable functions that a worker holds. Safe to repeat.

@@ -12,6 +12,9 @@ mod error;
 mod events;
 mod executor;
 mod expression;
+#[cfg(not(madsim))]
+#[doc(hidden)]
+pub mod files;
 #[doc(hidden)]
 pub mod health;
 mod leader;
@@ -46,6 +49,9 @@ pub use executor::{CommandsConfig, HandlerContext, HandlerError, Handlers};
 #[doc(hidden)]
 pub use expression::{Engine, Scope, Template, Variable};
 pub use node::bind_check::{Exposed, Port, Ports};
+#[cfg(not(madsim))]
+#[doc(hidden)]
+pub use node::keys;
 pub use node::{Node, NodeConfig, NodeError};
 use secrets::redact;
 pub use secrets::vault::{Vault, VaultError, VaultKeys};

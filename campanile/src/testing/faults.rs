@@ -25,8 +25,11 @@ impl Cluster {
         self.leading_node().map(id_of)
     }
 
-    /// Stops a node as a power cut would. Its handlers end at their next `await`, and their runs are retried once the
-    /// clock has passed their leases. If a majority is left, this returns when it has a leader.
+    /// Stops a node as a power cut would. If a majority is left, this returns when it has a leader.
+    ///
+    /// The handlers of [`Cluster::handler`] end at their next `await`, and their runs are retried once the clock has
+    /// passed their leases. The handlers of an app go on, as on another machine: to repeat one of its jobs, use
+    /// [`Cluster::lose_next_result`].
     pub async fn kill(&mut self, id: u64) {
         let index = self.nodes.iter().position(|node| id_of(node) == id);
         let node = self.nodes.remove(index.unwrap_or_else(|| panic!("node {id} is not running")));

@@ -61,10 +61,10 @@ impl ServeConfig {
             return Err(ConfigError::invalid("webhook_proxy", format!("cannot be used: {why}")));
         }
         ensure(self.audit_retention >= Millis::from_hours(1), "audit_retention", "must be at least 1h")?;
-        let has_auth = self.tokens.is_some();
+        let has_auth = self.keys.tokens.is_some();
         let needs_tokens = "needs --tokens, because authentication is off without it";
-        ensure(has_auth || self.issuers.is_none(), "issuers", needs_tokens)?;
-        ensure(has_auth || self.tls.as_ref().is_none_or(|tls| tls.ca.is_none()), "client_ca", needs_tokens)?;
+        ensure(has_auth || self.keys.issuers.is_none(), "issuers", needs_tokens)?;
+        ensure(has_auth || self.keys.tls.as_ref().is_none_or(|tls| tls.ca.is_none()), "client_ca", needs_tokens)?;
         ensure(self.snapshot_log_bytes >= 1 << 20, "snapshot_log_bytes", "must be at least 1MiB")?;
         ensure(self.snapshot_interval >= Millis::from_secs(1), "snapshot_interval", "must be at least 1s")?;
         ensure(self.heartbeat >= Millis(10), "heartbeat", "must be at least 10ms")?;
@@ -77,10 +77,10 @@ impl ServeConfig {
     pub(super) fn check_exposure(&self) -> Result<(), ConfigError> {
         let ports = Ports {
             api: Some(&self.listen),
-            has_tokens: self.tokens.is_some(),
-            has_tls: self.tls.is_some(),
+            has_tokens: self.keys.tokens.is_some(),
+            has_tls: self.keys.tls.is_some(),
             peer: &self.peer,
-            peers_have_tls: self.peer_tls.is_some(),
+            peers_have_tls: self.keys.peer_tls.is_some(),
         };
         ports.check().map_err(|exposed| {
             let (key, flags) = match exposed.port {

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use campanile_globals::log::LogFormat;
 use campanile_model::{Labels, Level, Millis, NodeId, ZONE_LABEL};
-use campanile_seam::tls::TlsFiles;
 use campanile_server::Networks;
+use campanile_server::keys::KeyFiles;
 
 use super::values::{parse_networks, tls_files};
 use super::{ConfigError, Settings, required};
@@ -63,27 +63,16 @@ pub struct ServeConfig {
     pub block_cache_bytes: usize,
     /// The signing secret for webhooks whose task has none.
     pub webhook_secret: Option<String>,
-    /// The file of tokens that are not stored in the Raft log. Setting it turns on authentication.
-    pub tokens: Option<PathBuf>,
-    /// The file of identity providers.
-    pub issuers: Option<PathBuf>,
-    /// The source of the keys that encrypt secrets: a file, `env:NAME` or `exec:PROGRAM`.
-    pub secret_keys: Option<PathBuf>,
+    pub keys: KeyFiles,
     /// The networks that webhooks may and may not reach.
     pub networks: Networks,
     /// The proxy for webhooks. If unset, the proxy environment variables apply.
     pub webhook_proxy: Option<String>,
-    /// The file of TLS settings for webhooks, by host name.
-    pub webhook_tls: Option<PathBuf>,
     /// How long to keep the audit log.
     pub audit_retention: Millis,
     /// The most requests per second from one caller, or 0 for no limit.
     pub requests_per_caller: u32,
     pub trusted_proxies: Vec<ipnet::IpNet>,
-    /// The API's certificate and key. Setting them turns on HTTPS.
-    pub tls: Option<TlsFiles>,
-    /// The files for mutual TLS between nodes.
-    pub peer_tls: Option<TlsFiles>,
     /// Whether other machines can reach an unprotected port, which only `--insecure` allows.
     pub insecure: bool,
     /// A snapshot is taken after this much log, and half as much is kept behind it.
@@ -160,20 +149,15 @@ impl Settings {
             min_free_disk: required("min_free_disk", merged.min_free_disk)?.0,
             block_cache_bytes,
             webhook_secret,
-            tokens,
-            issuers,
-            secret_keys,
+            keys: KeyFiles { tls, peer_tls, tokens, issuers, secret_keys, webhook_tls },
             networks: Networks {
                 denied: parse_networks("webhook_deny", merged.webhook_deny)?,
                 allowed: parse_networks("webhook_allow", merged.webhook_allow)?,
             },
             webhook_proxy,
-            webhook_tls,
             audit_retention: required("audit_retention", merged.audit_retention)?,
             trusted_proxies: parse_networks("trusted_proxies", merged.trusted_proxies)?,
             requests_per_caller: required("requests_per_caller", merged.requests_per_caller)?,
-            tls,
-            peer_tls,
             insecure: false,
             snapshot_log_bytes: required("snapshot_log_bytes", merged.snapshot_log_bytes)?.0,
             snapshot_interval: required("snapshot_interval", merged.snapshot_interval)?,

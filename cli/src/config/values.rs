@@ -14,11 +14,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{ConfigError, required};
 
-/// The prefix of a `--secret-keys` value that names an environment variable instead of a file.
-pub const ENV_PREFIX: &str = "env:";
-/// The prefix of a `--secret-keys` value that names a program that prints the keys.
-pub const EXEC_PREFIX: &str = "exec:";
-
 /// The nodes of a cluster and their peer addresses: `1=host:port,2=host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster(pub BTreeMap<NodeId, String>);

@@ -1,7 +1,8 @@
 //! Declares an app's task: its definition, and its function as a handler of the worker.
 
+use std::collections::BTreeSet;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use campanile_model::{APP_NAME_LABEL, Dst, Durable, Json, QueueTarget, Schedule, Target, TaskSpec};
@@ -14,6 +15,9 @@ use crate::worker::{Handler, Job, JobError, to_function, to_output};
 
 /// Marks the tasks that a sync may replace.
 pub(super) const APP_LABEL: &str = "campanile/app";
+
+/// The most ignored fields that a task warns of. The keys of a map could make their paths differ in every job.
+const MAX_IGNORED_FIELDS: usize = 32;
 
 /// How an attempt ends: with the run's output, or with an error.
 pub type JobResult = Result<Option<Json>, JobError>;
@@ -124,7 +128,9 @@ impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
         F: Future<Output = Result<R, JobError>> + Send + 'static,
     {
         let Self { producer, state, tasks, name, former_names, changed, mut spec, is_blocking } = self;
+        let ignored = Mutex::default();
         let handler: Handler = Arc::new(move |job: Job| -> BoxFuture<JobResult> {
+            warn_of_ignored_fields::<P>(&job, &ignored);
             let work =
                 job.payload().map(|payload| function(Context { job: job.clone(), state: state.clone() }, payload));
             Box::pin(async move {
@@ -170,5 +176,25 @@ impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
             let function = function.clone();
             async move { context.job.clone().blocking(move || function(context, payload)).await? }
         })
+    }
+}
+
+/// Warns once of each field of a payload that `P` lacks. Serde drops it, so a newer producer's job would silently run
+/// without it.
+fn warn_of_ignored_fields<P: DeserializeOwned>(job: &Job, warned: &Mutex<BTreeSet<String>>) {
+    let Some(payload) = job.claimed().payload.as_ref().map(Json::as_str).filter(|text| text.contains('{')) else {
+        return;
+    };
+    let mut fields = Vec::new();
+    let mut json = serde_json::Deserializer::from_str(payload);
+    if serde_ignored::deserialize::<_, _, P>(&mut json, |path| fields.push(path.to_string())).is_err() {
+        return;
+    }
+    for field in fields {
+        let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned.len() < MAX_IGNORED_FIELDS && warned.insert(field.clone()) {
+            let advice = "with #[serde(deny_unknown_fields)], such jobs wait for a worker that knows it";
+            tracing::warn!(task = job.task(), field, "the payload has a field that this code ignores; {advice}");
+        }
     }
 }

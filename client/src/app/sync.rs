@@ -21,7 +21,7 @@ const PAUSE_REASON: &str = "the task is no longer in its app's code";
 /// How often a task is tried while other processes change it.
 const ATTEMPTS: u32 = 5;
 
-/// Options for [`App::sync`](crate::App::sync).
+/// Options for [`App::sync`](crate::App::sync), as in `SyncOptions::default().removed(Removed::Pause)`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SyncOptions {
@@ -32,6 +32,24 @@ pub struct SyncOptions {
     /// Moves live runs out of the queues that their tasks have left.
     pub move_runs: bool,
     pub removed: Removed,
+}
+
+impl SyncOptions {
+    pub fn force(self, force: bool) -> Self {
+        Self { force, ..self }
+    }
+
+    pub fn dry_run(self, dry_run: bool) -> Self {
+        Self { dry_run, ..self }
+    }
+
+    pub fn move_runs(self, move_runs: bool) -> Self {
+        Self { move_runs, ..self }
+    }
+
+    pub fn removed(self, removed: Removed) -> Self {
+        Self { removed, ..self }
+    }
 }
 
 /// What a sync does with the app's tasks that are no longer in its code. It always warns of them.
@@ -299,7 +317,7 @@ impl Syncer<'_> {
         }
         let fires = task.state == TaskStatus::Active && (task.next.is_some() || !task.spec.triggers.is_empty());
         let result = match action {
-            Removed::Keep if fires => "it still fires",
+            Removed::Keep if fires => "it still fires, unless the sync has `Removed::Pause`",
             Removed::Keep => "it does not fire",
             Removed::Prune if is_pruned => "sync deletes it",
             Removed::Prune => "sync only pauses it while it has live or failed runs",

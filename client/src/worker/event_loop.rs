@@ -28,12 +28,14 @@ use super::job::{Job, PendingUpdate};
 use super::job_error::JobError;
 use super::lease::Lease;
 use super::log::{AttemptLog, Outbox};
-use super::report::{decline_completion, outcome_completion, release_completion, remove_newest_fields};
+use super::report::{decline_completion, log_failure, outcome_completion, release_completion, remove_newest_fields};
 use super::steps::{StepRequest, Steps, WorkerTransport};
 use crate::error::{Error, ErrorKind, Result};
 
 /// The delay after a failed call (on top of the client's own back-off), and the minimum interval between empty claims.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long the first call with a result waits for its answer. Each repeat waits twice as long, for slow links.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(2);
 /// A handler is hung if it still runs this long after its lease has ended.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// The maximum number of completions in one call.
@@ -73,6 +75,7 @@ pub(super) struct EventLoop {
     completion_call: InFlight<CompletionExchange>,
     /// The maximum number of completions in the next call. Reduced while a call is rejected as too large.
     completion_batch: usize,
+    completion_timeout: Duration,
     claim_at: Instant,
     /// When the next heartbeat is due. `None` while there is no lease to renew, or a heartbeat is in flight.
     heartbeat_at: Option<Instant>,
@@ -153,6 +156,7 @@ impl EventLoop {
             heartbeat_call: None,
             completion_call: None,
             completion_batch: MAX_COMPLETION_BATCH,
+            completion_timeout: COMPLETION_TIMEOUT,
             claim_at: now,
             heartbeat_at: None,
             complete_at: now,
@@ -485,8 +489,9 @@ impl EventLoop {
         }
         self.set_reporting(&runs, true);
         let (client, worker) = (self.worker.client.clone(), self.worker.claim.worker.clone());
+        let limit = self.completion_timeout;
         self.completion_call = Some(Box::pin(async move {
-            let response = client.report(&worker, &runs).await;
+            let response = client.report_within(&worker, &runs, limit).await;
             (runs, response)
         }));
     }
@@ -520,6 +525,7 @@ impl EventLoop {
                 let now = Instant::now();
                 self.drop_expired_completions(now);
                 self.complete_at = now + RETRY_DELAY;
+                self.completion_timeout = self.completion_timeout.saturating_mul(2);
                 if error.is_too_large() {
                     self.split_oversized_batch(&runs, &error);
                 }
@@ -527,8 +533,11 @@ impl EventLoop {
             }
         };
         self.completion_batch = MAX_COMPLETION_BATCH;
+        self.completion_timeout = COMPLETION_TIMEOUT;
         self.is_healthy = completed.runs.iter().all(|item_result| item_result.status == 200);
-        for (RunReport { run, token, result, unhandled, .. }, item_result) in runs.into_iter().zip(completed.runs) {
+        for (report, item_result) in runs.into_iter().zip(completed.runs) {
+            log_failure(&report, &item_result);
+            let RunReport { run, token, result, unhandled, .. } = report;
             // The node is of an earlier release.
             let is_too_new = item_result.code.as_deref() == Some(Code::UnknownField.as_str());
             let completion = self.attempts.get_mut(&Held { run, token }).and_then(|it| it.completion.as_mut());
@@ -582,13 +591,15 @@ impl EventLoop {
         }
     }
 
-    /// Drops the completions that could not be delivered before their leases expired. Those that outlast their leases
-    /// are kept until the deadline of a drain.
+    /// Drops the completions that could not be delivered until a lease after their leases expired: a cluster that was
+    /// down waits for them. Those that outlast their leases are kept. The deadline of a drain ends both waits.
     fn drop_expired_completions(&mut self, now: Instant) {
         let must_exit = self.worker.drain.borrow().is_some_and(|until| until <= now);
         self.attempts.retain(|held, attempt| {
             let Some(completion) = &attempt.completion else { return true };
-            let is_kept = now < attempt.lease.borrow().held_until() || (attempt.outlasts && !must_exit);
+            let held_until = attempt.lease.borrow().held_until();
+            let may_be_taken = attempt.outlasts || now < held_until + self.worker.claim.lease.to_std();
+            let is_kept = now < held_until || (may_be_taken && !must_exit);
             if !is_kept && completion.outlasts {
                 let result = completion.error.as_deref().unwrap_or("success");
                 let message = format!("giving up on reporting the result of run {}: {result}", held.run);
@@ -600,8 +611,14 @@ impl EventLoop {
 
     /// Cancels the handlers that are still running at the drain deadline, so that their runs are released.
     fn release_running(&mut self) {
-        let running = |attempt: &&mut Attempt| attempt.ownership == Ownership::Leased && attempt.completion.is_none();
-        self.attempts.values_mut().filter(running).for_each(|attempt| attempt.stop(Ownership::Releasing));
+        for (held, attempt) in &mut self.attempts {
+            if attempt.ownership == Ownership::Leased && attempt.completion.is_none() {
+                attempt.stop(Ownership::Releasing);
+                if !attempt.update.threads.is_closed() {
+                    tracing::warn!(run = %held.run, "the worker keeps this run, and waits until its thread ends");
+                }
+            }
+        }
     }
 }
 

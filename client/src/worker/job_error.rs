@@ -1,6 +1,7 @@
 //! A handler's error type.
 
 use std::any::Any;
+use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
@@ -10,13 +11,14 @@ use campanile_model::{Millis, with_causes};
 /// The longest retry delay that the cluster accepts.
 const MAX_RETRY_DELAY: Millis = Millis::from_days(7);
 
-/// A handler's failure: a message, and when to retry the run. `?` converts any error into a `JobError` that follows the
-/// task's retry policy.
+/// A handler's failure: a message, and when to retry the run. `?` converts an error, also one of `anyhow`, or a
+/// text into a `JobError` that follows the task's retry policy.
 ///
 /// ```
 /// use std::time::Duration;
 /// use campanile_client::JobError;
 ///
+/// assert_eq!(JobError::from("no stock").message(), "no stock");
 /// let gone = JobError::new("there is no such customer").never();
 /// let busy = JobError::new("the mail server is busy").after(Duration::from_secs(60));
 /// ```
@@ -35,6 +37,11 @@ impl JobError {
         Self { message: message.into(), retry: RetryAsked::Auto, is_release: false, failure: FailureKind::Error }
     }
 
+    /// Converts the one kind of error that `?` cannot: `call().await.map_err(JobError::from_boxed)?`.
+    pub fn from_boxed(error: Box<dyn Error + Send + Sync + '_>) -> Self {
+        Self::new(with_causes(&*error))
+    }
+
     /// Gives the run back without counting an attempt. It can be claimed again after this delay (at most a week).
     pub fn release(delay: Duration) -> Self {
         Self { is_release: true, ..Self::new("released").after(delay) }
@@ -47,7 +54,7 @@ impl JobError {
     }
 
     /// Says that the handler cannot read the payload, and has done nothing. The run is left to the queue's other workers,
-    /// and fails without a retry once all have refused it.
+    /// and fails without a retry once all have refused it, but with attempts left not within five minutes.
     pub fn unreadable(message: impl Into<String>) -> Self {
         Self { retry: RetryAsked::Unreadable, ..Self::new(message) }
     }
@@ -109,8 +116,8 @@ impl fmt::Debug for JobError {
     }
 }
 
-impl<E: std::error::Error> From<E> for JobError {
+impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for JobError {
     fn from(error: E) -> Self {
-        Self::new(with_causes(&error))
+        Self::new(with_causes(&*error.into()))
     }
 }

@@ -1,6 +1,7 @@
 //! Builds what a worker reports about a run.
 
-use campanile_model::api::{CompleteRun, Held, RetryAsked, RunReport, WorkResult};
+use campanile_model::RunState;
+use campanile_model::api::{CompleteRun, CompletedRun, Held, RetryAsked, RunReport, WorkResult};
 use campanile_model::{legacy_doubt, limits, text};
 
 use super::attempt::Outcome;
@@ -45,4 +46,18 @@ pub(super) fn remove_newest_fields(report: &mut RunReport) -> bool {
     }
     let was_unreadable = std::mem::take(&mut report.unreadable);
     report.output_tail.take().is_some() || was_unreadable
+}
+
+/// Logs a failed attempt once the cluster has said what follows from it. Only a run that is dead is an error.
+pub(super) fn log_failure(report: &RunReport, answer: &CompletedRun) {
+    let Some(state) = answer.state.as_deref().filter(|_| report.result == WorkResult::Fail && answer.status == 200)
+    else {
+        return;
+    };
+    let (run, error) = (report.run, report.error.as_deref().unwrap_or_default());
+    if [RunState::Failed, RunState::TimedOut].map(RunState::as_str).contains(&state) {
+        tracing::error!(%run, error, "a run has failed for good");
+    } else if state == RunState::Retrying.as_str() {
+        tracing::warn!(%run, error, "an attempt has failed, and will be retried");
+    }
 }

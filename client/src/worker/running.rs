@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use campanile_seam::Threads;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 
@@ -39,16 +40,18 @@ impl Drop for RunningWorker {
 impl WorkerBuilder {
     /// Builds the worker, and starts it. Its handlers run on the caller's runtime.
     ///
-    /// The worker of a remote cluster gets a thread and connections of its own, so that no handler delays a heartbeat.
+    /// So that no handler delays a heartbeat, the worker of a remote cluster gets a thread and connections of its own,
+    /// and that of an embedded node runs on the node's threads.
     pub fn spawn(self) -> Result<RunningWorker> {
         let failed = |error| Error::new(ErrorKind::InvalidRequest, format!("cannot start the worker: {error}"));
         let handlers = Handle::try_current().map_err(|error| failed(error.to_string()))?;
         let mut worker = self.build()?;
         let handle = worker.handle();
         let (ended, running) = watch::channel(());
+        let threads = worker.client.worker_threads.clone().unwrap_or_else(Threads::current);
+        worker.spawn = Box::new(move |handler| drop(handlers.spawn(handler)));
         if let Some(client) = worker.client.with_own_connections()? {
             worker.client = client;
-            worker.spawn = Box::new(move |handler| drop(handlers.spawn(handler)));
             let runtime =
                 Builder::new_current_thread().enable_all().build().map_err(|error| failed(error.to_string()))?;
             let run = move || {
@@ -60,7 +63,7 @@ impl WorkerBuilder {
                 .spawn(run)
                 .map_err(|error| failed(error.to_string()))?;
         } else {
-            handlers.spawn(async move {
+            threads.spawn(async move {
                 worker.run().await;
                 drop(ended);
             });

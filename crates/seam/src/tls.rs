@@ -242,6 +242,11 @@ mod with_rustls {
             Ok(Self(Arc::new(Inner { files, current, name: OnceLock::new() })))
         }
 
+        #[doc(hidden)]
+        pub fn cert_path(&self) -> &std::path::Path {
+            &self.0.files.cert
+        }
+
         /// Says which node presents the certificate. From now on, a reload keeps a certificate that a peer would accept
         /// rather than load one that it would reject.
         pub fn set_node(&self, node: u64) {

@@ -6,6 +6,8 @@ mod config;
 mod disk;
 mod fd_budget;
 mod gauges;
+#[cfg(not(madsim))]
+pub mod keys;
 mod problems;
 mod reload;
 mod scrub;

@@ -203,6 +203,12 @@ impl Journal {
 }
 
 fn output<T: DeserializeOwned>(row: &StepView) -> Result<T, JobError> {
+    // Code that asks for `()` does not read the result, so it takes any, such as that of an approval.
+    if size_of::<T>() == 0
+        && let Ok(nothing) = serde_json::from_str("null")
+    {
+        return Ok(nothing);
+    }
     serde_json::from_str(row.output.as_ref().map_or("null", Json::as_str)).map_err(|error| {
         JobError::unreadable(format!("step {:?} has a stored result that cannot be read: {error}", row.step))
     })

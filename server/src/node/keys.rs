@@ -1,4 +1,5 @@
-//! Loads a node's tokens, certificates and keys at startup, and reloads them when their files change.
+//! Loads a node's tokens, certificates and keys at startup, and reloads them when their files change. `serve` and
+//! embedded nodes share it.
 //!
 //! If a changed file is invalid, the node logs the error and keeps the old content.
 
@@ -9,16 +10,20 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_seam::tls::{Tls, TlsError};
-use campanile_server::{Egress, FileTokens, IssuerConfig, Issuers, ReceiverTls, Vault, VaultKeys};
+use campanile_seam as seam;
+use campanile_seam::tls::{Tls, TlsError, TlsFiles};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::signal::unix::Signal;
 use wait_timeout::ChildExt;
 
-use crate::config::{ENV_PREFIX, EXEC_PREFIX, ServeConfig};
 use crate::files::{read_text, text_from};
+use crate::{Egress, FileTokens, IssuerConfig, Issuers, ReceiverTls, Vault, VaultKeys};
 
+/// Marks secret keys that are in an environment variable.
+pub const ENV_PREFIX: &str = "env:";
+/// Marks secret keys that a program prints.
+pub const EXEC_PREFIX: &str = "exec:";
 /// How often the files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An `exec:` key program is run again after this many polls.
@@ -41,9 +46,26 @@ impl KeyError {
     }
 }
 
+/// Where a node's keys are.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct KeyFiles {
+    /// The API's certificate and key. Setting them turns on HTTPS.
+    pub tls: Option<TlsFiles>,
+    /// The files for mutual TLS between nodes.
+    pub peer_tls: Option<TlsFiles>,
+    /// The file of tokens that are not stored in the Raft log. Setting it turns on authentication.
+    pub tokens: Option<PathBuf>,
+    /// The file of identity providers.
+    pub issuers: Option<PathBuf>,
+    /// The source of the keys that encrypt secrets: a file, `env:NAME` or `exec:PROGRAM`.
+    pub secret_keys: Option<PathBuf>,
+    /// The file of TLS settings for webhooks, by host name.
+    pub webhook_tls: Option<PathBuf>,
+}
+
+#[derive(Default)]
 pub struct Keys {
     pub api: Option<Tls>,
-    api_cert: Option<PathBuf>,
     pub peers: Option<Tls>,
     pub tokens: Option<(PathBuf, FileTokens)>,
     pub issuers: Option<(PathBuf, Issuers)>,
@@ -62,7 +84,7 @@ struct ReceiverFiles {
 }
 
 impl Keys {
-    pub fn load(config: &ServeConfig) -> Result<Self, KeyError> {
+    pub fn load(config: &KeyFiles) -> Result<Self, KeyError> {
         let tls = |files: &Option<_>| files.clone().map(Tls::load).transpose();
         let read = |path: &PathBuf| Ok::<_, KeyError>((path.clone(), FileTokens::new(read_toml(path)?)));
         let issuers = |path: &PathBuf| {
@@ -82,7 +104,6 @@ impl Keys {
             webhook_tls: config.webhook_tls.clone(),
             egress,
             api: tls(&config.tls)?,
-            api_cert: config.tls.as_ref().map(|files| files.cert.clone()),
             peers: tls(&config.peer_tls)?,
             tokens: config.tokens.as_ref().map(read).transpose()?,
             issuers: config.issuers.as_ref().map(issuers).transpose()?,
@@ -90,18 +111,31 @@ impl Keys {
         })
     }
 
-    /// Reloads the files every second and on SIGHUP, and reports those that cannot be used. Never returns.
-    pub async fn watch(self, mut hangup: Signal, report_unusable: impl Fn(Vec<String>)) {
+    /// Returns whether there is anything to [watch](Self::watch).
+    pub fn has_files(&self) -> bool {
+        let Self { api, peers, tokens, issuers, vault, webhook_tls, egress: _ } = self;
+        [api.is_some(), peers.is_some(), tokens.is_some(), issuers.is_some(), vault.is_some(), webhook_tls.is_some()]
+            .contains(&true)
+    }
+
+    /// Reloads the files every second and at each `hangup`, and reports those that cannot be used. Returns only if reading
+    /// them panics.
+    pub async fn watch(self, mut hangup: Option<Signal>, report_unusable: impl Fn(Vec<String>)) {
         let (keys, mut last_failure, mut failed_program) = (Arc::new(self), String::new(), None);
         for round in 1_u64.. {
-            let is_hangup = tokio::time::timeout(POLL_INTERVAL, hangup.recv()).await.is_ok();
+            let signalled = async {
+                match &mut hangup {
+                    Some(hangup) => hangup.recv().await,
+                    None => std::future::pending().await,
+                }
+            };
+            let is_hangup = seam::timeout(POLL_INTERVAL, signalled).await.is_some();
             if is_hangup {
                 tracing::info!("SIGHUP: reading tokens, keys and certificates again");
             }
             let (shared, run_program) = (keys.clone(), is_hangup || round.is_multiple_of(POLLS_PER_PROGRAM_RUN));
             // A key program can block for seconds.
-            let results = tokio::task::spawn_blocking(move || shared.reload(run_program)).await;
-            let results = results.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+            let Ok(results) = seam::run_blocking(move || shared.reload(run_program)).await else { return };
             let errors = || results.iter().filter_map(|result| result.as_ref().err());
             let paths = || errors().map(|error| error.path().display().to_string());
             if run_program {
@@ -125,7 +159,7 @@ impl Keys {
         let reload = |tls: &Tls| tls.reload().map_err(KeyError::from);
         let mut results = Vec::from_iter(self.peers.as_ref().map(reload));
         // Only the peers' check can tell that a certificate is bad, and the API may have the same file.
-        if !matches!(&results[..], [Err(error)] if Some(error.path()) == self.api_cert.as_deref()) {
+        if !matches!(&results[..], [Err(error)] if Some(error.path()) == self.api.as_ref().map(Tls::cert_path)) {
             results.extend(self.api.as_ref().map(reload));
         }
         if let Some((path, tokens)) = &self.tokens {
@@ -230,7 +264,7 @@ fn run_key_program(program: &str) -> io::Result<String> {
     child.stdout.take().map_or(Ok(String::new()), text_from)
 }
 
-fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T, KeyError> {
+pub fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T, KeyError> {
     let text = read_text(path).map_err(|error| unusable(path, &error))?;
     toml::from_str(&text).map_err(|error| unusable(path, &error))
 }
@@ -252,7 +286,6 @@ mod tests {
         std::fs::write(&webhook_tls, "[\"a.example\"]\n").unwrap();
         let keys = Keys {
             api: None,
-            api_cert: None,
             peers: None,
             tokens: Some((tokens, FileTokens::default())),
             issuers: None,
