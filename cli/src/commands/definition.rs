@@ -10,7 +10,7 @@ use campanile_model::{
     CalendarRules, CatchUpPolicy, Delivery, Dst, Json, Level, Millis, OnFinish, Overlap, Schedule, Target, TaskSpec,
     Workflow,
 };
-use campanile_timer::{unify_zone, zone_in};
+use campanile_timer::{unify_zone, zone, zone_in};
 use clap::Args;
 use serde::Serialize;
 
@@ -23,6 +23,7 @@ mod file;
 mod flow;
 mod target;
 mod triggers;
+mod warnings;
 
 use calendars::CalendarFlags;
 pub use file::{FileTask, read_tasks};
@@ -53,7 +54,7 @@ struct Flags {
     /// Fire on this cron expression
     #[arg(long, value_name = "EXPR", help_heading = "Schedule")]
     cron: Vec<String>,
-    /// Time zone of the cron expressions [default: UTC]
+    /// Time zone of the cron expressions, and of --at, --start-at and --end-at [default: UTC]
     #[arg(long, value_name = "ZONE", help_heading = "Schedule")]
     tz: Option<String>,
     /// How cron expressions treat a time that a clock change skips or repeats [default: vixie]
@@ -241,8 +242,15 @@ impl Flags {
             Schedule::Cron { expression, time_zone, dst: Dst::default() }
         };
         replace(&mut spec.schedules, self.cron.into_iter().map(cron).collect(), &calendars);
-        set_cron_options(&mut spec.schedules, self.tz, self.dst)?;
-        let clock = Clock::of(&spec);
+        let has_times = !self.at.is_empty() || self.start_at.is_some() || self.end_at.is_some();
+        let has_cron = set_cron_options(&mut spec.schedules, self.tz.as_deref(), self.dst);
+        if !has_cron && (self.dst.is_some() || (self.tz.is_some() && !has_times)) {
+            let hint = "other schedules use the zone of their calendar: set it with `campanile calendar put --tz`";
+            return Err(Failure::usage("--tz and --dst need a cron schedule, and the task has none").with_hint(hint));
+        }
+        let zone = self.tz.as_deref().filter(|_| !has_cron).map(zone::find).transpose()?;
+        let clock_of = |spec: &TaskSpec| zone.clone().map_or_else(|| Clock::of(spec), Clock::new);
+        let clock = clock_of(&spec);
         replace(&mut spec.schedules, self.at.iter().map(|at| Schedule::At(clock.future(*at))).collect(), &calendars);
         replace(&mut spec.schedules, self.delay.into_iter().map(Schedule::Delay).collect(), &calendars);
         replace(&mut spec.schedules, self.every.into_iter().map(Schedule::Every).collect(), &calendars);
@@ -271,7 +279,7 @@ impl Flags {
         set(&mut spec.delivery, self.delivery);
         set(&mut spec.jitter, self.jitter);
         // --repeat may have changed the zone.
-        let clock = Clock::of(&spec);
+        let clock = clock_of(&spec);
         set_optional(&mut spec.start_at, self.start_at.map(|start| clock.future(start)));
         set_optional(&mut spec.end_at, self.end_at.map(|end| clock.future(clock.end_of(end))));
         set_optional(&mut spec.remaining, self.remaining);
@@ -393,11 +401,8 @@ pub fn diff_specs(before: &TaskSpec, after: &TaskSpec) -> Vec<String> {
     };
     let mut lines = Vec::new();
     if is_count_changed {
-        let text = |schedule: &Schedule| serde_json::to_string(schedule).unwrap_or_default();
-        let removed = before.schedules.iter().filter(|schedule| !after.schedules.contains(schedule));
-        lines.extend(removed.map(|schedule| format!("schedules: {} -> {UNSET}", text(schedule))));
-        let new = after.schedules.iter().filter(|schedule| !before.schedules.contains(schedule));
-        lines.extend(new.map(|schedule| format!("schedules: {UNSET} -> {}", text(schedule))));
+        let [old, new] = [before, after].map(|spec| serde_json::to_string(&spec.schedules).unwrap_or_default());
+        lines.push(format!("schedules: {old} -> {new}"));
     }
     let mut secrets = BTreeSet::new();
     for spec in [before, after] {
@@ -475,21 +480,17 @@ pub fn parse_json(name: &str, text: &str) -> Result<Json, Failure> {
     text.parse().map_err(|error: InvalidJson| Failure::usage(format!("{name}: {error}")))
 }
 
-/// Applies `--tz` and `--dst` to every cron schedule of the task.
-fn set_cron_options(schedules: &mut [Schedule], tz: Option<String>, new_dst: Option<Dst>) -> Result<(), Failure> {
-    let mut crons = 0;
+/// Applies `--tz` and `--dst` to every cron schedule of the task. Returns whether it has one.
+fn set_cron_options(schedules: &mut [Schedule], tz: Option<&str>, new_dst: Option<Dst>) -> bool {
+    let mut has_cron = false;
     for schedule in schedules {
         if let Schedule::Cron { time_zone, dst, .. } = schedule.base_mut() {
-            set(time_zone, tz.clone());
+            set(time_zone, tz.map(str::to_owned));
             set(dst, new_dst);
-            crons += 1;
+            has_cron = true;
         }
     }
-    if crons == 0 && (tz.is_some() || new_dst.is_some()) {
-        let hint = "other schedules use the zone of their calendar: set it with `campanile calendar put --tz`";
-        return Err(Failure::usage("--tz and --dst need a cron schedule, and the task has none").with_hint(hint));
-    }
-    Ok(())
+    has_cron
 }
 
 #[cfg(test)]

@@ -178,10 +178,11 @@ fn replacing_one_field_keeps_the_others() {
         ]
     );
     let added = definition(&["--at", "2030-01-01T00:00:00Z"]).update("a", current.clone()).unwrap();
-    let (old, new) = (r#"{"every":"1h"}"#, r#"{"at":"2030-01-01T00:00:00.000Z"}"#);
-    assert_eq!(diff_specs(&current, &added), [format!("schedules: (nothing) -> {new}")]);
+    let cron = r#"{"cron":"0 9 * * *","time_zone":"Europe/Paris","dst":"skip"}"#;
+    let (every, at) = (r#"{"every":"1h"}"#, r#"{"at":"2030-01-01T00:00:00.000Z"}"#);
+    assert_eq!(diff_specs(&current, &added), [format!("schedules: [{cron},{every}] -> [{cron},{every},{at}]")]);
     let removed = definition(&["--remove", "every"]).update("a", current.clone()).unwrap();
-    assert_eq!(diff_specs(&current, &removed), [format!("schedules: {old} -> (nothing)")]);
+    assert_eq!(diff_specs(&current, &removed), [format!("schedules: [{cron},{every}] -> [{cron}]")]);
     let back = definition(&["--remove", "label.b", "--remove", "header.x-b", "--cron", "0 9 * * *"]);
     assert_eq!(back.update("a", changed).unwrap(), current);
     assert!(definition(&["--remove", "label.c"]).update("a", current).is_err());
@@ -346,6 +347,32 @@ fn toml_values_that_json_cannot_hold_are_rejected() {
     std::fs::write(&file, "payload = [1.0, 1e400]\n[target.http]\nurl = \"http://a/\"\n").unwrap();
     let error = definition(&["-f", file.to_str().unwrap()]).new_spec().unwrap_err().summary();
     assert!(error.contains("a number is larger") && error.ends_with("(field: payload)"), "{error}");
+}
+
+#[test]
+fn an_update_warns_of_what_defeats_its_flags() {
+    let imported = ["--every", "5m", "--delivery", "at_most_once", "--label", "crontab-queue=q"];
+    for (created, flags, expected) in [
+        (&["--every", "5m"][..], &["--cron", "0 3 * * *"][..], Some("t --remove every")),
+        (&["--delay", "1h"], &["--at", "2030-01-01"], Some("t --remove delay")),
+        (&["--delay", "1h"], &["--at", "2030-01-01", "--remove", "delay"], None),
+        (&["--every", "5m"], &["--cron", "0 3 * * *", "--every", "9m"], None),
+        (&imported, &["--max-attempts", "4"], Some("one attempt")),
+        (&imported, &["--overlap", "skip"], Some("--outlast-outages")),
+        (&imported, &["--every", "9m"], None),
+    ] {
+        let before = definition(&[created, &["--queue", "q"]].concat()).new_spec().unwrap();
+        let update = definition(flags);
+        let warnings = update.update_warnings("t", &before, &update.update("t", before.clone()).unwrap());
+        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{flags:?}: {warnings:?}");
+        assert!(expected.is_none_or(|expected| warnings[0].contains(expected)), "{flags:?}: {warnings:?}");
+    }
+}
+
+#[test]
+fn the_zone_applies_to_a_time_without_an_offset() {
+    let spec = definition(&["--at", "2030-01-05T09:00", "--tz", "Europe/Berlin", "--queue", "q"]).new_spec().unwrap();
+    assert_eq!(spec.schedules, [Schedule::At("2030-01-05T08:00:00Z".parse().unwrap())]);
 }
 
 #[test]

@@ -5,9 +5,10 @@
 
 use campanile_definitions::crontab::task_of;
 use campanile_definitions::documents::read_text;
-use campanile_model::{Code, Dst, TaskStatus, Timestamp, limits};
+use campanile_model::{Code, Dst, Schedule, TaskStatus, Timestamp, limits};
 use campanile_server::{check_definition, unify_urls};
-use campanile_timer::crontab::{self, Entry, LineError};
+use campanile_timer::crontab::{self, Entry, Job, LineError};
+use campanile_timer::zone;
 use clap::{Args, Subcommand};
 
 use super::connection::Connection;
@@ -89,7 +90,8 @@ pub struct Crontab {
     /// input]
     #[arg(long, value_name = "NAME")]
     source: Option<String>,
-    /// Delete tasks from an earlier import of this crontab whose lines were removed
+    /// Delete tasks from an earlier import of this crontab whose lines were removed. A line that has only got another
+    /// schedule keeps its task
     #[arg(long, conflicts_with = "output")]
     prune: bool,
     /// Delete and change tasks even if the crontab is empty, or seems to be cut off
@@ -139,13 +141,12 @@ impl Crontab {
                 .insert(name.clone(), Existing { spec: task.value.spec.clone(), created_at: input.now, is_paused });
         }
         let lines = planner.lines()?;
-        planner.check_complete(&lines, self.destination.is_one_file())?;
+        planner.check_complete(&lines)?;
         let mut translation = Translation::default();
         translation.programs = plan::programs_of(&lines);
         for line in &lines {
-            let is_paused = planner.tasks.get(&line.name).is_some_and(|task| task.is_paused);
             let position = format!("{}:{}", self.file, line.entry.line);
-            translation.add(position, line.name.clone(), &line.spec, is_paused, line.entry.warnings.clone());
+            translation.add(position, line.name.clone(), &line.spec, line.is_paused, line.entry.warnings.clone());
             translation.warnings.extend(line.warnings.iter().cloned());
         }
         for error in &input.errors {
@@ -168,7 +169,7 @@ impl Crontab {
                 translation.left_over.insert(file.to_owned());
             }
         }
-        output.notes(planner.suggestion(&lines).as_slice());
+        output.notes(&planner.suggestions(&lines));
         self.destination.write(translation, self.queue.as_deref(), output)
     }
 
@@ -202,7 +203,7 @@ impl Crontab {
     /// Parses and validates all lines.
     fn read(&self, source: String, output: &mut Output) -> Result<Input, Failure> {
         let tz = self.tz.as_deref().unwrap_or("UTC");
-        let clock = Clock::new(campanile_timer::zone::find(tz)?);
+        let clock = Clock::new(zone::find(tz)?);
         let start_at = self.start_at.map(|when| clock.future(when));
         if let Some(start_at) = start_at.filter(|start_at| *start_at < clock.now) {
             return Err(Failure::usage(format!("--start-at {start_at} has passed: give a later time, or none")));
@@ -240,6 +241,18 @@ impl Crontab {
             let warning = "lines before the first CRON_TZ= are read as UTC, but cron uses its machine's zone: set it with \
                  --tz";
             first.warnings.push(warning.into());
+        }
+        let is_moved = |entry: &&mut Entry| {
+            let is_command = matches!(entry.job, Job::Command { .. });
+            let has_other_zone =
+                matches!(&entry.schedule, Schedule::Cron { time_zone, .. } if !zone::is_same(time_zone, tz));
+            is_command && has_other_zone
+        };
+        if let Some(first) = entries.iter_mut().find(is_moved) {
+            first.warnings.push(format!(
+                "CRON_TZ= differs from {tz}, and the cron of Debian and Ubuntu ignores it; for such a cron, remove it \
+                 and give the machine's zone as --tz"
+            ));
         }
         let is_finished = text.trim_end_matches([' ', '\t']).ends_with(['\n', '\r']);
         let unfinished_line = (!is_finished).then(|| text.lines().flat_map(|line| line.split('\r')).count());

@@ -57,6 +57,7 @@ use std::io::{self, Write as _};
 use std::num::{IntErrorKind, ParseIntError};
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use connection::Connection;
@@ -208,7 +209,7 @@ enum Command {
 pub fn main() -> ExitCode {
     let matches = groups::with_grouped_help(Cli::command()).try_get_matches();
     let parsed = matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches));
-    let cli = parsed.unwrap_or_else(|error| exit_with_usage_error(&error));
+    let cli = parsed.unwrap_or_else(|error| exit_with_usage_error(&with_tip(error)));
     let mut output = Output::new(cli.json);
     let result = cli.command.run(&cli.connection, &mut output).and_then(|()| output.flush());
     let exit = match result {
@@ -216,6 +217,28 @@ pub fn main() -> ExitCode {
         Err(failure) => failure.report(cli.json),
     };
     ExitCode::from(exit as u8)
+}
+
+/// Replaces clap's guess by spelling where it leads away from what people mean.
+fn with_tip(mut error: clap::Error) -> clap::Error {
+    let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let arguments = text(ContextKind::InvalidArg) + &text(ContextKind::PriorArg);
+    let is_for_agent = arguments.contains("--queue") && ["--shell", "--exec"].iter().any(|it| arguments.contains(it));
+    let tip =
+        if text(ContextKind::InvalidSubcommand) == "run" && text(ContextKind::SuggestedSubcommand).contains("runs") {
+            "`campanile task trigger` starts a run, and `runs` lists them"
+        } else if arguments == "--timezone" || arguments == "--time-zone" {
+            "the flag for a time zone is --tz"
+        } else if is_for_agent && error.kind() == ErrorKind::ArgumentConflict {
+            "an agent takes commands only from its own machine: give --queue here, and put the command in the file of \
+         `campanile worker run --programs`"
+        } else {
+            return error;
+        };
+    error.remove(ContextKind::SuggestedArg);
+    error.remove(ContextKind::SuggestedSubcommand);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    error
 }
 
 /// Exits as clap does, but replaces Rust's wording for an invalid integer with a plainer one.
@@ -301,6 +324,19 @@ mod tests {
     #[test]
     fn command_tree_is_valid() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn a_tip_names_what_was_meant() {
+        for (line, tip) in [
+            ("task run t", "task trigger"),
+            ("task create t --timezone UTC", "--tz"),
+            ("task create t --shell x --queue web-1", "--programs"),
+        ] {
+            let error = Cli::try_parse_from(["campanile"].into_iter().chain(line.split(' '))).err().unwrap();
+            let text = with_tip(error).to_string();
+            assert!(text.contains(tip) && !text.contains("similar"), "{text}");
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::output::{Output, excerpt, json_name, key_values, or_dash, pairs, tabl
 use super::recovery;
 use super::steps::{self, describe_state};
 use super::task::logs::{self, LONG_POLL_WAIT};
-use super::task::trigger::{delay_or_time, wait_for_end};
+use super::task::trigger::{delay_or_time, wait_for_end, warn_of_zone};
 use super::task::{executed_by, origin, print_triggered};
 use super::times::{Clock, When};
 use super::words::{self, words};
@@ -206,8 +206,10 @@ impl Run {
             Self::Cancel { id: Some(id), force: true, .. } => client.force_cancel_run(id).await?,
             Self::Cancel { id: Some(id), grace, force: false, .. } => client.cancel_run_within(id, grace).await?,
             Self::Reschedule { id, delay, at } => {
-                let (delay, at) = delay_or_time(delay, at);
-                client.reschedule_run(id, &RescheduleRequest::new(delay, at)).await?
+                let (delay, instant) = delay_or_time(delay, at);
+                let run = client.reschedule_run(id, &RescheduleRequest::new(delay, instant)).await?;
+                warn_of_zone(client, &run.task_id.to_string(), at, output).await;
+                run
             }
             Self::Prioritize { id, priority } => client.prioritize_run(id, priority).await?,
         };

@@ -55,6 +55,8 @@ pub enum Task {
     #[command(after_help = examples::TASK_LIST)]
     List(list::List),
     /// Update single fields of a task with flags, or replace its definition with a file
+    ///
+    /// A schedule flag replaces the schedules of its own kind, and keeps the others.
     #[command(after_help = examples::TASK_UPDATE)]
     Update {
         /// Task name or id
@@ -219,10 +221,12 @@ impl Task {
                 let current = client.get_task(&name).await?;
                 let version = version.unwrap_or(current.version);
                 let spec = definition.update(&current.name, current.spec.clone())?;
+                let warnings = definition.update_warnings(&current.name, &current.spec, &spec);
                 let task = NamedTask { name: Some(current.name), state: None, decided_until: None, spec };
                 let written = client.put_task(&name, &task.spec, Condition::Version(version)).await;
                 let written = written.map_err(|error| definition.locate(0, &task, error))?;
                 output.notes(&definition::diff_specs(&current.spec, &task.spec));
+                warnings.iter().for_each(|warning| output.note(&format!("warning: {warning}")));
                 print_written(output, &written)
             }
             Self::Get { name, status } if status || !output.is_json() => {

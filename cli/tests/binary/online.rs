@@ -478,18 +478,17 @@ fn import_creates_updates_skips_and_prunes() {
     // In the next import, only one line is left.
     std::fs::write(&file, "# name: same\n* * * * * GET http://127.0.0.1:9000/a\n").unwrap();
     let page = json!({"items": [imported("same", 1), imported("gone", 1)]});
-    let answers = || vec![(200, imported("same", 1)), (200, page.clone()), (200, written("gone", "deleted"))];
-    let left =
-        MockApi::start(answers()).succeeds(&["import", "crontab", "--source", "crontab", file.to_str().unwrap()]);
+    let answers = vec![(200, imported("same", 1)), (200, page.clone())];
+    let left = MockApi::start(answers).succeeds(&["import", "crontab", "--source", "crontab", file.to_str().unwrap()]);
     assert!(left.contains("1 unchanged, 1 left_over") && left.contains("--prune"), "{left}");
-    let api = MockApi::start(answers());
+    let api = MockApi::start(vec![(200, page), (200, written("gone", "deleted"))]);
     assert!(
         api.succeeds(&["import", "crontab", "--source", "crontab", file.to_str().unwrap(), "--prune"])
             .contains("1 deleted")
     );
     let expected =
         ["GET /v1/namespaces/default/tasks?label=crontab%3Dcrontab", "DELETE /v1/namespaces/default/tasks/gone"];
-    assert_eq!(api.request_lines()[1..], expected);
+    assert_eq!(api.request_lines(), expected);
 }
 
 #[test]
@@ -502,10 +501,12 @@ fn import_dry_run_reports_changes_and_writes_nothing() {
     std::fs::write(&file, crontab).unwrap();
     let dry_run = ["import", "crontab", "--source", "crontab", file.to_str().unwrap(), "--dry-run", "--json"];
     let existing = || vec![problem(404, "task_not_found"), (200, imported("same", 1)), (200, imported("moved", 5))];
-    for (prune, gone) in [(&[][..], "left_over"), (&["--prune"][..], "would_delete")] {
-        let mut answers = existing();
-        answers.push((200, namespace(json!({}))));
-        answers.push((200, json!({"items": [imported("same", 1), imported("gone", 1)]})));
+    let page = (200, json!({"items": [imported("same", 1), imported("moved", 5), imported("gone", 1)]}));
+    let quota = (200, namespace(json!({})));
+    for (prune, answers, gone) in [
+        (&[][..], [existing(), vec![quota.clone(), page.clone()]].concat(), "left_over"),
+        (&["--prune"][..], vec![page, problem(404, "task_not_found"), quota], "would_delete"),
+    ] {
         let api = MockApi::start(answers);
         let lines: Value = serde_json::from_str(&api.succeeds(&[&dry_run[..], prune].concat())).unwrap();
         let results: Vec<_> = lines.as_array().unwrap().iter().map(|line| &line["result"]).collect();
@@ -531,16 +532,16 @@ fn import_over_quota_writes_nothing() {
     let file = dir.path().join("crontab");
     std::fs::write(&file, "@daily http://127.0.0.1:9000/a\n@daily http://127.0.0.1:9000/b\n").unwrap();
     let new = || problem(404, "task_not_found");
-    let api = MockApi::start(vec![new(), new(), (200, namespace(json!({"tasks": 4})))]);
+    let none = || (200, json!({"items": []}));
+    let api = MockApi::start(vec![none(), new(), new(), (200, namespace(json!({"tasks": 4})))]);
     let output = api.run(&["import", "crontab", "--source", "crontab", file.to_str().unwrap()]);
     let printed = String::from_utf8(output.stderr).unwrap();
-    assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 3), "nothing is written: {printed}");
+    assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 4), "nothing is written: {printed}");
     assert!(printed.contains("nothing was imported") && printed.contains("has 3 tasks and 2 more"), "{printed}");
 
     std::fs::write(&file, "* * * * * x\n* * * * * cat%long text\n* * * * * y\n").unwrap();
     for dry_run in [&[][..], &["--dry-run"]] {
-        let none = (200, json!({"items": []}));
-        let api = MockApi::start(vec![none, new(), new(), new(), (200, namespace(json!({"payload_bytes": 5})))]);
+        let api = MockApi::start(vec![none(), new(), new(), new(), (200, namespace(json!({"payload_bytes": 5})))]);
         let output = api
             .run(&[&["import", "crontab", "--source", "crontab", "--exec", file.to_str().unwrap()], dry_run].concat());
         let printed = String::from_utf8(output.stderr).unwrap();
@@ -603,11 +604,12 @@ fn import_without_exec_permission_writes_nothing() {
     let file = dir.path().join("crontab");
     std::fs::write(&file, "@daily http://127.0.0.1:9000/a\n# name: b\n@daily /bin/true\n").unwrap();
     let new = || problem(404, "task_not_found");
-    let api = MockApi::start(vec![new(), new(), (200, namespace(json!({}))), problem(403, "forbidden")]);
+    let none = (200, json!({"items": []}));
+    let api = MockApi::start(vec![none, new(), new(), (200, namespace(json!({}))), problem(403, "forbidden")]);
     let output = api.run(&["import", "crontab", "--source", "crontab", "--exec", file.to_str().unwrap()]);
     let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{printed}");
-    assert_eq!(api.request_lines()[3..], ["PUT /v1/namespaces/default/tasks/b"], "nothing is written");
+    assert_eq!(api.request_lines()[4..], ["PUT /v1/namespaces/default/tasks/b"], "nothing is written");
     assert!(printed.contains("nothing was imported") && printed.contains("line 3: forbidden as scripted"), "{printed}");
 }
 

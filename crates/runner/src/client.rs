@@ -33,6 +33,7 @@ struct Shared {
     clock: Clock,
     on_isolation: IsolationCallback,
     keeps_processes: bool,
+    allows_setuid: bool,
     connection: Mutex<Connection>,
 }
 
@@ -69,8 +70,24 @@ impl Commands {
     /// Starts the runner immediately, so that it kills processes left by an earlier runner and reports its isolation
     /// method.
     pub fn new(runner: PathBuf, rules: Rules, clock: Clock, on_isolation: IsolationCallback) -> Self {
-        let shared =
-            Shared { runner, rules, clock, on_isolation, keeps_processes: false, connection: Mutex::default() };
+        Self::connected(runner, rules, clock, on_isolation, false)
+    }
+
+    /// Like [`Self::new`], for an agent. With `allows_setuid`, its programs may gain privileges. A process that has
+    /// become another user may then be impossible to kill, and its program has no result until it ends.
+    pub fn for_agent(runner: PathBuf, rules: Rules, allows_setuid: bool) -> Self {
+        Self::connected(runner, rules, Clock::system(), Arc::new(|_| ()), allows_setuid)
+    }
+
+    fn connected(
+        runner: PathBuf,
+        rules: Rules,
+        clock: Clock,
+        on_isolation: IsolationCallback,
+        allows_setuid: bool,
+    ) -> Self {
+        let connection = Mutex::default();
+        let shared = Shared { runner, rules, clock, on_isolation, keeps_processes: false, allows_setuid, connection };
         let commands = Self(Arc::new(shared));
         let connected = commands.connect(&mut lock(&commands.0.connection));
         if let Err(error) = connected {
@@ -117,6 +134,7 @@ impl Commands {
             clock: self.0.clock.clone(),
             on_isolation: self.0.on_isolation.clone(),
             keeps_processes: true,
+            allows_setuid: self.0.allows_setuid,
             connection: Mutex::default(),
         };
         Self(Arc::new(shared)).start(program, until, on_output)
@@ -149,6 +167,9 @@ impl Commands {
         messages::write(&self.0.rules, &mut handshake);
         if self.0.keeps_processes {
             messages::write(&ToRunner::KeepProcesses, &mut handshake);
+        }
+        if self.0.allows_setuid {
+            messages::write(&ToRunner::AllowSetuid, &mut handshake);
         }
         let mut write = move || -> io::Result<()> {
             input.write_all(&handshake)?;

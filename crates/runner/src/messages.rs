@@ -35,6 +35,8 @@ pub enum ToRunner {
     },
     /// The runner gets only one program. If that exits by itself, its remaining processes keep running.
     KeepProcesses,
+    /// Later programs may gain privileges through setuid and setgid files.
+    AllowSetuid,
 }
 
 #[derive(Clone, Debug, Encode, Decode)]

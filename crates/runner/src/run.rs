@@ -7,6 +7,9 @@ use campanile_model::{CloudEvent, Completion, ExecTarget, Json, Millis, json, li
 
 use crate::program::{ATTEMPT_VAR, End};
 
+/// How the note on killed processes begins. It is all that released agents report of them, so it must never change.
+const KILLED_NOTE: &str = "killed because still running";
+
 /// Returns the environment variables that describe a run.
 pub fn variables(run: &ClaimedRun, cluster_tag: Option<&str>) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::from([
@@ -76,8 +79,14 @@ impl End {
     /// Names the processes that outlived the program and were killed, if there were any.
     pub fn killed_note(&self) -> Option<String> {
         let Self::ExitedLeaving(_, killed) = self else { return None };
-        Some(format!("killed because still running {} after the command exited: {killed}", limits::BACKGROUND_GRACE))
+        Some(format!("{KILLED_NOTE} {} after the command exited: {killed}", limits::BACKGROUND_GRACE))
     }
+}
+
+/// Returns the [note on killed processes](End::killed_note) if that is what a run's output has.
+pub fn killed_note_in(output: &Json) -> Option<String> {
+    let note: String = json::Text::of(output.as_str()).fields()?.get("warning")?.read().ok()?;
+    note.starts_with(KILLED_NOTE).then_some(note)
 }
 
 #[cfg(test)]

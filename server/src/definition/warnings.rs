@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use campanile_model::api::Warning;
 use campanile_model::json::Text;
 use campanile_model::{
-    CalendarSpec, Join, Millis, Overlap, Schedule, Step, TaskChange, TaskReply, TaskSpec, TaskStatus, Timestamp, limits,
+    CalendarSpec, Delivery, Join, Millis, Overlap, Retry, Schedule, Step, Target, TaskChange, TaskReply, TaskSpec,
+    TaskStatus, Timestamp, limits,
 };
 use campanile_timer::Calendar;
 
@@ -26,7 +27,32 @@ pub fn warnings(spec: &TaskSpec) -> Vec<Warning> {
         campanile_timer::cron_warnings(expression).into_iter().map(warning).collect()
     };
     let of_schedules = spec.schedules.iter().enumerate().flat_map(of_schedule);
-    of_schedules.chain(unused_by_workflow(spec)).chain(races_with_undos(spec)).collect()
+    let defeated = [unused_attempts(spec), rate_before_queue(spec)].into_iter().flatten();
+    of_schedules.chain(defeated).chain(unused_by_workflow(spec)).chain(races_with_undos(spec)).collect()
+}
+
+/// Warns of attempts that `at_most_once` does not allow. The default number was not asked for.
+fn unused_attempts(spec: &TaskSpec) -> Option<Warning> {
+    let attempts = spec.retry.max_attempts;
+    let is_asked = attempts > 1 && attempts != Retry::default().max_attempts;
+    (is_asked && spec.delivery == Delivery::AtMostOnce && spec.target.workflow().is_none()).then(|| {
+        let message = format!(
+            "a run gets one attempt, not {attempts}, because its delivery is at_most_once; retries need at_least_once"
+        );
+        Warning::new("one_attempt", message).with_field("retry.max_attempts")
+    })
+}
+
+/// Warns that `rate_limit` does not pace a queue's workers. To hold runs back there would let a paused queue block a key
+/// that other tasks share.
+fn rate_before_queue(spec: &TaskSpec) -> Option<Warning> {
+    let (Some(_), Target::Queue(queue)) = (&spec.rate_limit, &spec.target) else { return None };
+    let message = format!(
+        "it limits how fast runs enter the queue {0}, so those that gather while no worker runs start together; to limit \
+         their starts, set the queue's rate with `campanile queue set {0} --rate`",
+        queue.name
+    );
+    Some(Warning::new("rate_before_queue", message).with_field("rate_limit"))
 }
 
 /// Warns of a race between steps that have undos: a loser that succeeds too is not undone.
@@ -62,7 +88,7 @@ fn unused_by_workflow(spec: &TaskSpec) -> Vec<Warning> {
     if spec.target.workflow().is_none() {
         return Vec::new();
     }
-    let plain = TaskSpec::new(Vec::new(), campanile_model::Target::Workflow(Box::default()));
+    let plain = TaskSpec::new(Vec::new(), Target::Workflow(Box::default()));
     let fields = [("retry", spec.retry != plain.retry), ("timeout", spec.timeout != plain.timeout)];
     let warning = |(field, _): (&str, bool)| {
         let message = format!("a workflow run has one attempt and no timeout; set `defaults.{field}` for its steps");
@@ -73,8 +99,8 @@ fn unused_by_workflow(spec: &TaskSpec) -> Vec<Warning> {
 
 /// Warns where a captured output would have `***` in place of a hidden value.
 pub(super) fn masked_output(spec: &mut TaskSpec) -> Vec<Warning> {
+    use campanile_model::Level;
     use campanile_model::secrets::{is_secret_header, is_secret_variable};
-    use campanile_model::{Level, Target};
     let warning = |(path, target): (std::borrow::Cow<'_, str>, &mut Target)| {
         let (field, name, advice) = match &*target {
             Target::Exec(exec) if exec.capture => (
@@ -209,7 +235,7 @@ pub fn spent_delays(spec: &TaskSpec, now: Timestamp) -> Vec<Warning> {
 
 #[cfg(test)]
 mod tests {
-    use campanile_model::{Dedup, DedupMode, HttpTarget, LogPosition, Next, Partition, Target, TaskId};
+    use campanile_model::{Dedup, DedupMode, HttpTarget, LogPosition, Next, Partition, QueueTarget, TaskId};
 
     use super::*;
 
@@ -242,6 +268,17 @@ mod tests {
     fn fires(spec: &TaskSpec, reply: &TaskReply) -> Vec<bool> {
         let warnings = PastInstants::of(spec, NOW).warnings(reply);
         warnings.iter().map(|warning| !warning.message.ends_with("does not fire then")).collect()
+    }
+
+    #[test]
+    fn a_value_that_another_setting_defeats_gets_a_warning() {
+        let codes = |spec: &TaskSpec| warnings(spec).into_iter().map(|warning| warning.code).collect::<Vec<_>>();
+        let mut spec = TaskSpec { delivery: Delivery::AtMostOnce, ..at(&[]) };
+        spec.rate_limit = serde_json::from_str(r#"{"key": "k", "rate": "2/s"}"#).unwrap();
+        assert_eq!(codes(&spec), [""; 0]);
+        spec.retry.max_attempts = 3;
+        spec.target = Target::Queue(QueueTarget::new("q"));
+        assert_eq!(codes(&spec), ["one_attempt", "rate_before_queue"]);
     }
 
     #[test]

@@ -15,7 +15,8 @@ pub fn check_definition(namespace: &str, found: &api::Finding) -> Finding {
     let report =
         if code.starts_with("backup_") || ["overdue", "no_member"].contains(&code) { problem } else { warning };
     let kind = if found.kind == "alert" { "alert rule" } else { &found.kind };
-    report(None, format!("{kind} {} of namespace {namespace}: {}", found.name, found.warning.message))
+    let finding = report(None, format!("{kind} {} of namespace {namespace}: {}", found.name, found.warning.message));
+    if ["worker_full", "processes_killed"].contains(&code) { finding.urgent() } else { finding }
 }
 
 pub fn check_token(token: &TokenView, now: Timestamp) -> Option<Finding> {

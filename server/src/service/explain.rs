@@ -15,6 +15,7 @@ use campanile_raft::RunQuery;
 use campanile_store::{RunBlob, View, WorkerQuery};
 
 use super::explain_workflow::{explain_parked, explain_workflow};
+use super::machines::all_full;
 use super::selectors::serves;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 
@@ -214,6 +215,8 @@ impl Service {
                     (Why::InLine, detail, None)
                 } else if let Some(missing) = describe_no_workers(view, namespace, name, &work.route.labels, now)? {
                     (Why::NoWorkers, missing, None)
+                } else if let Some(full) = all_full(view, (namespace, name), &work.route.labels, now)? {
+                    (Why::InLine, full.description, None)
                 } else if work.route.labels.contains_key(EXCLUDED_HANDLERS_LABEL) {
                     (Why::InLine, "some workers have no handler for it, so it waits for one of the others".into(), None)
                 } else {

@@ -1,10 +1,15 @@
 //! Operations on machines: takes their agents' reports, describes them, and finds those that are lost.
 
+use std::collections::BTreeSet;
+
 use campanile_model::api::{Finding, MachineReport, MachineRun, MachineStatus, Warning, WorkerView};
-use campanile_model::{Code, Command, Millis, Timestamp, WorkerName, WorkerState, limits};
+use campanile_model::{
+    Code, Command, Labels, Millis, Run, TaskId, Timestamp, WorkerName, WorkerState, labels_match, limits,
+};
 use campanile_store::{View, WorkerQuery};
 
 use super::field_checks::{check_bytes, check_count, check_worker};
+use super::selectors::serves;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 use crate::definition::check_queue_name;
 
@@ -78,6 +83,56 @@ pub(super) fn describe(view: &View, name: String, row: WorkerState, now: Timesta
         machine.last_runs = last_runs;
     }
     Ok(worker)
+}
+
+/// The task that takes the most slots of a machine that has none left.
+pub(super) struct FullMachine {
+    pub task: TaskId,
+    pub description: String,
+}
+
+/// Describes one of a queue's workers with these labels, if all of them are machines without a free slot.
+pub(super) fn all_full(
+    view: &View,
+    (namespace, queue): (&str, &str),
+    labels: &Labels,
+    now: Timestamp,
+) -> ServiceResult<Option<FullMachine>> {
+    let mut query = WorkerQuery { namespace: namespace.to_owned(), after: None, max: limits::PAGE_ITEMS };
+    let mut last = None;
+    loop {
+        let page = view.list_workers(&query)?;
+        for (name, row) in page.items {
+            if serves(queue, &name, &row, now) && row.may_claim_from(queue) && labels_match(labels, &row.about.labels) {
+                if row.machine.as_ref().is_none_or(|machine| Some(machine.report.running) < row.about.capacity) {
+                    return Ok(None);
+                }
+                last = Some((name, row));
+            }
+        }
+        query.after = page.next;
+        if query.after.is_none() {
+            return last.map_or(Ok(None), |(name, row)| describe_full(view, &name, &row));
+        }
+    }
+}
+
+/// A full machine's last claims show which tasks have taken its slots.
+fn describe_full(view: &View, name: &str, row: &WorkerState) -> ServiceResult<Option<FullMachine>> {
+    let Some((machine, slots)) = row.machine.as_ref().zip(row.about.capacity) else { return Ok(None) };
+    let is_here = |run: &Run| run.lease().is_some_and(|lease| lease.worker == name);
+    let tasks: BTreeSet<TaskId> =
+        view.live_among(&machine.last_runs)?.into_iter().filter(is_here).map(|run| run.task).collect();
+    let mut counts = Vec::new();
+    for task in tasks {
+        let Some(task) = view.task(task)? else { continue };
+        let live = view.live_among(&view.live_runs_of(&task, limits::PAGE_ITEMS_DEFAULT + slots as usize)?)?;
+        counts.push((live.into_iter().filter(is_here).count().max(1), task));
+    }
+    Ok(counts.into_iter().max_by_key(|(count, _)| *count).map(|(count, task)| FullMachine {
+        task: task.id,
+        description: format!("the agent {name} is full: task {} has {count} of its {slots} slots", task.display_name()),
+    }))
 }
 
 /// Finds the machines that are lost, or whose name several processes use. The last finding counts those beyond a page.

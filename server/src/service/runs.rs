@@ -2,8 +2,8 @@
 
 use campanile_model::api::{LedgerLineView, LedgerView, RunView};
 use campanile_model::{
-    CloudEvent, Code, Command, Json, Millis, OccurrenceId, Origin, Reason, Run, RunId, RunState, TaskId, TaskName,
-    TaskState, Timestamp, limits,
+    CloudEvent, Code, Command, EXEC_QUEUE, Json, Millis, OccurrenceId, Origin, QueueStage, Reason, Run, RunId,
+    RunState, TaskId, TaskName, TaskState, Timestamp, WorkerName, limits,
 };
 use campanile_seam::knob;
 use campanile_store::{LedgerQuery, LedgerRecord, RunBlob, RunQuery, View};
@@ -196,6 +196,24 @@ pub(super) fn output_of(view: &View, run: &Run) -> ServiceResult<Option<Json>> {
     Ok(if run.may_have_output() { view.run_blob(run.id, RunBlob::Output)? } else { None })
 }
 
+/// Returns the runner's note, if a program has succeeded but left processes that were killed.
+pub(super) fn killed_processes(view: &View, run: &Run) -> ServiceResult<Option<String>> {
+    let Some(work) = run.work.as_ref().filter(|_| run.state == RunState::Succeeded) else { return Ok(None) };
+    // The outputs of other workers may be large, and have no such note.
+    let is_program = match &work.stage {
+        _ if work.route.queue == EXEC_QUEUE => true,
+        QueueStage::Leased(lease) => {
+            let worker = WorkerName { namespace: work.route.namespace.clone(), name: lease.worker.clone() };
+            view.worker(&worker)?.is_some_and(|row| row.machine.is_some())
+        }
+        _ => false,
+    };
+    if !is_program {
+        return Ok(None);
+    }
+    Ok(output_of(view, run)?.as_ref().and_then(campanile_runner::killed_note_in))
+}
+
 fn with_output(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
     Ok(RunView { output: output_of(view, &run)?, ..summary(view, run, task)? })
 }
@@ -203,7 +221,8 @@ fn with_output(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
 /// Builds a run's view without its payload and output.
 pub(super) fn summary(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
     let workflow = if run.is_workflow() { view.workflow_run(run.id)? } else { None };
-    let summary = RunView::new(run, Some(task));
+    let processes_killed = killed_processes(view, &run)?.is_some();
+    let summary = RunView { processes_killed, ..RunView::new(run, Some(task)) };
     let Some(workflow) = workflow else { return Ok(summary) };
     let ending = workflow.outcome.filter(|_| !summary.state.is_finished());
     let (paused, failed_undos) = (workflow.paused, workflow.failed_undos);

@@ -3,13 +3,15 @@
 
 use campanile_model::api::{Finding, Warning};
 use campanile_model::{
-    Labels, Millis, NODE_LABEL, NodeId, NodeInfo, QueueStage, RunState, TaskId, TaskState, TaskStatus, Timestamp,
+    Labels, Millis, NODE_LABEL, NodeId, NodeInfo, Run, RunState, TaskId, TaskState, TaskStatus, Timestamp,
     labels_match, limits, node_labels, parse_private_queue,
 };
 use campanile_store::View;
 
 use super::ServiceResult;
 use super::explain::describe_no_workers;
+use super::machines::all_full;
+use super::runs::killed_processes;
 
 /// How late an occurrence may be, and how long runs may wait before it matters whether anybody can take them.
 const MAX_LATENESS: Millis = Millis::from_mins(1);
@@ -25,6 +27,19 @@ pub(super) fn overdue(view: &View, task: &TaskState, now: Timestamp) -> Option<W
             format!("its occurrence of {} has not fired; `campanile task why` says more", next.due_at),
         )
     })
+}
+
+/// Warns if the task's last run succeeded although some of its processes were killed.
+pub(super) fn killed_work(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>> {
+    let Some((id, RunState::Succeeded, _)) = task.history.results.last else { return Ok(None) };
+    let Some(run) = view.run(id)? else { return Ok(None) };
+    Ok(killed_processes(view, &run)?.map(|note| {
+        let message = format!(
+            "run {id} succeeded, but left processes that were {note}; make the command wait for them, or on an agent \
+             set `keep_processes`"
+        );
+        Warning::new("processes_killed", message)
+    }))
 }
 
 /// Warns if the task runs on nodes, and no member has its labels.
@@ -61,19 +76,26 @@ pub(super) fn unserved_queues(view: &View, namespace: &str, now: Timestamp) -> S
         }
         let wanted = queue.selectors().iter().filter(|selector| selector.waiting > 0).map(|selector| &selector.labels);
         for labels in wanted.chain((queue.waiting_for(&any) > 0).then_some(&any)) {
-            let Some(why) = describe_no_workers(view, namespace, &name, labels, now)? else { continue };
-            let example =
-                view.runs_in_queue((namespace, &name), None, limits::PAGE_ITEMS)?.items.into_iter().find(|run| {
-                    run.work.as_ref().is_some_and(|work| {
-                        work.route.labels == *labels && matches!(work.stage, QueueStage::Waiting { .. })
-                    })
+            let waiting = || -> ServiceResult<Vec<Run>> {
+                let mut runs = view.runs_in_queue((namespace, &name), None, limits::PAGE_ITEMS)?.items;
+                runs.retain(|run| {
+                    run.is_in_queue() && run.work.as_ref().is_some_and(|work| work.route.labels == *labels)
                 });
-            let example = example.map(|run| format!("; one is run {}", run.id)).unwrap_or_default();
-            findings.push(Finding::new(
-                "queue",
-                &name,
-                Warning::new("no_workers", format!("its runs wait: {why}{example}")),
-            ));
+                Ok(runs)
+            };
+            let warning = if let Some(why) = describe_no_workers(view, namespace, &name, labels, now)? {
+                let example = waiting()?.first().map(|run| format!("; one is run {}", run.id)).unwrap_or_default();
+                Warning::new("no_workers", format!("its runs wait: {why}{example}"))
+            } else if let Some(full) = all_full(view, (namespace, &name), labels, now)?
+                // A backlog of the task that fills the agent is what a queue is for.
+                && let Some(other) = waiting()?.iter().find(|run| run.task != full.task)
+            {
+                let message = format!("run {} of another task waits, because {}", other.id, full.description);
+                Warning::new("worker_full", message)
+            } else {
+                continue;
+            };
+            findings.push(Finding::new("queue", &name, warning));
         }
     }
     Ok(findings)

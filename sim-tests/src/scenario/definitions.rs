@@ -84,7 +84,7 @@ impl Definitions {
                     let mut spec = reader::crontab::task_of(&entry);
                     replace_secrets(&mut spec, |_| true);
                     let own = campanile_server::definition_warnings(&spec).into_iter().map(|warning| warning.message);
-                    let own: BTreeSet<String> = own.chain(entry.warnings).collect();
+                    let own: BTreeSet<String> = own.chain(entry.sandbox_warnings()).chain(entry.warnings).collect();
                     warnings.extend(own.iter().map(|warning| format!("{name}:{}:1: {warning}", entry.line)));
                     all.tasks.insert(entry.name, spec);
                 }

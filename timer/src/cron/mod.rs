@@ -37,7 +37,7 @@ impl Cron {
         let in_cron = |rejection: Rejection| rejection.with_field("cron");
         let (zone, expression) = split_zone(expression, time_zone)?;
         let pattern = Pattern::parse(expression, spread)
-            .map_err(|rejection| in_cron(extra_field_error(expression, spread).unwrap_or(rejection)))?;
+            .map_err(|rejection| in_cron(with_extra_field_hint(rejection, expression, spread)))?;
         let cron = Self { pattern, zone, dst };
         if cron.next_after(YEAR_ONE).is_none() {
             return Err(in_cron(Rejection::new(Code::NeverOccurs, format!("{expression:?} never occurs"))));
@@ -80,15 +80,17 @@ impl Cron {
     }
 }
 
-/// Returns a clearer error for six fields whose first five are a valid expression: the author probably did not know
-/// that the first of six is the seconds field.
-fn extra_field_error(expression: &str, spread: u64) -> Option<Rejection> {
-    let (five, last) = expression.trim_end().rsplit_once(|c: char| c.is_ascii_whitespace())?;
-    let is_valid = five.split_ascii_whitespace().count() == 5 && Pattern::parse(five, spread).is_ok();
-    is_valid.then(|| {
-        let five = five.trim_end();
-        syntax::invalid(format!("{last:?} is one field too many after {five:?}{}", syntax::SIX_FIELDS_HINT))
-    })
+/// Adds to the error of six fields whose first five are a valid expression. The author may not know that the first of
+/// six is the seconds field, or may know it and have made another mistake.
+fn with_extra_field_hint(rejection: Rejection, expression: &str, spread: u64) -> Rejection {
+    match expression.trim_end().rsplit_once(|c: char| c.is_ascii_whitespace()) {
+        Some((five, last)) if five.split_ascii_whitespace().count() == 5 && Pattern::parse(five, spread).is_ok() => {
+            let (hint, five) = (syntax::SIX_FIELDS_HINT, five.trim_end());
+            let why = rejection.message.trim_end_matches(hint);
+            syntax::invalid(format!("{last:?} is one field too many after {five:?}{hint}, and the {why}"))
+        }
+        _ => rejection,
+    }
 }
 
 /// Returns warnings for a valid expression that may not mean what its author intended.
@@ -109,7 +111,20 @@ pub fn cron_warnings(expression: &str) -> Vec<String> {
             "a day field begins with *, so a day must match both day-of-month and day-of-week, as in cron".into(),
         );
     }
+    warnings.extend(quartz_weekday_warning(expression));
     warnings
+}
+
+/// Only Quartz needs `?` as the day of the month, and it counts weekdays from 1 for Sunday.
+fn quartz_weekday_warning(expression: &str) -> Option<String> {
+    let given: Vec<&str> = expression.split_ascii_whitespace().collect();
+    let [.., "?", _, weekday] = given[..given.len().min(6)] else { return None };
+    let days = weekday.split(',').map(|part| part.split(['/', '#']).next().unwrap_or_default());
+    days.flat_map(str::chars).any(|c| c.is_ascii_digit()).then(|| {
+        format!(
+            "in the weekday {weekday:?}, 1 is Monday as in cron, not Sunday as in Quartz; write names such as MON-FRI"
+        )
+    })
 }
 
 /// Returns the ranges of an expression that wrap around the end of their field, such as `22-2`.

@@ -20,7 +20,7 @@ mod script;
 
 use std::collections::BTreeMap;
 
-use campanile_model::{Dst, ExecTarget, HttpMethod, Rejection, Schedule, limits};
+use campanile_model::{Code, Dst, ExecTarget, HttpMethod, Schedule, limits};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::command::Environment;
@@ -40,6 +40,8 @@ pub struct Entry {
     /// The comment directly above the line. Lines and variables that are commented out are no part of it.
     pub comment: Option<String>,
     pub schedule: Schedule,
+    /// False for a schedule such as `0 0 31 2 *`, with which people switch a line off.
+    pub occurs: bool,
     pub job: Job,
     /// Whether a `CRON_TZ=` line set the time zone.
     pub has_own_zone: bool,
@@ -48,6 +50,19 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Returns the schedules of the line's task.
+    pub fn schedules(&self) -> Vec<Schedule> {
+        if self.occurs { vec![self.schedule.clone()] } else { Vec::new() }
+    }
+
+    /// Returns the ways in which the line's command differs from cron's if it runs in the sandbox, as on a node.
+    pub fn sandbox_warnings(&self) -> Vec<String> {
+        match &self.job {
+            Job::Command { exec, .. } => pitfalls::sandbox_warnings(exec),
+            Job::Webhook { .. } => Vec::new(),
+        }
+    }
+
     /// Returns the name with the script of a command in place of its first word: `manage.py-22c39921` for
     /// `cd /app && python3 manage.py migrate`. `with_verb` adds `migrate`, which may be a secret.
     pub fn script_name(&self, with_verb: bool) -> String {
@@ -183,7 +198,7 @@ fn parse_lines(
             }
             Line::Task => parse_task(text, &zone, dst, environment.as_ref()),
         };
-        let result = result.and_then(|(schedule, job, mut warnings)| {
+        let result = result.and_then(|Task { schedule, occurs, job, mut warnings }| {
             warnings.append(&mut pending_warnings);
             if let Some(tz) = tz.take().filter(|tz| *tz != zone) {
                 warnings.push(format!(
@@ -203,7 +218,7 @@ fn parse_lines(
                 }
                 None => {
                     lines_by_name.insert(name.clone(), line);
-                    Ok(Entry { line, name, is_named, comment, schedule, job, has_own_zone, warnings })
+                    Ok(Entry { line, name, is_named, comment, schedule, occurs, job, has_own_zone, warnings })
                 }
             }
         });
@@ -257,8 +272,13 @@ fn unquoted(value: &str) -> &str {
     inner('"').or_else(|| inner('\'')).unwrap_or(value)
 }
 
-/// A parsed task line: its schedule, its job and its warnings.
-type Task = (Schedule, Job, Vec<String>);
+/// What a task line says by itself.
+struct Task {
+    schedule: Schedule,
+    occurs: bool,
+    job: Job,
+    warnings: Vec<String>,
+}
 
 fn parse_task(text: &str, zone: &str, dst: Dst, environment: Option<&Environment>) -> Result<Task, String> {
     // In cronie, a leading `-` only turns off logging.
@@ -282,25 +302,33 @@ fn parse_task(text: &str, zone: &str, dst: Dst, environment: Option<&Environment
                     a systemd unit, and import the other lines"
             .into());
     }
-    let to_message = |rejection: Rejection| rejection.message;
     if expression.len() > limits::SCHEDULE_BYTES {
         return Err(format!("the fields are longer than {} bytes", limits::SCHEDULE_BYTES));
     }
     pitfalls::check_no_sixth_field(command)?;
-    cron::Cron::compile(&expression, zone, dst, 0).map_err(to_message)?;
+    let occurs = match cron::Cron::compile(&expression, zone, dst, 0) {
+        Err(rejection) if rejection.code != Code::NeverOccurs => return Err(rejection.message),
+        compiled => compiled.is_ok(),
+    };
     let (user, command) = environment.map_or(Ok((None, command)), |environment| environment.split_user(command))?;
     let mut warnings = cron::cron_warnings(&expression);
     warnings.extend(pitfalls::wrapping_ranges(&expression));
+    if !occurs {
+        warnings.push("the schedule never occurs, so the task has none, and runs only when it is triggered".into());
+    }
     let command = pitfalls::strip_flags(command, &mut warnings)?;
+    pitfalls::check_no_time_test(command)?;
     let words: Vec<&str> = command.split_ascii_whitespace().collect();
     let job = match environment {
         Some(environment) if !is_webhook(&words) => {
-            warnings.extend(pitfalls::command_warnings(command, user.is_some()));
+            if user.is_none() {
+                warnings.extend(pitfalls::user_warning(command));
+            }
             environment.job(command, user)
         }
         _ => parse_webhook(&words).map(|(method, url)| Job::Webhook { method, url })?,
     };
-    Ok((Schedule::Cron { expression, time_zone: zone.into(), dst }, job, warnings))
+    Ok(Task { schedule: Schedule::Cron { expression, time_zone: zone.into(), dst }, occurs, job, warnings })
 }
 
 /// Returns whether a word starts with `http://` or `https://`, in any case.
@@ -497,7 +525,6 @@ mod tests {
             ("@daily", "no command: expected five fields, or a nickname"),
             ("@reboot http://h/", "@reboot"),
             ("60 * * * * http://h/", "minute field \"60\""),
-            ("30 2 31 2 * http://h/", "never occurs"),
             ("CRON_TZ=Mars/Olympus", "Mars/Olympus"),
         ] {
             let results = parse_utc(&format!("@hourly http://h/a\n{line}\n@hourly http://h/b\n"));

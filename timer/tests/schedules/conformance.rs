@@ -435,7 +435,7 @@ fn wrapping_ranges_wide_steps_and_last_day_offsets() {
         assert!(!campanile_timer::cron_warnings(wide).is_empty(), "{wide}");
     }
     assert_eq!(campanile_timer::cron_warnings("0 0 */2 * 1").len(), 1);
-    for usual in ["*/5 * * * *", "0 0 13 * 5", "0 0 * * 1", "TZ=UTC 0 0 ? * 1"] {
+    for usual in ["*/5 * * * *", "0 0 13 * 5", "0 0 * * 1", "TZ=UTC 0 0 ? * mon"] {
         assert!(campanile_timer::cron_warnings(usual).is_empty(), "{usual}");
     }
 }

@@ -33,6 +33,7 @@ fn invalid_cron_expressions_are_rejected() {
         ("0 0 * * 8", "day-of-week field"),
         ("60 0 0 * * *", "second field \"60\""),
         ("0 0 1 1 * 2030", "\"2030\" is one field too many after \"0 0 1 1 *\"; there are 6 fields"),
+        ("0 0 24 * * *", "the first is for seconds, and the hour field \"24\""),
         ("0 6 * * Tue expr", "\"expr\" is one field too many after \"0 6 * * Tue\""),
         ("0 0 1 1 Foo 2030", "there are 6 fields, so the first is for seconds"),
         ("0 0 0 1 1 * 0", "year field"),

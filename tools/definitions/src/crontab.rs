@@ -3,9 +3,12 @@
 use campanile_model::{Delivery, HttpTarget, Json, QueueTarget, Target, TaskSpec};
 use campanile_timer::crontab::{Entry, Job};
 
+/// The label with the `--queue` of a task's import, which a webhook's target does not tell. Release 0.4 did not set it.
+pub const QUEUE_LABEL: &str = "crontab-queue";
+
 /// Returns the definition that a line gets when it is first imported.
 pub fn task_of(entry: &Entry) -> TaskSpec {
-    let new = |target| TaskSpec::new(vec![entry.schedule.clone()], target);
+    let new = |target| TaskSpec::new(entry.schedules(), target);
     match &entry.job {
         Job::Webhook { url, method } => new(Target::Http(HttpTarget { method: *method, ..HttpTarget::new(url) })),
         Job::Command { exec, input } => {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_client::{Client, Condition, DeleteTask, TaskQuery};
+use campanile_client::{Client, Condition, DeleteTask, NamedTask, TaskQuery};
 use campanile_model::api::{Change, TaskView};
 use campanile_model::{Code, Counts, Target, TaskId, TaskName, TaskSpec, TaskStatus, Timestamp};
 use campanile_server::{check_definition, hide_secrets, spread_of};
@@ -14,6 +14,7 @@ use super::super::apply::waiting_runs_warning;
 use super::super::connection::Connection;
 use super::super::failure::{Exit, Failure};
 use super::super::output::{Output, json_name, or_dash, table};
+use super::super::task::random_key;
 use super::plan::{Existing, Line, Planner, SOURCE_LABEL, programs_of};
 use super::{Crontab, Input};
 
@@ -153,7 +154,7 @@ impl Crontab {
         }
         planner.tasks = existing(&tasks);
         let lines = planner.lines()?;
-        planner.check_complete(&lines, self.prune)?;
+        planner.check_complete(&lines)?;
 
         let steps: Vec<Step<'_>> = lines.iter().map(|line| Step { line, current: tasks.get(&line.name) }).collect();
         let to_write: Vec<&Step<'_>> = steps.iter().filter(|step| !step.seems_unchanged()).collect();
@@ -164,7 +165,7 @@ impl Crontab {
         if !self.dry_run {
             self.destination.write_programs(&programs_of(&lines), self.queue.as_deref(), client.namespace(), output)?;
         }
-        output.notes(planner.suggestion(&lines).as_slice());
+        output.notes(&planner.suggestions(&lines));
         let mut results = self.write_all(client, steps, input.now).await?;
         // Look for leftover tasks only after every line was written.
         if results.iter().all(|result| result.error.is_none()) {
@@ -252,8 +253,15 @@ impl Crontab {
         }
         let mut spec = line.spec.clone();
         spec.coalesce &= !lacks_coalesce;
-        let condition = current.map_or(Condition::Absent, |task| Condition::Version(task.version));
-        let written = client.put_task(&line.name, &spec, condition).await?;
+        let written = match current {
+            Some(task) => client.put_task(&line.name, &spec, Condition::Version(task.version)).await?,
+            None if line.is_paused => {
+                let state = Some(TaskStatus::Paused);
+                let task = NamedTask { name: Some(line.name.clone()), state, decided_until: None, spec: spec.clone() };
+                client.create_task(&task, Some(&random_key())).await?
+            }
+            None => client.put_task(&line.name, &spec, Condition::Absent).await?,
+        };
         let outcome = match written.change {
             Change::Created => Outcome::Created,
             Change::Unchanged => same_task,

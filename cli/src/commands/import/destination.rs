@@ -16,7 +16,7 @@ pub struct Destination {
     /// Write the commands to this file for `worker run --programs`, so that agents run them instead of nodes
     #[arg(long, value_name = "FILE", requires = "queue")]
     pub programs: Option<PathBuf>,
-    /// Overwrite files that exist with other content
+    /// Change files that exist; adding programs to a file does not need it
     #[arg(long, requires = "written")]
     force: bool,
 }
@@ -46,10 +46,17 @@ impl Destination {
     }
 
     pub fn check_overwrite(&self, file: &Path, text: &str) -> Result<(), Failure> {
-        if !self.force && std::fs::read(file).is_ok_and(|old| old != text.as_bytes()) {
-            let why = format!("{} exists with other content, so nothing was written", file.display());
-            return Err(Failure::failed(why).with_hint("--force overwrites it"));
+        if std::fs::read(file).is_ok_and(|old| old != text.as_bytes()) {
+            self.check_force(&format!("{} exists with other content", file.display()))?;
         }
         Ok(())
+    }
+
+    /// Fails with this reason, unless `--force` is given.
+    pub fn check_force(&self, why: &str) -> Result<(), Failure> {
+        if self.force {
+            return Ok(());
+        }
+        Err(Failure::failed(format!("{why}, so nothing was written")).with_hint("--force allows that"))
     }
 }

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_definitions::crontab::{task_for_agents, task_of};
-use campanile_model::{Code, Delivery, ExecTarget, Target, TaskSpec, Timestamp, limits};
-use campanile_server::unify_urls;
+use campanile_definitions::crontab::{QUEUE_LABEL, task_for_agents, task_of};
+use campanile_model::{Code, Delivery, ExecTarget, Schedule, Target, TaskSpec, Timestamp, limits};
+use campanile_server::{hide_secrets, unify_urls};
 use campanile_timer::crontab::{Entry, Job, shell_line};
 
 use super::super::definition::switch_target_kind;
@@ -18,9 +18,8 @@ use super::{Crontab, Input};
 
 /// The label that names the crontab that a task was imported from.
 pub(super) const SOURCE_LABEL: &str = "crontab";
-/// The `--queue` of that import, which a webhook's target does not tell. Release 0.4 did not set it.
-const QUEUE_LABEL: &str = "crontab-queue";
-/// The fingerprint of the line, for an import with `--queue`. Release 0.4 did not set it.
+/// The fingerprint of the line, for an import with `--queue` or if the task's name does not tell it. Release 0.4 did
+/// not set it.
 const LINE_LABEL: &str = "crontab-line";
 
 /// A task of the cluster, or of the output files.
@@ -35,6 +34,7 @@ pub(super) struct Line<'a> {
     pub entry: &'a Entry,
     pub name: String,
     pub spec: TaskSpec,
+    pub is_paused: bool,
     program: Option<Program>,
     /// The fields that change in the program of an existing task.
     pub program_changes: Vec<String>,
@@ -57,9 +57,15 @@ impl<'a> Planner<'a> {
     /// Returns whether planning needs all tasks of the source, beside those of [`Self::names_to_read`].
     pub fn needs_all_tasks(&self) -> bool {
         self.options.queue.is_some()
+            || self.prunes()
             || !self.options.other_spellings().is_empty()
             || self.input.doubt().is_some()
-            || self.input.entries.iter().any(|entry| !entry.is_named && command_of(entry).is_some())
+            || self.input.entries.iter().any(|entry| !entry.is_named)
+    }
+
+    /// Returns whether the tasks of lines that are gone are deleted.
+    fn prunes(&self) -> bool {
+        self.options.prune || self.options.destination.is_one_file()
     }
 
     /// Returns every name that an import with this queue, or without one, can have given to a line.
@@ -104,6 +110,10 @@ impl<'a> Planner<'a> {
         let input: &'a Input = self.input;
         self.check_spelling()?;
         let mut names = self.match_lines();
+        let replaced = self.replaced_tasks(&names);
+        for (line, name) in &replaced {
+            names.entry(*line).or_insert_with(|| (*name).clone());
+        }
         let mut taken: BTreeSet<String> = names.values().cloned().collect();
         let gone: Vec<&String> = self.own_tasks().map(|(name, _)| name).filter(|name| !taken.contains(*name)).collect();
         let mut lines = Vec::new();
@@ -121,10 +131,22 @@ impl<'a> Planner<'a> {
                 (Some(_), None, Some(_)) => vec!["argv".to_owned()],
                 _ => Vec::new(),
             };
-            let spec = self.spec(entry, &name, current);
-            let mut line = Line { entry, name, spec, program, program_changes, warnings: Vec::new() };
+            let replaced = replaced.get(&entry.line).copied();
+            let former = self.tasks.get(replaced.unwrap_or(&name));
+            let spec = self.spec(entry, &name, former.map(|task| &task.spec), replaced.is_some());
+            if let Some(old) = replaced.filter(|old| **old != name) {
+                warnings.push(format!(
+                    "{name} takes over the settings of {old}, but not its history, nor the alert rules that name it"
+                ));
+            }
+            if program.as_ref().is_none_or(|program| !program.keep_processes) {
+                warnings.extend(entry.sandbox_warnings());
+            }
+            let is_paused = former.is_some_and(|task| task.is_paused);
+            let mut line = Line { entry, name, spec, is_paused, program, program_changes, warnings: Vec::new() };
             warnings.extend(match current {
                 Some(current) => self.warnings_for_existing(&line, current),
+                None if replaced.is_some() => Vec::new(),
                 None => self.warnings_for_new(&line, &gone),
             });
             line.warnings = warnings.iter().map(|warning| format!("line {}: {warning}", entry.line)).collect();
@@ -178,9 +200,9 @@ impl<'a> Planner<'a> {
                 let has_name = derived.contains(name);
                 let fits = match task.spec.labels.get(LINE_LABEL) {
                     Some(recorded) => *recorded == fingerprint,
-                    None => self.has_same_job(entry, name, &task.spec),
+                    None => has_name || (has_schedule(&task.spec, entry) && self.has_same_command(entry, name)),
                 };
-                if has_name || fits {
+                if fits {
                     let distance = self.old_command(name).zip(command_of(entry)).map(|(old, new)| {
                         programs::changed_variables(old, new).len() + usize::from(old.user != new.user && !has_name)
                     });
@@ -198,14 +220,52 @@ impl<'a> Planner<'a> {
         names
     }
 
-    /// Returns whether a task has the schedule, the command and the input of a line, and the user if that names one.
-    fn has_same_job(&self, entry: &Entry, name: &str, spec: &TaskSpec) -> bool {
-        let Some(new) = command_of(entry).filter(|_| has_schedule(spec, entry)) else { return false };
-        self.old_command(name).is_some_and(|old| {
+    /// Returns whether a task has the command and the input of a line, and the user if that names one.
+    fn has_same_command(&self, entry: &Entry, name: &str) -> bool {
+        self.old_command(name).zip(command_of(entry)).is_some_and(|(old, new)| {
             shell_line(old) == shell_line(new)
                 && (new.user.is_none() || old.user == new.user)
-                && spec.payload == task_of(entry).payload
+                && self.tasks[name].spec.payload == task_of(entry).payload
         })
+    }
+
+    /// Returns whether a task does what a line does, with the same variables as far as they can be read.
+    fn has_same_job(&self, entry: &Entry, name: &str) -> bool {
+        let [mut old, mut new] = [self.tasks[name].spec.clone(), task_of(entry)];
+        unify_urls(&mut new);
+        hide_secrets(&mut old);
+        hide_secrets(&mut new);
+        match (&old.target, &new.target) {
+            (Target::Http(old), Target::Http(new)) => (&old.url, old.method) == (&new.url, new.method),
+            (Target::Exec(old), Target::Exec(new)) => old.env == new.env && self.has_same_command(entry, name),
+            _ => {
+                let [old, new] = [self.old_command(name), command_of(entry)].map(|exec| exec.map(|exec| &exec.env));
+                old == new && self.has_same_command(entry, name)
+            }
+        }
+    }
+
+    /// Returns, by line number, the tasks that would be deleted although their lines have only got another schedule or
+    /// a name. `names` are those of [`Self::match_lines`]. A job that fits several tasks or lines is left out.
+    fn replaced_tasks(&self, names: &BTreeMap<usize, String>) -> BTreeMap<usize, &String> {
+        if !self.prunes() {
+            return BTreeMap::new();
+        }
+        let taken: BTreeSet<&String> = names.values().collect();
+        let is_gone = |name: &&String| !taken.contains(name) && self.why_kept(name).is_none();
+        let is_new = |entry: &&Entry| match names.get(&entry.line) {
+            Some(name) => !self.tasks.contains_key(name),
+            None => !self.options.take_over || self.twins(entry).is_empty(),
+        };
+        let new: Vec<&Entry> = self.input.entries.iter().filter(is_new).collect();
+        let mut pairs = Vec::new();
+        for name in self.own_tasks().map(|(name, _)| name).filter(is_gone) {
+            pairs.extend(new.iter().filter(|entry| self.has_same_job(entry, name)).map(|entry| (entry.line, name)));
+        }
+        let is_only = |pair: &(usize, &String)| {
+            pairs.iter().filter(|(line, name)| *line == pair.0 || *name == pair.1).count() == 1
+        };
+        pairs.iter().copied().filter(is_only).collect()
     }
 
     /// Returns the tasks that other crontabs have for a line: first those of this queue, then those with its name.
@@ -261,22 +321,24 @@ impl<'a> Planner<'a> {
     }
 
     /// Builds the definition for a line. An existing task keeps what a crontab cannot state, and what its line is known
-    /// not to have changed.
-    fn spec(&self, entry: &Entry, name: &str, current: Option<&TaskSpec>) -> TaskSpec {
+    /// not to have changed. `is_edited` says that the line is known only by its job.
+    fn spec(&self, entry: &Entry, name: &str, current: Option<&TaskSpec>, is_edited: bool) -> TaskSpec {
         let queue = self.options.queue.as_ref();
         let new = queue.map_or_else(|| task_of(entry), |queue| task_for_agents(entry, queue));
         let mut spec = current.unwrap_or(&new).clone();
         let is_own = current.is_some_and(|spec| self.is_own(spec));
         let fingerprint = entry.fingerprint();
         let recorded = spec.labels.remove(LINE_LABEL);
-        // An unnamed line with another schedule or job would be another task.
-        let [keeps_schedule, keeps_job] = [0, 1].map(|part| {
-            let old = recorded.as_ref().and_then(|recorded| recorded.split('-').nth(part));
-            is_own && (!entry.is_named || old == fingerprint.split('-').nth(part))
+        let [keeps_schedule, keeps_job] = [0, 1].map(|part| match &recorded {
+            _ if !is_own => false,
+            Some(recorded) => recorded.split('-').nth(part) == fingerprint.split('-').nth(part),
+            // The task was found by the text of its line.
+            None => !entry.is_named && !is_edited,
         });
         if !keeps_schedule {
             let calendars = spec.schedules.first().and_then(|schedule| schedule.calendars()).cloned();
-            spec.schedules = vec![entry.schedule.clone().with_calendars(calendars.unwrap_or_default())];
+            let with_calendars = |schedule: Schedule| schedule.with_calendars(calendars.clone().unwrap_or_default());
+            spec.schedules = entry.schedules().into_iter().map(with_calendars).collect();
         }
         if !keeps_job && command_of(entry).is_some() {
             spec.payload = new.payload;
@@ -291,14 +353,13 @@ impl<'a> Planner<'a> {
 
         spec.labels.insert(SOURCE_LABEL.into(), self.input.source.clone());
         let had_queue_label = spec.labels.remove(QUEUE_LABEL).is_some();
-        if let Some(queue) = queue {
-            if !is_own || had_queue_label {
-                spec.labels.insert(QUEUE_LABEL.into(), queue.clone());
-            }
-            // A task of release 0.4 stays as it is while its name tells its line.
-            if !is_own || recorded.is_some() || !self.names_to_read(entry).contains(name) {
-                spec.labels.insert(LINE_LABEL.into(), fingerprint);
-            }
+        if let Some(queue) = queue.filter(|_| !is_own || had_queue_label) {
+            spec.labels.insert(QUEUE_LABEL.into(), queue.clone());
+        }
+        // A task of release 0.4 stays as it is while its name tells its line.
+        let is_recorded = queue.is_some() && (!is_own || recorded.is_some());
+        if is_recorded || !self.names_to_read(entry).contains(name) {
+            spec.labels.insert(LINE_LABEL.into(), fingerprint);
         }
         if let Some(comment) = entry.comment.as_ref().filter(|_| self.options.describe && spec.description.is_none()) {
             spec.description = Some(comment[..comment.floor_char_boundary(limits::DESCRIPTION_BYTES)].to_owned());
@@ -320,18 +381,21 @@ impl<'a> Planner<'a> {
         // A line with a new schedule or name is a new task, but its command must keep its user and its limits.
         let mut former = gone.iter().filter_map(|name| self.programs.get(*name));
         let old = self.programs.get(name).or_else(|| former.find(|old| shell_line(&old.exec) == shell_line(new)));
-        let mut program = programs::updated(old, new, &[]);
-        if let Some(on_nodes) = self.old_command(name).filter(|_| old.is_none()) {
-            program.exec =
-                ExecTarget { labels: Default::default(), templates: false, ..programs::merged(on_nodes, new) };
-        }
-        Some(program)
+        Some(match (old, self.old_command(name)) {
+            (Some(_), _) => programs::updated(old, new, &[]),
+            (None, Some(on_nodes)) => {
+                let exec =
+                    ExecTarget { labels: Default::default(), templates: false, ..programs::merged(on_nodes, new) };
+                programs::updated(None, &exec, &[])
+            }
+            (None, None) => programs::like_cron(new),
+        })
     }
 
     fn warnings_for_existing(&self, line: &Line<'_>, current: &TaskSpec) -> Vec<String> {
         let Line { entry, name, spec, program, .. } = line;
         let mut warnings = Vec::new();
-        if !has_schedule(spec, entry) {
+        if entry.occurs && !has_schedule(spec, entry) {
             warnings.push(format!("{name} keeps the schedule that it was given after its import"));
         }
         if self.input.start_at.is_some() && spec.start_at != self.input.start_at {
@@ -359,6 +423,12 @@ impl<'a> Planner<'a> {
             };
             warnings.push(format!("unlike under cron, {name} can {risk}; {remedy}"));
         }
+        if !program.keep_processes {
+            warnings.push(format!(
+                "unlike under cron, what {name} leaves in the background is killed; add `keep_processes: true` to its \
+                 program"
+            ));
+        }
         if program.inherit.is_none() {
             let names = programs::INHERITED.join(", ");
             warnings.push(format!("{name} gets all of the agent's variables; add `inherit: [{names}]` to its program"));
@@ -377,6 +447,11 @@ impl<'a> Planner<'a> {
             warnings.extend(time.map(|time| format!("{name} {verb} at {time}, like the other tasks of this crontab")));
         }
         let Some(program) = program else { return warnings };
+        if spec.payload.is_some() {
+            warnings.push(format!(
+                "the text after % is the payload of {name}, which all who can read tasks see; keep secrets in a file"
+            ));
+        }
         let with_user = gone.iter().find_map(|old| Some((old, self.old_command(old)?.user.as_ref()?)));
         if let Some((old, user)) = with_user.filter(|_| program.exec.user.is_none()) {
             warnings.push(format!(
@@ -396,13 +471,27 @@ impl<'a> Planner<'a> {
         warnings
     }
 
-    /// Suggests `--describe` if it would add something to a new task.
-    pub fn suggestion(&self, lines: &[Line<'_>]) -> Option<String> {
-        let mut new = lines.iter().filter(|line| line.program.is_some() && !self.tasks.contains_key(&line.name));
+    /// Suggests ways to better names for the new tasks.
+    pub fn suggestions(&self, lines: &[Line<'_>]) -> Vec<String> {
+        let is_new = |line: &&Line<'_>| line.program.is_some() && !self.tasks.contains_key(&line.name);
+        let new: Vec<&Line<'_>> = lines.iter().filter(is_new).collect();
+        let mut suggestions = Vec::new();
         let gains = |entry: &Entry| entry.comment.is_some() || entry.script_name(true) != entry.script_name(false);
-        let text = "--describe adds the word after a script to the name of a new task, and the comment above its line \
-                    as its description; use it if neither is secret";
-        (!self.options.describe && new.any(|line| gains(line.entry))).then(|| text.to_owned())
+        if !self.options.describe && new.iter().any(|line| gains(line.entry)) {
+            let text = "--describe adds the word after a script to the name of a new task, and the comment above its \
+                        line as its description; use it if neither is secret";
+            suggestions.push(text.to_owned());
+        }
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for (start, _) in new.iter().filter(|line| !line.entry.is_named).filter_map(|line| line.name.rsplit_once('-')) {
+            *counts.entry(start).or_default() += 1;
+        }
+        for (start, count) in counts.into_iter().filter(|(_, count)| *count > 1) {
+            suggestions.push(format!(
+                "{count} new tasks are named {start}-… and differ only in a hash; `# name: NAME` above a line names it"
+            ));
+        }
+        suggestions
     }
 
     /// Returns the tasks of this crontab that no line has. `--take-over` adds a line's task on another queue, unless
@@ -442,7 +531,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Fails if a crontab that may be incomplete would delete a task, or would run the start of a command.
-    pub fn check_complete(&self, lines: &[Line<'_>], prunes: bool) -> Result<(), Failure> {
+    pub fn check_complete(&self, lines: &[Line<'_>]) -> Result<(), Failure> {
         let Some(doubt) = self.input.doubt().filter(|_| !self.options.allow_empty) else { return Ok(()) };
         let left_over = self.left_over(lines);
         let last = lines.last().filter(|line| Some(line.entry.line) == self.input.unfinished_line);
@@ -453,7 +542,7 @@ impl<'a> Planner<'a> {
         });
         let harm = if is_shortened {
             "the last command is only the start of an earlier one".to_owned()
-        } else if prunes && !left_over.is_empty() {
+        } else if self.prunes() && !left_over.is_empty() {
             format!("the import would delete {} of its tasks", left_over.len())
         } else {
             return Ok(());

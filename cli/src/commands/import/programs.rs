@@ -16,6 +16,9 @@ use super::destination::Destination;
 
 /// The agent's variables that a new program gets. Cron passes on none of its own secrets either.
 pub const INHERITED: [&str; 3] = ["LANG", "PATH", "TZ"];
+/// The files from which Debian's cron sets further variables.
+const CRON_ENVIRONMENT: [&str; 2] = ["/etc/environment", "/etc/default/locale"];
+const CRON_UMASK: &str = "022";
 /// The least `--concurrency` that is suggested. Cron starts all jobs at once, also beside their earlier runs.
 const MIN_CONCURRENCY: usize = 20;
 
@@ -48,6 +51,21 @@ pub fn updated(old: Option<&Program>, exec: &ExecTarget, needed: &[String]) -> P
         }
     }
     program
+}
+
+/// Returns the program for a new line of a crontab, which gets the process that cron gave it.
+pub fn like_cron(exec: &ExecTarget) -> Program {
+    let files = CRON_ENVIRONMENT.into_iter().filter_map(|file| std::fs::read(file).ok());
+    let names: Vec<String> = files.flat_map(|bytes| variable_names(&String::from_utf8_lossy(&bytes))).collect();
+    let exec = ExecTarget { umask: Some(CRON_UMASK.to_owned()), ..exec.clone() };
+    Program { keep_processes: true, ..updated(None, &exec, &names) }
+}
+
+/// Returns the names that a file such as `/etc/environment` sets, without those that are the agent's own.
+fn variable_names(text: &str) -> Vec<String> {
+    let names = text.lines().filter_map(|line| Some(line.split_once('=')?.0.trim().trim_start_matches("export ")));
+    let is_name = |name: &&str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    names.filter(is_name).filter(|name| !name.starts_with("CAMPANILE_")).map(str::to_owned).collect()
 }
 
 /// Returns the names of the variables that differ between two commands.
@@ -98,12 +116,20 @@ impl Destination {
                 Some("toml") => toml::to_string(&file).map_err(|error| Failure::failed(format!("{name}: {error}")))?,
                 _ => format!("{}\n", to_yaml(&Json::from_value(&content)).trim_end()),
             };
-            self.check_overwrite(path, &text)?;
+            let is_addition = old.programs.iter().all(|(task, program)| file.programs[task] == *program);
+            if !is_addition {
+                self.check_force(&format!("the import changes programs in {name}"))?;
+            } else if has_comments(path) {
+                self.check_force(&format!("the import would remove the comments of {name}"))?;
+            }
             write(path, &text).map_err(|error| Failure::unreadable(&name, &error))?;
             output.note(&format!("wrote {name}; a running agent reloads it"));
         }
         let concurrency = file.programs.len().max(MIN_CONCURRENCY);
         let mut options = format!("--queue {queue} --programs {} --concurrency {concurrency}", shell_word(&name));
+        if programs.values().any(|program| program.keep_processes) {
+            options.push_str(" --allow-setuid");
+        }
         if namespace != DEFAULT_NAMESPACE {
             options.push_str(&format!(" --namespace {namespace}"));
         }
@@ -118,6 +144,11 @@ impl Destination {
 
 fn has_content(path: &Path) -> bool {
     path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0)
+}
+
+fn has_comments(path: &Path) -> bool {
+    let has_comment = |text: String| text.lines().any(|line| line.trim_start().starts_with('#'));
+    has_content(path) && std::fs::read_to_string(path).is_ok_and(has_comment)
 }
 
 fn shell_word(text: &str) -> String {
@@ -151,4 +182,15 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())?;
     file.as_file().sync_all()?;
     file.persist(&path).map(drop).map_err(|error| error.error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_are_read_from_the_machines_variables() {
+        let text = "# A=1\nAPP_ENV=production\r\n  export B=\"a=b\"\nCAMPANILE_TOKEN=x\nno name=1\n=2\n";
+        assert_eq!(variable_names(text), ["APP_ENV", "B"]);
+    }
 }

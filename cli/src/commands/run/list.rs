@@ -17,6 +17,9 @@ use super::selection::Filter;
 pub struct List {
     #[command(flatten)]
     filter: Filter,
+    /// Only runs of this queue
+    #[arg(long, value_name = "NAME")]
+    queue: Option<String>,
     /// Maximum number of runs
     #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
@@ -41,7 +44,7 @@ impl List {
         loop {
             filter.limit = Some((wanted - items.len()).min(limits::PAGE_ITEMS));
             let page = client.find_runs(&filter).await?;
-            items.extend(page.items);
+            items.extend(page.items.into_iter().filter(|run| self.queue.is_none() || run.queue == self.queue));
             filter.page_token = page.next_page_token;
             if filter.page_token.is_none() || items.len() >= wanted {
                 break;

@@ -24,6 +24,9 @@ pub struct List {
     /// Only tasks in this state
     #[arg(long, value_parser = words::<TaskStatus>(words::TASK_STATES))]
     state: Option<TaskStatus>,
+    /// Only tasks whose runs go to this queue
+    #[arg(long, value_name = "NAME")]
+    queue: Option<String>,
     /// Only tasks with a failed run and no success since
     #[arg(long)]
     failing: bool,
@@ -63,10 +66,12 @@ impl List {
         (filter.labels, filter.search, filter.failing) = (self.label, self.search, self.failing);
         filter.with_status = self.status || self.failing || !output.is_json();
         // A node ends a page after a bounded scan, so a page of rare matches may be short or empty.
-        let is_search = filter.failing || filter.search.is_some() || !filter.labels.is_empty();
+        let is_search = filter.failing || filter.search.is_some() || !filter.labels.is_empty() || self.queue.is_some();
         let wanted = self.paging.limit.unwrap_or(limits::PAGE_ITEMS_DEFAULT);
 
+        let is_wanted = |task: &TaskView| self.queue.is_none() || task.spec.target.queue() == self.queue;
         let mut page = find(client, &query, &mut filter).await?;
+        page.items.retain(is_wanted);
         while page.next_page_token.is_some() && (self.paging.all || (is_search && page.items.len() < wanted)) {
             if !self.paging.all {
                 query.limit = Some(wanted - page.items.len());
@@ -76,7 +81,7 @@ impl List {
             }
             query.page_token = page.next_page_token.take();
             let next = find(client, &query, &mut filter).await?;
-            page.items.extend(next.items);
+            page.items.extend(next.items.into_iter().filter(is_wanted));
             page.next_page_token = next.next_page_token;
         }
         note_more(output, page.next_page_token.as_deref());

@@ -67,6 +67,10 @@ pub fn task(task: &TaskView) -> String {
     let status = task.status.clone().unwrap_or_default();
     let last = status.last_result.zip(status.last_run).zip(status.last_finished_at);
     let failures = status.consecutive_failures;
+    let attempts = match spec.delivery {
+        campanile_model::Delivery::AtMostOnce => "1".to_owned(),
+        _ => format!("up to {}", spec.retry.max_attempts),
+    };
     let fields = key_values(vec![
         ("name", task.name.clone()),
         ("id", task.id.to_string()),
@@ -107,7 +111,7 @@ pub fn task(task: &TaskView) -> String {
         ("deadline", optional(spec.deadline.map(|span| span.to_string()))),
         ("overlap", json_name(spec.overlap)),
         ("catch-up", format!("{} within {}", json_name(spec.catch_up.policy), spec.catch_up.window)),
-        ("attempts", unless_default(workflow.is_none(), format!("up to {}", spec.retry.max_attempts))),
+        ("attempts", unless_default(workflow.is_none(), attempts)),
         ("delivery", unless_default(spec.delivery != defaults.delivery, json_name(spec.delivery))),
         ("jitter", unless_default(spec.jitter != defaults.jitter, spec.jitter.to_string())),
         ("starts", optional(spec.start_at.map(|at| clock.show(at)))),

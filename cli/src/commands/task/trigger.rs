@@ -61,6 +61,7 @@ impl Trigger {
         let Some(task) = self.tasks.name() else {
             return self.tasks.apply(Action::Trigger { job: Box::new(job), options }, client, output).await;
         };
+        warn_of_zone(client, task, self.at, output).await;
         if let Some(file) = &self.file {
             return submit_file(client, output, task, file, options).await;
         }
@@ -85,6 +86,20 @@ pub fn delay_or_time(delay: Option<Millis>, at: Option<When>) -> (Option<Millis>
     match at {
         Some(When::Span(span)) => (Some(span), None),
         at => (delay, at.map(|at| Clock::utc().future(at))),
+    }
+}
+
+/// Warns if a time without an offset is another instant in the task's zone. The caller may be unable to read the task.
+pub async fn warn_of_zone(client: &Client, task: &str, at: Option<When>, output: &mut Output) {
+    let Some(at @ (When::Day(_) | When::Local(_))) = at else { return };
+    let Ok(clock) = Clock::of_task(client, task).await else { return };
+    let (read, meant) = (Clock::utc().future(at), clock.future(at));
+    if read != meant {
+        output.note(&format!(
+            "warning: --at is read as UTC, which is {} in the task's zone; for that zone, write {}",
+            clock.local(read),
+            clock.local(meant)
+        ));
     }
 }
 

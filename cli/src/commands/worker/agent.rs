@@ -54,8 +54,11 @@ pub struct Agent {
     #[arg(long, value_name = "SPAN", default_value = "30s")]
     lease: Millis,
     /// Let the programs of at_most_once tasks finish while no node can be reached, and report their results later
-    #[arg(long)]
+    #[arg(long, overrides_with = "outlast_outages")]
     outlast_outages: bool,
+    /// Let programs gain privileges, as sudo, sendmail and crontab must. The agent may be unable to stop them
+    #[arg(long, overrides_with = "allow_setuid")]
+    allow_setuid: bool,
     /// When drained by `worker drain`, wait for `worker resume` instead of exiting
     #[arg(long)]
     wait_for_resume: bool,
@@ -87,7 +90,7 @@ impl Agent {
         let hangups = hangups()?;
         process::raise_file_limit();
         let programs = Programs::of_command_line(self.program.clone(), self.capture)?;
-        let programs = Arc::new(Reloader::new(programs, self.programs.as_deref())?);
+        let programs = Arc::new(Reloader::new(programs, self.programs.as_deref(), self.allow_setuid)?);
         // Wrong options must fail at once, and the name is known only when a node has answered.
         self.builder(client, "").build()?;
         tokio::spawn(programs.clone().follow(hangups));

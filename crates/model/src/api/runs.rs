@@ -142,6 +142,9 @@ pub struct RunView {
     /// The run did not succeed, but a person or a late result has settled its work as made.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub settled_as_made: bool,
+    /// The run's program succeeded, but left processes that were killed. Its `output` names them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub processes_killed: bool,
     /// The run is a durable function's, and has steps to list.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub durable: bool,
@@ -206,6 +209,7 @@ impl RunView {
             in_doubt: run.in_doubt(),
             undo_owed: run.owes_undo(),
             unsettled: Vec::new(),
+            processes_killed: false,
             settled_as_made: run.details.work_state == Some(crate::WorkState::Made),
             durable: run.details.journal.is_some(),
             called_by: run

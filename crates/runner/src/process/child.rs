@@ -70,12 +70,18 @@ pub struct Child {
 impl Child {
     /// Starts a program. Does not wait for `execve`, which may block, for example on a hung disk: the process is
     /// tracked, and can be killed, from the moment of the fork.
-    pub fn start(program: &Program, rules: &Rules, until: u64, cgroups: &mut Cgroups) -> Result<Self, End> {
+    pub fn start(
+        program: &Program,
+        rules: &Rules,
+        allows_setuid: bool,
+        until: u64,
+        cgroups: &mut Cgroups,
+    ) -> Result<Self, End> {
         // The node was paused, or learned of the run late. Another node may have started the run by now.
         if until <= crate::messages::monotonic() {
             return Err(End::Abandoned);
         }
-        let spawned = spawn(program, rules).map_err(|error| format!("cannot start a process: {error}"));
+        let spawned = spawn(program, rules, allows_setuid).map_err(|error| format!("cannot start a process: {error}"));
         let (pid, [input, output, error, mut control]) = spawned.map_err(End::NotStarted)?;
         let mut cgroup = cgroups.create(&program.exec.limits);
         if let Err(error) = cgroup.as_ref().map_or(Ok(()), |cgroup| cgroup.add(pid)) {
@@ -276,8 +282,10 @@ impl Child {
         if let Some(until) = self.remaining_deadline {
             return Some(until.min(self.lease_until).min(now + REMAINING_POLL_NANOS));
         }
-        if self.exit.is_some() {
-            return Some(now + KILL_POLL_INTERVAL.as_nanos() as u64);
+        if let Some((_, exited_at)) = self.exit {
+            // A process that cannot be killed may run for hours.
+            let pause = now.saturating_sub(exited_at) / 100;
+            return Some(now + pause.clamp(KILL_POLL_INTERVAL.as_nanos() as u64, REMAINING_POLL_NANOS));
         }
         let timeout_at = if self.stop_reason.is_none() { Some(self.timeout_at) } else { None };
         // Skip a past kill time: nothing more can be done about a process that survives `SIGKILL`, and polling it would
@@ -361,7 +369,7 @@ pub fn reset_sigchld() -> io::Result<()> {
 
 /// Forks the process that will execute the program. Returns its PID, and the runner's ends of its standard input,
 /// output and error and of its control socket.
-fn spawn(program: &Program, rules: &Rules) -> io::Result<(Pid, [File; 4])> {
+fn spawn(program: &Program, rules: &Rules, allows_setuid: bool) -> io::Result<(Pid, [File; 4])> {
     let pipe = || pipe2(OFlag::O_CLOEXEC);
     let ((child_stdin, input), (output, child_stdout), (error, child_stderr)) = (pipe()?, pipe()?, pipe()?);
     // Opening /dev/stderr opens the pipe again, which its mode would forbid to a command that runs as another user. Only
@@ -380,6 +388,10 @@ fn spawn(program: &Program, rules: &Rules) -> io::Result<(Pid, [File; 4])> {
             let detached = detach(runner, [&child_stdin, &child_stdout, &child_stderr], &mut child_control);
             let Err(reason) = detached.map_err(|error| error.to_string()).and_then(|cgroup_limits| {
                 let allowed = rules::check(&program.exec, rules)?;
+                if !allows_setuid {
+                    // The runner could not kill a process that became another user.
+                    nix::sys::prctl::set_no_new_privs().map_err(|error| error.to_string())?;
+                }
                 exec_program(program, &allowed, runner, cgroup_limits)
             });
             // Write no more than the runner reads.
@@ -458,8 +470,6 @@ fn exec_program(program: &Program, allowed: &Allowed, runner: Pid, cgroup_limits
         die_with_parent(runner)?;
         // Change directory as the target user, because root could enter any directory.
         chdir(cwd).map_err(setting_error("cwd"))?;
-        // The runner could not kill a process that became another user through setuid.
-        nix::sys::prctl::set_no_new_privs()?;
         // Not `execvp`, which would pass a file that the kernel cannot execute to a shell.
         let Err(error) = execve(&path, &argv, &variables);
         // The program itself was just found, so `ENOENT` refers to its interpreter or loader.

@@ -42,7 +42,7 @@ use watchdog::Watchdog;
 /// The most bytes buffered for the node. Above this, the runner stops reading program output.
 const MAX_UNSENT_BYTES: usize = 1 << 20;
 const CHUNK: usize = 16 << 10;
-/// The interval between checks of whether killed processes are gone.
+/// The shortest interval between checks of whether killed processes are gone.
 const KILL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The environment variable that tags a process with its runner's PID.
 const RUNNER_VAR: &str = "CAMPANILE_RUNNER";
@@ -94,6 +94,7 @@ pub fn serve() -> io::Result<()> {
         reports_isolation: name == NAME,
         node_is_gone: false,
         keeps_processes: false,
+        allows_setuid: false,
         kept: None,
     };
     // Report the cgroup before any program runs, so that the node can clean up if the runner dies.
@@ -218,6 +219,8 @@ struct Runner {
     node_is_gone: bool,
     /// See [`ToRunner::KeepProcesses`].
     keeps_processes: bool,
+    /// See [`ToRunner::AllowSetuid`].
+    allows_setuid: bool,
     /// The program that has exited, and whose remaining processes keep running.
     kept: Option<Child>,
 }
@@ -315,6 +318,7 @@ impl Runner {
                 _ if self.node_is_gone => {}
                 ToRunner::Start { id, program, until } => self.start(id, &program, &rules, until),
                 ToRunner::KeepProcesses => self.keeps_processes = true,
+                ToRunner::AllowSetuid => self.allows_setuid = true,
                 ToRunner::Renew { id, until } => {
                     if let Some(child) = self.running.get_mut(&id) {
                         child.renew(until);
@@ -336,7 +340,7 @@ impl Runner {
     }
 
     fn start(&mut self, id: u64, program: &Program, rules: &Rules, until: u64) {
-        match Child::start(program, rules, until, &mut self.cgroups) {
+        match Child::start(program, rules, self.allows_setuid, until, &mut self.cgroups) {
             Ok(child) => drop(self.running.insert(id, child)),
             Err(end) => self.report_end(id, end),
         }

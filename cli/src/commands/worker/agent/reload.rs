@@ -1,6 +1,7 @@
 //! Keeps an agent's programs up to date with their file. A reload must never affect a running program, and a bad file
 //! must never replace a good one.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,6 @@ use campanile_definitions::files::{File, STDIN};
 use campanile_definitions::{documents, sanitize};
 use campanile_model::api::ClaimedAttempt;
 use campanile_runner::Commands;
-use campanile_seam::Clock;
 use tokio::signal::unix::Signal;
 use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
@@ -35,6 +35,7 @@ pub struct Loaded {
 
 pub struct Reloader {
     executable: PathBuf,
+    allows_setuid: bool,
     /// `None` unless there is a file that can be read again, which a pipe cannot.
     watched: Option<Mutex<Watched>>,
     loaded: watch::Sender<Loaded>,
@@ -50,7 +51,7 @@ struct Watched {
 
 impl Reloader {
     /// Adds the programs of the file, if there is one, to that of the command line.
-    pub fn new(mut programs: Programs, path: Option<&str>) -> Result<Self, Failure> {
+    pub fn new(mut programs: Programs, path: Option<&str>, allows_setuid: bool) -> Result<Self, Failure> {
         let mut watched = None;
         if let Some(path) = path {
             let file = match path {
@@ -63,10 +64,16 @@ impl Reloader {
             }
         }
         let executable = process::running_exe().map_err(|error| Failure::unreadable("this executable", &error))?;
-        let commands = start_runner(&executable, &programs);
+        let commands = Commands::for_agent(executable.clone(), programs.rules(), allows_setuid);
         let programs = Arc::new(programs);
         let filter = watch::Sender::new(filter_of(programs.clone()));
-        Ok(Self { executable, watched, loaded: watch::Sender::new(Loaded { programs, commands }), filter })
+        Ok(Self {
+            executable,
+            allows_setuid,
+            watched,
+            loaded: watch::Sender::new(Loaded { programs, commands }),
+            filter,
+        })
     }
 
     pub fn loaded(&self) -> Loaded {
@@ -130,7 +137,7 @@ impl Reloader {
         let Loaded { programs: old, mut commands } = self.loaded();
         if programs.rules() != old.rules() {
             // The old runner exits after its last program.
-            commands = start_runner(&self.executable, &programs);
+            commands = Commands::for_agent(self.executable.clone(), programs.rules(), self.allows_setuid);
         }
         if programs.handlers_id() != old.handlers_id() {
             self.filter.send_replace(filter_of(programs.clone()));
@@ -150,6 +157,14 @@ fn load(old: &Programs, file: &File) -> Result<Programs, Failure> {
         } else {
             tracing::warn!("{}", problem.message);
         }
+    }
+    let owner = file.path.metadata().map_or(0, |file| file.uid());
+    if owner != 0 && rustix::process::geteuid().is_root() {
+        tracing::warn!(
+            "{} belongs to the user with id {owner}, but this agent is root, and so is each program without `user`; \
+             run the agent as that user",
+            file.path.display()
+        );
     }
     if programs.keeps_processes() && std::env::var_os("INVOCATION_ID").is_some() {
         tracing::warn!(
@@ -179,10 +194,6 @@ async fn read_settled(seen: &File) -> Option<File> {
 /// YAML that is cut off there is often valid, with half a command.
 fn ends_midline(file: &File) -> bool {
     file.content.as_ref().is_ok_and(|bytes| bytes.last().is_some_and(|last| !b"\n]}".contains(last)))
-}
-
-fn start_runner(executable: &Path, programs: &Programs) -> Commands {
-    Commands::new(executable.to_owned(), programs.rules(), Clock::system(), Arc::new(|_| ()))
 }
 
 fn filter_of(programs: Arc<Programs>) -> JobFilter {

@@ -107,9 +107,16 @@ fn absolute(path: &Path) -> Result<PathBuf, Failure> {
     std::path::absolute(path).map_err(|error| Failure::unreadable(&path.to_string_lossy(), &error))
 }
 
+/// Returns whether a value is a path on this machine, of a file that need not exist yet. A key may begin with `/` too.
+fn is_local_path(value: &str) -> bool {
+    let top = Path::new(value).ancestors().filter(|path| path.file_name().is_some()).last();
+    top.is_some_and(|top| top.is_absolute() && top.is_dir())
+}
+
 /// Adds the agent's environment to a program, and resolves its relative paths against `directory`.
 fn resolve(Entry { mut exec, inherit, keep_processes }: Entry, directory: &Path) -> Resolved {
-    let secrets = Redactor::secrets_in(&exec.env);
+    let mut secrets = Redactor::secrets_in(&exec.env);
+    secrets.retain(|value| !is_local_path(value));
     let is_inherited = |name: &str| {
         let is_proxy_without_login =
             name == "CAMPANILE_PROXY" && std::env::var(name).is_ok_and(|url| !url.contains('@'));
