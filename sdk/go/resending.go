@@ -75,10 +75,21 @@ func (t *answerTimeout) note(took time.Duration, err error) {
 	}
 }
 
-// postResults is postRuns with the time that a call of this size gets.
+// postResults is postRuns with the time that a call of this size gets. A proxy's rejection is about the body only if
+// the proxy passes an empty call, and then rejects the body again.
 func postResults[Result, Item any](s *session, t *answerTimeout, path string, items []Item, bytes int) ([]Result, error) {
+	post := func(items []Item) ([]Result, error) {
+		return postRuns[Result](s.base, s.Client, path, s.Name, items, t.limit(s.Lease, bytes))
+	}
 	sentAt := time.Now()
-	answers, err := postRuns[Result](s.base, s.Client, path, s.Name, items, t.limit(s.Lease, bytes))
+	answers, err := post(items)
+	if err != nil && asError(err).Code == CodeInvalidResponse && asError(err).isInvalid() {
+		if _, probed := post(items[:0]); probed == nil || asError(probed).isRefusal() {
+			answers, err = post(items)
+		} else {
+			err = notSent(err)
+		}
+	}
 	t.note(time.Since(sentAt), err)
 	return answers, err
 }

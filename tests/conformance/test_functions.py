@@ -360,6 +360,15 @@ class Rules(FunctionCase):
         function = s.start(run("charge", 5))
         self.assertEqual((function.output(), function.bodies(), statuses), ([5], ["charge"], []))
 
+    @only_in("python", ASYNCIO, "typescript", "go")
+    def test_a_proxys_rejection_counts_only_if_it_is_about_the_body(self, s):
+        statuses, s.proxy.refuses_as_node = [400, 422, 413], False
+        s.proxy.refuse = lambda call: call.kind == "steps" and statuses and statuses.pop()
+        function = s.start(run("charge", 5))
+        self.assertEqual((function.output(), function.bodies(), statuses), ([5], ["charge"], []))
+        s.proxy.refuse = lambda call: call.kind == "steps" and call.request["runs"] and 400
+        self.assert_fails(s.start(run("culprit")), "culprit")
+
     @everywhere
     def test_rule_7_a_failure_of_the_code_is_no_stop(self, s):
         ended = self.assert_fails(s.start(run("reserve"), run("charge", do="fatal")), "charge")

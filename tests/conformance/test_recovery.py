@@ -3,7 +3,7 @@
 import socket
 
 from harness import HOST, wait_for
-from scenario import SHORT_LEASE, ClusterCase, endpoint, over_the_network, results
+from scenario import SHORT_LEASE, ClusterCase, endpoint, only_in, over_the_network, results
 
 REJECTED_TOKEN = (401, 429)
 """A node returns 429 after many invalid tokens from one address, which all workers here share."""
@@ -76,6 +76,15 @@ class Recovery(ClusterCase):
     def test_a_completion_is_repeated_if_its_response_is_lost(self, scenario):
         lost, repeated = self.lose_response(scenario, "completions")
         self.assertEqual(repeated, lost)
+
+    @only_in("python", "typescript", "go")
+    def test_a_result_outlasts_a_proxy_that_rejects_everything_for_a_time(self, scenario):
+        statuses, proxy = [400, 422, 413, 400, 400], scenario.start_proxy()
+        proxy.refuses_as_node = False
+        proxy.refuse = lambda call: call.kind == "completions" and statuses and statuses.pop()
+        run = scenario.trigger("echo")
+        self.assert_runs_once(scenario, scenario.start_worker(proxy.endpoint), run)
+        self.assertEqual(statuses, [])
 
     @over_the_network
     def test_a_silent_completion_costs_no_run_its_timeout(self, scenario):

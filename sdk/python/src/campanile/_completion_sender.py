@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from ._attempt import Attempt, Completion, run_item
 from ._completion import NEWER_FIELDS, replace_rejected, without_fields
-from ._errors import REJECTED_BODY, CampanileError, is_refusal
+from ._errors import REJECTED_BODY, CampanileError, is_proxys_rejection, is_refusal, probing
 from ._log_sender import LogSender
 from ._settings import Settings
 from .types import CompletedRun
@@ -184,6 +184,13 @@ class CompletionSender:
         mark_reporting(batch, True)
         try:
             timeout = min(self._settings.timeout, REQUEST_TIMEOUT)
+            try:
+                return await self._host.post_items("complete", "completions", items, timeout)
+            except CampanileError as error:
+                if not is_proxys_rejection(error):
+                    raise
+            with probing():
+                await self._host.post_items("complete", "completions", [], timeout)
             return await self._host.post_items("complete", "completions", items, timeout)
         finally:
             if self._requests.pop(task, None):

@@ -1,6 +1,7 @@
 """The errors of API calls. Each class says whether the request may have taken effect."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from .types import Problem
@@ -57,6 +58,21 @@ class BatchError(CampanileError):
 def is_refusal(error: CampanileError) -> bool:
     """Whether a node has refused a worker's result. A proxy may be restarting, and a token may be replaced soon."""
     return error.problem is not None and not error.retryable and error.status != 401
+
+
+def is_proxys_rejection(error: CampanileError) -> bool:
+    """It is about the body only if the proxy passes an empty request, and then rejects the body again."""
+    return error.problem is None and error.status in REJECTED_BODY
+
+
+@contextmanager
+def probing() -> Iterator[None]:
+    """Surrounds that empty request. Unless a node answers it, the call counts as unanswered."""
+    try:
+        yield
+    except CampanileError as error:
+        if error.problem is None:
+            raise UnreachableError(str(error)) from None
 
 
 def batch_error(results: Sequence[Any], errors: Mapping[int, CampanileError]) -> BatchError:

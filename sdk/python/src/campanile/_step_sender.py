@@ -15,7 +15,7 @@ from typing import Any
 from ._call import JSON, Call, build_call
 from ._completion_sender import patience
 from ._encode import encode_json
-from ._errors import REJECTED_BODY, CampanileError, UnreachableError
+from ._errors import REJECTED_BODY, CampanileError, UnreachableError, is_proxys_rejection, probing
 from ._failover import REQUEST_TIMEOUT
 from ._journal import Send
 from ._log import log
@@ -107,7 +107,7 @@ class StepSender:
 
     def _exchange(self, batch: list[_Entry]) -> Calls[None]:
         try:
-            for entry, answer in zip(batch, (yield self._call_for(batch))["runs"], strict=True):
+            for entry, answer in zip(batch, (yield from self._post(batch))["runs"], strict=True):
                 entry.answer = answer
             self._has_failed = False
         except Exception as error:
@@ -119,6 +119,16 @@ class StepSender:
                     entry.answer = error
         finally:
             _settle(batch)
+
+    def _post(self, batch: list[_Entry]) -> Calls[Any]:
+        try:
+            return (yield self._call_for(batch))
+        except CampanileError as error:
+            if not is_proxys_rejection(error):
+                raise
+        with probing():
+            yield self._call_for([])
+        return (yield self._call_for(batch))
 
     def _call_for(self, batch: list[_Entry]) -> Call:
         items = b",".join([entry.request.item for entry in batch])

@@ -11,7 +11,15 @@ import { Claimer, type Answer, type Clients } from './claimer.js';
 import { Lease } from './lease.js';
 import type { LogSender } from './log-sender.js';
 import { now, type FromThread, type Permit, type Result, type ThreadData, type ToThread } from './messages.js';
-import { AnswerTimeout, fateAfter, FORBIDDEN, mayBeDueToOneItem, RETRY_DELAY_MS, transferMs } from './resending.js';
+import {
+  AnswerTimeout,
+  fateAfter,
+  FORBIDDEN,
+  mayBeDueToOneItem,
+  postResults,
+  RETRY_DELAY_MS,
+  transferMs,
+} from './resending.js';
 import { StepSender } from './step-sender.js';
 import { FieldSupport, hasAny, INVALID, isRejectedBody, NEWER_FIELDS, without } from './support.js';
 import { Watchdog } from './watchdog.js';
@@ -378,8 +386,11 @@ export class LeaseKeeper {
   }
 
   async #completeAlone(runs: CompleteRun[], bytes: number): Promise<CompletedRun[]> {
-    const request = { worker: this.#worker, runs };
-    return (await this.#completionTimeout.call(bytes, (timeout) => this.#client.complete(request, { timeout }))).runs;
+    const post = (runs: CompleteRun[]) =>
+      this.#completionTimeout.call(bytes, (timeout) =>
+        this.#client.complete({ worker: this.#worker, runs }, { timeout }),
+      );
+    return (await postResults(runs, post)).runs;
   }
 
   /** Returns nothing if the results must go in a call of their own. */

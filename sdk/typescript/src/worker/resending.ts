@@ -31,6 +31,22 @@ export function mayBeDueToOneItem(error: unknown): boolean {
   return !(error instanceof CampanileError) || isRejectedBody(error) || error.status === FORBIDDEN;
 }
 
+/** A proxy's rejection is about the body only if the proxy passes an empty call, and then rejects the body again. */
+export async function postResults<Item, Answer>(
+  runs: Item[],
+  post: (runs: Item[]) => Promise<Answer>,
+): Promise<Answer> {
+  try {
+    return await post(runs);
+  } catch (error) {
+    if (!isRejectedBody(error) || (error as CampanileError).problem) throw error;
+  }
+  await post([]).catch((error: CampanileError) => {
+    if (!error.problem) throw new CampanileError('unreachable', error.detail, { cause: error });
+  });
+  return post(runs);
+}
+
 export function transferMs(bytes: number): number {
   return bytes / BYTES_PER_MS;
 }

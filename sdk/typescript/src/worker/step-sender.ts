@@ -8,7 +8,7 @@ import type { StepReport } from '../generated/types.js';
 import { pause } from '../time.js';
 import type { Lease } from './lease.js';
 import type { FromThread, StepsAnswer, StepsItem, ThreadData } from './messages.js';
-import { AnswerTimeout, fateAfter, mayBeDueToOneItem, RETRY_DELAY_MS } from './resending.js';
+import { AnswerTimeout, fateAfter, mayBeDueToOneItem, postResults, RETRY_DELAY_MS } from './resending.js';
 
 const MAX_STEPS = 250;
 /** Of the steps in one request. The rest of the body limit is for other fields. */
@@ -70,9 +70,11 @@ export class StepSender {
 
   /** Returns whether some entries wait for another request. */
   async #send(batch: Entry[], bytes: number): Promise<boolean> {
-    const request = { worker: this.#worker, runs: batch.map(({ lease, item }) => ({ ...lease.held, ...item })) };
+    const items = batch.map(({ lease, item }) => ({ ...lease.held, ...item }));
     try {
-      const { runs } = await this.#timeout.call(bytes, (timeout) => this.#client.storeSteps(request, { timeout }));
+      const { runs } = await postResults(items, (runs) =>
+        this.#timeout.call(bytes, (timeout) => this.#client.storeSteps({ worker: this.#worker, runs }, { timeout })),
+      );
       batch.forEach(({ id }, index) => this.#answer(id, runs[index] ?? { error: 'the answer is incomplete' }));
       return false;
     } catch (error) {
