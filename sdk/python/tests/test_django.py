@@ -138,11 +138,11 @@ def test_a_database_restart_costs_no_attempt(project):
 
 
 def test_an_open_transaction_fails_only_its_job(project):
-    for task in ("leak", "leak_async", "shop.tasks.leak"):
+    for task in ("manual", "manual_async", "shop.tasks.manual", "leak", "leak_async", "shop.tasks.leak"):
         run = project.ended(project.client.trigger(task)["run"])
         assert (run["state"], "atomic() block open" in run["attempts"][0]["error"]) == ("failed", True)
     assert project.signals(run["id"]) == ["FAILED", "RUNNING", "RUNNING"]
-    for kind in ("plain", "async"):
+    for kind in ("plain", "async", "manual_commit"):
         project.outputs(kind, 6)
     assert not project.database.query("SELECT 1 FROM shop_order WHERE email = 'leak'")
 
@@ -228,6 +228,15 @@ def test_a_job_with_a_key_or_beyond_the_quota_is_not_held(project):
 def test_a_held_job_is_never_lost(project, fault, warning):
     assert project.play("held_on", fault=fault)
     assert warning in "".join(project.log)
+
+
+def test_a_manual_transaction_holds_a_job_if_it_has_uncommitted_writes(project):
+    assert project.play("held_without_autocommit") == [True, False]
+    assert "in a manual transaction: its job is held for 60 s" in project.log[0]
+
+
+def test_each_commit_waits_for_an_outage_once(project):
+    assert project.play("releases_in_an_outage") == 2
 
 
 def test_a_results_times_come_from_the_node_and_a_late_success_is_signalled(project):

@@ -15,7 +15,7 @@ from django.db import Error, connections
 from .._fake_job import FakeJob
 from .._job import Job
 from .._log import log
-from ._transactions import left_open, open_blocks, roll_back
+from ._transactions import left_open, manual_transactions, open_blocks, roll_back
 
 T = TypeVar("T")
 
@@ -37,7 +37,7 @@ def close_connections(job: Job) -> Iterator[None]:
     try:
         close_old()
         yield
-        if thread.is_in_transaction or open_blocks():
+        if thread.is_in_transaction or open_blocks() or manual_transactions():
             raise left_open()
     finally:
         SyncToAsync.thread_sensitive_context.reset(previous)
@@ -66,7 +66,7 @@ class _JobThread(Executor):
             try:
                 return function(*args, **kwargs)
             finally:
-                self.is_in_transaction = bool(open_blocks())
+                self.is_in_transaction = bool(open_blocks() or manual_transactions())
 
         return self._thread.submit(call)
 
@@ -79,7 +79,7 @@ class _JobThread(Executor):
 
 def close_old() -> None:
     for connection in connections.all(initialized_only=True):
-        if connection.in_atomic_block:
+        if connection.in_atomic_block or (connection.connection and not connection.autocommit):
             roll_back()
         connection.queries_log.clear()
         try:

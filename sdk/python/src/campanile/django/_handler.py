@@ -16,7 +16,7 @@ from .._job import Cancelled, Job, PermanentError, Release, encode_value
 from ._api import Task, TaskContext, TaskResultStatus, normalize_json, signals
 from ._connections import close_old
 from ._results import UNKNOWN_WORKER, RunError, class_path, enqueue_time, new_result, read_time, update
-from ._transactions import left_open, open_blocks, roll_back
+from ._transactions import left_open, open_blocks, roll_back, without_autocommit
 
 _ANY_ARGUMENTS = [inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD]
 _CONTEXT_WRAPPER = ContextDecorator()(lambda: None).__code__
@@ -70,7 +70,7 @@ class _Attempt:
     def __init__(self, task: Task, sender: type, job: Job, args: list[Any], kwargs: dict[str, Any]) -> None:
         self._sender = sender
         self._job = job
-        self._outer_blocks: list[Any] = []
+        self._outer: list[Any] = []
         """Middleware may hold a transaction around the job."""
         now = timezone.now()
         self._result = new_result(
@@ -86,7 +86,7 @@ class _Attempt:
         )
 
     def start(self) -> None:
-        self._outer_blocks = open_blocks()
+        self._outer = open_blocks() + without_autocommit()
         signals.task_started.send(self._sender, task_result=self._result)
 
     def call(self) -> Any:
@@ -109,7 +109,7 @@ class _Attempt:
     def succeed(self, returned: Any) -> Any:
         # The task's own code has returned.
         self._job._attempt.failure = "unknown"
-        if roll_back(keep=self._outer_blocks):
+        if roll_back(keep=self._outer):
             raise left_open()
         try:
             output = normalize_json(returned)
@@ -121,7 +121,7 @@ class _Attempt:
         return output
 
     def fail(self, error: BaseException) -> None:
-        roll_back(keep=self._outer_blocks)
+        roll_back(keep=self._outer)
         failures = [leaf for leaf in leaves(error) if not isinstance(leaf, Release | Cancelled)]
         if any(self._job.is_last_attempt or isinstance(failure, PermanentError) for failure in failures):
             stack = "".join(traceback.format_exception(error))

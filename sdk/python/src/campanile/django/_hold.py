@@ -5,6 +5,7 @@ the commit takes back. Whatever fails after that, the job is only late, and neve
 """
 
 import math
+import threading
 import time
 from collections.abc import Mapping
 from datetime import datetime, timezone
@@ -18,20 +19,27 @@ from .._log import log
 from .._task import Task
 from .._times import seconds
 from ..types import RescheduleRequest, Triggered
-from ._transactions import warn_once
+from ._transactions import manual_transactions, warn_once
 
 HOLD_SECONDS = 60.0
 _NO_DELAYED_JOBS = ("quota_exceeded", "unknown_field", "level_too_low")
+_outage = threading.local()
+"""Its `at` is when this thread has last failed to reach the cluster at a commit."""
 
 
 def enqueue(task: Task[Any, Any], payload: Any, **options: Any) -> Triggered:
     """Like `Task.enqueue`. Middleware sees the job as its caller has asked for it."""
     encoded, client = task._checked(payload), task._clients.client
-    databases = _open_transactions() if _may_be_held(task.definition) and client._stores_jobs else []
-    if databases:
-        warn_once(task.name, "its job runs even after a rollback")
+    may_be_held = _may_be_held(task.definition) and client._stores_jobs
+    is_manual = may_be_held and bool(manual_transactions())
+    # Django has no hook for a manual commit, so nothing takes the delay back.
+    databases = _open_transactions() if may_be_held and not is_manual else []
+    if is_manual:
+        warn_once(task.name, f"its job is held for {HOLD_SECONDS:g} s, and runs even after a rollback", is_manual)
+    elif databases:
+        warn_once(task.name, "its job runs even after a rollback", is_manual)
     with task._around_one(encoded, options) as (call, arguments):
-        job = _store_held(client, task.name, arguments, databases) if databases else None
+        job = _store_held(client, task.name, arguments, databases) if databases or is_manual else None
         job = job or client.trigger(task.name, **arguments)
         call.runs = [job["run"]]
         return job
@@ -69,7 +77,8 @@ def _store_held(client: Client, task: str, arguments: dict[str, Any], databases:
     def on_commit() -> None:
         nonlocal uncommitted
         uncommitted -= 1
-        if not uncommitted:
+        # One failed release is enough for all the jobs that were stored before it.
+        if not uncommitted and sent_at >= getattr(_outage, "at", -math.inf):
             held = time.monotonic() - sent_at
             _release(client, task, job["run"], {"at": at} if at else {"delay": max(delay - held, 0)}, held)
 
@@ -84,7 +93,6 @@ def _seconds_until(at: object) -> float:
 
 
 def _release(client: Client, task: str, run: str, due: RescheduleRequest, held: float) -> None:
-    # This also bounds how long an outage holds up a commit with many jobs.
     if held >= HOLD_SECONDS:
         message = "run %s (%s) was not held beyond %g s, and may have started before its transaction committed"
         return log.warning(message, run, task, HOLD_SECONDS)
@@ -94,4 +102,7 @@ def _release(client: Client, task: str, run: str, due: RescheduleRequest, held: 
         # Somebody has cancelled the job, or has made it due.
         if error.code not in ("run_live", "run_finished"):
             message = "run %s (%s) is stored, but may start up to %g s late: making it due at the commit failed: %s"
+            if error.retryable:
+                _outage.at = time.monotonic()
+                message += ". The later jobs of this commit keep their delay too"
             log.warning(message, run, task, HOLD_SECONDS, error)

@@ -15,7 +15,9 @@ from .._task import EnqueueOptions, Task
 P = TypeVar("P")
 
 _DJANGO_FORM = "transaction.on_commit(partial(task.enqueue, …))"
-_warned: set[str] = set()
+_warned: set[tuple[str, bool]] = set()
+_IDLE = 0
+"""The transaction status of libpq."""
 
 
 class CommitOptions(EnqueueOptions, total=False):
@@ -61,14 +63,18 @@ def enqueue_on_commit(
 
 
 def warn_in_transaction(call: EnqueueCall) -> Iterator[None]:
-    if call.task not in _warned and open_blocks():
-        warn_once(call.task, "its job may start before the commit, and runs after a rollback")
+    if (blocks := open_blocks()) or manual_transactions():
+        warn_once(call.task, "its job may start before the commit, and runs after a rollback", is_manual=not blocks)
     yield
 
 
-def warn_once(task: str, effect: str) -> None:
-    if task not in _warned:
-        _warned.add(task)
+def warn_once(task: str, effect: str, is_manual: bool) -> None:
+    if (task, is_manual) in _warned:
+        return
+    _warned.add((task, is_manual))
+    if is_manual:
+        log.warning("the task %r is enqueued in a manual transaction: %s. Enqueue it after commit()", task, effect)
+    else:
         log.warning(
             "the task %r is enqueued inside atomic(): %s. "
             "Use campanile.django.enqueue_on_commit(task, payload) or, for Django's @task, %s",
@@ -82,14 +88,50 @@ def open_blocks() -> list[Any]:
     return [block for block in blocks if not getattr(block, "_from_testcase", False)]
 
 
+def without_autocommit() -> list[Any]:
+    """This thread's connections whose commits are left to the program, by `set_autocommit` or by `AUTOCOMMIT`."""
+    return [
+        connection
+        for connection in connections.all()
+        if not (connection.autocommit if connection.connection else connection.settings_dict["AUTOCOMMIT"])
+    ]
+
+
+def manual_transactions() -> list[Any]:
+    """The connections that have uncommitted writes outside `atomic()`."""
+    connected = (one for one in connections.all(initialized_only=True) if one.connection)
+    return [one for one in connected if not one.autocommit and not one.in_atomic_block and _has_written(one)]
+
+
+def _has_written(connection: Any) -> bool:
+    if connection.vendor == "sqlite":
+        return bool(connection.connection.in_transaction)
+    if connection.vendor != "postgresql":
+        # All that is known is whether the program has turned autocommit off, and has called `commit()`.
+        return connection.settings_dict["AUTOCOMMIT"] and not connection.run_commit_hooks_on_set_autocommit_on
+    if connection.connection.info.transaction_status == _IDLE:
+        return False
+    # A read begins a transaction too, but only a write gives it an id. A broken transaction has lost its writes.
+    with suppress(Error), connection.cursor() as cursor:
+        cursor.execute("SELECT txid_current_if_assigned()")
+        return cursor.fetchone()[0] is not None
+    return True
+
+
 def roll_back(keep: Collection[Any] = ()) -> bool:
-    """Ends the open blocks as an error would. Returns whether there were any."""
+    """Ends the open blocks and manual transactions as an error would. Returns whether there were any."""
     blocks = [block for block in open_blocks() if block not in keep]
     for block in reversed(blocks):
         with suppress(Error):
             block.__exit__(Error, Error(), None)
-    return bool(blocks)
+    manual = [connection for connection in manual_transactions() if connection not in keep]
+    for connection in manual:
+        with suppress(Error):
+            connection.rollback()
+    return bool(blocks or manual)
 
 
 def left_open() -> Exception:
-    return RuntimeError("the job left an atomic() block open, so its writes in that block are rolled back")
+    return RuntimeError(
+        "the job left a manual transaction or an atomic() block open, so its writes there are rolled back"
+    )

@@ -3,6 +3,7 @@
 import sys
 from contextlib import nullcontext, suppress
 from datetime import datetime, timedelta
+from time import monotonic
 from unittest import mock
 
 from asgiref.sync import async_to_sync
@@ -95,9 +96,10 @@ def without_delayed_runs():
 
 
 def held_on(fault):
+    now = monotonic()
     faults = {
         "outage": mock.patch.object(tasks.app.client, "reschedule_run", side_effect=UnreachableError("no node")),
-        "late": mock.patch("campanile.django._hold.time", **{"monotonic.side_effect": [0, 61]}),
+        "late": mock.patch("campanile.django._hold.time", **{"monotonic.side_effect": [now, now + 61]}),
     }
     with faults.get(fault, nullcontext()), transaction.atomic():
         with transaction.atomic():
@@ -107,6 +109,28 @@ def held_on(fault):
     is_stored = is_held(result)
     tasks.app.client.cancel_run(result.id)
     return is_stored
+
+
+def held_without_autocommit():
+    transaction.set_autocommit(False)
+    Order.objects.create()
+    results = [tasks.clean_up.enqueue()]
+    transaction.commit()
+    results.append(tasks.clean_up.enqueue())
+    transaction.commit()
+    transaction.set_autocommit(True)
+    tasks.app.client.cancel_run(results[0].id)
+    return list(map(is_held, results))
+
+
+def releases_in_an_outage():
+    with mock.patch.object(tasks.app.client, "reschedule_run", side_effect=UnreachableError("no node")) as release:
+        for _ in range(2):
+            with transaction.atomic():
+                results = [tasks.clean_up.enqueue() for _ in range(3)]
+            for result in results:
+                tasks.app.client.cancel_run(result.id)
+    return release.call_count
 
 
 def times():

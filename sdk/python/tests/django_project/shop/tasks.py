@@ -121,6 +121,24 @@ async def leak_async():
     await sync_to_async(leak.func)()
 
 
+@task
+def manual(commits=False):
+    transaction.set_autocommit(False)
+    Order.objects.create(email="kept" if commits else "leak")
+    if commits:
+        transaction.commit()
+    return Order.objects.exists()
+
+
+app.task("manual", retry={"max_attempts": 1})(lambda: manual.func())
+app.task("manual_commit")(lambda: manual.func(commits=True))
+
+
+@app.task(retry={"max_attempts": 1})
+async def manual_async():
+    await sync_to_async(manual.func)()
+
+
 @receiver([signals.task_enqueued, signals.task_started, signals.task_finished])
 def record(task_result, **_):
     Signal.objects.create(run=task_result.id, status=task_result.status)
