@@ -44,6 +44,9 @@ class Sync(Case):
         self.assertEqual(self.sync(self.app("billing", mail={}), force=True)[0], {"mail": "updated"})
         self.assertEqual(self.tasks("labels")["mail"], {"campanile/app": "true", "campanile/app-name": "billing"})
 
+    def test_an_error_names_its_task(self):
+        self.assertRaisesRegex(ApiError, "'mail'.*`key`", self.app(mail={"concurrency": {"limit": 1}}).sync)
+
     def test_an_app_cannot_enqueue_for_another_apps_task(self):
         self.app(mail={}).sync()
         other = self.app("billing", mail={})

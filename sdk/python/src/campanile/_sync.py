@@ -61,7 +61,13 @@ class Sync:
         for task in tasks:
             task._warn_of_missing_payload()
             self._names.update((task.name, *task.former_names))
-        changes = {task.name: _repeat_after_races(self._sync_task, task) for task in _callees_first(tasks)}
+        changes = {}
+        for task in _callees_first(tasks):
+            try:
+                changes[task.name] = _repeat_after_races(self._sync_task, task)
+            except ApiError as error:
+                error.args = (f"the task {task.name!r}: {error}",)
+                raise
         try:
             self._find_removed(queues)
         except CampanileError as error:
