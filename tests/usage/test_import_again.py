@@ -71,6 +71,16 @@ class ImportAgain(ImportCase):
         self.assertIn(f"the paused task {old}", self.load("* * * * * echo rotate all\n", "--prune"))
         self.assertEqual([task["start_at"] for task in self.tasks().values()], [switch])
 
+    def test_the_name_of_a_removed_line_does_not_take_the_next_one(self):
+        _, other = self.results(f"# name: nightly\n{RARELY} backup\n\n{SHARED}")
+        before = self.programs()
+        self.assertIn(f"would get the job of {other}", self.load(f"# name: nightly\n\n{SHARED}", "--prune", status=1))
+        self.assertEqual(self.programs(), before)
+
+    def test_a_line_that_loses_its_settings_tells_how_to_keep_them(self):
+        (old,) = self.results(SHARED)
+        self.assertIn(f"`# name: {old}`", self.load("PATH=/opt\n0 9 29 2 * echo rotate\n", "--prune"))
+
     def test_a_new_schedule_does_not_make_another_job(self):
         for queue, job, flags in [("q", "backup", []), (None, "dump", ["--exec"]), (None, f"http://{HOST}:9/a", [])]:
             flags = [*flags, "--prune"]

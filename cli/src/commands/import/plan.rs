@@ -124,6 +124,7 @@ impl<'a> Planner<'a> {
             taken.insert(name.clone());
             let current = self.tasks.get(&name).map(|task| &task.spec);
             let conflict = current.and_then(|spec| self.conflict(entry, spec));
+            let conflict = conflict.or_else(|| self.stray_name(entry, &name, &gone));
             conflicts.extend(conflict.map(|why| format!("line {}: the task {name:?} {why}", entry.line)));
             let program = self.program(entry, &name, &gone);
             let program_changes = match (current, self.programs.get(&name), &program) {
@@ -320,6 +321,15 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Returns why a `# name:` seems to be left from a deleted line. The task's waiting runs would do the next line's job.
+    fn stray_name(&self, entry: &Entry, name: &str, gone: &[&String]) -> Option<String> {
+        if self.options.take_over || !self.tasks.contains_key(name) || self.has_same_job(entry, name) {
+            return None;
+        }
+        let owner = gone.iter().find(|old| self.has_same_job(entry, old))?;
+        Some(format!("would get the job of {owner}; if you have removed its line, remove its `# name:` too"))
+    }
+
     /// Builds the definition for a line. An existing task keeps what a crontab cannot state, and what its line is known
     /// not to have changed. `is_edited` says that the line is known only by its job.
     fn spec(&self, entry: &Entry, name: &str, current: Option<&TaskSpec>, is_edited: bool) -> TaskSpec {
@@ -441,6 +451,11 @@ impl<'a> Planner<'a> {
         let mut warnings = Vec::new();
         if let Some(old) = gone.iter().find(|old| self.tasks[old.as_str()].is_paused) {
             warnings.push(format!("{name} is active; if it replaces the paused task {old}, pause it too"));
+        }
+        if let Some(old) = gone.iter().find(|old| self.has_same_command(entry, old)) {
+            warnings.push(format!(
+                "{name} has the command of {old}, but not its settings; `# name: {old}` above the line keeps that task"
+            ));
         }
         for (verb, time) in [("starts", spec.start_at.filter(|_| self.input.start_at.is_none())), ("ends", spec.end_at)]
         {
