@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, ProxyRejection, Result};
 
 /// What happens if a request is executed twice. Decides whether a call is retried after a lost response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,10 +187,11 @@ pub(crate) fn classify_response(
             _ if status.is_server_error() => FailureKind::Indeterminate,
             _ => FailureKind::Permanent,
         };
-        let error = Error::new(
+        let mut error = Error::new(
             ErrorKind::InvalidAnswer,
             format!("{endpoint} returned {status} without a Campanile error body"),
         );
+        error.proxy_rejection = matches!(status.as_u16(), 400 | 413 | 422).then_some(ProxyRejection::Unexplained);
         return Err(Failure { error, kind, retry_after });
     };
     let kind = match problem.code.as_str() {

@@ -46,16 +46,26 @@ pub struct Error {
     message: String,
     problem: Option<Box<Problem>>,
     source: Option<Box<dyn StdError + Send + Sync>>,
+    pub(crate) proxy_rejection: Option<ProxyRejection>,
+}
+
+/// What is known about a 400, 413 or 422 that no node has sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProxyRejection {
+    /// The proxy may reject every request for a time.
+    Unexplained,
+    /// It passes the same request with another body.
+    OfBody,
 }
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), problem: None, source: None }
+        Self { kind, message: message.into(), problem: None, source: None, proxy_rejection: None }
     }
 
     pub(crate) fn refused(problem: Problem) -> Self {
         let message = format!("{}: {}", problem.code, problem.detail);
-        Self { kind: ErrorKind::Refused, message, problem: Some(Box::new(problem)), source: None }
+        Self { problem: Some(Box::new(problem)), ..Self::new(ErrorKind::Refused, message) }
     }
 
     pub(crate) fn with_source(mut self, source: impl StdError + Send + Sync + 'static) -> Self {
@@ -92,9 +102,10 @@ impl Error {
         self
     }
 
-    /// Returns whether the request body was too large (413). Resending the same body cannot succeed.
-    pub(crate) fn is_too_large(&self) -> bool {
+    /// Returns whether resending the same body cannot succeed, because it is too large or a proxy rejects it.
+    pub(crate) fn is_body_rejected(&self) -> bool {
         self.problem().is_some_and(|problem| problem.status == 413)
+            || self.proxy_rejection == Some(ProxyRejection::OfBody)
     }
 
     /// Returns the category of the error.

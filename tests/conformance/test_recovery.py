@@ -3,7 +3,7 @@
 import socket
 
 from harness import HOST, wait_for
-from scenario import SHORT_LEASE, ClusterCase, endpoint, only_in, over_the_network, results
+from scenario import SHORT_LEASE, ClusterCase, endpoint, over_the_network, results
 
 REJECTED_TOKEN = (401, 429)
 """A node returns 429 after many invalid tokens from one address, which all workers here share."""
@@ -77,7 +77,18 @@ class Recovery(ClusterCase):
         lost, repeated = self.lose_response(scenario, "completions")
         self.assertEqual(repeated, lost)
 
-    @only_in("python", "typescript", "go")
+    @over_the_network
+    def test_a_result_that_a_proxy_always_rejects_fails_its_run_once(self, scenario):
+        def has_success(call):
+            return call.kind == "completions" and any(item["result"] == "succeed" for item in call.request["runs"])
+
+        proxy = scenario.start_proxy()
+        proxy.refuses_as_node, proxy.refuse = False, lambda call: has_success(call) and 400
+        run = scenario.trigger("echo")
+        scenario.start_worker(proxy.endpoint)
+        self.assertEqual(results(scenario.ended(run, "failed")), ["failed"])
+
+    @over_the_network
     def test_a_result_outlasts_a_proxy_that_rejects_everything_for_a_time(self, scenario):
         statuses, proxy = [400, 422, 413, 400, 400], scenario.start_proxy()
         proxy.refuses_as_node = False

@@ -28,7 +28,9 @@ use super::job::{Job, PendingUpdate};
 use super::job_error::JobError;
 use super::lease::Lease;
 use super::log::{AttemptLog, Outbox};
-use super::report::{decline_completion, log_failure, outcome_completion, release_completion, remove_newest_fields};
+use super::report::{
+    decline_completion, log_failure, outcome_completion, release_completion, remove_newest_fields, send_results,
+};
 use super::steps::{StepRequest, Steps, WorkerTransport};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -408,7 +410,7 @@ impl EventLoop {
                 self.is_healthy = false;
                 self.drop_expired_completions(now);
                 self.heartbeat_at = Some(now + HEARTBEAT_RETRY_DELAY);
-                if error.is_too_large() {
+                if error.is_body_rejected() {
                     // Losing a checkpoint is better than losing the run.
                     request.runs.iter().for_each(|item| self.forget_checkpoint(item));
                 }
@@ -491,7 +493,7 @@ impl EventLoop {
         let (client, worker) = (self.worker.client.clone(), self.worker.claim.worker.clone());
         let limit = self.completion_timeout;
         self.completion_call = Some(Box::pin(async move {
-            let response = client.report_within(&worker, &runs, limit).await;
+            let response = send_results(&client, &worker, &runs, limit).await;
             (runs, response)
         }));
     }
@@ -526,7 +528,7 @@ impl EventLoop {
                 self.drop_expired_completions(now);
                 self.complete_at = now + RETRY_DELAY;
                 self.completion_timeout = self.completion_timeout.saturating_mul(2);
-                if error.is_too_large() {
+                if error.is_body_rejected() {
                     self.split_oversized_batch(&runs, &error);
                 }
                 return (self.worker.on_error)(&error);
@@ -571,7 +573,7 @@ impl EventLoop {
         }
     }
 
-    /// Handles a completion call that was too large. Halves the batch until the oversized completion is alone, then
+    /// Handles a completion call whose body was rejected. Halves the batch until that completion is alone, then
     /// reports that run as failed permanently, because another attempt would repeat its work. If that report is
     /// rejected too, forgets the run.
     fn split_oversized_batch(&mut self, runs: &[RunReport], error: &Error) {

@@ -1,11 +1,15 @@
-//! Builds what a worker reports about a run.
+//! Builds and sends what a worker reports about a run.
+
+use std::time::Duration;
 
 use campanile_model::RunState;
-use campanile_model::api::{CompleteRun, CompletedRun, Held, RetryAsked, RunReport, WorkResult};
+use campanile_model::api::{CompleteRun, Completed, CompletedRun, Held, RetryAsked, RunReport, WorkResult};
 use campanile_model::{legacy_doubt, limits, text};
 
 use super::attempt::Outcome;
 use super::job_error::JobError;
+use crate::client::Client;
+use crate::error::{ProxyRejection, Result};
 
 pub(super) fn release_completion(Held { run, token }: Held) -> CompleteRun {
     CompleteRun { run, token, result: WorkResult::Release, output: None, error: None, retry: None }
@@ -60,4 +64,26 @@ pub(super) fn log_failure(report: &RunReport, answer: &CompletedRun) {
     } else if state == RunState::Retrying.as_str() {
         tracing::warn!(%run, error, "an attempt has failed, and will be retried");
     }
+}
+
+/// Sends results. A proxy's rejection is about their body only if the proxy passes an empty request, and then rejects the
+/// body again.
+pub(super) async fn send_results(
+    client: &Client,
+    worker: &str,
+    runs: &[RunReport],
+    limit: Duration,
+) -> Result<Completed> {
+    let send = |runs| client.report_within(worker, runs, limit);
+    let error = match send(runs).await {
+        Err(error) if error.proxy_rejection.is_some() => error,
+        answer => return answer,
+    };
+    if send(&[]).await.is_err_and(|error| error.problem().is_none()) {
+        return Err(error);
+    }
+    send(runs).await.map_err(|mut error| {
+        error.proxy_rejection = error.proxy_rejection.and(Some(ProxyRejection::OfBody));
+        error
+    })
 }

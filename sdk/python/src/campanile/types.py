@@ -2627,6 +2627,8 @@ class RunView(TypedDict):
     payload: NotRequired[Json | None]
     priority: NotRequired[int | None]
     """The run's priority in its queue, or among the runs that wait for its `concurrency` or `rate_limit` key."""
+    processes_killed: NotRequired[bool]
+    """The run's program succeeded, but left processes that were killed. Its `output` names them."""
     progress: NotRequired[Ratio | None]
     queue: NotRequired[str | None]
     """The queue in which the run waits or waited for a worker."""

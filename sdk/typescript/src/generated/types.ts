@@ -925,6 +925,7 @@ export type RunView = {
   paused?: boolean;
   payload?: null | Json;
   priority?: number | null;
+  processes_killed?: boolean;
   progress?: null | Ratio;
   queue?: string | null;
   replaced_by?: null | RunId;
