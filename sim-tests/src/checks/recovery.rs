@@ -2,7 +2,8 @@
 //!
 //! Whenever a run of an order's chain has ended, each piece of its work was done as often as it was undone, or once more.
 //! It is once more after a success, and not after a failure whose undos have all succeeded. Below level 18, an answer
-//! that the cluster never accepted may count or not, as the step's unknown outcome says.
+//! that the cluster never accepted may count or not, as the step's unknown outcome says. The books are counted once more
+//! at the end, because a client does not see the end of every run.
 //!
 //! A piece is named for its input, so a result or an undo with the wrong amount counts for another piece. A work id
 //! never has two inputs, and a piece that needs an approval has one. A settlement ends a doubt, a run names all
@@ -38,7 +39,8 @@ pub fn check(facts: &Facts) -> Finding {
     let exact: BTreeSet<_> = exact.collect();
     // For each order and piece: the least and the most that effects minus undos can be.
     let mut orders: BTreeMap<u64, BTreeMap<&str, (i32, i32)>> = BTreeMap::new();
-    let mut approved = BTreeSet::new();
+    let (mut approved, mut unjudged) = (BTreeSet::new(), BTreeSet::new());
+    let mut last_done: BTreeMap<u64, &[String]> = BTreeMap::new();
     for (t, event) in events() {
         match event {
             OrderEvent::InputChanged { run, first, second } => {
@@ -69,6 +71,7 @@ pub fn check(facts: &Facts) -> Finding {
                     *least = i32::min(*least, 0);
                 }
             }
+            OrderEvent::GivenUp { order, piece } => drop(unjudged.insert((*order, piece.as_str()))),
             OrderEvent::Applied { order, pieces, is_undo, run, needs_approval } => {
                 if let Some(piece) = pieces.first().filter(|_| *needs_approval) {
                     report.check(approved.contains(&(order, piece)), t, || {
@@ -84,6 +87,7 @@ pub fn check(facts: &Facts) -> Finding {
                 }
             }
             OrderEvent::Ended { order, run, done, undone, .. } => {
+                last_done.insert(*order, done);
                 let pieces = orders.entry(*order).or_default();
                 done.iter().for_each(|piece| _ = pieces.entry(piece).or_default());
                 for (piece, (least, most)) in pieces {
@@ -98,6 +102,15 @@ pub fn check(facts: &Facts) -> Finding {
             }
             OrderEvent::Confirmed { .. } | OrderEvent::Finished => {}
             OrderEvent::StepEnded { .. } | OrderEvent::StepRemoved { .. } => {}
+        }
+    }
+    let end = facts.history.events.last().map_or(0, |timed| timed.t);
+    for (order, pieces) in orders {
+        for (piece, (least, most)) in pieces.into_iter().filter(|(piece, _)| !unjudged.contains(&(order, *piece))) {
+            let is_done = last_done.get(&order).is_some_and(|done| done.iter().any(|other| other == piece));
+            report.check(least <= 1 && most >= i32::from(is_done), end, || {
+                format!("in the end, {piece} of order {order} is done {least} to {most} times")
+            });
         }
     }
     report.finish_if_any("the recovery workload")
@@ -173,7 +186,8 @@ mod tests {
 
     #[test]
     fn doubled_lost_and_destroyed_work_is_found() {
-        for marks in ["+S+S", "+F", "+-FS", "+S-S", "+-F-X", "?E+S", "?EF", "!aS", "+Xf++S", "XfS"] {
+        for marks in ["+S+S", "+F", "+-FS", "+S-S", "+-F-X", "?E+S", "?EF", "!aS", "+Xf++S", "XfS", "+S+", "+S-", "++"]
+        {
             refuses("recovery", history(marks));
         }
     }

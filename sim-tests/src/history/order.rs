@@ -34,6 +34,11 @@ pub enum OrderEvent {
         order: u64,
         pieces: Vec<String>,
     },
+    /// The client no longer follows the order, so it would miss a run's warning that this piece may be done twice.
+    GivenUp {
+        order: u64,
+        piece: String,
+    },
     /// The cluster accepted the receiver's answer for that run.
     Confirmed {
         run: RunId,

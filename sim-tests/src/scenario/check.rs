@@ -172,6 +172,9 @@ fn check_workload(scenario: &Scenario) -> Result {
         "`random_deep` chooses the faults of its seeds; it needs a `swarm`, no [[faults]] and the normal `time_scale`"
             .into()
     })?;
+    require(workload.random_deep == 0 || scenario.expect == super::Expect::default(), &path("random_deep"), || {
+        "deep seeds replace the workload that [expect] is about; remove one of the two".into()
+    })?;
     for (what, percentage) in shares {
         let field = format!("random_{what}");
         require(percentage <= 100, &["workload", &field], || {

@@ -101,6 +101,19 @@ def test_all_succeed_covers_workflows():
     assert broken(scenario(TICK, more=script)) == {"all_succeed"}
 
 
+def test_an_undo_for_each_item_is_no_violation():
+    script = """
+        workload.workflows.w.at = "2s"
+        workload.workflows.w.fail = ["ship"]
+        workload.workflows.w.definition.defaults.retry.max_attempts = 1
+        workload.workflows.w.definition.steps.pay.for_each.items = [1, 2]
+        workload.workflows.w.definition.steps.pay.target.queue.name = "q"
+        workload.workflows.w.definition.steps.pay.undo = { target.queue.name = "q", per_item = true }
+        workload.workflows.w.definition.steps.ship = { needs = ["pay"], target.queue.name = "q" }
+    """
+    run(scenario(TICK, more=script, expect=""))
+
+
 def test_a_violation_names_its_task():
     _, violations = run(scenario(TICK, expect='max_lateness = "100ms"'), status=1)
     assert '"tick"' in violations[0]["what"]

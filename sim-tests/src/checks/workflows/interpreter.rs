@@ -478,7 +478,27 @@ impl<'l> Finished<'l> {
             later.all(|other| self.precedes((undo, true), (other, true))),
             "a step that it needs was undone first",
         )?;
+        if undo.items.is_some() {
+            return self.check_item_undos(action, undo);
+        }
         self.check_action(&action, undo, true, &self.scope)
+    }
+
+    /// Checks an undo with `per_item`. A retry also undoes items of earlier runs, which it does not list.
+    fn check_item_undos(&self, action: Step, undo: &StepView) -> Verdict {
+        if self.view.retry_of.is_some() {
+            return Ok(());
+        }
+        // The payload is unknown, like that of any expression outside the grammar.
+        let action = action.with(json!(""));
+        for item in self.items(&undo.step) {
+            let is_undone = item.undo.as_ref().is_some_and(|own| own.state == Succeeded);
+            require(undo.state != Succeeded || item.state != Succeeded || is_undone, "an item was not undone")?;
+            if let Some(own) = item.undo.as_deref() {
+                self.check_action(&action, own, true, &self.scope)?;
+            }
+        }
+        Ok(())
     }
 
     fn check_result(&self) -> Verdict {

@@ -19,10 +19,11 @@ pub const NAMESPACE: &str = "functions";
 /// Keeps these orders apart from those of the workflows. A function that starts afresh counts as an order this much
 /// higher.
 const ORDER_STEP: u64 = 1_000_000;
+const FIRST_TOTAL: u32 = 900;
 
 impl Driver {
     pub(super) async fn follow_function(&mut self, number: u64) -> Result<(), Error> {
-        let mut sale = Sale { order: ORDER_STEP + number, total: 900 };
+        let mut sale = Sale { order: ORDER_STEP + number, total: FIRST_TOTAL };
         let first = self.submit(shop::FUNCTION, sale.payload()).await?;
         let Some(failed) = self.follow_journal(first, sale).await? else { return Ok(()) };
         if self.rng.random_bool(0.5) && !self.is_stopped() {
@@ -51,7 +52,9 @@ impl Driver {
                 _ if is_refunded => (&[], &[&charge, "ship"]),
                 _ => (&[], if is_approved { &[] } else { &["ship"] }),
             };
-            let [done, undone] = [done, undone].map(|pieces| pieces.iter().map(ToString::to_string).collect());
+            let [done, mut undone]: [Vec<String>; 2] =
+                [done, undone].map(|pieces| pieces.iter().map(ToString::to_string).collect());
+            undone.extend((FIRST_TOTAL..sale.total).map(|total| Sale { total, ..sale }.charge()));
             self.record(OrderEvent::Ended { order: sale.order, run: id, done, undone, is_exact: true });
             if run.state == RunState::Succeeded {
                 return Ok(None);

@@ -148,7 +148,12 @@ impl Driver {
             };
             match result {
                 // The order is given up if its start may have been lost, or if retention has removed a run.
-                Err(error) if is_transient(&error) || error.code() == Some("run_not_found") => sleep(RETRY_DELAY).await,
+                Err(error) if is_transient(&error) || error.code() == Some("run_not_found") => {
+                    if kind == Kind::Workflows {
+                        self.record(OrderEvent::GivenUp { order, piece: definitions::PAYMENT.to_owned() });
+                    }
+                    sleep(RETRY_DELAY).await;
+                }
                 result => result?,
             }
             order += clients;
