@@ -333,9 +333,12 @@ fn worker_may_hold(context: &Context, lease: &Lease) -> bool {
 fn awaits_result(context: &Context, run: &Run, lease: &Lease, now: Timestamp) -> bool {
     let started_at = run.details.starts.last().map_or(lease.renewed_at, |start| start.at);
     let spans_outage = started_at < context.leader_since && now < context.leader_since.saturating_add(lease.period);
+    // No worker keeps a result longer. This also ends the wait if one leader follows another.
+    let may_have_result = now < lease.until.saturating_add(limits::LEASE_MAX);
     let is_cancelled = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
     let is_past_deadline = run.ends_by().is_some_and(|deadline| deadline <= now);
-    spans_outage && lease.confirmed && lease.ends_at_timeout() && !is_cancelled && !is_past_deadline
+    let has_timed_out = lease.confirmed && lease.ends_at_timeout();
+    has_timed_out && spans_outage && may_have_result && !is_cancelled && !is_past_deadline
 }
 
 /// Decides the next action for a run whose timer is due: start an attempt, end a worker's attempt, create child runs,

@@ -255,6 +255,8 @@ async fn a_new_leader_waits_one_lease_before_it_times_an_attempt_out() {
         assert_eq!((times_out(&context), times_out(&after_outage)), (true, false));
         node.clock.shift(verdict_at);
         assert!(times_out(&after_outage));
+        node.clock.shift(4_000_000);
+        assert!(times_out(&Context { leader_since: at(3999), ..Context::clone(&context) }));
         node.stop().await;
     }
 }
