@@ -130,12 +130,19 @@ impl Withdrawals {
 }
 
 /// Returns how long a match with `unless`, or a step's timeout, waits past its time for an event that a broker may have.
-pub fn wait_for_sources(view: &View, namespace: &str, inbox: Inbox, term: u64) -> StoreResult<Millis> {
+///
+/// An event that was accepted within the wait counts only once it is matched, so the matcher's delay is added.
+pub fn wait_for_sources(view: &View, namespace: &str, inbox: Inbox, term: u64, now: Timestamp) -> StoreResult<Millis> {
     if is_catching_up(view, namespace, inbox, term)? {
         return Ok(limits::SOURCE_CATCH_UP);
     }
     let sources: Vec<(_, _, SourceRow)> = view.all_named(Some(namespace))?;
-    Ok(if sources.iter().any(|(.., source)| !source.spec.paused) { TIME_TO_FALL_BEHIND } else { Millis(0) })
+    if sources.iter().all(|(.., source)| source.spec.paused) {
+        return Ok(Millis(0));
+    }
+    let unmatched = view.events(namespace, inbox.cursor.event..inbox.next, false).next().transpose()?;
+    let delay = unmatched.map_or(Millis(0), |(_, first)| now.since(first.accepted_at));
+    Ok(Millis(TIME_TO_FALL_BEHIND.0 + delay.0).min(limits::SOURCE_CATCH_UP))
 }
 
 /// Returns whether a source is behind, or whether events that it read while it was may still be unmatched. A source

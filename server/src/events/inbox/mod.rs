@@ -196,7 +196,7 @@ impl Worker {
     ) -> StoreResult<Option<EventStep>> {
         let now = self.now();
         let Some(due_at) = inbox.next_due.filter(|at| *at <= now) else { return Ok(None) };
-        let wait = wait_for_sources(view, namespace, inbox, self.replica.status().term)?;
+        let wait = wait_for_sources(view, namespace, inbox, self.replica.status().term, now)?;
         if !view.level().has(Rule::SourceProgress) || wait == Millis(0) {
             return Ok(Some(EventStep::FireDelayed));
         }

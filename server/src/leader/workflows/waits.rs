@@ -60,7 +60,7 @@ impl Waits {
         self.leads_since = if view.is_held() { self.now } else { self.leads_since };
         if let (None, Some(timed_out_at)) = (&event, row.finished_at) {
             if !self.source_waits.contains_key(namespace) {
-                let wait = wait_for_sources(view, namespace, view.inbox(namespace)?, self.term)?;
+                let wait = wait_for_sources(view, namespace, view.inbox(namespace)?, self.term, self.now)?;
                 self.source_waits.insert(namespace.clone(), wait);
             }
             if self.now.since(timed_out_at.max(self.leads_since)) < self.source_waits[namespace] {
