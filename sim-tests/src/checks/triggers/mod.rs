@@ -26,6 +26,9 @@ use crate::workload::generate::events::{ORDER, PAYMENT, PING};
 
 /// For this long after a match is due, its fire may be on its way to the log beside a late event.
 const FIRE_IN_FLIGHT: Millis = Millis(500);
+/// A source that takes longer than this to read a message counts it as late. A message that it reads promptly, and
+/// that comes later than this after a match is due, was therefore sent too late.
+const SOURCE_PATIENCE: Millis = Millis::from_secs(3);
 
 pub fn check(facts: &Facts) -> Finding {
     let (mut report, mut model) = (Report::new("triggers"), Model::default());
@@ -209,7 +212,9 @@ impl<'h> Model<'h> {
             if open.trigger.unless.as_ref().is_some_and(|unless| selects(&unless.kind, event)) {
                 let is_late = may_be_late && open.event.key == event.key;
                 open.may_be_withdrawn |= is_late || (is_unknown && open.event.key == event.key);
-                let is_held = open.reason.is_none() && open.is_listening && at.since(open.due_at) > FIRE_IN_FLIGHT;
+                let overdue = at.since(open.due_at);
+                let is_awaited = matches!(arrival, Arrival::Late(_)) || overdue <= SOURCE_PATIENCE;
+                let is_held = open.reason.is_none() && open.is_listening && overdue > FIRE_IN_FLIGHT && is_awaited;
                 open.is_listening &= listens_when_overdue || open.event.key != event.key;
                 if can_cancel(&open) || (is_late && is_held) {
                     open.reason = Some(Reason::Withdrawn);

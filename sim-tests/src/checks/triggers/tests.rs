@@ -109,6 +109,8 @@ fn the_order_of_sending_decides_for_a_source_that_catches_up() {
         accepts(NAME, ends(is_withdrawn));
         refuses(NAME, ends(!is_withdrawn));
     }
+    // This payment was sent after the order was due, so the order may fire before it is matched.
+    accepts(NAME, history(unless, [order(5, "a"), read(paid(13), 13, false), decided(8, "a", None)]));
 }
 
 #[test]
