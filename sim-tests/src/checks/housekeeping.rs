@@ -14,7 +14,7 @@ use campanile_model::{
 use campanile_seam::sim::Bound;
 
 use super::allowances;
-use super::index::{At, Facts, ReplicaEvent, TaskFacts};
+use super::index::{At, EntryFact, Facts, ReplicaEvent, TaskFacts};
 use super::report::Report;
 use super::tables::Tables;
 use crate::history::{
@@ -243,11 +243,14 @@ impl<'f> Expectations<'f> {
         });
     }
 
-    /// Returns whether a recent clock fault may be keeping a lease's timer in the index. After a clock jump, a leader
-    /// expires no lease for a full lease period.
+    /// Returns whether a lease's timer may be kept in the index. For a full lease period, a leader expires no lease after
+    /// a clock jump, and after its election it waits for the result of an attempt that has timed out.
     fn may_hold_a_lease(&self, t: u64, every: Millis) -> bool {
         let since = t.saturating_sub((LONGEST_LEASE.0 + every.0) * 1000 + allowances::REMOVAL.in_fast_world());
-        self.facts.replicas.keys().any(|node| self.facts.clock_skew_ms(*node, since, t) > 0)
+        let entries = &self.facts.entries;
+        let is_election = |pair: &[EntryFact]| pair[0].term < pair[1].term && (since..=t).contains(&pair[1].t);
+        entries.windows(2).any(is_election)
+            || self.facts.replicas.keys().any(|node| self.facts.clock_skew_ms(*node, since, t) > 0)
     }
 
     /// Returns when a deleted or finished task may be removed, or `None` if it stays or that is not known.
@@ -450,6 +453,17 @@ mod tests {
         let seen_at = |is_lease, at| {
             let jumped = small(Script::new()).node(1, NodeEvent::Started).begin_at(1, 0, jump.clone()).at(6_000).end(0);
             jumped.entry(3).at(at).rows(3, |rows| (rows.first_timer, rows.is_lease_first) = (Some(second(5)), is_lease))
+        };
+        accepts(NAME, seen_at(true, 45_000));
+        refuses(NAME, seen_at(true, 45_001));
+        refuses(NAME, seen_at(false, 16_000));
+    }
+
+    #[test]
+    fn a_lease_may_hold_the_time_index_after_an_election() {
+        let seen_at = |is_lease, at| {
+            let elected = small(Script::new()).entry(2).at(6_000).entry_of(3, 2);
+            elected.at(at).rows(3, |rows| (rows.first_timer, rows.is_lease_first) = (Some(second(5)), is_lease))
         };
         accepts(NAME, seen_at(true, 45_000));
         refuses(NAME, seen_at(true, 45_001));
