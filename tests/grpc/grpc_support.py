@@ -177,8 +177,8 @@ class GrpcCase(Case):
         error = client.start(name, client.request(name, **fields))
         self.assertEqual(failure(error), (status, code), error.details())
         trailers = dict(error.trailing_metadata())
-        page = (ROOT / f"docs/errors/{code}.md").read_text()
-        self.assertEqual(trailers["campanile-retryable"], "true" if "| Retryable | Yes" in page else "false")
+        summary = (ROOT / "docs/errors/README.md").read_text().split(f"### `{code}`")[1].partition(".")[0]
+        self.assertEqual(trailers["campanile-retryable"], "true" if "retryable" in summary else "false")
         if field:
             self.assertEqual(trailers.get("campanile-field"), field, error.details())
         self.assertTrue(error.details())

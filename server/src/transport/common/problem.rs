@@ -115,7 +115,7 @@ pub fn status(code: Code) -> StatusCode {
     }
 }
 
-/// Returns the fixed title of an error code. It matches the "Meaning" column in the error reference.
+/// Returns the fixed title of an error code.
 fn title(code: Code) -> &'static str {
     match code {
         Code::MalformedJson => "The body is not valid JSON",
