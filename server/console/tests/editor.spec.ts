@@ -5,7 +5,7 @@ import type { Locator, Page } from '@playwright/test';
 import { parseJson, toJson } from '../src/format/json';
 import { fromYaml, toYaml } from '../src/format/yaml';
 import { BINARY, ENVIRONMENT } from './support/cluster';
-import { button, card, confirm, expect, expectAccessible, link, test } from './support/fixtures';
+import { button, card, confirm, expect, expectAccessible, link, replaceText, test } from './support/fixtures';
 import { HOSTILE, SHOWN } from './support/hostile';
 import { QUEUE, type Namespace } from './support/namespace';
 
@@ -50,7 +50,7 @@ test('values that are not touched stay exactly as they were', async ({ page, ns,
   await ns.send('PUT', 'tasks/order', definition('"priority":1'));
   await open('tasks/order?tab=definition');
   await expect(editor(page)).toContainText('19.90');
-  await editor(page).fill((await editor(page).innerText()).replace('priority: 1', 'priority: 2'));
+  await replaceText(editor(page), (await editor(page).innerText()).replace('priority: 1', 'priority: 2'));
   await expect(card(page, 'Changes').locator('del, ins')).toHaveText(['− 1', '+ 2']);
   await save(page, 2);
   await field(page, 'Attempts').fill('7');
@@ -118,11 +118,11 @@ test('the editor refuses what apply refuses, and takes a definition file @long',
     ['name: other', 'this task is named copy'],
     ['namespace: other', 'cannot choose the namespace'],
   ] as const) {
-    await editor(page).fill(`target: {queue: {name: jobs}}\n${text}`);
+    await replaceText(editor(page), `target: {queue: {name: jobs}}\n${text}`);
     await expect(card(page, 'Next occurrences')).toContainText(error);
     await expect(button(page, 'Create')).toBeDisabled();
   }
-  await editor(page).fill(JSON.stringify({ ...(await ns.task('report')), kind: 'task', name: 'copy', 'x-note': 1 }));
+  await replaceText(editor(page), JSON.stringify({ ...(await ns.task('report')), kind: 'task', name: 'copy', 'x-note': 1 }));
   await button(page, 'Create').click();
   await expect(page).toHaveTitle('copy · Campanile');
   expect((await ns.task('copy')).labels ?? {}).toEqual({});
@@ -169,7 +169,7 @@ test('an edit outlasts a change or a deletion by someone else @long', async ({ p
   await ns.put('report', { payload: { a: 1, b: 1 } });
   await open('tasks/report?tab=definition');
   await expect(editor(page)).toContainText('a: 1');
-  await editor(page).fill((await editor(page).innerText()).replace('a: 1', 'a: 2'));
+  await replaceText(editor(page), (await editor(page).innerText()).replace('a: 1', 'a: 2'));
   await link(page, 'Versions').click();
   await ns.put('report', { payload: { a: 1, b: HOSTILE }, priority: 5 });
   await link(page, 'Definition').click();
@@ -197,7 +197,7 @@ test('an edit outlasts a change or a deletion by someone else @long', async ({ p
 test('the form writes schedules, targets and retries into the text @long', async ({ page, ns, open }) => {
   await open('new-task');
   await field(page, 'Name').fill('report');
-  await editor(page).fill('# Keep me\npayload: 1.50 # And me\ntarget: {queue: {name: jobs, fair_key: a}}');
+  await replaceText(editor(page), '# Keep me\npayload: 1.50 # And me\ntarget: {queue: {name: jobs, fair_key: a}}');
   const preview = card(page, 'Next occurrences');
   await field(page, 'Runs').selectOption('At an interval');
   await field(page, 'Every').fill('90m');
@@ -249,7 +249,7 @@ test('the form writes schedules, targets and retries into the text @long', async
   await field(page, 'Target').selectOption('Webhook');
   await field(page, 'URL').fill('http://127.0.0.1:9/a');
   await save(page, 2);
-  await editor(page).fill('target: [');
+  await replaceText(editor(page), 'target: [');
   await expect(field(page, 'Attempts')).toBeDisabled();
 });
 
@@ -263,7 +263,7 @@ test('the editor completes fields and values from the schema @long', async ({ pa
     ['target:\n  workflow:\n    steps:\n      a: {sleep: 1s, nee', ['needs']],
     ['target:\n  queue:\n    name: jobs\n    ', ['fair_key', 'labels']],
   ] as const) {
-    await editor(page).fill(text);
+    await replaceText(editor(page), text);
     await page.keyboard.press('Control+Space');
     await expect(options).toHaveText([...expected]);
   }
@@ -289,9 +289,9 @@ test('a workflow is drawn before it is saved, and for a viewer @long', async ({ 
         },
       },
     });
-  await editor(page).fill(workflow([]));
+  await replaceText(editor(page), workflow([]));
   await expect(steps).toHaveText([/a\s+Sleep/, /constructor\s+Signal/, /z\s+Queue\s+finally/]);
-  await editor(page).fill(workflow(['a']));
+  await replaceText(editor(page), workflow(['a']));
   await expect(card(page, 'Steps').locator('path')).toHaveCount(1);
   await expectAccessible(page);
   await save(page, 2);

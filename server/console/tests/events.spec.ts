@@ -4,7 +4,7 @@ import { connect, createServer, type AddressInfo } from 'node:net';
 import type { Locator, Page } from '@playwright/test';
 
 import type { Schemas } from './support/cluster';
-import { test as base, button, card, confirm, expect, expectAccessible, link, rows } from './support/fixtures';
+import { button, card, confirm, expect, expectAccessible, link, replaceText, rows, test as base } from './support/fixtures';
 import { HOSTILE, LONG, SHOWN } from './support/hostile';
 import { QUEUE } from './support/namespace';
 
@@ -107,7 +107,7 @@ test('a task says why events did not fire it, and an edit keeps its triggers @lo
   await link(page, 'Definition').click();
   await expect(card(page, 'Next occurrences')).toContainText('on doc.edited');
   const editor = page.getByLabel('Definition as YAML or JSON');
-  await editor.fill((await editor.innerText()).replace('first', 'second'));
+  await replaceText(editor, (await editor.innerText()).replace('first', 'second'));
   await button(page, 'Save').click();
   await expect(page.getByRole('status')).toContainText('Saved version 2.');
   expect(await ns.task('react')).toMatchObject({ triggers, payload: 'second' });

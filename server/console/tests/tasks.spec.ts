@@ -1,5 +1,5 @@
 import type { Schemas } from './support/cluster';
-import { button, card, confirm, expect, expectAccessible, link, rows, test } from './support/fixtures';
+import { button, card, confirm, expect, expectAccessible, link, replaceText, rows, test } from './support/fixtures';
 
 test('the overview shows a failure as it happens, and its counts lead to their lists', async ({ page, ns, open }) => {
   await ns.put('healthy', { schedules: [{ every: '1h' }] });
@@ -80,11 +80,11 @@ test('the editor validates, previews and saves, and a rollback undoes it', async
     [original.replace('0 9 ', '0 25 '), 'schedules[0].cron'],
     ['target: [', 'line 1'],
   ] as const) {
-    await editor.fill(text);
+    await replaceText(editor, text);
     await expect(card(page, 'Next occurrences')).toContainText(error);
     await expect(button(page, 'Save')).toBeDisabled();
   }
-  await editor.fill(original.replace('0 9 ', '45 17 '));
+  await replaceText(editor, original.replace('0 9 ', '45 17 '));
   await expect(card(page, 'Next occurrences')).toContainText('17:45:00');
   expect((await ns.task('report')).version).toBe(1);
   await button(page, 'Save').click();
@@ -107,7 +107,7 @@ test('the editor does not overwrite a change that it has not shown', async ({ pa
   await open('tasks/report?tab=definition');
   const editor = page.getByLabel('Definition as YAML or JSON');
   await expect(editor).toContainText(/first/);
-  await editor.fill((await editor.innerText()).replace('first', 'mine'));
+  await replaceText(editor, (await editor.innerText()).replace('first', 'mine'));
   await ns.put('report', { payload: 'theirs' });
   await expect(page.getByText('Version 2 was written meanwhile.')).toBeVisible();
   await button(page, 'Save').click();
@@ -126,7 +126,7 @@ test('large numbers keep their digits in the editor and in a trigger', async ({ 
   await open('tasks/order?tab=definition');
   const editor = page.getByLabel('Definition as YAML or JSON');
   await expect(editor).toContainText(/9007199254740993/);
-  await editor.fill((await editor.innerText()).replace('size: s', 'size: m'));
+  await replaceText(editor, (await editor.innerText()).replace('size: s', 'size: m'));
   await button(page, 'Save').click();
   await expect(card(page, 'Summary')).toContainText('2, written');
 

@@ -77,6 +77,15 @@ export function rows(within: Locator): Locator {
   return within.locator('tbody tr');
 }
 
+/**
+ * Replaces the text of the definition's editor. `fill` would select it in the DOM alone, and CodeMirror resets such a
+ * selection if it redraws first, for example when the node has checked the text.
+ */
+export async function replaceText(editor: Locator, text: string): Promise<void> {
+  await editor.press('ControlOrMeta+a');
+  await editor.page().keyboard.insertText(text);
+}
+
 /** Submits the open dialog, and waits until it has closed. */
 export async function confirm(page: Page, action: string): Promise<void> {
   await button(page.getByRole('dialog'), action).click();
