@@ -2,7 +2,7 @@
 //! and no earlier.
 
 use campanile_model::{
-    Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, OnFinish, Origin, Reply, Rule, Run, RunId,
+    Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, OnFinish, Origin, Part, Reply, Rule, Run, RunId,
     RunSource, RunState, TaskId, TaskState, TaskStatus, Timestamp, WorkState, WorkflowAction, limits,
 };
 use campanile_seam::knob;
@@ -128,8 +128,8 @@ fn is_retained_dead_letter(step: &Step, task: &TaskState, run: &Run) -> bool {
     is_young && task.status != TaskStatus::Deleted && is_dead_letter(step.old_rows(), &task.namespace, run)
 }
 
-/// Returns whether a run is a workflow run or a fan-out that may have to stay: until its steps are removed, or as
-/// failed work. The rows that decide this are not tracked here.
+/// Returns whether a run may have to stay: until its steps are removed, as failed work, or for the retry of a run above
+/// it. The rows that decide this are not tracked here.
 fn may_be_kept(step: &Step, run: RunId) -> bool {
     let is_failed_parent = |run: &Run| run.is_parent() && has_failed(step, run) && step.level.has(Rule::KeptFailures);
     let has_journal = |run: &Run| {
@@ -140,7 +140,14 @@ fn may_be_kept(step: &Step, run: RunId) -> bool {
             .chain(run.details.journal.map(|link| link.id))
             .any(|id| step.old_rows().journal(id).is_some())
     };
-    step.old_rows().ended_run(run).is_some_and(|run| run.is_workflow() || is_failed_parent(&run) || has_journal(&run))
+    let has_ids_for_retry = |run: &Run| {
+        let has_parent = |part: Part| step.run(part.of).is_some() || step.old_rows().ended_run(part.of).is_some();
+        let is_held = run.part().is_some_and(has_parent) || (run.shards().is_some() && run.for_step().is_some());
+        is_held && run.state != RunState::Succeeded && step.level.has(Rule::PartsStayForRetries)
+    };
+    let may_stay =
+        |run: Run| run.is_workflow() || is_failed_parent(&run) || has_journal(&run) || has_ids_for_retry(&run);
+    step.old_rows().ended_run(run).is_some_and(may_stay)
 }
 
 /// Returns whether a run may still be a dead letter although retention has begun to remove its steps, as in release 0.5.

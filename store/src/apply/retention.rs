@@ -12,6 +12,7 @@ use campanile_model::{
 use campanile_seam::{knob, sometimes};
 
 use super::context::{Apply, ApplyResult};
+use crate::chains::Chains;
 use crate::error::StoreResult;
 use crate::schema::{self, LedgerKey, RunBlob};
 
@@ -192,7 +193,10 @@ impl Apply<'_> {
             }
             None => return Ok(Reply::Done),
         }
-        if schema::task_counts(&self.read(), id)?.delayed > 0 {
+        let stays_for_retry = task.status != TaskStatus::Deleted
+            && self.level().has(Rule::PartsStayForRetries)
+            && Chains(&self.read()).has_id_for_retry(&task)?;
+        if stays_for_retry || schema::task_counts(&self.read(), id)?.delayed > 0 {
             self.arm_expiry(id, knob!(FinishedKept, FINISHED_KEPT));
             return Ok(Reply::Done);
         }

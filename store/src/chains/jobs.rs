@@ -70,6 +70,18 @@ impl Chains<'_> {
         Ok(found)
     }
 
+    /// Returns whether a task is a part whose id the retry of its fan-out would send again. Under a new id, its receiver
+    /// could not drop the repeat.
+    pub(crate) fn has_id_for_retry(self, task: &TaskState) -> StoreResult<bool> {
+        let Some(FanOut::Part(part)) = task.flow.as_ref().and_then(|flow| flow.fan) else { return Ok(false) };
+        let Some((_, first)) = task.one_shot_run else { return Ok(false) };
+        let may_have_arrived = |run: Run| match run.work_state() {
+            WorkState::NotMade => run.attempt > 0 || run.details.work_id.is_some(),
+            state => state == WorkState::InDoubt,
+        };
+        Ok(self.newest(first)?.1.is_some_and(may_have_arrived) && lookups::run(self.0, part.of)?.is_some())
+    }
+
     /// Returns the first run of each part that retention has kept, by its index.
     fn part_runs(self, parent: &Run) -> StoreResult<BTreeMap<u32, Run>> {
         let mut tasks: Vec<TaskState> = Vec::new();

@@ -98,8 +98,10 @@ impl<'a> Chains<'a> {
     }
 
     /// Returns whether retention must keep a run, because the retry of a run above it would continue it.
-    pub(crate) fn may_be_continued(self, run: &Run) -> StoreResult<bool> {
-        Ok(match (&run.details.called_by, run.details.journal.and(run.for_step())) {
+    pub(crate) fn may_be_continued(self, run: &Run, level: Level) -> StoreResult<bool> {
+        let has_parts = run.shards().is_some() && level.has(Rule::PartsStayForRetries);
+        let has_records = has_parts || run.details.journal.is_some();
+        Ok(match (&run.details.called_by, run.for_step().filter(|_| has_records)) {
             _ if run.state == RunState::Succeeded => false,
             (Some(link), _) => schema::journal(self.0, link.journal)?.is_some(),
             (None, Some((workflow, _))) => self.newest(workflow)?.1.is_some(),

@@ -167,7 +167,7 @@ impl View {
 
     /// Returns whether the parent or a retry of a run may still undo or continue it.
     fn is_held_run(&self, run: &Run) -> StoreResult<bool> {
-        if self.chains().may_be_continued(run)? {
+        if self.chains().may_be_continued(run, self.level())? {
             return Ok(true);
         }
         Ok(run.is_workflow()

@@ -216,6 +216,8 @@ rules! {
         RepeatsEndClaims,
         /// Every event of a source reaches an overdue match or step, also if the source has not fallen behind.
         SourcesReachOverdueWaits,
+        /// Retention keeps the parts of a fan-out whose ids a retry may have to send again.
+        PartsStayForRetries,
     }
 }
 

@@ -140,7 +140,7 @@ impl Apply<'_> {
     /// Returns whether retention has to keep a finished run for a journal. The last run of a journal stays until the
     /// rows are gone, which this begins.
     pub fn is_kept_for_journal(&mut self, run: &Run, task: &TaskState, task_expires: bool) -> StoreResult<bool> {
-        if !task_expires && Chains(&self.read()).may_be_continued(run)? {
+        if !task_expires && Chains(&self.read()).may_be_continued(run, self.level())? {
             return Ok(true);
         }
         let Some(mut journal) = Chains(&self.read()).stored_journal(run)? else { return Ok(false) };

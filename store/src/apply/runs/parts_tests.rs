@@ -96,6 +96,38 @@ fn many_parts_are_created_and_cancelled_in_batches() {
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
 }
 
+#[test]
+fn a_part_that_may_have_arrived_keeps_its_id_for_a_late_retry() {
+    let mut m = Machine::new();
+    let task = m.create("a", sharded(3, 1000), None);
+    let parent = m.trigger("a");
+    drive(&mut m, parent, AttemptAction::Parts);
+    let parts = parts_of(&m, parent);
+    finish_part(&mut m, parts[0], Outcome::Succeeded);
+    let sent = m.fire(parts[1], None).unwrap();
+    m.run(Command::CancelRun { namespace: "default".into(), run: parent });
+    drive(&mut m, parent, AttemptAction::Parts);
+    drive(&mut m, sent, AttemptAction::Follow);
+    let (_, unsent) = m.task(parts[2]).one_shot_run.unwrap();
+    drive(&mut m, unsent, AttemptAction::Follow);
+    let id = m.get_run(sent).work_id();
+
+    m.now = m.now.saturating_add(Millis::from_days(2));
+    let stays = |m: &mut Machine, task| {
+        m.run(Command::ExpireTask { task, max_lines: 9 });
+        m.view().task(task).unwrap().is_some()
+    };
+    assert_eq!([0, 1, 2].map(|index| stays(&mut m, parts[index])), [false, true, false]);
+    let retry = RetryRun { namespace: "default".into(), run: parent, payload: None, idempotency: None };
+    let Reply::Run(retry) = m.run(Command::RetryRun(Box::new(retry))) else { panic!("the retry did not start") };
+    drive(&mut m, retry.run, AttemptAction::Parts);
+    let resent = m.fire(parts_of(&m, retry.run)[1], None).unwrap();
+    assert_eq!(m.get_run(resent).work_id(), id);
+
+    m.run(Command::TrimLedger { task, before: m.now, max_lines: 9 });
+    assert!(!stays(&mut m, parts[1]), "the part goes after its parent");
+}
+
 fn stop(run: RunId) -> Command {
     Command::StopRun { namespace: "default".into(), run, within: Millis::from_secs(10) }
 }

@@ -24,7 +24,7 @@ impl Apply<'_> {
         if workflow.phase >= Phase::Done
             && workflow.readers == 0
             && workflow.holders == 0
-            && (task_expires || !Chains(&self.read()).may_be_continued(run)?)
+            && (task_expires || !Chains(&self.read()).may_be_continued(run, self.level())?)
             && (task_expires || !Chains(&self.read()).is_needed_for_undos(run)?)
         {
             self.expire_with_steps(run, task)?;
