@@ -13,6 +13,7 @@ mod audit;
 mod calendars;
 mod effects;
 mod jobs;
+mod journals;
 mod keys;
 mod manual;
 mod namespaces;
@@ -237,6 +238,7 @@ impl Step<'_> {
         attempts::check(self);
         manual::check(self);
         jobs::check(self);
+        journals::check(self);
         work::check(self);
         queues::check(self);
         admission::check(self);
