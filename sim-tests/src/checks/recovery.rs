@@ -126,6 +126,8 @@ fn follows_plan(lines: &[PlannedStep], step: &StepView, kept_items: u32) -> bool
     let is_child = step.run.is_some() && step.work_id.is_none();
     match lines {
         [] => false,
+        // Of two needs of `join: first` whose results are kept, one wins.
+        _ if step.why.as_deref() == Some("another step was first") => true,
         _ if step.state == StepState::Skipped => !lines.iter().any(|line| is_certain(line, "keep")),
         [line] if line.items.is_none() && step.kept => may_keep(line) || is_child,
         [line] if line.items.is_none() => !is_certain(line, "keep") && line.action != "skip",

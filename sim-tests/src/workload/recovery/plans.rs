@@ -1,7 +1,7 @@
 //! Reads the plan of a retry before it starts, and records it beside what the retry has done.
 
 use campanile_client::{Client, Error};
-use campanile_model::api::{PlannedStep, RetryFrom, RetryRequest};
+use campanile_model::api::{PlannedStep, RetryFrom, RetryRequest, StepView};
 use campanile_model::{Rule, RunId, StepState};
 
 use super::is_refusal;
@@ -30,14 +30,29 @@ impl Plan {
             return Ok(());
         }
         let steps = nodes.call_with_retry(|client| async move { client.all_steps(run, None).await }).await?;
-        for step in steps.into_iter().filter(|step| matches!(step.state, StepState::Succeeded | StepState::Skipped)) {
+        for step in steps.iter().filter(|step| has_ended_well(step)) {
             let name = step.step.as_str();
+            let lines: Vec<_> = self.0.iter().filter(|line| line.step == name).cloned().collect();
+            // That a step runs or stops the retry is planned on the assumption that the steps before it succeed first.
+            let is_assumed = lines.iter().any(|line| matches!(line.action.as_str(), "run" | "stop"));
+            if is_assumed && !follows_its_needs(step, &steps) {
+                continue;
+            }
             let read_items = |client: Client| async move { client.all_steps(run, Some(name)).await };
             let items = if step.items.is_some() { nodes.call_with_retry(read_items).await? } else { Vec::new() };
             let kept_items = items.iter().filter(|item| item.kept && item.state == StepState::Succeeded).count() as u32;
-            let lines = self.0.iter().filter(|line| line.step == name).cloned().collect();
-            recorder.record(Event::Order(OrderEvent::Planned { run, lines, step: Box::new(step), kept_items }));
+            recorder.record(Event::Order(OrderEvent::Planned { run, lines, step: Box::new(step.clone()), kept_items }));
         }
         Ok(())
     }
+}
+
+fn has_ended_well(step: &StepView) -> bool {
+    matches!(step.state, StepState::Succeeded | StepState::Skipped)
+}
+
+/// Returns whether all steps before a step have succeeded or were skipped, and none has been overtaken by a successor.
+fn follows_its_needs(step: &StepView, steps: &[StepView]) -> bool {
+    let mut needs = steps.iter().filter(|other| step.needs.contains(&other.step));
+    needs.all(|need| has_ended_well(need) && need.finished_at <= step.finished_at && follows_its_needs(need, steps))
 }
