@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 
 use campanile_model::StepState::{self, Blocked, Cancelled, Failed, Skipped, Succeeded};
 use campanile_model::api::{RunView, StepView};
-use campanile_model::{Join, Rule, RunId, RunState, Step};
+use campanile_model::{Join, Repeat, Rule, RunId, RunState, Step, StepCounts};
 use serde_json::{Value, json};
 
 use super::expression::{self, Evaluated, NoValue};
-use super::log::{Log, RunFacts, WorkflowFacts};
+use super::log::{Log, RunFacts, WorkflowFacts, tolerated_failures};
 use super::value;
 use crate::checks::report::Report;
 use crate::history::RunRequest;
@@ -23,6 +23,14 @@ type Verdict = Result<(), String>;
 
 fn require(holds: bool, problem: &str) -> Verdict {
     if holds { Ok(()) } else { Err(problem.to_owned()) }
+}
+
+/// Checks that the counts that the API shows, if any, are those of the listed steps or items.
+fn check_counts<'v>(shown: Option<StepCounts>, views: impl Iterator<Item = &'v StepView>) -> Verdict {
+    let states: Vec<StepState> = views.map(|view| view.state).collect();
+    let mut counts = StepCounts::waiting(states.len() as u32);
+    states.into_iter().for_each(|state| counts.shift(1, StepState::Waiting, state));
+    require(shown.is_none_or(|shown| shown == counts), &format!("it counts {shown:?} instead of {counts:?}"))
 }
 
 /// Checks a workflow run, if a client has read it.
@@ -86,10 +94,14 @@ impl<'l> Finished<'l> {
     /// Returns a step's state as joins and the run count it.
     fn counted(&self, view: &StepView) -> StepState {
         let is_optional = self.definition(&view.step).is_some_and(|step| step.optional);
-        if view.state == Failed && is_optional && !self.is_veto(view) && !self.has_stopped_retry(view) {
+        if view.state != Failed || self.is_veto(view) || self.has_stopped_retry(view) {
+            view.state
+        } else if self.facts.race_of(&view.step).is_some() {
+            Skipped
+        } else if is_optional {
             Succeeded
         } else {
-            view.state
+            Failed
         }
     }
 
@@ -116,7 +128,9 @@ impl<'l> Finished<'l> {
     /// Returns whether a step has failed by a rejection, its own or one in a child workflow.
     fn is_veto(&self, view: &StepView) -> bool {
         let failed = self.views.iter().filter(|part| part.step == view.step && part.state == Failed);
-        let mut children = failed.filter_map(|part| Self::new(self.log, part.run?));
+        let children = failed.filter_map(|part| Self::new(self.log, part.run?));
+        // A rejection comes too late in a child that the step's timeout has cancelled.
+        let mut children = children.filter(|child| child.view.state != RunState::Cancelled);
         view.state == Failed
             && (self.log.is_rejected(self.view.id, &view.step)
                 || children.any(|child| child.views.iter().any(|step| child.is_veto(step))))
@@ -221,6 +235,17 @@ impl<'l> Finished<'l> {
         if self.has_stopped_retry(view) {
             return self.check_input(step, view);
         }
+        if let Some((name, race)) = self.facts.race_of(&view.step) {
+            let has_won = |other: &StepView| other.state == Succeeded && race.needs.contains(&other.step);
+            if view.state == Skipped && (self.views.iter().any(has_won) || self.chain_may_have(&has_won)) {
+                let has_succeeded = |run: &&RunFacts| matches!(run.end, Some((_, RunState::Succeeded)));
+                return require(!self.runs(&view.step, false).iter().any(has_succeeded), "its run succeeded");
+            }
+            // A run may still succeed while it is being stopped. A sleep ends at once.
+            let active_at = if step.sleep.is_some() { view.finished_at } else { view.started_at };
+            let decided_at = self.step(name).filter(|race| !race.kept).and_then(|race| race.started_at);
+            require(active_at.zip(decided_at).is_none_or(|(at, decided)| at <= decided), "another step was first")?;
+        }
         let count = |states: &[StepState]| needs.iter().filter(|need| states.contains(&self.joined(need))).count();
         let (succeeded, skipped) = (count(&[Succeeded]), count(&[Skipped]));
         let decided = match step.join {
@@ -230,6 +255,7 @@ impl<'l> Finished<'l> {
                 Some(if view.state == Blocked && may_block { Blocked } else { Failed })
             }
             Join::Count(needed) => (succeeded < needed as usize).then_some(Blocked),
+            Join::First => (succeeded == 0).then_some(Failed),
             Join::Always => None,
             _ if succeeded + skipped < needs.len() => Some(Blocked),
             Join::Strict if skipped > 0 => Some(Skipped),
@@ -265,10 +291,11 @@ impl<'l> Finished<'l> {
 
     /// Checks that a step whose join holds began only once it did.
     fn check_order(&self, step: &Step, view: &StepView, needs: &[&StepView]) -> Verdict {
-        let ended =
+        let mut ended =
             needs.iter().filter(|need| need.finished_at.is_some() && self.precedes((need, false), (view, false)));
         let holds = match step.join {
             Join::Count(needed) => ended.filter(|need| self.counted(need) == Succeeded).count() >= needed as usize,
+            Join::First => ended.any(|need| need.state == Succeeded),
             _ => ended.count() == needs.len(),
         };
         require(holds, "it began before its join held")?;
@@ -282,6 +309,18 @@ impl<'l> Finished<'l> {
     /// Returns the run that this run retries, if it was read.
     fn retried(&self) -> Option<Self> {
         Self::new(self.log, self.view.retry_of?)
+    }
+
+    /// Returns whether an earlier run of the chain has such a step or item, or has not been read.
+    fn chain_may_have(&self, is_meant: &dyn Fn(&StepView) -> bool) -> bool {
+        self.view.retry_of.is_some()
+            && self.retried().is_none_or(|run| run.views.iter().any(is_meant) || run.chain_may_have(is_meant))
+    }
+
+    /// Returns how many runs a step or an item has started, and how many of those may only have sent work in doubt again.
+    fn starts(&self, view: &StepView) -> (u32, u32) {
+        let started = self.facts.starts.get(&label(&view.step, view.item, false)).copied().unwrap_or(0);
+        (started, self.chain_may_have(&|earlier| earlier.step == view.step && earlier.outcome_unknown).into())
     }
 
     /// Returns the steps from which a client retried, if a client's retry from steps started this run.
@@ -308,8 +347,10 @@ impl<'l> Finished<'l> {
         let earlier = self.retried().and_then(|retried| retried.step(&view.step));
         // Before there were chains, a retry also repeated whatever followed a step that ran again.
         let is_kept = |need: &String| self.step(need).is_some_and(|need| need.kept);
-        earlier.is_some_and(|earlier| earlier.state == Succeeded && earlier.undo.is_none())
+        let has_failed_item = |earlier: &StepView| earlier.items.is_some_and(|items| items.failed > 0);
+        earlier.is_some_and(|earlier| earlier.state == Succeeded && earlier.undo.is_none() && !has_failed_item(earlier))
             && step.target.is_some()
+            && step.repeat.is_none()
             && self.retried_from().is_some()
             && !self.is_repeated(&view.step)
             && !view.finally
@@ -327,18 +368,14 @@ impl<'l> Finished<'l> {
         let misses_repeat = !self.facts.level.has(Rule::RepeatsMarkedFirst) && self.follows_unmet_join(&view.step);
         require(!self.is_repeated(&view.step) || misses_repeat, "the retry had to run it again")?;
         let keeps_undone = !self.facts.level.has(Rule::UndoneChildrenRunAgain) && view.state == Failed;
-        require(matches!(self.counted(view), Succeeded | Skipped), "such a result is never kept")?;
+        let is_tolerated = view.item.is_some() && self.definition(&view.step).map(tolerated_failures) > Some(0);
+        require(is_tolerated || matches!(self.counted(view), Succeeded | Skipped), "such a result is never kept")?;
         let is_source = |earlier: &StepView| {
             (&earlier.step, earlier.item.is_some(), earlier.state) == (&view.step, view.item.is_some(), view.state)
                 && value(earlier.output.as_ref()) == value(view.output.as_ref())
                 && (keeps_undone || earlier.undo.as_ref().is_none_or(|undo| undo.state != Succeeded))
         };
-        // The chain may go on before a run that nobody has read.
-        let mut chain = std::iter::successors(Some(self.retried()), |run| {
-            run.as_ref().filter(|run| run.view.retry_of.is_some()).map(Self::retried)
-        });
-        let has_source = chain.any(|run| run.is_none_or(|run| run.views.iter().any(is_source)));
-        require(has_source, "the retried run has no such result to keep")
+        require(self.chain_may_have(&is_source), "the retried run has no such result to keep")
     }
 
     fn check_items(&self, step: &Step, view: &StepView, list: Evaluated) -> Verdict {
@@ -364,17 +401,25 @@ impl<'l> Finished<'l> {
                 if item.kept { self.check_kept(&item) } else { self.check_action(&step, &item, false, &scope) };
             verdict.map_err(|problem| format!("item {position} is {} although {problem}", item.state.as_str()))?;
         }
-        let state = [Failed, Cancelled].into_iter().find(|state| items.iter().any(|item| item.state == *state));
+        check_counts(view.items, items.iter().copied())?;
+        let exceeds = |(state, most): &(StepState, usize)| items.iter().filter(|it| it.state == *state).count() > *most;
+        let state =
+            [(Failed, tolerated_failures(step)), (Cancelled, 0)].into_iter().find(exceeds).map(|(state, _)| state);
         require(view.state == state.unwrap_or(Succeeded), "the states of its items differ from that")?;
-        let outputs: Value = items.iter().map(|item| value(item.output.as_ref())).collect();
+        let succeeded = items.iter().filter(|item| item.state == Succeeded);
+        let outputs: Value = succeeded.map(|item| value(item.output.as_ref())).collect();
         require(state.is_some() || value(view.output.as_ref()) == outputs, "its output is not that of its items")
     }
 
     /// Checks the result of a step, an item or an undo that was to start.
     fn check_action(&self, step: &Step, view: &StepView, is_undo: bool, scope: &Value) -> Verdict {
         let id = self.facts.runs.get(&label(&view.step, view.item, is_undo));
-        require(view.run.as_ref() == id, "it names another run than the one that it started")?;
         let may_be_stopped = self.may_be_stopped(view, is_undo);
+        // A stop also ends a step between two rounds.
+        if step.repeat.is_some() && view.state == Cancelled && may_be_stopped {
+            return Ok(());
+        }
+        require(view.run.as_ref() == id, "it names another run than the one that it started")?;
         // An undo that a forced cancel stops before its start is blocked, if `fail_fast` has stopped the steps.
         if id.is_none() && (view.state == Cancelled || (view.state == Blocked && is_undo && self.has_failed_fast())) {
             return require(may_be_stopped, "nothing stopped it");
@@ -398,12 +443,15 @@ impl<'l> Finished<'l> {
             let has_key = step.rate_limit.is_some() || self.facts.definition.defaults.rate_limit.is_some();
             return require(view.state == Failed && has_key, "it started no run");
         };
+        let (started, resent) = self.starts(view);
+        require(step.repeat.is_some() || started <= 1 + resent, "it started twice")?;
         if let Some((received, output)) = &run.data {
             require(payload.is_none_or(|payload| payload == *received), &format!("its payload was {received}"))?;
             let has_output = view.state != Succeeded || value(view.output.as_ref()) == *output;
             require(has_output, &format!("the output of its run was {output}"))?;
         }
         match run.end.map(|(_, state)| state) {
+            Some(RunState::Succeeded) if let Some(repeat) = &step.repeat => self.check_rounds(repeat, view),
             Some(RunState::Succeeded) => require(view.state == Succeeded, "its run succeeded"),
             Some(RunState::Cancelled) => {
                 let child = id.and_then(|id| self.log.workflows.get(id));
@@ -413,6 +461,22 @@ impl<'l> Finished<'l> {
             Some(_) => require(view.state == Failed, "its run failed"),
             None => Err("its run has not ended".into()),
         }
+    }
+
+    /// Checks a step whose last round has succeeded. Every round of a script has the same output.
+    fn check_rounds(&self, repeat: &Repeat, view: &StepView) -> Verdict {
+        let mut scope = self.scope.clone();
+        scope["output"] = value(view.output.as_ref());
+        let holds = |text: &String| expression::condition(text, &scope);
+        let (state, rounds) = match (holds(&repeat.until), repeat.fail_unless.as_ref().map_or(Ok(true), holds)) {
+            (Err(NoValue::Unknown), _) | (_, Err(NoValue::Unknown)) => return Ok(()),
+            (Ok(false), _) => (Failed, repeat.max),
+            (Ok(true), Ok(true)) => (Succeeded, 1),
+            _ => (Failed, 1),
+        };
+        let (started, resent) = self.starts(view);
+        let is_right = view.state == state && (rounds..=rounds + resent).contains(&started);
+        require(is_right, &format!("it had {started} rounds, and should be {} after {rounds}", state.as_str()))
     }
 
     fn check_signal(&self, step: &Step, view: &StepView, has_timed_out: bool) -> Verdict {
@@ -510,6 +574,10 @@ impl<'l> Finished<'l> {
         let mut step_runs = self.facts.runs.values().filter_map(|run| self.log.runs.get(run));
         let ended_last = step_runs.all(|run| run.end.is_some_and(|(position, _)| position < end));
         require(ended_last || self.is_forced(), "it ended before the runs of its steps")?;
+        // After a forced cancel, the steps may have ended between the two reads.
+        if !self.is_forced() {
+            check_counts(self.view.steps, self.main_steps())?;
+        }
         if state == RunState::Cancelled {
             let deadline_cancels = self.facts.has_deadline && !self.facts.level.has(Rule::StepDeadlines);
             // The step that started a child workflow is checked for the cause of its cancel.

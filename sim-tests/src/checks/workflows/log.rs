@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use campanile_model::api::{RunView, StepContext, StepView};
-use campanile_model::{Level, Rule, RunId, RunState, Step, Workflow};
+use campanile_model::{Join, Level, Rule, RunId, RunState, Step, Workflow};
 use serde_json::Value;
 
 use super::value;
@@ -38,6 +38,8 @@ pub(super) struct WorkflowFacts<'h> {
     pub only_undoes: bool,
     /// The runs that its steps, items and undos started, by label.
     pub runs: BTreeMap<String, RunId>,
+    /// How many runs each step and item has started. `runs` has the last.
+    pub starts: BTreeMap<String, u32>,
     /// The runs of undos that began before any step had a run. A retry may finish those first, and need them again.
     first_undos: Vec<RunId>,
     /// Whether a cancel was accepted while one of the `steps` had a live run.
@@ -55,6 +57,17 @@ impl WorkflowFacts<'_> {
     fn main_step(&self, context: &StepContext) -> Option<&Step> {
         self.definition.steps.iter().find(|(name, _)| *name == context.step && !context.undo).map(|(_, step)| step)
     }
+
+    /// Returns the step with `join: first` that needs this one.
+    pub fn race_of(&self, name: &str) -> Option<&(String, Step)> {
+        let mut races = self.definition.all_steps().filter(|(_, step)| step.join == Join::First);
+        races.find(|(_, step)| step.needs.iter().any(|need| need == name))
+    }
+}
+
+/// Returns how many items of a step may fail.
+pub(super) fn tolerated_failures(step: &Step) -> usize {
+    step.for_each.as_ref().map_or(0, |for_each| for_each.max_failures as usize)
 }
 
 impl<'h> Log<'h> {
@@ -89,6 +102,7 @@ impl<'h> Log<'h> {
                         has_deadline,
                         only_undoes: undoes_child,
                         runs,
+                        starts: BTreeMap::new(),
                         was_interrupted,
                         has_failure,
                         has_rejection: false,
@@ -166,9 +180,17 @@ impl<'h> Log<'h> {
         let (live, is_main) = (self.live(workflow), workflow.main_step(context).is_some());
         let has_room = |running: usize, max: Option<u32>| max.is_none_or(|max| running < max as usize);
         let items = live.iter().filter(|other| other.step == context.step).count();
+        // A retry may send work in doubt under its old id, and then repeat it. The interpreter checks the doubt.
+        let may_be_retry =
+            self.ancestry(id).flat_map(|run| self.requests(run)).any(|it| matches!(it, RunRequest::Retry { .. }));
+        let repeats = step.is_some_and(|step| step.repeat.is_some() || (may_be_retry && step.undo.is_none()));
+        let may_follow = |earlier: &RunId| {
+            let end = self.runs.get(earlier).and_then(|run| run.end);
+            workflow.first_undos.contains(earlier) || (repeats && matches!(end, Some((_, RunState::Succeeded))))
+        };
         for (holds, problem) in [
             (step.is_some(), "although the run's version has no such step"),
-            (workflow.runs.get(&name).is_none_or(|earlier| workflow.first_undos.contains(earlier)), "twice"),
+            (workflow.runs.get(&name).is_none_or(may_follow), "twice"),
             (self.runs.get(&id).is_some_and(|run| run.end.is_none()), "after the run has ended"),
             (!self.ancestry(id).any(|run| self.is_paused(run)), "during a pause"),
             (!is_main || !self.is_cancelled(id), "after a cancel"),
@@ -184,6 +206,7 @@ impl<'h> Log<'h> {
             let is_first = context.undo
                 && workflow.level.has(Rule::WorkRecords)
                 && workflow.runs.len() == workflow.first_undos.len();
+            *workflow.starts.entry(name.clone()).or_default() += 1;
             let is_new = workflow.runs.insert(name, run).is_none();
             workflow.first_undos.extend((is_first && is_new).then_some(run));
         });
@@ -193,7 +216,8 @@ impl<'h> Log<'h> {
         let Some(run) = self.runs.get_mut(&run) else { return };
         run.end.get_or_insert((position, state));
         if let Some((context, workflow)) = run.step.and_then(|step| Some((step, self.workflows.get_mut(&step.run)?))) {
-            let is_required = workflow.main_step(context).is_some_and(|step| !step.optional);
+            let is_required = workflow.race_of(&context.step).is_none()
+                && workflow.main_step(context).is_some_and(|step| !step.optional && tolerated_failures(step) == 0);
             workflow.has_failure |= is_required && !matches!(state, RunState::Succeeded | RunState::Cancelled);
         }
     }

@@ -201,6 +201,53 @@ fn each_item_runs_within_the_limit() {
 }
 
 #[test]
+fn a_step_tolerates_its_number_of_failed_items() {
+    let case = |first, state: StepState| {
+        let a = step(json!({"for_each": {"items": "payload.list", "max_failures": 1}}));
+        let output = Some(Json::from_value(&json!([null])));
+        let case = Case::new(json!({"steps": {"a": a}})).listed("a", state, |view| view.output = output);
+        let case = case.ran("a#0", 11, first).ran("a#1", 12, Failed);
+        case.ends(if state == Succeeded { RunState::Succeeded } else { RunState::Failed })
+    };
+    accepts(NAME, case(Succeeded, Succeeded));
+    refuses(NAME, case(Succeeded, Failed));
+    accepts(NAME, case(Failed, Failed));
+    refuses(NAME, case(Failed, Succeeded));
+}
+
+#[test]
+fn a_step_repeats_until_its_condition_holds_or_its_rounds_are_used_up() {
+    let case = |until: &str, rounds: u64, state: StepState| {
+        let a = step(json!({"repeat": {"until": until, "every": "1s", "max": 2}}));
+        let mut case = (11..11 + rounds).fold(Case::new(json!({"steps": {"a": a}})), |mut case, id| {
+            case.steps.clear();
+            case.ran("a", id, Succeeded)
+        });
+        case.steps[0].state = state;
+        case.ends(if state == Succeeded { RunState::Succeeded } else { RunState::Failed })
+    };
+    accepts(NAME, case("payload.n > 0", 1, Succeeded));
+    refuses(NAME, case("payload.n > 0", 2, Succeeded));
+    accepts(NAME, case("payload.n > 1", 2, Failed));
+    refuses(NAME, case("payload.n > 1", 1, Failed));
+    refuses(NAME, case("payload.n > 1", 2, Succeeded));
+}
+
+#[test]
+fn a_race_needs_one_success() {
+    let race = |first| {
+        let c = step(json!({"needs": ["a", "b"], "join": "first"}));
+        Case::new(json!({"steps": {"a": step(json!({})), "b": step(json!({})), "c": c}})).ran("a", 11, first)
+    };
+    accepts(NAME, race(Succeeded).not_run("b", Skipped).ran("c", 13, Succeeded).ends(RunState::Succeeded));
+    accepts(NAME, race(Failed).ran("b", 12, Succeeded).ran("c", 13, Succeeded).ends(RunState::Succeeded));
+    refuses(NAME, race(Failed).ran("b", 12, Succeeded).ran("c", 13, Succeeded).ends(RunState::Failed));
+    accepts(NAME, race(Failed).ran("b", 12, Failed).not_run("c", Failed).ends(RunState::Failed));
+    refuses(NAME, race(Failed).ran("b", 12, Failed).ran("c", 13, Succeeded).ends(RunState::Succeeded));
+    refuses(NAME, race(Failed).not_run("b", Skipped).not_run("c", Failed).ends(RunState::Failed));
+}
+
+#[test]
 fn nothing_starts_during_a_pause_or_after_a_cancel() {
     let paused = || chain().request(RunRequest::Pause);
     accepts(NAME, paused().request(RunRequest::Resume).ran("b", 12, Succeeded).ends(RunState::Succeeded));
@@ -227,6 +274,20 @@ fn undos_run_in_reverse_and_finally_runs_last() {
     refuses(NAME, then(&["b#undo", "last", "a#undo"]));
     refuses(NAME, then(&["b#undo", "last"]));
     refuses(NAME, then(&["c#undo", "b#undo", "a#undo", "last"]));
+}
+
+#[test]
+fn a_retry_sends_only_work_in_doubt_twice() {
+    let twice = |was_in_doubt| {
+        let mut failed = Case::new(json!({"steps": {"a": step(json!({}))}})).ran("a", 11, Failed);
+        failed.steps[0].outcome_unknown = was_in_doubt;
+        let retry = failed.read(RunState::Failed).begin(20).request(RunRequest::Retry { from: vec!["a".into()] });
+        let mut retry = retry.ran("a", 21, Succeeded);
+        retry.steps.clear();
+        retry.ran("a", 22, Succeeded).ends(RunState::Succeeded)
+    };
+    accepts(NAME, twice(true));
+    refuses(NAME, twice(false));
 }
 
 #[test]

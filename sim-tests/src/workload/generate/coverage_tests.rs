@@ -285,13 +285,12 @@ const UNUSED_FIELDS: [(&str, &str); 16] = [
 ];
 
 /// Prefixes of the fields of a workflow and of a step that no generated workflow uses, each with the reason.
-const UNUSED_WORKFLOW_FIELDS: [(&str, &str); 17] = [
+const UNUSED_WORKFLOW_FIELDS: [(&str, &str); 16] = [
     ("signal.prompt", "it is only shown"),
     ("cleanup_timeout", "the recovery workload sets it"),
-    ("repeat", "the recovery workload sets it"),
+    ("repeat.fail_unless", "it is evaluated like the `fail_unless` of a signal"),
+    ("repeat.while_status", "the webhook of these steps has only one status for a failure"),
     ("sleep_until", "the recovery workload sets it"),
-    ("join=first", "the recovery workload sets it"),
-    ("for_each.max_failures", "the recovery workload sets it"),
     ("undo.per_item", "the recovery workload sets it"),
     ("event", "the event workload has a step that waits for an event"),
     ("target.", "a step's target is that of a task, and the workload replaces it with its own"),
@@ -518,7 +517,9 @@ fn generated_workflows_use_every_field() {
         assert!(schema["properties"].is_object(), "there is no schema {name}");
         collect_schema_fields(&document, schema, "", &mut all);
     }
-    for script in (0..SEEDS).flat_map(|seed| workflow_scripts("w", &mut SmallRng::seed_from_u64(seed)).into_values()) {
+    for script in
+        (0..SEEDS).flat_map(|seed| workflow_scripts("w", true, &mut SmallRng::seed_from_u64(seed)).into_values())
+    {
         collect_value_fields(&serde_json::to_value(&script.definition).unwrap(), "", &mut used);
         for (_, step) in script.definition.all_steps() {
             collect_value_fields(&serde_json::to_value(step).unwrap(), "", &mut used);

@@ -2,7 +2,7 @@
 //! checker evaluates, and some of them fail on purpose.
 
 use campanile_model::api::{RetryFrom, RetryRequest, RetryVersion};
-use campanile_model::{HttpTarget, Join, Json, Millis, QueueTarget, Retry, Signal, Step, Target, Workflow};
+use campanile_model::{HttpTarget, Join, Json, Millis, QueueTarget, Repeat, Retry, Signal, Step, Target, Workflow};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -13,17 +13,22 @@ use crate::scenario::workflows::{RunAction, Script, Scripts, TimedAction, label}
 const MAX_STEPS: usize = 9;
 const MAX_CHILD_STEPS: usize = 3;
 const MAX_ITEMS: usize = 4;
+const RACERS: [&str; 2] = ["r0", "r1"];
 /// Actions happen within this many milliseconds of the trigger, which is about as long as a run takes.
 const ACTIONS_WITHIN_MS: u64 = 1500;
 
-/// Generates a workflow with this name, and the child workflows that it may trigger.
-pub fn workflow_scripts(name: &str, rng: &mut SmallRng) -> Scripts {
+/// Generates a workflow with this name, and the child workflows that it may trigger. Only an `extended` one has the
+/// fields of feature level 17.
+pub fn workflow_scripts(name: &str, extended: bool, rng: &mut SmallRng) -> Scripts {
     let (mut scripts, mut child) = (Scripts::new(), None);
     for depth in (1..=rng.random_range(0..=2)).rev() {
         let script = Generator::new(rng, child.take(), false).script(MAX_CHILD_STEPS);
         scripts.insert(child.insert(format!("{name}-child-{depth}")).clone(), script);
     }
     let mut script = Generator::new(rng, child, true).script(MAX_STEPS);
+    if extended {
+        script = Generator { rng, child: None, is_root: true, script }.extend();
+    }
     let list: Vec<u32> = (0..rng.random_range(0..=MAX_ITEMS)).map(|_| rng.random_range(0..4)).collect();
     script.payload = Some(Json::from_value(&json!({"n": rng.random_range(0..4), "list": list})));
     script.at = Some(Millis(rng.random_range(0..500)));
@@ -116,6 +121,47 @@ impl<'r> Generator<'r> {
         workflow.output = self.rng.random_bool(0.5).then(|| Json::from_value(&json!({"n": self.number(&steps)})));
         workflow.defaults.retry = Some(Retry { max_attempts: 2, initial: Millis(100), ..Retry::default() });
         Script { definition: workflow, step_time: Millis(self.rng.random_range(0..300)), ..self.script }
+    }
+
+    /// Lets some steps of the finished script repeat or tolerate a failed item, and may add a race.
+    fn extend(mut self) -> Script {
+        let mut workflow = std::mem::take(&mut self.script.definition);
+        for (name, step) in workflow.steps.iter_mut().filter(|(_, step)| step.target.is_some()) {
+            match &mut step.for_each {
+                Some(for_each) if self.rng.random_bool(0.5) => {
+                    for_each.max_failures = 1;
+                    let failing = (0..3).filter(|_| self.rng.random_bool(0.4));
+                    self.script.fail.extend(failing.map(|item| label(name, Some(item), false)));
+                }
+                None if step.undo.is_none() && self.rng.random_bool(0.15) => {
+                    step.repeat = Some(Repeat::new("output.n > 0", Millis(100), self.rng.random_range(1..=3)));
+                }
+                _ => {}
+            }
+        }
+        if self.rng.random_bool(0.3) {
+            let first = workflow.steps[0].0.clone();
+            for name in RACERS {
+                let step = self.racer(name, &first);
+                workflow.steps.push((name.to_owned(), step));
+            }
+            let mut step = Step::target(self.target()).needs(RACERS);
+            step.join = Join::First;
+            workflow.steps.push(("won".to_owned(), step));
+        }
+        Script { definition: workflow, ..self.script }
+    }
+
+    /// Generates a need of a step with `join: first`, which may itself need the step `earlier`.
+    fn racer(&mut self, name: &str, earlier: &str) -> Step {
+        let mut step = if self.rng.random_bool(0.3) {
+            Step::sleep(Millis(self.rng.random_range(1..800)))
+        } else {
+            self.script.fail.extend(self.rng.random_bool(0.4).then(|| name.to_owned()));
+            Step::target(self.target())
+        };
+        step.needs.extend(self.rng.random_bool(0.3).then(|| earlier.to_owned()));
+        step
     }
 
     /// Generates a step that may need the steps of `earlier`. It may also read those of `ended`.
@@ -219,7 +265,7 @@ mod tests {
     #[test]
     fn generated_workflows_are_valid() {
         for seed in 0..500 {
-            for (name, script) in workflow_scripts("w", &mut SmallRng::seed_from_u64(seed)) {
+            for (name, script) in workflow_scripts("w", true, &mut SmallRng::seed_from_u64(seed)) {
                 let spec = script.spec(&script.definition);
                 let checked = campanile_server::check_definition(&name, &spec, Timestamp::from_millis(0));
                 assert!(checked.is_ok(), "{checked:?} for {script:?}");

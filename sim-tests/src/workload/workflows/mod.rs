@@ -83,9 +83,10 @@ impl Driver {
         futures::try_join!(self.follow_all(scripts, start), try_join_all(generated)).map(drop)
     }
 
-    async fn follow_generated(self, lane: u32, mut rng: SmallRng, stop: &AtomicBool) -> Result<(), Error> {
+    async fn follow_generated(mut self, lane: u32, mut rng: SmallRng, stop: &AtomicBool) -> Result<(), Error> {
         for round in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-            let scripts = generate::workflow_scripts(&format!("generated-{lane}-{round}"), &mut rng);
+            let extended = self.nodes.has(Rule::RetryChains).await?;
+            let scripts = generate::workflow_scripts(&format!("generated-{lane}-{round}"), extended, &mut rng);
             self.clone().follow_all(scripts, Instant::now()).await?;
         }
         Ok(())
