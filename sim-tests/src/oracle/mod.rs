@@ -165,6 +165,7 @@ mod tests {
         let spring = ("2026-03-28T12:00:00Z", "2026-03-29T12:00:00Z");
         let autumn = ("2026-10-24T23:45:00Z", "2026-10-25T02:00:00Z");
         assert_eq!(cron("30 2 * * *", "vixie", spring.0, spring.1), ["2026-03-29T01:00:00Z"]);
+        assert!(cron("30 2 * * *", "vixie", spring.0, "2026-03-29T00:59:59Z").is_empty());
         assert!(cron("30 2 * * *", "skip", spring.0, spring.1).is_empty());
         assert!(cron("30 2 * * *", "twice", spring.0, spring.1).is_empty());
         assert_eq!(cron("30 2 * * *", "vixie", autumn.0, autumn.1), ["2026-10-25T00:30:00Z"]);

@@ -86,7 +86,7 @@ pub fn scan(cron: &Cron, zone: &Zone, dst: Dst, after: i64, until: i64) -> Vec<i
         let (from, to) = (start + offset, end + offset);
         if let Some(previous_end) = previous_end.filter(|previous_end| *previous_end < from)
             && fires_after_gap
-            && start > after
+            && (after + 1..=until).contains(&start)
         {
             let mut skipped = false;
             each_match(cron, previous_end, from, |_| skipped = true);
