@@ -13,6 +13,8 @@ use crate::oracle::{self, Anchors};
 
 /// How far the oracle looks ahead for occurrences that a short preview may have omitted.
 const HORIZON: Millis = Millis::from_days(400);
+/// A leader answers other nodes for up to this many microseconds before the history notes that it leads.
+const LEADER_NOTED_WITHIN: u64 = 500_000;
 /// The most periods of an interval schedule that are tried within the clock's error.
 const MAX_PERIODS: u64 = 100;
 
@@ -53,9 +55,13 @@ fn leaders_skew_ms(read: &CompletedRead) -> u64 {
     let (facts, mut error) = (read.tables.facts, 0);
     // A node keeps a leader's time until it hears from the next.
     let from = read.operation.invoked.saturating_sub(facts.lateness_bound());
-    for timed in facts.history.events.iter().take_while(|timed| timed.t <= read.t) {
+    for timed in facts.history.events.iter().take_while(|timed| timed.t <= read.t + LEADER_NOTED_WITHIN) {
         if let Event::Node { node, what: NodeEvent::Leads { .. } } = timed.event {
-            error = facts.clock_skew_ms(node, from.max(timed.t), read.t).max(if timed.t > from { error } else { 0 });
+            error = facts.clock_skew_ms(node, timed.t.clamp(from, read.t), read.t).max(if timed.t > from {
+                error
+            } else {
+                0
+            });
         }
     }
     error

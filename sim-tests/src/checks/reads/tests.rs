@@ -535,6 +535,9 @@ fn preview_uses_the_clock_of_the_responding_node_or_its_leader() {
     refuses(NAME, with(2, 10_100));
     accepts(NAME, with(3, 10_100));
     refuses(NAME, with(3, 10_099));
+    let leads_at = |at| with(2, 10_100).at(at).node(2, crate::history::NodeEvent::Leads { term: 2 });
+    accepts(NAME, leads_at(1505));
+    refuses(NAME, leads_at(1506));
 }
 
 #[test]
