@@ -35,6 +35,8 @@ const ADDED_DURING_TRIM: usize = 8;
 /// The default snapshot interval, and the longest delay in taking a due snapshot and purging the log.
 const SNAPSHOT_EVERY: Millis = Millis::from_secs(20);
 const PURGED_WITHIN: Millis = Millis::from_secs(10);
+/// The ledger entries that one command removes of an expired task, by default.
+const ENTRIES_PER_EXPIRY: u64 = 100;
 /// More entries than a node keeps of the log that a snapshot covers.
 const LOG_KEPT: u64 = 300;
 
@@ -177,6 +179,7 @@ impl<'f> Expectations<'f> {
         // A scan waits for the job before it, and then for its own trims. Each may commit once for every task.
         let trims = self.facts.history.header.world.commits(2 * rows.tasks.len() as u64);
         let every = Millis(self.facts.history.header.time(Bound::GcInterval, GC_INTERVAL).0 + trims.0);
+        let backlog = self.backlog_time(rows, quiet);
         if let Some(first) = rows.first_key {
             report.check(!is_overdue(self.facts.since_start(first), every), t, || {
                 format!("an idempotency key expired at {first}, but still exists at entry {}", rows.index)
@@ -188,17 +191,13 @@ impl<'f> Expectations<'f> {
             let is_ahead = passed.is_none_or(|entry| !is_overdue(entry.t, every));
             // The same holds for the timers that the deletion of a scenario's definitions, or of orders, has left.
             let is_left = is_ahead && self.workflows.definitions_deleted.is_some_and(|deleted| deleted <= t);
-            let is_held = is_left || rows.is_lease_first && (is_ahead || self.may_hold_a_lease(t, every));
-            // The time index shrinks only after the leader has read it, at the catch-up rate, up to the end of the
-            // faults.
-            let due = self.facts.since_start(first);
-            let behind_ms = quiet.map_or(0, |quiet| quiet.saturating_sub(due) / 1000);
-            let rate = self.facts.history.header.bound(Bound::CatchUpRate, CATCH_UP_RATE).max(1);
-            report.check(
-                !is_overdue(due, Millis(every.0 + behind_ms * DECISIONS_PER_SECOND / rate)) || is_held,
-                t,
-                || format!("the time index still has a row for {first} at entry {}", rows.index),
-            );
+            // More held leases than fit in memory make the leader read the whole index again, until they have ended.
+            let may_spill = self.facts.history.header.bound(Bound::LateTimers, u64::MAX) < u64::MAX;
+            let waits_for_leases = (rows.is_lease_first || may_spill) && self.may_hold_a_lease(t, every);
+            let is_held = is_left || (rows.is_lease_first && is_ahead) || waits_for_leases;
+            report.check(!is_overdue(self.facts.since_start(first), Millis(every.0 + backlog.0)) || is_held, t, || {
+                format!("the time index still has a row for {first} at entry {}", rows.index)
+            });
         }
         let present: BTreeMap<TaskId, &TaskRows> = rows.tasks.iter().map(|rows| (rows.task, rows)).collect();
         for (id, task) in &self.facts.tasks {
@@ -210,7 +209,7 @@ impl<'f> Expectations<'f> {
                 }),
                 status => {
                     let expires_at = self.expires_at(*id, last, rows.index);
-                    let is_leaked = stored.is_some() && expires_at.is_some_and(|due| is_overdue(due, Millis(0)));
+                    let is_leaked = stored.is_some() && expires_at.is_some_and(|due| is_overdue(due, backlog));
                     report.check(!is_leaked, t, || {
                         format!("task {id} is {status:?} and has expired, but still has a row at entry {}", rows.index)
                     });
@@ -229,7 +228,7 @@ impl<'f> Expectations<'f> {
         }
         let kept = self.facts.history.header.time(Bound::DeletedKept, DELETED_KEPT);
         for (id, since) in &self.workflows.deleted {
-            report.check(!present.contains_key(id) || !is_overdue(*since, kept), t, || {
+            report.check(!present.contains_key(id) || !is_overdue(*since, Millis(kept.0 + backlog.0)), t, || {
                 format!("workflow {id} is deleted and has expired, but still has a row at entry {}", rows.index)
             });
         }
@@ -241,6 +240,18 @@ impl<'f> Expectations<'f> {
         report.check(rows.runs <= allowed, t, || {
             format!("{} finished runs exist at entry {}, but ledgers refer to at most {allowed}", rows.runs, rows.index)
         });
+    }
+
+    /// Returns how long the leader may need for its overdue timers. It reads the time index at the catch-up rate, up to
+    /// the end of the faults. It then removes expired tasks in turns, each with a few ledger entries at a time.
+    fn backlog_time(&self, rows: &Rows, quiet: Option<u64>) -> Millis {
+        let header = &self.facts.history.header;
+        let first = rows.first_timer.map(|first| self.facts.since_start(first));
+        let behind_ms = quiet.zip(first).map_or(0, |(quiet, first)| quiet.saturating_sub(first) / 1000);
+        let rate = header.bound(Bound::CatchUpRate, CATCH_UP_RATE).max(1);
+        let per_expiry = header.bound(Bound::ExpiredLedgerEntries, ENTRIES_PER_EXPIRY).max(1);
+        let expiries = header.world.commits(2 * rows.tasks.len() as u64 + rows.runs / per_expiry);
+        Millis(behind_ms * DECISIONS_PER_SECOND / rate + expiries.0)
     }
 
     /// Returns whether a lease's timer may be kept in the index. For a full lease period, a leader expires no lease after
@@ -448,6 +459,18 @@ mod tests {
     }
 
     #[test]
+    fn a_task_expires_only_once_the_leader_has_read_its_timer() {
+        let seen_at = |rate| {
+            let deleted =
+                small(Script::new()).with_bound(Bound::CatchUpRate, rate).entry(3).task_is(3, 1, TaskStatus::Deleted);
+            let faulty = deleted.begin(0, Fault::AddNode).at(32_000).end(0);
+            faulty.at(41_000).rows(3, |rows| rows.first_timer = Some(second(2)))
+        };
+        accepts(NAME, seen_at(30));
+        refuses(NAME, seen_at(2000));
+    }
+
+    #[test]
     fn a_lease_may_hold_the_time_index_after_a_clock_has_jumped() {
         let jump = Fault::ClockJump { node: NodeSelector::Node(NodeId(1)), by_ms: 2000 };
         let seen_at = |is_lease, at| {
@@ -468,6 +491,7 @@ mod tests {
         accepts(NAME, seen_at(true, 45_000));
         refuses(NAME, seen_at(true, 45_001));
         refuses(NAME, seen_at(false, 16_000));
+        accepts(NAME, seen_at(false, 16_000).with_bound(Bound::LateTimers, 4));
     }
 
     #[test]
@@ -475,8 +499,8 @@ mod tests {
         let deleted = || small(Script::new()).entry(3).task_is(3, 1, TaskStatus::Deleted);
         accepts(NAME, deleted().at(10_000).rows(3, |_| {}));
         refuses(NAME, deleted().at(10_001).rows(3, |_| {}));
-        accepts(NAME, deleted().at(10_200).rows(3, |_| {}).slow());
-        refuses(NAME, deleted().at(10_201).rows(3, |_| {}).slow());
+        accepts(NAME, deleted().at(10_220).rows(3, |_| {}).slow());
+        refuses(NAME, deleted().at(10_221).rows(3, |_| {}).slow());
         accepts(NAME, deleted().at(10_001).rows(3, |rows| rows.tasks.clear()));
         // A live run keeps the task.
         let run = fired(4, 1);
