@@ -229,7 +229,12 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut B
             recorder.record(Event::LevelRaised { level: *to });
         }
     }
-    if applied.rows.iter().any(is_ignored) || applied.entry.commands.iter().any(writes_unrecorded_rows) {
+    // The history cannot tell whether such a task has gone, or has to stay and gets a new timer.
+    let is_unrecorded = |command: &Command| match command {
+        Command::ExpireTask { task, .. } => ignored_tasks.contains(task),
+        command => writes_unrecorded_rows(command),
+    };
+    if applied.rows.iter().any(is_ignored) || applied.entry.commands.iter().any(is_unrecorded) {
         recorder.record(Event::UnrecordedRows { index });
     }
     for row in applied.rows.iter().filter(|row| !is_ignored(row)) {
