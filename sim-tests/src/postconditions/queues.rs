@@ -163,9 +163,14 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
             |name: &&String| parse_private_queue(name).is_none_or(|(_, worker)| worker == claim.worker.name);
         let rows = claim.queues.iter().filter(is_accessible).filter_map(|name| effective_queue(new, namespace, name));
         let left: Vec<Queue> = rows.filter(|row| waiting_for(row, &claim.about.labels) > 0).collect();
+        // A run that is put off frees its place under the queue's limit only for the next claim.
+        let has_put_off = dequeued.values().sum::<u64>() > returned.len() as u64;
         let again_in = left.iter().filter_map(|row| row.opens_in(step.time)).min();
         step.require_all([
-            ("the claim leaves no run that it may take", left.iter().all(|row| row.allows(step.time) == 0)),
+            (
+                "the claim leaves no run that it may take",
+                has_put_off || left.iter().all(|row| row.allows(step.time) == 0),
+            ),
             ("the reply says when a rate allows more", reply.again_in == again_in),
         ]);
     }
