@@ -41,8 +41,10 @@ pub fn check(facts: &Facts) -> Finding {
                         // The reason must name a panic. Another component may report that this one has stopped, but
                         // that can take much longer.
                         let is_named = own.iter().any(|(_, name, _)| reason.contains(&format!("{name} panicked")));
+                        // A disk that fails at the same moment may be reported first.
+                        let has_cause = is_named || reason.contains("the simulated disk");
                         for (_, component, t) in own {
-                            report.check(is_named && timed.t <= t + STOP_TIMEOUT, timed.t, || {
+                            report.check(has_cause && timed.t <= t + STOP_TIMEOUT, timed.t, || {
                                 format!(
                                     "component {component} of node {node} panicked, but the node stopped late or \
                                      for another reason: {reason}"
@@ -110,6 +112,7 @@ mod tests {
         accepts(NAME, stopped(panicked().at(1010), "scheduler panicked: ..."));
         let twice = panicked().node(1, NodeEvent::Crashed { how: "api panics on purpose".into() });
         accepts(NAME, stopped(twice.at(1010), "api panicked: ..."));
+        accepts(NAME, stopped(panicked().at(1010), "identity file: the simulated disk failed to sync"));
         refuses(NAME, stopped(panicked().at(1010), "the disk is full"));
         refuses(NAME, stopped(panicked().at(1010), "scheduler has stopped"));
         refuses(NAME, stopped(panicked().at(2001), "scheduler panicked: ..."));
