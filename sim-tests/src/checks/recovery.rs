@@ -53,8 +53,14 @@ pub fn check(facts: &Facts) -> Finding {
                 let named_doubts = unsettled.iter().filter(|piece| piece.in_doubt).count();
                 let names_undo = unsettled.iter().any(|piece| piece.undo);
                 // A forced cancel skips the pass that would find that nothing is left to undo.
-                let fits = names_undo == *undo_owed || (*undo_owed && *is_forced);
-                report.check(named_doubts == *in_doubt as usize && fits, t, || {
+                let mut may_be_unnamed = *is_forced;
+                // A child's undo waits for the end of a doubt, and the run names only that doubt.
+                may_be_unnamed |= unsettled.iter().any(|piece| piece.in_doubt && piece.run != *run);
+                let fits = names_undo == *undo_owed || (*undo_owed && may_be_unnamed);
+                // After a forced cancel, a child that was still stopping counts as one doubt, whatever it has left.
+                let is_counted =
+                    if *is_forced { named_doubts == 0 || *in_doubt > 0 } else { named_doubts == *in_doubt as usize };
+                report.check(is_counted && fits, t, || {
                     format!("run {run} has in_doubt {in_doubt} and undo_owed {undo_owed}, but names {unsettled:?}")
                 });
             }
@@ -209,23 +215,32 @@ mod tests {
     fn a_run_must_name_what_it_counts() {
         let mut undo = UnsettledWork::default();
         (undo.undo, undo.in_doubt) = (true, true);
-        let left = |in_doubt, undo_owed| {
-            with(OrderEvent::Left {
-                run: RunId(9),
-                in_doubt,
-                undo_owed,
-                is_forced: true,
-                unsettled: vec![undo.clone()],
-            })
+        let left = |in_doubt, undo_owed, is_forced| {
+            with(OrderEvent::Left { run: RunId(9), in_doubt, undo_owed, is_forced, unsettled: vec![undo.clone()] })
         };
-        accepts("recovery", left(1, true));
-        refuses("recovery", left(2, true));
-        refuses("recovery", left(1, false));
+        accepts("recovery", left(1, true, false));
+        refuses("recovery", left(2, true, false));
+        accepts("recovery", left(2, true, true));
+        refuses("recovery", left(0, true, true));
+        refuses("recovery", left(1, false, true));
         let names_nothing = |is_forced| {
             with(OrderEvent::Left { run: RunId(9), in_doubt: 0, undo_owed: true, is_forced, unsettled: Vec::new() })
         };
         accepts("recovery", names_nothing(true));
         refuses("recovery", names_nothing(false));
+        let names_doubt_of = |run| {
+            let mut doubt = UnsettledWork::default();
+            (doubt.run, doubt.in_doubt) = (RunId(run), true);
+            with(OrderEvent::Left {
+                run: RunId(9),
+                in_doubt: 1,
+                undo_owed: true,
+                is_forced: false,
+                unsettled: vec![doubt],
+            })
+        };
+        accepts("recovery", names_doubt_of(10));
+        refuses("recovery", names_doubt_of(9));
     }
 
     #[test]
