@@ -122,7 +122,10 @@ test('the editor refuses what apply refuses, and takes a definition file @long',
     await expect(card(page, 'Next occurrences')).toContainText(error);
     await expect(button(page, 'Create')).toBeDisabled();
   }
-  await replaceText(editor(page), JSON.stringify({ ...(await ns.task('report')), kind: 'task', name: 'copy', 'x-note': 1 }));
+  await replaceText(
+    editor(page),
+    JSON.stringify({ ...(await ns.task('report')), kind: 'task', name: 'copy', 'x-note': 1 }),
+  );
   await button(page, 'Create').click();
   await expect(page).toHaveTitle('copy · Campanile');
   expect((await ns.task('copy')).labels ?? {}).toEqual({});

@@ -4,7 +4,17 @@ import { connect, createServer, type AddressInfo } from 'node:net';
 import type { Locator, Page } from '@playwright/test';
 
 import type { Schemas } from './support/cluster';
-import { button, card, confirm, expect, expectAccessible, link, replaceText, rows, test as base } from './support/fixtures';
+import {
+  button,
+  card,
+  confirm,
+  expect,
+  expectAccessible,
+  link,
+  replaceText,
+  rows,
+  test as base,
+} from './support/fixtures';
 import { HOSTILE, LONG, SHOWN } from './support/hostile';
 import { QUEUE } from './support/namespace';
 

@@ -285,9 +285,10 @@ const UNUSED_FIELDS: [(&str, &str); 16] = [
 ];
 
 /// Prefixes of the fields of a workflow and of a step that no generated workflow uses, each with the reason.
-const UNUSED_WORKFLOW_FIELDS: [(&str, &str); 16] = [
+const UNUSED_WORKFLOW_FIELDS: [(&str, &str); 17] = [
     ("signal.prompt", "it is only shown"),
     ("cleanup_timeout", "the recovery workload sets it"),
+    ("repeatable", "it changes only the plan of a retry, which is tested with real processes"),
     ("repeat.fail_unless", "it is evaluated like the `fail_unless` of a signal"),
     ("repeat.while_status", "the webhook of these steps has only one status for a failure"),
     ("sleep_until", "the recovery workload sets it"),
