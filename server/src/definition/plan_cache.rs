@@ -161,6 +161,14 @@ impl PlanCache {
     }
 
     fn insert(&self, state: &TaskState, compiled: CompiledTask) -> Arc<CompiledTask> {
+        if zone_data::may_lose_occurrence(state, &compiled.plan) {
+            tracing::warn!(
+                namespace = state.namespace,
+                task = state.display_name(),
+                "new zone data puts this task's hours an hour earlier; if its first run of today was under release 0.5, \
+                 it gets one run less today, and `campanile task trigger` makes up for that"
+            );
+        }
         let compiled = Arc::new(compiled);
         let version = (state.id, state.version);
         let mut entries = self.entries();

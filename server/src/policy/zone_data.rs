@@ -17,6 +17,12 @@ pub fn is_moving(task: &TaskState, plan: &Plan, restored: Option<Restored>) -> b
     recorded_moves(task, plan).map_or_else(|| moved(task, plan, restored).is_some(), |moves| !moves.is_empty())
 }
 
+/// Returns whether an upgrade from release 0.5 may cost a task one of today's occurrences.
+pub fn may_lose_occurrence(task: &TaskState, plan: &Plan) -> bool {
+    let unrecorded = task.next.filter(|_| recorded_offsets(task).is_none());
+    unrecorded.is_some_and(|next| plan.may_hide_occurrence(task.decided_until, next.scheduled_at))
+}
+
 /// Returns a task's next occurrence and its offsets after the `settled` items, if the offsets come from other zone data.
 /// An update that keeps the task's times keeps both.
 pub fn kept_by_update(task: &TaskState, plan: &Plan, settled: &[FireItem]) -> Option<(Next, Vec<i32>)> {
