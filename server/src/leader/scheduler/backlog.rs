@@ -16,7 +16,7 @@ use campanile_store::{StoreError, TimerKey, View};
 use super::busy_period::late_after;
 use super::decide::{decide_leases, decide_retry, decide_task, rearm};
 use super::due_queue::Expired;
-use super::proposals::{Proposals, Redo, Subject};
+use super::proposals::{ATTEMPTS_PER_COMMAND, Proposals, Redo, Subject};
 use super::window::{WheelTimer, Window, timer_of_row};
 use super::{Context, Proposal, Source};
 
@@ -314,9 +314,7 @@ impl Backlog {
         if !lines.is_empty() {
             commands.push(Command::Fire { lines });
         }
-        if !attempts.is_empty() {
-            commands.push(Command::Attempts { lines: attempts });
-        }
+        commands.extend(attempts.chunks(ATTEMPTS_PER_COMMAND).map(|lines| Command::Attempts { lines: lines.to_vec() }));
         for command in commands {
             self.proposals_in_flight += 1;
             self.in_flight = self.in_flight.into_iter().chain(first).min();

@@ -24,6 +24,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_DECISION_AGE: Duration = campanile_model::limits::GRACE_MIN.to_std();
 /// Maximum items in one command.
 const ITEMS_PER_COMMAND: usize = 1000;
+/// Maximum attempt items in one command. Each may create the parts of a fan-out, and the log rejects a heavier command.
+pub(super) const ATTEMPTS_PER_COMMAND: usize = 900;
 /// No more items are proposed while this many are in flight: a timer that overtakes a burst waits for all of them.
 const MAX_ITEMS_IN_FLIGHT: usize = 2 * ITEMS_PER_COMMAND;
 /// Maximum items that wait to be proposed. Beyond that, timers stay undecided. It equals the number in flight, because
@@ -155,17 +157,14 @@ fn enqueue<T>(
 /// Takes one command's worth of items from the front of the queue: either all fresh or all stale.
 fn take_batch<T>(
     items_queued: &mut VecDeque<QueuedItem<T>>,
+    max_items: usize,
     now: Instant,
     subject_of: impl Fn(&T) -> Subject,
 ) -> Option<Batch<T>> {
     let decided_at = items_queued.front()?.decided_at;
     if !is_fresh(decided_at, now) {
         let is_stale = |queued_item: &QueuedItem<T>| !is_fresh(queued_item.decided_at, now);
-        let count = items_queued
-            .iter()
-            .take(knob!(FireItems, ITEMS_PER_COMMAND))
-            .take_while(|queued_item| is_stale(queued_item))
-            .count();
+        let count = items_queued.iter().take(max_items).take_while(|queued_item| is_stale(queued_item)).count();
         let undecided = items_queued
             .drain(..count)
             .map(|queued_item| Redo { wake_at: queued_item.due, subject: subject_of(&queued_item.item) });
@@ -173,7 +172,7 @@ fn take_batch<T>(
     }
     // Redone decisions are queued ahead of older ones, so stop at the first stale item.
     let is_usable = |queued_item: &&QueuedItem<T>| is_fresh(queued_item.decided_at, now);
-    let fresh = items_queued.iter().take(knob!(FireItems, ITEMS_PER_COMMAND)).take_while(is_usable);
+    let fresh = items_queued.iter().take(max_items).take_while(is_usable);
     let (count, decided_at) =
         fresh.fold((0, decided_at), |(count, oldest), queued_item| (count + 1, oldest.min(queued_item.decided_at)));
     let (items, due_times): (Vec<T>, Vec<Timestamp>) =
@@ -327,10 +326,10 @@ impl Proposals {
             let count = self.to_redo.len().min(knob!(FireItems, ITEMS_PER_COMMAND));
             return Some(Step::DecideAgain(self.to_redo.drain(..count).collect()));
         }
-        if let Some(fires) = take_batch(&mut self.fires, now, fire_subject) {
+        if let Some(fires) = take_batch(&mut self.fires, knob!(FireItems, ITEMS_PER_COMMAND), now, fire_subject) {
             return Some(fires.into_step(|lines| Command::Fire { lines }));
         }
-        let attempts = take_batch(&mut self.attempts, now, attempt_subject)?;
+        let attempts = take_batch(&mut self.attempts, knob!(FireItems, ATTEMPTS_PER_COMMAND), now, attempt_subject)?;
         Some(attempts.into_step(|lines| Command::Attempts { lines }))
     }
 

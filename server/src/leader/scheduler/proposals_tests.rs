@@ -302,3 +302,14 @@ fn answered_proposal_releases_only_its_own_due_time() {
     proposals.in_flight_due.sort_unstable();
     assert_eq!(proposals.in_flight_due, [at(500), at(1000)]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_accepts_a_full_command_of_the_heaviest_attempt_items() {
+    let node = OneNode::start().await;
+    let now = campanile_seam::Clock::system().instant();
+    let item = |run| AttemptItem { run: RunId(run), expected: Token(1), action: AttemptAction::Parts };
+    let mut proposals = Proposals::default();
+    proposals.attempt((1..=2000).map(item), non_urgent(Timestamp::from_millis(1000), now));
+    let command = proposed(proposals.next(now, true)).expect("a batch").commands.remove(0);
+    assert_eq!(node.write(command).await, Reply::Lines { done: 0 });
+}
