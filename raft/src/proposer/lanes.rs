@@ -1,5 +1,6 @@
 //! The queues in front of the log: one lane for each kind of work, each limited in bytes, so that none starves another.
-//! Within a lane, namespaces are served round-robin, and none may use all of the bytes.
+//! Within a lane, namespaces are served round-robin, and none may use all of the bytes. While a namespace is flooded,
+//! what passes its batches gets turns and bytes as if it came from another namespace.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use campanile_model::{Command, Rejection, Reply, codec};
+use campanile_model::{Command, EventAction, Rejection, Reply, codec};
 use campanile_seam::{probe_fill, sometimes};
 use tokio::sync::{Notify, oneshot};
 
@@ -16,6 +17,11 @@ pub use crate::network::wire::ProposeResponse;
 
 /// A namespace's turn ends when it has filled the batch limit divided by this.
 const TURNS: usize = 8;
+/// A namespace is flooded while it holds this many bytes of a lane. Below that its proposals keep their order, so that a claim
+/// can follow its trigger into one entry.
+const FLOOD_BYTES: usize = 64 << 10;
+/// A single submission of this size is a batch, such as one of events.
+const BATCH_BYTES: usize = 16 << 10;
 
 /// The kind of work that a proposal belongs to, in order of priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -116,6 +122,22 @@ fn actor_bytes(commands: &[Command]) -> usize {
 fn namespace_of(commands: &[Command]) -> Arc<str> {
     let namespace = commands.first().and_then(Command::audit_action).and_then(|deed| deed.namespace);
     namespace.unwrap_or_default().into()
+}
+
+/// Returns the name under which a proposal passes a flood of its namespace, or `None` for a batch, which keeps its place.
+fn passing_name(namespace: &str, commands: &[Command], bytes: usize) -> Option<Arc<str>> {
+    let is_submission = match commands.first()?.inner() {
+        Command::PutTask(_) | Command::TriggerTask(_) | Command::StartRun(_) => true,
+        Command::EventAction { action, .. } => matches!(**action, EventAction::Send(_)),
+        _ => false,
+    };
+    let kind = match is_submission {
+        false => "controls",
+        true if commands.len() == 1 && bytes < BATCH_BYTES => "submissions",
+        true => return None,
+    };
+    // No namespace has a space in its name.
+    Some(format!("{namespace} {kind}").into())
 }
 
 impl Job {
@@ -360,8 +382,13 @@ impl Lanes {
         let total = state.bytes + state.bytes.div_ceil(4);
         // Even a proposal larger than its lane is admitted if it is alone.
         let bytes = bytes.clamp(1, state.bytes.max(1));
-        let namespace = namespace_of(commands);
+        let mut namespace = namespace_of(commands);
         let mut usage = state.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_flooded =
+            lane == Lane::Api && usage.by_namespace.get(&namespace).is_some_and(|held| *held >= FLOOD_BYTES);
+        if is_flooded && let Some(name) = passing_name(&namespace, commands, bytes) {
+            namespace = name;
+        }
         let own = usage.by_namespace.get(&namespace).copied().unwrap_or_default() + bytes;
         let fits = own <= 4 * total.saturating_sub(usage.bytes + bytes);
         if fits {
@@ -509,6 +536,25 @@ mod tests {
         assert_eq!(summary(&third), [("a", 101), ("a", 102), ("a", 103)], "as many jobs as fit");
         let last = lanes.take(Lane::Api, 1 << 20, 3);
         assert_eq!(summary(&last), [("a", 104), ("a", 105), ("a", 106)]);
+    }
+
+    #[test]
+    fn controls_and_single_writes_pass_a_flood_of_their_namespace() {
+        let lanes = Lanes::new(&Limits { api_bytes: 4 * FLOOD_BYTES, ..Limits::default() });
+        let push = |commands: Vec<Command>, bytes| {
+            let reservation = lanes.reserve(Lane::Api, &commands, bytes)?;
+            Some(lanes.push(Job::new(Lane::Api, commands.into(), bytes, reservation).0))
+        };
+        let task = TaskName { namespace: "a".into(), name: "a".into() };
+        let trigger = Command::TriggerTask(TriggerTask { task, idempotency: None });
+        for number in 0..4 {
+            assert!(push(vec![trigger.clone(); 2], FLOOD_BYTES - number).is_some());
+        }
+        assert!(push(vec![trigger.clone(); 2], 30).is_none(), "the namespace is at its limit");
+        assert!(push(vec![trigger], 10).is_some());
+        assert!(push(vec![Command::CancelRun { namespace: "a".into(), run: Default::default() }], 20).is_some());
+        let sizes: Vec<usize> = lanes.take(Lane::Api, 8 * FLOOD_BYTES, 100).iter().map(|job| job.bytes).collect();
+        assert_eq!(sizes, [FLOOD_BYTES, 20, 10, FLOOD_BYTES - 1, FLOOD_BYTES - 2, FLOOD_BYTES - 3]);
     }
 
     #[test]

@@ -73,7 +73,8 @@ pub const BATCH_BODY_BYTES: usize = 32 << 20;
 pub const BATCH_LINE_BYTES: usize = BODY_BYTES;
 /// Concurrent batch requests on one node.
 pub const BATCHES: usize = 32;
-/// Concurrent batch requests of one namespace on one node, which leaves capacity for other namespaces.
+/// Concurrent batch requests of one namespace on one node, which leaves capacity for other namespaces. While one has
+/// waited a second for the log, further large ones are rejected.
 pub const BATCHES_PER_NAMESPACE: usize = 24;
 /// A batch of at most this many jobs and [`BODY_BYTES`] does not count towards those two limits. No batch of jobs
 /// may name more tasks than this.

@@ -1,14 +1,16 @@
 //! Admission control for batches and other large request bodies, so that submissions never delay due fires.
 //!
 //! A node takes a few batches at a time and rejects further ones without parsing them. It parses one batch at a time,
-//! off the async worker threads. No namespace or caller may use the whole budget.
+//! off the async worker threads. No namespace or caller may use the whole budget, and a namespace whose batches already
+//! wait long for the log gets no more in.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use axum::body::{Body, HttpBody};
 use campanile_model::{Code, limits};
-use campanile_seam::{self as seam};
+use campanile_seam::{self as seam, clock};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::extract::discard;
@@ -17,30 +19,80 @@ use crate::service::ServiceError;
 /// Sizes are counted in KiB, so that they fit in a semaphore's permits.
 const UNIT: u64 = 1024;
 
+/// While a batch has waited this long for the log, its namespace's next ones are rejected. They would wait even longer, only
+/// to be rejected then.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+
 /// Limits the number and total size of the batches that a node processes at once.
 pub struct BatchLimiter {
     batches: Semaphore,
     units: Semaphore,
     parsing: Semaphore,
-    /// The number of batches and size units that each namespace holds.
-    by_namespace: Mutex<BTreeMap<String, (usize, u32)>>,
+    by_namespace: Mutex<BTreeMap<String, Usage>>,
+}
+
+/// What the batches of one namespace hold.
+#[derive(Default)]
+struct Usage {
+    batches: usize,
+    units: u32,
+    /// When each of the batches that wait for the log was parsed, oldest first.
+    parsed_at: Vec<Instant>,
+}
+
+impl Usage {
+    fn is_behind(&self, now: Instant) -> bool {
+        self.parsed_at.first().is_some_and(|at| now >= *at + MAX_WAIT)
+    }
 }
 
 /// The capacity reserved for one batch. Dropping it releases the capacity.
 pub struct BatchPermit<'a> {
     _batch: SemaphorePermit<'a>,
     _units: SemaphorePermit<'a>,
-    /// The limiter, the namespace and the size units to release.
-    reservation: (&'a BatchLimiter, &'a str, u32),
+    limiter: &'a BatchLimiter,
+    namespace: &'a str,
+    units: u32,
+    parsed_at: Option<Instant>,
+}
+
+impl BatchPermit<'_> {
+    /// Like [`BatchLimiter::compute_on`], for parsing the batch. Rejects it if its namespace has fallen behind by its turn.
+    pub async fn parse<T: Send + 'static>(
+        &mut self,
+        bytes: usize,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        if bytes as u64 <= SMALL_BODY_BYTES {
+            return Ok(work());
+        }
+        let _turn = self.limiter.parsing.acquire().await;
+        if self.limiter.usage().get(self.namespace).is_some_and(|usage| usage.is_behind(clock::instant())) {
+            return Err(overloaded());
+        }
+        let parsed = run_blocking(work).await?;
+        self.mark_parsed(clock::instant());
+        Ok(parsed)
+    }
+
+    fn mark_parsed(&mut self, now: Instant) {
+        self.parsed_at = Some(now);
+        self.limiter.usage().entry(self.namespace.to_owned()).or_default().parsed_at.push(now);
+    }
 }
 
 impl Drop for BatchPermit<'_> {
     fn drop(&mut self) {
-        let (limiter, namespace, units) = self.reservation;
-        let mut usage = limiter.usage();
-        match usage.get_mut(namespace) {
-            Some((batches, used)) if *batches > 1 => (*batches, *used) = (*batches - 1, *used - units),
-            _ => drop(usage.remove(namespace)),
+        let mut all = self.limiter.usage();
+        match all.get_mut(self.namespace) {
+            Some(usage) if usage.batches > 1 => {
+                usage.batches -= 1;
+                usage.units -= self.units;
+                if let Some(position) = usage.parsed_at.iter().position(|at| Some(*at) == self.parsed_at) {
+                    usage.parsed_at.remove(position);
+                }
+            }
+            _ => drop(all.remove(self.namespace)),
         }
     }
 }
@@ -61,7 +113,7 @@ fn units(bytes: u64) -> u32 {
 }
 
 impl BatchLimiter {
-    fn usage(&self) -> MutexGuard<'_, BTreeMap<String, (usize, u32)>> {
+    fn usage(&self) -> MutexGuard<'_, BTreeMap<String, Usage>> {
         self.by_namespace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -70,17 +122,21 @@ impl BatchLimiter {
     pub fn admit<'a>(&'a self, namespace: &'a str, body: &Body) -> Option<BatchPermit<'a>> {
         let max_bytes = limits::BATCH_BODY_BYTES as u64;
         let needed = units(body.size_hint().upper().unwrap_or(max_bytes).min(max_bytes));
-        let mut usage = self.usage();
-        let (batches, used) = usage.get(namespace).copied().unwrap_or_default();
+        let (mut all, unused) = (self.usage(), Usage::default());
+        let usage = all.get(namespace).unwrap_or(&unused);
         let namespace_limit =
             units(limits::BATCHES_BYTES as u64) as usize * limits::BATCHES_PER_NAMESPACE / limits::BATCHES;
-        if batches >= limits::BATCHES_PER_NAMESPACE || (used + needed) as usize > namespace_limit {
+        let is_full =
+            usage.batches >= limits::BATCHES_PER_NAMESPACE || (usage.units + needed) as usize > namespace_limit;
+        if is_full || (needed > units(SMALL_BODY_BYTES) && usage.is_behind(clock::instant())) {
             return None;
         }
         let batch = self.batches.try_acquire().ok()?;
         let units = self.units.try_acquire_many(needed).ok()?;
-        usage.insert(namespace.to_owned(), (batches + 1, used + needed));
-        Some(BatchPermit { _batch: batch, _units: units, reservation: (self, namespace, needed) })
+        let usage = all.entry(namespace.to_owned()).or_default();
+        usage.batches += 1;
+        usage.units += needed;
+        Some(BatchPermit { _batch: batch, _units: units, limiter: self, namespace, units: needed, parsed_at: None })
     }
 
     /// Like [`Self::compute`], for work on about `bytes` of a batch. If they are few, it runs at once: it takes less
@@ -99,9 +155,13 @@ impl BatchLimiter {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
         let _permit = self.parsing.acquire().await;
-        let result = seam::run_blocking(work).await;
-        result.map_err(|error| ServiceError::new(Code::Internal, format!("cannot process the batch: {error}")))
+        run_blocking(work).await
     }
+}
+
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ServiceError> {
+    let result = seam::run_blocking(work).await;
+    result.map_err(|error| ServiceError::new(Code::Internal, format!("cannot process the batch: {error}")))
 }
 
 /// Bodies up to this size are not counted, so clients that slowly send large bodies cannot block small writes.
@@ -162,10 +222,14 @@ impl Drop for BodyPermit {
 /// Discards the body of a batch that was not admitted, and returns the `overloaded` error.
 pub async fn reject(mut body: Body) -> ServiceError {
     discard(&mut body, limits::BATCH_BODY_BYTES, limits::REQUEST_READ.to_std()).await;
+    overloaded()
+}
+
+fn overloaded() -> ServiceError {
     let (total, per_namespace) = (limits::BATCHES, limits::BATCHES_PER_NAMESPACE);
     let message = format!(
-        "this node is at its limit of concurrent batches ({total} in total, {per_namespace} per namespace); \
-         retry later"
+        "this node is at its limit of concurrent batches ({total} in total, {per_namespace} per namespace, and fewer \
+         while they wait for over a second); retry later"
     );
     ServiceError::new(Code::Overloaded, message)
 }
@@ -188,6 +252,22 @@ mod tests {
         assert!(budget.admit("c", &unknown()).unwrap().is_some());
         drop(first);
         assert!(budget.usage().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_namespace_whose_batch_waits_long_gets_no_large_batch_in() {
+        const BYTES: usize = SMALL_BODY_BYTES as usize + 1;
+        let (limiter, large) = (BatchLimiter::default(), Body::from(vec![0; BYTES]));
+        let [mut slow, mut unparsed, mut later] = [(); 3].map(|()| limiter.admit("a", &large).unwrap());
+        slow.mark_parsed(clock::instant() - MAX_WAIT);
+        assert!(limiter.admit("a", &large).is_none());
+        assert!(limiter.admit("a", &Body::from("{}")).is_some() && limiter.admit("b", &large).is_some());
+        assert_eq!(
+            unparsed.parse(BYTES, || panic!("it is parsed")).await.err().map(|error| error.0.code),
+            Some(Code::Overloaded)
+        );
+        drop(slow);
+        assert!(later.parse(BYTES, || ()).await.is_ok());
     }
 
     #[test]

@@ -49,13 +49,13 @@ pub async fn post(
 ) -> ServiceResult<Response> {
     reject_conditions(&headers, &["If-Match", "If-None-Match"])?;
     let key = idempotency_key(&headers)?;
-    let Some(_permit) = api.batches.admit(&ns, &request) else { return Err(admission::reject(request).await) };
+    let Some(mut permit) = api.batches.admit(&ns, &request) else { return Err(admission::reject(request).await) };
     let bytes = body(request, limits::BATCH_BODY_BYTES).await?;
     api.service.check_namespace(&ns).await?;
     let now = api.service.clock.now();
     let namespace = ns.clone();
     let (numbers, items) =
-        api.batches.compute_on(bytes.len(), move || parse_batch(&bytes, &namespace, key.as_deref(), now)).await??;
+        permit.parse(bytes.len(), move || parse_batch(&bytes, &namespace, key.as_deref(), now)).await??;
     let results = api.service.create_tasks(&caller, &ns, items, mode, trace(&api, &headers)).await?;
     respond(&api, numbers.into_iter().zip(results).collect(), result_line).await
 }

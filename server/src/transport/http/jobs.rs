@@ -74,7 +74,7 @@ pub async fn trigger_batch(
 ) -> ServiceResult<Response> {
     let (context, key) = (context_of(&api, path.task(), &headers)?, idempotency_key(&headers)?);
     let namespace = context.task.namespace.clone();
-    let (bytes, _permit) = read_batch(&api, &caller, &namespace, request).await?;
+    let (bytes, mut permit) = read_batch(&api, &caller, &namespace, request).await?;
     api.service.check_namespace(&namespace).await?;
     let mut contents = ContentKeys::default();
     let parse = move |number, text: &[u8]| {
@@ -85,7 +85,12 @@ pub async fn trigger_batch(
         }
         Ok(job)
     };
-    let (numbers, jobs) = api.batches.compute_on(bytes.len(), move || parse_lines(&bytes, "job", parse)).await??;
+    let length = bytes.len();
+    let parse_all = move || parse_lines(&bytes, "job", parse);
+    let (numbers, jobs) = match &mut permit {
+        Either::Left(_) => api.batches.compute_on(length, parse_all).await??,
+        Either::Right(permit) => permit.parse(length, parse_all).await??,
+    };
     let tasks: Vec<Option<String>> = jobs.iter().map(|job| job.as_ref().ok()?.task.clone()).collect();
     let results = api.service.trigger_batch(&caller, context, jobs).await?;
     let mut denied = DeniedResources::default();
