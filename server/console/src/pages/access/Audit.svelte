@@ -61,7 +61,7 @@
           </tbody>
         </table>
       {:else}
-        <Empty title="No entries">
+        <Empty title={list.more ? 'No match so far' : 'No entries'}>
           With authentication on, every change and every denied request is recorded. Filters match whole names.
         </Empty>
       {/if}

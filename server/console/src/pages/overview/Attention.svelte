@@ -21,8 +21,10 @@
     firing: AlertRule[];
     sources: Schemas['SourceView'][];
     findings: Finding[];
+    /** Whether the searches for failing, late and stuck work have all reached their end. */
+    isComplete: boolean;
   };
-  let { failing, late = [], stuck = [], cluster, firing, sources, findings }: Props = $props();
+  let { failing, late = [], stuck = [], cluster, firing, sources, findings, isComplete }: Props = $props();
 
   type Problem = {
     kind: string;
@@ -152,8 +154,10 @@
       {/each}
     </ul>
   </Card>
-{:else}
+{:else if isComplete}
   <p class="notice strong" data-tone="good">Nothing is failing, late or stuck.</p>
+{:else}
+  <p class="notice">No problem was found so far, but not all tasks and runs have been searched.</p>
 {/if}
 
 <style>

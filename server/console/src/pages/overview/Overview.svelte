@@ -119,6 +119,7 @@
         {firing}
         sources={failingSources}
         findings={urgent}
+        isComplete={[failing, late, stuck].every(({ value }) => value?.more === false)}
       />
     {/if}
     <Findings data={findings} rules={rules.value?.items} evicted={dead_letters_evicted} />

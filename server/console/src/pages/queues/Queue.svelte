@@ -98,6 +98,8 @@
         <Card title="Runs" hideTitle table>
           {#if runs.items.length}
             <RunTable runs={runs.items} />
+          {:else if runs.more}
+            <Empty title="No run found so far">The search has not reached this queue's runs yet.</Empty>
           {:else}
             <Empty title="The queue is empty">Runs that wait for a worker, or that a worker holds, appear here.</Empty>
           {/if}

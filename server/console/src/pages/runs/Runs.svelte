@@ -65,7 +65,7 @@
     {#snippet children(list)}
       {#if list.items.length}
         <RunTable runs={list.items} />
-      {:else if isFiltered}
+      {:else if isFiltered || list.more}
         <Empty title={list.more ? 'No match so far' : 'No run matches'}>
           <a href={route.to(['runs'])}>Clear the filters</a>
         </Empty>
