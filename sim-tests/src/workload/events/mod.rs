@@ -239,8 +239,14 @@ impl Driver {
         self.put_task(WORKFLOW_TASK, &idle_workflow()).await?;
         let mut failed = RunSelection::default();
         (failed.task, failed.states) = (Some(WORKFLOW_TASK.to_owned()), vec![RunState::Failed]);
-        let failed = &failed;
-        self.nodes.call_with_retry(|client| async move { client.retry_runs(failed).await }).await.map(drop)
+        loop {
+            let asked = &failed;
+            let retry = |client: Client| async move { client.retry_runs(asked).await };
+            failed.page_token = self.nodes.call_with_retry(retry).await?.next_page_token;
+            if failed.page_token.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     async fn finish(mut self) -> Result<(), Error> {

@@ -251,8 +251,14 @@ impl Driver {
         }
         let mut selection = RunSelection::default();
         selection.task = Some(task.to_owned());
-        let selection = &selection;
-        self.nodes.call_with_retry(|client| async move { client.move_runs(selection).await }).await.map(drop)
+        loop {
+            let asked = &selection;
+            let page = self.nodes.call_with_retry(|client| async move { client.move_runs(asked).await }).await?;
+            selection.page_token = page.next_page_token;
+            if selection.page_token.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     /// Submits a list under one key, and then the same list with another job in front.
