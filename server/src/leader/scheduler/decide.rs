@@ -1,13 +1,15 @@
 //! Turns expired timers into decisions.
 //!
-//! A timer that is on time, or overdue by no more than its task's grace, takes the fast path: one-shot and fixed-period
-//! tasks fire without reading a row, and others need only their compiled plan. A later timer, like that of a task with
-//! calendars, is decided from the task's row, by its catch-up policy. A timer that an outage has made later still goes to
-//! the backlog, so that it never delays those that are on time (P8).
+//! A timer that is on time, or that its task's catch-up policy still fires, takes the fast path: one-shot and fixed-period
+//! tasks fire without reading their rows, and others need only their compiled plan. Any other timer, like that of a task
+//! with calendars, is decided from the task's row. A timer that an outage has made late goes to the backlog, so that it
+//! never delays those that are on time (P8).
+
+use std::collections::BTreeMap;
 
 use campanile_model::{
-    AttemptAction, AttemptItem, CatchUpPolicy, Decision, FireItem, Lease, LogPosition, Next, Run, RunId, TaskId,
-    TaskState, TaskStatus, Timer, Timestamp, Token, limits,
+    AttemptAction, AttemptItem, CatchUp, CatchUpPolicy, Decision, FireItem, Lease, LogPosition, Next, Run, RunId,
+    TaskId, TaskState, TaskStatus, Timer, Timestamp, Token, limits,
 };
 use campanile_seam::{self as seam, knob, planted};
 use campanile_store::{StoreError, TaskTimer, TimerKey, View};
@@ -37,6 +39,7 @@ pub(crate) fn decide_expired(
 ) -> Result<Vec<Expired>, StoreError> {
     let mut late = Vec::new();
     let mut view = None;
+    let mut catch_ups = CatchUps::default();
     let decided_at = context.clock.instant();
     for index in 0.. {
         let urgent = queue.next_overtakes();
@@ -49,6 +52,7 @@ pub(crate) fn decide_expired(
         if index % knob!(PlansPerBatch, PLAN_BATCH) == 0 {
             prefetch_plans(context, &mut view, queue, now)?;
         }
+        let fires_late = catch_ups.fires_next(context, &mut view, queue, now)?;
         let Some((wake_at, armed)) = queue.pop() else { break };
         if matches!(armed, WheelTimer::Task(_, timer) if queue.is_for_backlog(timer.next.due_at, now)) {
             late.push((wake_at, armed));
@@ -63,7 +67,7 @@ pub(crate) fn decide_expired(
         match armed {
             // A paused task may have more occurrences due than the one that the timer names.
             WheelTimer::Task(task, timer)
-                if !timer.paused && now.since(timer.next.due_at) <= timer.grace && !is_in_gap(context, &timer) =>
+                if !timer.paused && (fires_late || !is_past_grace(&timer, now)) && !is_in_gap(context, &timer) =>
             {
                 if let Some(line) = decide_without_read(context, task, &timer).filter(|line| is_last_due(line, now)) {
                     proposals.fire([line], info);
@@ -95,6 +99,42 @@ pub(crate) fn decide_expired(
         }
     }
     Ok(late)
+}
+
+fn is_past_grace(timer: &TaskTimer, now: Timestamp) -> bool {
+    now.since(timer.next.due_at) > timer.grace
+}
+
+/// The catch-up policies of the next timers that are past their grace, by task and version.
+#[derive(Default)]
+struct CatchUps(BTreeMap<(TaskId, u32), Option<CatchUp>>);
+
+impl CatchUps {
+    /// Returns whether the next timer is past its grace, and fires unless a later occurrence is due too.
+    fn fires_next(
+        &mut self,
+        context: &Context,
+        view: &mut Option<View>,
+        queue: &DueQueue,
+        now: Timestamp,
+    ) -> Result<bool, StoreError> {
+        let late = |(_, armed): &Expired| match *armed {
+            WheelTimer::Task(task, timer) if is_past_grace(&timer, now) => {
+                (!queue.is_for_backlog(timer.next.due_at, now)).then_some(((task, timer.version), timer.next.due_at))
+            }
+            _ => None,
+        };
+        let Some((version, due_at)) = queue.iter().next().and_then(late) else { return Ok(false) };
+        if !self.0.contains_key(&version) {
+            // The batches grow, because the caller may have room for only a few decisions.
+            let count = (2 * self.0.len()).clamp(1, PLAN_BATCH);
+            let versions: Vec<_> = queue.iter().take(count).filter_map(late).map(|(version, _)| version).collect();
+            let specs = view.get_or_insert_with(|| context.replica.store().view()).specs(&versions)?;
+            self.0 = versions.into_iter().zip(specs.iter().map(|spec| Some(spec.as_ref()?.catch_up))).collect();
+        }
+        let fires = |catch_up: CatchUp| catch_up.policy != CatchUpPolicy::Skip && now.since(due_at) <= catch_up.window;
+        Ok(self.0[&version].is_some_and(fires))
+    }
 }
 
 /// Returns whether a restore may set the policy for the timer's occurrence.

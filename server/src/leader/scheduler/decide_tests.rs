@@ -72,6 +72,30 @@ async fn due_timer_fires_and_names_the_next_occurrence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn timers_past_their_grace_follow_their_own_policies() {
+    let node = OneNode::start().await;
+    let cases = [
+        (CatchUpPolicy::FireOnce, 60, None),
+        (CatchUpPolicy::Skip, 60, Some(Reason::PolicySkip)),
+        (CatchUpPolicy::FireAll, 1, Some(Reason::BeyondWindow)),
+        (CatchUpPolicy::FireAll, 2, None),
+    ];
+    let mut expected = Vec::new();
+    for (number, (policy, window, reason)) in cases.into_iter().enumerate() {
+        let catch_up = CatchUp { grace: Millis::from_secs(1), window: Millis::from_secs(window), policy };
+        node.put(&format!("task-{number}"), TaskSpec { catch_up, ..webhook(vec![Schedule::At(at(1))]) }).await;
+        expected.push(reason.map_or(Decision::Fire, |reason| Decision::Lapse { last: at(1), count: 1, reason }));
+    }
+    node.clock.shift(3000);
+    let decisions = decide_all(&leader_context(&node)).0.into_iter().flat_map(|command| match command {
+        Command::Fire { lines } => lines.into_iter().map(|line| line.decision),
+        command => panic!("{command:?}"),
+    });
+    assert_eq!(decisions.collect::<Vec<_>>(), expected);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn occurrences_that_came_due_during_a_slow_commit_share_an_entry() {
     let node = OneNode::start().await;
     node.put("a", webhook(vec![Schedule::Every(Millis(100))])).await;
