@@ -28,6 +28,7 @@ macro_rules! node_commands {
             | Command::RearmTasks { .. }
             | Command::AdvanceBackfill { .. }
             | Command::IndexRuns { .. }
+            | Command::ContinueDeletion { .. }
             | Command::CompactLedger { .. }
             | Command::StartDelayed { .. }
             | Command::EventStep { .. }

@@ -104,6 +104,8 @@ pub enum CostWorkload {
     /// The same from one producer, which awaits each job's result.
     #[value(name = "lone_job")]
     LoneJob,
+    /// Fires and webhooks of 200 tasks whose retention removes a run for each new one.
+    Aged,
 }
 
 /// A request for one run with real processes.

@@ -10,6 +10,7 @@
 
 mod apply;
 mod attempt_error;
+mod batches;
 mod chains;
 mod database;
 mod dead_letters;
@@ -40,13 +41,13 @@ pub use dump::{DumpPage, Loader};
 pub use effect::{Activity, Effect, Effects, RunChange, RunSummary, TaskTimer};
 pub use error::{StoreError, StoreResult};
 pub use schema::TimerRow;
-pub use schema::{BackfillTimer, Candidates, NamedRow, PendingRearm, RunBlob, TimerKey, approval_position};
+pub use schema::{BackfillTimer, Candidates, NamedRow, PendingRearm, RunBlob, RunKind, TimerKey, approval_position};
 pub use snapshot::{IncomingSnapshot, Manifest, ManifestFile, ReceivedSnapshot, Snapshot};
 pub use store::Store;
 pub use view::Claimable;
 pub use view::{
-    AuditQuery, DeadLetterQuery, LedgerExcess, LedgerQuery, LedgerRecord, Page, RunFilter, RunQuery, ScrubCursor,
-    TaskQuery, TrimCursor, View, WorkerQuery,
+    AuditQuery, DeadLetterQuery, LedgerExcess, LedgerQuery, LedgerRecord, Page, Queues, RunFilter, RunQuery, RunScope,
+    ScrubCursor, TaskQuery, TrimCursor, View, WorkerQuery,
 };
 #[cfg(madsim)]
 pub use view::{RowCounts, TaskRows};

@@ -1,9 +1,11 @@
 //! Multi-row lookups that `apply` and `view` share, so that both get the same result.
 
-use campanile_model::json::Text;
-use campanile_model::{Json, Level, Rule, Run, RunId, RunState, TaskId, TaskSpec, TaskState, limits};
+use std::ops::{Bound, Range};
 
-use crate::engine::Read;
+use campanile_model::json::Text;
+use campanile_model::{Json, Level, Partition, Rule, Run, RunId, RunState, TaskId, TaskSpec, TaskState, limits};
+
+use crate::engine::{Family, Read};
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob};
 
@@ -29,6 +31,48 @@ pub fn run_or_delayed(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
         }
         run => Ok(run),
     }
+}
+
+/// Reads those of the runs that exist, whether delayed, live or finished, in the order of `ids`.
+pub fn runs_or_delayed(read: &dyn Read, ids: &[RunId]) -> StoreResult<Vec<Run>> {
+    runs_among(read, &[schema::RUNS, schema::LIVE, schema::DELAYED], ids)
+}
+
+/// Reads those of the runs that are in one of `families`, in the order of `ids`.
+pub fn runs_among(read: &dyn Read, families: &[Family], ids: &[RunId]) -> StoreResult<Vec<Run>> {
+    let delayed = |id: &RunId| {
+        let Some(job) = schema::delayed_job(read, *id)? else { return Ok(None) };
+        Ok(Some(job.to_run(&schema::required_task(read, job.task)?)))
+    };
+    let read_from = |family: Family, ids: &[RunId]| match family {
+        schema::LIVE => schema::live_runs(read, ids),
+        schema::RUNS => schema::finished_runs(read, ids),
+        _ => ids.iter().map(delayed).collect(),
+    };
+    let Some((first, others)) = families.split_first() else { return Ok(Vec::new()) };
+    let mut runs = read_from(*first, ids)?;
+    for family in others {
+        let missing: Vec<usize> = (0..ids.len()).filter(|position| runs[*position].is_none()).collect();
+        let found = read_from(*family, &missing.iter().map(|position| ids[*position]).collect::<Vec<_>>())?;
+        missing.into_iter().zip(found).for_each(|(position, run)| runs[position] = run);
+    }
+    Ok(runs.into_iter().flatten().collect())
+}
+
+/// Iterates over those of `ids` that have a row in `delayed`, `live` or `runs`.
+pub fn run_ids<'a>(
+    read: &'a dyn Read,
+    partition: Partition,
+    family: Family,
+    ids: Range<RunId>,
+    newest_first: bool,
+) -> impl Iterator<Item = StoreResult<RunId>> + use<'a> {
+    let prefix = if family == schema::DELAYED { schema::delayed_job_prefix(partition).to_vec() } else { Vec::new() };
+    let [lower, upper] = [ids.start, ids.end].map(|id| [&prefix[..], &schema::run_key(id)].concat());
+    let rows = read.scan(family, Bound::Included(&lower), Bound::Excluded(&upper), newest_first);
+    // Longer keys are run blobs.
+    let rows = rows.filter(move |row| row.as_ref().map_or(true, |(key, _)| key.len() == lower.len()));
+    rows.map(move |row| schema::parse_run_suffix(family, &row?.0))
 }
 
 /// Returns the run that retries this one. Below level 17, only a dead letter has recorded that.

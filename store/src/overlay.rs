@@ -26,7 +26,8 @@ struct FamilyChanges {
 
 /// Everything applied since the last commit.
 pub(crate) struct Overlay {
-    families: BTreeMap<Family, FamilyChanges>,
+    /// An entry changes few families, and a search for an equal name is faster than one by their order.
+    families: Vec<(Family, FamilyChanges)>,
     bytes: usize,
     /// The feature level at which rows are encoded.
     pub level: Level,
@@ -34,21 +35,33 @@ pub(crate) struct Overlay {
 
 impl Overlay {
     pub fn new(level: Level) -> Self {
-        Self { families: BTreeMap::new(), bytes: 0, level }
+        Self { families: Vec::new(), bytes: 0, level }
+    }
+
+    fn changes(&self, family: Family) -> Option<&FamilyChanges> {
+        self.families.iter().find(|(changed, _)| *changed == family).map(|(_, changes)| changes)
+    }
+
+    fn changes_mut(&mut self, family: Family) -> &mut FamilyChanges {
+        let position = self.families.iter().position(|(changed, _)| *changed == family).unwrap_or_else(|| {
+            self.families.push((family, FamilyChanges::default()));
+            self.families.len() - 1
+        });
+        &mut self.families[position].1
     }
 
     pub fn put(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
         #[cfg(madsim)]
         probe_row(family, &key, Some(&value));
         self.bytes += key.len() + value.len();
-        self.families.entry(family).or_default().rows.insert(key, Some(value));
+        self.changes_mut(family).rows.insert(key, Some(value));
     }
 
     pub fn delete(&mut self, family: Family, key: Vec<u8>) {
         #[cfg(madsim)]
         probe_row(family, &key, None);
         self.bytes += key.len();
-        self.families.entry(family).or_default().rows.insert(key, None);
+        self.changes_mut(family).rows.insert(key, None);
     }
 
     /// Removes keys in `[start, end)`.
@@ -57,17 +70,17 @@ impl Overlay {
             return;
         }
         self.bytes += start.len() + end.len();
-        let changes = self.families.entry(family).or_default();
+        let changes = self.changes_mut(family);
         changes.rows.retain(|key, _| *key < start || *key >= end);
         changes.removed.push((start, end));
     }
 
     /// Returns the batch's change to a row: `None` if it is unchanged, `Some(None)` if it is deleted.
     pub fn change(&self, family: Family, key: &[u8]) -> Option<Option<&[u8]>> {
-        let changes = self.families.get(&family)?;
-        match changes.rows.get(key) {
+        let changes = self.changes(family)?;
+        match changes.row(key) {
             Some(change) => Some(change.as_deref()),
-            None => changes.hides(key).then_some(None),
+            None => changes.is_removed(key).then_some(None),
         }
     }
 
@@ -78,8 +91,9 @@ impl Overlay {
 
     /// Builds the batch, ordered by family and key. Range deletions come first, so that they do not remove rows put
     /// after them.
-    pub fn into_batch(self) -> Batch {
-        let ops = self.families.values().map(|changes| changes.removed.len() + changes.rows.len()).sum();
+    pub fn into_batch(mut self) -> Batch {
+        self.families.sort_unstable_by_key(|(family, _)| *family);
+        let ops = self.families.iter().map(|(_, changes)| changes.removed.len() + changes.rows.len()).sum();
         let mut batch = Batch { ops: Vec::with_capacity(ops) };
         for (family, changes) in self.families {
             for (start, end) in changes.removed {
@@ -99,7 +113,8 @@ impl Overlay {
 /// Reports a written row to the simulator, unless rows of its family are reported in another way.
 #[cfg(madsim)]
 pub(crate) fn probe_row(family: Family, key: &[u8], value: Option<&[u8]>) {
-    if ["events", "idem", "journals", "ledger", "meta", "names", "namespaces", "runs", "sources"].contains(&family.name)
+    if ["deletions", "events", "idem", "journals", "ledger", "meta", "names", "namespaces", "runs", "sources"]
+        .contains(&family.name)
     {
         campanile_seam::probe_row!(
             Detail,
@@ -109,10 +124,18 @@ pub(crate) fn probe_row(family: Family, key: &[u8], value: Option<&[u8]>) {
 }
 
 impl FamilyChanges {
+    fn row(&self, key: &[u8]) -> Option<&Option<Vec<u8>>> {
+        // A burst reads and writes its rows in the order of their keys.
+        if self.rows.last_key_value()?.0.as_slice() < key { None } else { self.rows.get(key) }
+    }
+
+    fn is_removed(&self, key: &[u8]) -> bool {
+        self.removed.iter().any(|(start, end)| start.as_slice() <= key && key < end.as_slice())
+    }
+
     /// Returns whether the batch overwrites or deletes the engine's row with this key.
     fn hides(&self, key: &[u8]) -> bool {
-        self.rows.contains_key(key)
-            || self.removed.iter().any(|(start, end)| start.as_slice() <= key && key < end.as_slice())
+        self.row(key).is_some() || self.is_removed(key)
     }
 }
 
@@ -130,9 +153,19 @@ impl Read for Layered<'_> {
         }
     }
 
+    fn get_many(&self, family: Family, keys: &[&[u8]]) -> io::Result<Vec<Option<Vec<u8>>>> {
+        let mut rows = self.base.get_many(family, keys)?;
+        for (key, row) in keys.iter().zip(&mut rows) {
+            if let Some(change) = self.overlay.change(family, key) {
+                *row = change.map(<[u8]>::to_vec);
+            }
+        }
+        Ok(rows)
+    }
+
     fn scan<'a>(&'a self, family: Family, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Rows<'a> {
         let base = self.base.scan(family, lower, upper, reverse);
-        let Some(changes) = self.overlay.families.get(&family) else { return base };
+        let Some(changes) = self.overlay.changes(family) else { return base };
         if is_empty_range(lower, upper) {
             return base;
         }

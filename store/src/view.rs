@@ -15,6 +15,7 @@ mod retention;
 #[cfg(madsim)]
 mod row_counts;
 mod run_index;
+mod run_sets;
 mod scrub;
 mod storage;
 mod versions;
@@ -26,9 +27,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use campanile_model::{
-    AccessToken, CompleteItem, CompleteReply, Counts, IdempotencyRow, Json, Level, LogPosition, Namespace, NodeState,
-    Partition, Queue, Role, Run, RunId, Secret, ShardTable, TaskId, TaskName, TaskSpec, TaskState, Timer, Timestamp,
-    WaitQueue, WakeTimer, WorkerName, WorkerState, limits, parse_private_queue,
+    AccessToken, CompleteItem, CompleteReply, Counts, IdempotencyRow, Json, Level, Namespace, NodeState, Partition,
+    Queue, Role, Run, RunId, Secret, ShardTable, TaskId, TaskName, TaskSpec, TaskState, Timer, Timestamp, WaitQueue,
+    WakeTimer, WorkerName, WorkerState, limits, parse_private_queue,
 };
 
 pub use claimable::Claimable;
@@ -38,6 +39,7 @@ pub use retention::{LedgerExcess, TrimCursor};
 #[cfg(madsim)]
 pub use row_counts::{RowCounts, TaskRows};
 pub use run_index::RunFilter;
+pub use run_sets::{Queues, RunScope};
 pub use scrub::ScrubCursor;
 
 use crate::database::Database;
@@ -76,7 +78,11 @@ struct RowCache {
     namespaces: BTreeMap<Vec<u8>, Namespace>,
     queues: BTreeMap<Vec<u8>, Queue>,
     tokens: BTreeMap<Vec<u8>, AccessToken>,
+    tasks: BTreeMap<Vec<u8>, TaskState>,
 }
+
+/// The most rows of one kind in a [`RowCache`]. The view of an idle cluster lives for long.
+const CACHED_ROWS: usize = 256;
 
 impl View {
     /// Creates a view of the database's current state. The caller must ensure that nothing is written meanwhile.
@@ -104,8 +110,10 @@ impl View {
             return Ok(Some(row.clone()));
         }
         let row = read(self.read(), &key)?;
-        if let Some(row) = &row {
-            select(&mut self.lock_cache()).insert(key, row.clone());
+        let mut cache = self.lock_cache();
+        let rows = select(&mut cache);
+        if let Some(row) = row.as_ref().filter(|_| rows.len() < CACHED_ROWS) {
+            rows.insert(key, row.clone());
         }
         Ok(row)
     }
@@ -135,7 +143,19 @@ impl View {
 
     /// Finds a task by name, or by the text of its id. Ignores deleted tasks.
     pub fn find_task(&self, name: &TaskName) -> StoreResult<Option<TaskState>> {
-        schema::find_task(self.read(), self.partition(), name)
+        let key = schema::namespaced_key(self.partition(), &name.namespace, &name.name);
+        self.cached(|cache| &mut cache.tasks, key, |read, _| schema::find_task(read, self.partition(), name))
+    }
+
+    /// Finds a deleted task whose runs are still being cancelled, by name or by the text of its id.
+    pub fn task_being_deleted(&self, name: &TaskName) -> StoreResult<Option<TaskState>> {
+        let Some(task) = schema::find_any_task(self.read(), self.partition(), name)? else { return Ok(None) };
+        Ok(schema::deletion(self.read(), task.id)?.map(|_| task))
+    }
+
+    /// Lists all such tasks.
+    pub fn deletions(&self) -> StoreResult<Vec<TaskId>> {
+        schema::deletions(self.read()).collect()
     }
 
     /// Reads a task by id, even a deleted one.
@@ -223,8 +243,7 @@ impl View {
             .map(|row| schema::decode(&row?.1))
             .collect::<StoreResult<_>>()?;
         if from_start && max > 0 {
-            let first =
-                runs.first().map_or(RunId::at(LogPosition::new(self.partition(), self.index() + 1, 0)), |run| run.id);
+            let first = runs.first().map_or(self.next_run_id(), |run| run.id);
             // A delayed job keeps its id when it becomes live.
             let delayed = schema::delayed_jobs(self.read(), self.partition(), (floor, first), false).next();
             let first = delayed.transpose()?.map_or(first, |job| job.id);

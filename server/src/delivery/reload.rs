@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use campanile_model::{Run, RunId, RunState, TaskSpec, Token};
 use campanile_seam::{probe_fill, sometimes};
-use campanile_store::StoreError;
+use campanile_store::{Queues, RunKind, RunScope, StoreError};
 
 use super::host_queues::{Destination, QueuedAttempt};
 use super::specs::TaskNames;
@@ -21,7 +21,7 @@ pub(super) const PAGE: usize = 4096;
 /// Definitions read in one batch. This bounds their memory in addition to the queues.
 const SPEC_BATCH: usize = 512;
 
-/// The progress of a scan of all live runs.
+/// The progress of a scan of all live webhooks.
 pub(super) struct Reload {
     after: Option<RunId>,
     /// Reported runs that the scan has not seen yet. Those that it never sees have ended, and their effect was missed.
@@ -29,7 +29,7 @@ pub(super) struct Reload {
 }
 
 impl Dispatcher {
-    /// Starts a scan of all live runs from the beginning.
+    /// Starts a scan of all live webhooks from the beginning.
     pub(super) fn start_reload(&mut self) {
         self.reload = Some(Reload { after: None, unseen: self.reported.keys().copied().collect() });
         self.has_more_to_read = true;
@@ -75,9 +75,10 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Returns a page of live runs, and its last id if more may follow.
+    /// Returns a page of the live runs that have no queue, and its last id if more may follow.
     fn page(&self, after: Option<RunId>) -> Result<(Vec<Run>, Option<RunId>), StoreError> {
-        let page = self.replica.store().view().live_runs(after, self.page_size)?;
+        let (view, scope) = (self.replica.store().view(), RunScope::of_cluster(&[RunKind::Unqueued], Queues::All));
+        let page = view.runs_in(scope, after)?.take(self.page_size).collect::<Result<Vec<_>, _>>()?;
         let last = page.last().filter(|_| page.len() == self.page_size).map(|run| run.id);
         Ok((page, last))
     }

@@ -1,6 +1,6 @@
 //! The dispatcher's cache of task definitions, so that a burst of one task's runs reads its definition once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use campanile_model::{DefinitionKey, Run, TaskId, TaskName, TaskSpec};
@@ -18,6 +18,8 @@ pub(super) struct DefinitionCache {
     entries: SpecCache<CachedSpec, DefinitionKey>,
     /// The vault's key generation when the entries were read. Their secrets may have been re-encrypted since.
     key_generation: u64,
+    /// The definition that was read last. The tasks of a burst often have one target, whose URL is then parsed once.
+    last: Option<(Arc<TaskSpec>, Destination)>,
 }
 
 /// A definition, its destination, and the task's name.
@@ -46,27 +48,30 @@ impl DefinitionCache {
         names: &TaskNames,
     ) -> Result<Vec<Option<CachedSpec>>, StoreError> {
         let key = Run::definition_key;
-        let cached: Vec<Option<CachedSpec>> = runs.iter().map(|run| self.entries.get(key(run))).collect();
-        let missing: BTreeSet<_> =
-            runs.iter().zip(&cached).filter(|(_, cached)| cached.is_none()).map(|(run, _)| key(run)).collect();
-        let missing = Vec::from_iter(missing);
-        let mut read = BTreeMap::new();
-        if !missing.is_empty() {
-            let view = replica.store().view();
-            let unknown: Vec<TaskId> =
-                missing.iter().map(|key| key.task).filter(|task| !names.contains_key(task)).collect();
-            let mut states = view.tasks(&unknown)?.into_iter();
-            for (key, spec) in missing.iter().zip(view.run_specs(&missing)?) {
-                let state = if names.contains_key(&key.task) { None } else { states.next().flatten() };
-                let stored = state.as_ref().map(|state| (state.namespace.as_str(), state.name.as_str()));
-                let known = names.get(&key.task).map(|task| (task.namespace.as_str(), task.name.as_str()));
-                if let Some(spec) = spec {
-                    read.insert(*key, self.insert(*key, spec, known.or(stored).unwrap_or_default(), targets));
-                }
+        let mut found: Vec<Option<CachedSpec>> = runs.iter().map(|run| self.entries.get(key(run))).collect();
+        let missing = runs.iter().zip(0..).filter(|(_, position)| found[*position].is_none());
+        let mut missing: Vec<(DefinitionKey, usize)> = missing.map(|(run, position)| (key(run), position)).collect();
+        if missing.is_empty() {
+            return Ok(found);
+        }
+        missing.sort_unstable();
+        let groups = || missing.chunk_by(|(key, _), (next, _)| key == next);
+        let keys: Vec<DefinitionKey> = groups().map(|group| group[0].0).collect();
+        let known: Vec<Option<&&TaskName>> = keys.iter().map(|key| names.get(&key.task)).collect();
+        let unknown: Vec<TaskId> =
+            keys.iter().zip(&known).filter(|(_, name)| name.is_none()).map(|(key, _)| key.task).collect();
+        let view = replica.store().view();
+        let mut states = view.tasks(&unknown)?.into_iter();
+        for ((group, known), spec) in groups().zip(known).zip(view.run_specs(&keys)?) {
+            let state = if known.is_some() { None } else { states.next().flatten() };
+            let stored = state.as_ref().map(|state| (state.namespace.as_str(), state.name.as_str()));
+            let name = known.map(|task| (task.namespace.as_str(), task.name.as_str())).or(stored).unwrap_or_default();
+            let entry = spec.map(|spec| self.insert(group[0].0, spec, name, targets));
+            for ((_, position), entry) in group.iter().zip(std::iter::repeat_n(entry, group.len())) {
+                found[*position] = entry;
             }
         }
-        let resolve = |(run, cached): (&Run, Option<CachedSpec>)| cached.or_else(|| read.get(&key(run)).cloned());
-        Ok(runs.iter().zip(cached).map(resolve).collect())
+        Ok(found)
     }
 
     fn insert(
@@ -77,8 +82,14 @@ impl DefinitionCache {
         targets: &Targets,
     ) -> CachedSpec {
         let name: Arc<str> = if name.is_empty() { key.task.to_string().into() } else { name.into() };
-        let destination = Destination { namespace: namespace.into(), host: targets.host(&spec.target).into() };
+        let destination = match self.last.take() {
+            Some((last, destination)) if last.target == spec.target && *destination.namespace == *namespace => {
+                destination
+            }
+            _ => Destination { namespace: namespace.into(), host: targets.host(&spec.target).into() },
+        };
         let entry: CachedSpec = (Arc::new(spec), destination, name);
+        self.last = Some((entry.0.clone(), entry.1.clone()));
         // A one-shot task is sent once, so caching it would only evict others.
         if !entry.0.is_one_shot() {
             self.entries.put(key, entry.clone(), &entry.0, knob!(DispatcherSpecs, Self::MAX));

@@ -1,5 +1,5 @@
-//! The leader's work that no timer drives: it advances backfills, re-arms the tasks of changed calendars, and indexes
-//! the runs that finished before level 16 and the steps that began to wait for a signal before level 17.
+//! The leader's work that no timer drives: it advances backfills, re-arms the tasks of changed calendars, and fills
+//! the indexes that a new feature level has brought.
 //!
 //! The tables say what is left to do, so a new leader continues where the last one stopped. Each step is bounded and
 //! uses the backlog lane, so that it delays no fire.
@@ -34,7 +34,7 @@ pub async fn run(replica: Replica, clock: Clock, plans: Arc<PlanCache>) -> Store
 
 async fn work_as_leader(replica: &Replica, clock: &Clock, plans: &Arc<PlanCache>) -> StoreResult<()> {
     wait_for_resume(replica).await;
-    let mut effects = replica.subscribe("background", EFFECT_BUFFER, |effect| *effect == Effect::BackgroundWork);
+    let mut effects = replica.subscribe("background", EFFECT_BUFFER, |effect| matches!(effect, Effect::BackgroundWork));
     let mut turn = 0_usize;
     loop {
         while effects.next().now_or_never().flatten().is_some() {}
@@ -47,7 +47,7 @@ async fn work_as_leader(replica: &Replica, clock: &Clock, plans: &Arc<PlanCache>
             let (pending, view, plans) = (rearms.swap_remove(turn % rearms.len()), view.clone(), plans.clone());
             commands.push(seam::run_blocking(move || rearm_step(&view, &plans, pending)).await??);
         }
-        if view.has_runs_to_index()? || view.has_approvals_to_index()? {
+        if view.has_runs_to_index()? || view.has_approvals_to_index()? || view.has_sets_to_fill()? {
             commands.push(Command::IndexRuns { max_runs: knob!(BackgroundBatch, BATCH) as u32 });
         }
         drop(view);

@@ -23,7 +23,7 @@ pub async fn run(replica: Replica, clock: Clock) -> StoreResult<()> {
 
 async fn start_due_jobs(replica: &Replica, clock: &Clock) -> StoreResult<()> {
     wait_for_resume(replica).await;
-    let mut effects = replica.subscribe("delayed-jobs", EFFECT_BUFFER, |effect| *effect == Effect::JobDelayed);
+    let mut effects = replica.subscribe("delayed-jobs", EFFECT_BUFFER, |effect| matches!(effect, Effect::JobDelayed));
     // No timer is before this. Reading from here saves passing the keys of those that were deleted.
     let mut from = Timestamp::MIN;
     loop {

@@ -182,7 +182,7 @@ impl Preparer {
                 self.settle_named(proposal, &resume.task, false)
             }
             Command::DeleteTask(delete) => {
-                if delete.cancel_runs {
+                if delete.cancel_runs && !proposal.view.level().has(Rule::RecordedDeletions) {
                     check_ledger_length(proposal, &delete.task)?;
                 }
                 self.settle_named(proposal, &delete.task, true)
@@ -409,8 +409,8 @@ fn resolve_task_keys(put: &mut PutTask, level: Level) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Rejects a delete that cancels runs while the ledger is far too long, because `apply` scans the whole ledger for
-/// them. The ledger must be shortened first: see [`crate::service::Service::delete_task`].
+/// Below level 19, rejects a delete that cancels runs while the ledger is far too long, because `apply` scans all of
+/// it. The ledger must be shortened first: see [`crate::service::Service::delete_task`].
 fn check_ledger_length(proposal: &Preparation<'_>, task: &TaskName) -> Result<(), Rejection> {
     let entries = proposal.view.find_task(task).map_err(storage_error)?.map_or(0, |task| task.lines);
     if entries > 2 * limits::LEDGER_LINES {

@@ -12,19 +12,17 @@ use campanile_model::{
     labels_match, limits, templates,
 };
 use campanile_raft::RunQuery;
-use campanile_store::{RunBlob, View, WorkerQuery};
+use campanile_store::{RunBlob, RunKind, RunScope, View, WorkerQuery};
 
 use super::explain_workflow::{explain_parked, explain_workflow};
 use super::machines::all_full;
 use super::selectors::serves;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 
-/// Live runs scanned, oldest first, to find those that block a run. They have no index.
+/// Live runs scanned, oldest first, to find those that block a run.
 const MAX_SCANNED: usize = 10_000;
 /// Runs or workers listed in an explanation.
 const MAX_LISTED: usize = 3;
-/// Live runs read at a time.
-const READ_BATCH: usize = 1000;
 /// The possible reasons why a successor did not start, although it exists and its keys could be built from the run's
 /// outcome.
 const SUCCESSOR_REJECTED: &str = "a limit on live runs was reached, or its `dedup` key was taken";
@@ -193,7 +191,9 @@ impl Service {
                 } else if let Some(max) = full {
                     let is_same = |route: &QueueBinding| (&route.namespace, &route.queue) == (namespace, name);
                     let of_queue = |run: &Run| run.work.as_ref().is_some_and(|work| is_same(&work.route));
-                    let holders = list_matching_runs(view, queue.leased, |run| run.lease().is_some() && of_queue(run))?;
+                    let started = RunScope::of_queue(namespace, name, &[RunKind::Started]);
+                    let holders =
+                        list_matching_runs(view, started, queue.leased, |run| run.lease().is_some() && of_queue(run))?;
                     let detail = format!(
                         "workers hold {} runs of queue {name:?}{holders}, and the limit is {max}",
                         queue.leased
@@ -330,8 +330,9 @@ fn describe_concurrency_wait(view: &View, run: &Run) -> ServiceResult<String> {
         let is_of_key = other.flow.concurrency.as_ref().is_some_and(|own| own.key == concurrency.key);
         is_of_key && matches!(other.gate, Admission::Through | Admission::Slowed { .. })
     };
-    let (holders, limit) =
-        (list_matching_runs(view, wait_queue.under_way, is_active)?, concurrency_limit(view, run, concurrency)?);
+    let holders =
+        list_matching_runs(view, RunScope::new(&flow.namespace, &RunKind::LIVE), wait_queue.under_way, is_active)?;
+    let limit = concurrency_limit(view, run, concurrency)?;
     let has_capacity = wait_queue.under_way < u64::from(limit);
     let behind = if has_capacity {
         blocking_head(view, run, &flow.namespace, &concurrency.key, wait_queue.under_way)?
@@ -435,18 +436,21 @@ fn current_limit<T>(view: &View, run: &Run, own: T, extract: fn(TaskSpec) -> Opt
 
 /// Lists a few live runs that match `predicate`. `max` is an upper bound on the matches, which lets the scan stop
 /// early.
-fn list_matching_runs(view: &View, max: u64, predicate: impl Fn(&Run) -> bool) -> ServiceResult<String> {
-    let (mut found, mut after, mut scanned) = (Vec::new(), None, 0);
-    while scanned < MAX_SCANNED {
-        let live = view.live_runs(after, READ_BATCH)?;
-        found.extend(live.iter().filter(|run| predicate(run)).map(|run| run.id));
-        if live.len() < READ_BATCH || found.len() as u64 >= max.min(MAX_LISTED as u64) {
-            return Ok(list_runs(found));
+fn list_matching_runs(
+    view: &View,
+    scope: RunScope<'_>,
+    max: u64,
+    predicate: impl Fn(&Run) -> bool,
+) -> ServiceResult<String> {
+    let (mut found, mut runs) = (Vec::new(), view.runs_in(scope, None)?);
+    for run in runs.by_ref().take(MAX_SCANNED) {
+        found.extend(Some(run?).filter(&predicate).map(|run| run.id));
+        if found.len() as u64 >= max.min(MAX_LISTED as u64) {
+            break;
         }
-        after = live.last().map(|run| run.id);
-        scanned += live.len();
     }
-    Ok(if found.is_empty() { format!(" (not among the {MAX_SCANNED} oldest live runs)") } else { list_runs(found) })
+    let was_cut_short = found.is_empty() && max > 0 && runs.next().is_some();
+    Ok(if was_cut_short { format!(" (not among the {MAX_SCANNED} oldest live runs)") } else { list_runs(found) })
 }
 
 /// Formats up to [`MAX_LISTED`] run ids in parentheses.
@@ -654,8 +658,9 @@ mod tests {
         }
         let last = node.trigger("work").await;
         let view = node.replica.store().view();
-        assert_eq!(list_matching_runs(&view, 1, |run| run.id == last).unwrap(), format!(" ({last})"));
-        assert_eq!(list_matching_runs(&view, 1, |_| false).unwrap(), "");
+        let scope = RunScope::new("default", &RunKind::LIVE);
+        assert_eq!(list_matching_runs(&view, scope, 1, |run| run.id == last).unwrap(), format!(" ({last})"));
+        assert_eq!(list_matching_runs(&view, scope, 1, |_| false).unwrap(), "");
         node.stop().await;
     }
 }

@@ -18,6 +18,7 @@ pub(crate) mod claims;
 mod cluster;
 mod dead_letters;
 mod definitions;
+mod deletions;
 mod dry_run;
 mod dumps;
 mod events;

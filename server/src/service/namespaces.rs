@@ -8,7 +8,7 @@ use campanile_model::{
     Code, Command, DeleteTask, Millis, Namespace, NamespaceChange, NetworkRules, Quota, Reply, RunId, TaskName, limits,
 };
 use campanile_seam::knob;
-use campanile_store::{StoreError, TaskQuery, View};
+use campanile_store::{RunKind, RunScope, StoreError, TaskQuery, View};
 
 use futures::{StreamExt, TryStreamExt, future, stream};
 
@@ -20,9 +20,9 @@ use crate::error::unexpected_reply;
 const DELETE_BATCH: usize = 100;
 /// Concurrent writes of a deletion, and the pause after the cluster reports overload.
 const DELETE_CONCURRENCY: usize = 16;
-const OVERLOAD_BACKOFF: Duration = Duration::from_millis(100);
+pub(super) const OVERLOAD_BACKOFF: Duration = Duration::from_millis(100);
 /// How often the leader checks for unfinished deletions.
-const DELETION_POLL_INTERVAL: Millis = Millis::from_secs(10);
+const DELETION_POLL_INTERVAL: Millis = Millis::from_secs(2);
 
 impl Service {
     /// Lists the namespaces that the caller may read.
@@ -107,14 +107,19 @@ impl Service {
         }
     }
 
-    /// On the leader, finishes interrupted deletions: the caller may disconnect before the namespace is gone. Never
-    /// returns.
+    /// On the leader, finishes interrupted deletions: the caller may disconnect before the task or the namespace is
+    /// gone. Never returns.
     pub async fn finish_deletions(self) -> Result<(), StoreError> {
         let mut leadership = self.replica.leadership();
         loop {
             self.clock.sleep(knob!(GcInterval, DELETION_POLL_INTERVAL).to_std()).await;
             if !leadership.borrow_and_update().is_leader {
                 continue;
+            }
+            for task in self.view().deletions()? {
+                if let Err(ServiceError(rejection)) = self.finish_task_deletion(task).await {
+                    tracing::debug!(%task, %rejection, "cannot finish deleting a task; will retry");
+                }
             }
             for (name, _) in self.view().namespaces()?.into_iter().filter(|(_, row)| row.closing) {
                 if let Err(ServiceError(rejection)) = self.finish_deletion(&name).await {
@@ -133,6 +138,11 @@ impl Service {
         if view.namespace(name)?.is_none_or(|row| !row.closing) {
             return Ok(());
         }
+        for task in view.tasks(&view.deletions()?)?.into_iter().flatten() {
+            if task.namespace == name {
+                self.finish_task_deletion(task.id).await?;
+            }
+        }
         let query = TaskQuery { namespace: namespace.clone(), max: DELETE_BATCH, ..TaskQuery::default() };
         let tasks = self.read(name, move |view| Ok(view.list_tasks(&query)?.items)).await?;
         let mut commands: Vec<Command> = tasks
@@ -143,7 +153,7 @@ impl Service {
                 Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true })
             })
             .collect();
-        if commands.is_empty() && view.namespace(name)?.is_some_and(|row| row.counts.live_runs > 0) {
+        if commands.is_empty() && self.view().namespace(name)?.is_some_and(|row| row.counts.live_runs > 0) {
             let runs = self.remaining_runs(name.to_owned()).await?;
             let cancel = |run| Command::CancelRun { namespace: namespace.clone(), run };
             commands = runs.into_iter().map(cancel).collect();
@@ -163,19 +173,14 @@ impl Service {
     async fn remaining_runs(&self, name: String) -> ServiceResult<Vec<RunId>> {
         let namespace = name.clone();
         let runs = self.read(&namespace, move |view| {
-            let (mut found, mut after) = (Vec::new(), None);
-            while found.len() < DELETE_BATCH {
-                let page = view.live_runs(after, limits::PAGE_ITEMS)?;
-                let tasks: Vec<_> = page.iter().map(|run| run.task).collect();
-                let in_namespace =
-                    view.tasks(&tasks)?.into_iter().map(|task| task.is_some_and(|task| task.namespace == name));
-                found.extend(page.iter().zip(in_namespace).filter(|(_, is_match)| *is_match).map(|(run, _)| run.id));
-                match page.last() {
-                    Some(last) if page.len() == limits::PAGE_ITEMS => after = Some(last.id),
-                    _ => break,
+            let mut found = Vec::new();
+            for run in view.runs_in(RunScope::new(&name, &RunKind::LIVE), None)? {
+                let run = run?;
+                found.extend(view.task(run.task)?.filter(|task| task.namespace == name).map(|_| run.id));
+                if found.len() == DELETE_BATCH {
+                    break;
                 }
             }
-            found.truncate(DELETE_BATCH);
             Ok(found)
         });
         runs.await

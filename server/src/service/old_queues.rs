@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use campanile_model::api::Warning;
-use campanile_model::{RunState, Target, TaskSpec, TaskState, limits};
-use campanile_store::{RunFilter, StoreResult, View};
+use campanile_model::{Target, TaskSpec, TaskState, limits};
+use campanile_store::{StoreResult, View};
 
 use super::words::pluralize;
 
@@ -28,20 +28,13 @@ pub(super) fn warning(view: &View, task: &TaskState, spec: &TaskSpec) -> StoreRe
     if !may_have_runs(view, task, spec)? {
         return Ok(None);
     }
-    let page = view.list_oldest_runs(&RunFilter {
-        namespace: task.namespace.clone(),
-        task: Some(task.id.to_string()),
-        states: vec![RunState::Pending, RunState::Running, RunState::Retrying],
-        delayed: Some(false),
-        max: limits::SCAN_ROWS,
-        ..RunFilter::default()
-    })?;
+    let runs = view.oldest_live_runs(task, limits::SCAN_ROWS)?;
     let current = spec.target.queue().unwrap_or_default();
     let mut counts = BTreeMap::<&str, usize>::new();
-    for queue in page.items.iter().filter_map(|run| run.old_queue(&current)) {
+    for queue in runs.iter().filter_map(|run| run.old_queue(&current)) {
         *counts.entry(queue).or_default() += 1;
     }
-    let or_more = if page.next.is_some() { " or more" } else { "" };
+    let or_more = if view.task_counts(task)?.live > runs.len() as u64 { " or more" } else { "" };
     let describe = |(queue, count)| format!("its old queue {queue:?} has {}{or_more}", pluralize(count, "live run"));
     let queues: Vec<String> = counts.into_iter().map(describe).collect();
     let message = format!(

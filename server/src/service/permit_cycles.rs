@@ -3,31 +3,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::api::{Finding, Warning};
-use campanile_model::{Admission, Run, RunId, limits};
-use campanile_store::{StoreResult, View};
+use campanile_model::{Admission, Run, RunId};
+use campanile_store::{RunKind, RunScope, StoreResult, View};
 
-/// The live runs that are searched, oldest first. Runs that wait for ever become the oldest.
+/// The namespace's live runs that are searched, oldest first. Runs that wait for ever become the oldest.
 const MAX_SCANNED: usize = 20_000;
 
 /// Names one cycle, if there is any.
 pub(super) fn find(view: &View, namespace: &str) -> StoreResult<Option<Finding>> {
     let (mut holders, mut waits) = (BTreeMap::<String, Vec<RunId>>::new(), BTreeMap::<RunId, BTreeSet<String>>::new());
-    let mut after = None;
-    for _ in 0..MAX_SCANNED / limits::PAGE_ITEMS {
-        let page = view.live_runs(after, limits::PAGE_ITEMS)?;
-        for (run, key, holds) in page.iter().filter_map(|run| permit_of(run, namespace)) {
-            if holds {
-                holders.entry(key.clone()).or_default().push(run.id);
-            } else if let Some(parent) = run.step().map(|link| view.workflow_run(link.run)).transpose()?.flatten() {
-                parent
-                    .ancestors
-                    .iter()
-                    .chain([&parent.id])
-                    .for_each(|id| _ = waits.entry(*id).or_default().insert(key.clone()));
+    let runs_of = |kinds| view.runs_in(RunScope::new(namespace, kinds), None).map(|runs| runs.take(MAX_SCANNED));
+    for run in runs_of(&[RunKind::Unqueued])? {
+        let run = run?;
+        if let Some((key, true)) = permit_of(&run, namespace).filter(|_| run.is_workflow()) {
+            holders.entry(key.clone()).or_default().push(run.id);
+        }
+    }
+    if holders.is_empty() {
+        return Ok(None);
+    }
+    for run in runs_of(&[RunKind::Unqueued, RunKind::Pending])? {
+        let run = run?;
+        if let (Some((key, false)), Some(link)) = (permit_of(&run, namespace), run.step())
+            && let Some(parent) = view.workflow_run(link.run)?
+        {
+            for id in parent.ancestors.iter().chain([&parent.id]) {
+                waits.entry(*id).or_default().insert(key.clone());
             }
         }
-        let Some(last) = page.get(limits::PAGE_ITEMS - 1) else { break };
-        after = Some(last.id);
     }
     // A key is stuck if each of its holders waits for a key that is stuck.
     let mut stuck = BTreeSet::new();
@@ -59,12 +62,8 @@ pub(super) fn find(view: &View, namespace: &str) -> StoreResult<Option<Finding>>
 }
 
 /// Returns the key of a run that holds a permit or waits for one, and whether it holds it.
-fn permit_of<'r>(run: &'r Run, namespace: &str) -> Option<(&'r Run, &'r String, bool)> {
+fn permit_of<'r>(run: &'r Run, namespace: &str) -> Option<(&'r String, bool)> {
     let flow = run.flow.as_deref().filter(|flow| flow.namespace == namespace)?;
     let holds = matches!(flow.gate, Admission::Through | Admission::Slowed { .. });
-    (holds || (run.waits_for_limit() && !run.waits_for_rate())).then_some((
-        run,
-        &flow.flow.concurrency.as_ref()?.key,
-        holds,
-    ))
+    (holds || (run.waits_for_limit() && !run.waits_for_rate())).then_some((&flow.flow.concurrency.as_ref()?.key, holds))
 }

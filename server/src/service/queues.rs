@@ -13,7 +13,7 @@ use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_
 use crate::definition::check_queue_name;
 
 impl Service {
-    /// Lists a namespace's queues. `with_age` adds when their oldest waiting runs fired.
+    /// Lists a namespace's queues. `with_age` adds since when their oldest runs have waited.
     pub async fn list_queues(
         &self,
         by: &Principal,
@@ -30,10 +30,9 @@ impl Service {
         if with_age && items.iter().any(|queue| queue.waiting > 0) {
             let owned_namespace = namespace.to_owned();
             let add_ages = move |view: &campanile_store::View| {
-                let waiting: Vec<&str> =
-                    items.iter().filter(|queue| queue.waiting > 0).map(|queue| queue.name.as_str()).collect();
-                let oldest = view.oldest_waiting(&owned_namespace, &waiting)?;
-                items.iter_mut().for_each(|queue| queue.oldest_waiting = oldest.get(&queue.name).copied());
+                for queue in &mut items {
+                    queue.oldest_waiting = view.waiting_since(&owned_namespace, &queue.name)?;
+                }
                 Ok(items)
             };
             items = self.read(namespace, add_ages).await?;

@@ -3,10 +3,10 @@
 
 use campanile_model::api::{Finding, Warning};
 use campanile_model::{
-    Labels, Millis, NODE_LABEL, NodeId, NodeInfo, Run, RunState, TaskId, TaskState, TaskStatus, Timestamp,
-    labels_match, limits, node_labels, parse_private_queue,
+    Labels, Millis, NODE_LABEL, NodeId, NodeInfo, QueueBinding, RunId, RunState, TaskId, TaskState, TaskStatus,
+    Timestamp, labels_match, limits, node_labels, parse_private_queue,
 };
-use campanile_store::View;
+use campanile_store::{RunKind, RunScope, View};
 
 use super::ServiceResult;
 use super::explain::describe_no_workers;
@@ -76,21 +76,28 @@ pub(super) fn unserved_queues(view: &View, namespace: &str, now: Timestamp) -> S
         }
         let wanted = queue.selectors().iter().filter(|selector| selector.waiting > 0).map(|selector| &selector.labels);
         for labels in wanted.chain((queue.waiting_for(&any) > 0).then_some(&any)) {
-            let waiting = || -> ServiceResult<Vec<Run>> {
-                let mut runs = view.runs_in_queue((namespace, &name), None, limits::PAGE_ITEMS)?.items;
-                runs.retain(|run| {
-                    run.is_in_queue() && run.work.as_ref().is_some_and(|work| work.route.labels == *labels)
-                });
-                Ok(runs)
+            let first_waiting = |other_than: Option<TaskId>| -> ServiceResult<Option<RunId>> {
+                let runs = view.runs_in(RunScope::of_queue(namespace, &name, &[RunKind::Pending]), None)?;
+                for run in runs.take(limits::PAGE_ITEMS) {
+                    let run = run?;
+                    let route = run.work.as_ref().map(|work| &work.route).filter(|_| run.is_in_queue());
+                    let is_here = |route: &QueueBinding| route.namespace == namespace && route.queue == name;
+                    if route.is_some_and(|route| is_here(route) && route.labels == *labels)
+                        && Some(run.task) != other_than
+                    {
+                        return Ok(Some(run.id));
+                    }
+                }
+                Ok(None)
             };
             let warning = if let Some(why) = describe_no_workers(view, namespace, &name, labels, now)? {
-                let example = waiting()?.first().map(|run| format!("; one is run {}", run.id)).unwrap_or_default();
+                let example = first_waiting(None)?.map(|run| format!("; one is run {run}")).unwrap_or_default();
                 Warning::new("no_workers", format!("its runs wait: {why}{example}"))
             } else if let Some(full) = all_full(view, (namespace, &name), labels, now)?
                 // A backlog of the task that fills the agent is what a queue is for.
-                && let Some(other) = waiting()?.iter().find(|run| run.task != full.task)
+                && let Some(other) = first_waiting(Some(full.task))?
             {
-                let message = format!("run {} of another task waits, because {}", other.id, full.description);
+                let message = format!("run {other} of another task waits, because {}", full.description);
                 Warning::new("worker_full", message)
             } else {
                 continue;

@@ -1,27 +1,22 @@
-//! Operations on tasks: write, read, list, delete, pause, resume and preview.
+//! Operations on tasks: read, list, pause, resume and preview.
 
 use campanile_model::api::{NextView, Preview, ResultsView, TaskView, TaskWritten, Triggered};
 use campanile_model::{
-    Code, Command, DELAYED_STEP, DeleteTask, Json, Millis, Overlap, PauseTask, Reply, ResumeTask, Run, RunId, RunReply,
-    RunState, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, limits,
+    Code, Command, Json, PauseTask, Reply, ResumeTask, RunReply, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp,
+    limits,
 };
-use campanile_raft::Lane;
-use campanile_seam::{knob, planted, sometimes};
+use campanile_seam::{knob, planted};
 use campanile_store::{RunQuery, TaskQuery, View};
 use campanile_timer::{Anchors, Plan, describe};
 
 use super::admission::check_page_size;
 use super::definitions::{expect_task, next_firing};
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, deletions, find_task, op};
 use crate::definition::Definition;
 use crate::definition::plan_cache::PlanCache;
 use crate::definition::plan_cache::PlanError;
 use crate::error::unexpected_reply;
 use crate::secrets::redact;
-
-/// When a task is deleted: the runs cancelled by one log entry, and the ledger entries compacted by one.
-const CANCEL_BATCH: usize = 500;
-const COMPACT_BATCH: u32 = 1000;
 
 /// A page of a list, and the cursor of the next page.
 pub type Listed<T> = (Vec<T>, Option<Vec<u8>>);
@@ -47,8 +42,15 @@ impl Service {
         self.authorize(&op::GET_TASK, by, Some(&task.namespace)).await?;
         self.barrier(consistency).await?;
         let view = self.view();
-        let state = find_task(&view, task)?;
+        let state = match find_task(&view, task) {
+            Err(error) if error.0.code == Code::TaskNotFound => view.task_being_deleted(task)?.ok_or(error)?,
+            state => state?,
+        };
         let spec = view.spec(state.id, state.version)?;
+        if state.status == TaskStatus::Deleted {
+            let problem = Some(deletions::progress(&view, &state)?);
+            return Ok(TaskView { problem, ..task_view(&self.plans, &view, state, spec, extra)? });
+        }
         let problem = match self.plans.get(&view, &state) {
             Err(PlanError::Store(error)) => return Err(error.into()),
             Err(error) => Some(error.to_string()),
@@ -71,88 +73,6 @@ impl Service {
         self.barrier(consistency).await?;
         let plans = self.plans.clone();
         self.read(&query.namespace.clone(), move |view| task_page(&plans, view, query, extra)).await
-    }
-
-    /// Deletes a task. Once this returns, the task never fires again.
-    pub async fn delete_task(&self, by: &Principal, delete: DeleteTask) -> ServiceResult<TaskWritten> {
-        self.authorize(&op::DELETE_TASK, by, Some(&delete.task.namespace)).await?;
-        if delete.cancel_runs {
-            self.cancel_runs_in_batches(by, &delete).await?;
-        }
-        let task = delete.task.clone();
-        let reply = expect_task(self.write(by, Command::DeleteTask(delete)).await?)?;
-        Ok(self.advised_response(&task, reply, None).await)
-    }
-
-    /// Prepares the deletion of a task with very many runs: cancels all but the last ones in batches, and shortens the
-    /// ledger. This bounds the work of the log entry that deletes the task.
-    pub(super) async fn cancel_runs_in_batches(&self, by: &Principal, delete: &DeleteTask) -> ServiceResult<()> {
-        self.barrier(Consistency::Linearizable).await?;
-        let fits = |task: &TaskState| delete.if_version.is_none_or(|version| version == task.version);
-        // If the task is missing or has another version, the delete itself reports that.
-        let Some(task) = find_task(&self.view(), &delete.task).ok().filter(fits) else { return Ok(()) };
-        let batch_size = knob!(CancelsPerEntry, CANCEL_BATCH);
-        // This is all one request: permission to delete the task covers it, and it gets one audit row.
-        let delete_command = Command::DeleteTask(delete.clone());
-        let mut audit = self.audit_command(by, "cancel_runs", &delete.task);
-        let mut cancel_all = |runs: Vec<RunId>| {
-            let cancel = |run| Command::CancelRun { namespace: delete.task.namespace.clone(), run };
-            let (commands, delete) =
-                (audit.take().into_iter().chain(runs.into_iter().map(cancel)).collect(), &delete_command);
-            async move {
-                self.reauthorize(by, delete).await?;
-                self.write_all(&Principal::cluster(), commands).await
-            }
-        };
-        let (mut after, mut lines) = (None, task.lines);
-        // The deletion itself cancels the last few delayed jobs.
-        while self.view().task_counts(&task)?.delayed > DELAYED_STEP as u64 {
-            let jobs = self.view().delayed_jobs_of(&task, after, CANCEL_BATCH)?;
-            let Some(last) = jobs.last() else { break };
-            (after, lines) = (Some((last.due_at, last.id)), lines + jobs.len() as u32);
-            cancel_all(jobs.iter().map(|job| job.id).collect()).await?;
-        }
-        // Every run has a ledger entry, and the other overlap policies bound the number of live runs.
-        let may_be_many = task.lines as usize > batch_size && matches!(task.overlap, Overlap::Allow | Overlap::Skip);
-        let states = [RunState::Pending, RunState::Retrying, RunState::Running];
-        for state in states.into_iter().filter(|_| may_be_many) {
-            let mut query = RunQuery { state: Some(state), after: None, max: batch_size };
-            loop {
-                let (task_id, page) = (task.id, query.clone());
-                let page = self.read(&task.namespace, move |view| Ok(view.runs_of(task_id, &page)?)).await?;
-                if page.next.is_none() {
-                    break;
-                }
-                query.after = page.next;
-                if page.items.is_empty() {
-                    // The scan reached its limit without finding a run in this state.
-                    continue;
-                }
-                sometimes!(CancelledInParts);
-                cancel_all(page.items.iter().map(|run: &Run| run.id).collect()).await?;
-            }
-        }
-        let is_long = lines > knob!(LedgerEntries, limits::LEDGER_LINES);
-        if is_long { self.shorten_ledger(&task).await } else { Ok(()) }
-    }
-
-    /// Compacts the ledger entries over the retention limit now, instead of waiting for garbage collection. The runs
-    /// just cancelled still have theirs.
-    async fn shorten_ledger(&self, state: &TaskState) -> ServiceResult<()> {
-        let task = state.id;
-        loop {
-            self.barrier(Consistency::Linearizable).await?;
-            let found = self.read(&state.namespace, move |view| excess_ledger_entries(view, task)).await?;
-            let Some((before, max_lines)) = found else { return Ok(()) };
-            let compact = Command::TrimLedger { task, before, max_lines };
-            // The remaining entries belong to runs that are live, or whose successors are pending.
-            let is_done = |reply: &Reply| !matches!(reply, Reply::Lines { done: 1.. });
-            // Entries that are added meanwhile are few, and on a slow link there would always be one more.
-            let is_last = max_lines < knob!(RemovedPerEntry, COMPACT_BATCH);
-            if self.replica.propose(Lane::Backlog, vec![compact]).await?.iter().all(is_done) || is_last {
-                return Ok(());
-            }
-        }
     }
 
     pub async fn pause_task(&self, by: &Principal, pause: PauseTask) -> ServiceResult<TaskWritten> {
@@ -257,7 +177,8 @@ fn task_view(
     let missing = || ServiceError::new(Code::Internal, format!("task {} has no version {}", state.id, state.version));
     let mut spec = spec.ok_or_else(missing)?;
     redact::redact(&mut spec, view.level());
-    let next = if spec.calendars().is_empty() { state.next } else { next_firing(plans, view, &state) };
+    let next =
+        if spec.calendars().is_empty() || state.next.is_none() { state.next } else { next_firing(plans, view, &state) };
     let mut status = extra.map(|_| view.results(&state).map(ResultsView::from)).transpose()?;
     if let Some(status) = status.as_mut().filter(|_| extra == Some(TaskExtra::Summary)) {
         let runs = view.runs_of(state.id, &RunQuery { max: limits::SUMMARY_RUNS, ..RunQuery::default() })?;
@@ -288,16 +209,6 @@ fn auto_pause_reason(task: &TaskState) -> Option<String> {
     let failures = task.failures;
     (reached_limit && task.status == TaskStatus::Paused)
         .then(|| format!("paused by pause_on_failure: {failures} runs in a row have failed"))
-}
-
-/// Returns the next batch of ledger entries over the retention limit: an instant that they all precede, and their
-/// number.
-fn excess_ledger_entries(view: &View, task: TaskId) -> ServiceResult<Option<(Timestamp, u32)>> {
-    let lines = view.task(task)?.map_or(0, |task| task.lines);
-    let max = knob!(RemovedPerEntry, COMPACT_BATCH);
-    let excess = lines.saturating_sub(knob!(LedgerEntries, limits::LEDGER_LINES)).min(max);
-    let last = view.oldest_ledger_rows(task, excess as usize)?.iter().map(|line| line.last).max();
-    Ok(last.map(|last| (last.saturating_add(Millis(1)), excess)))
 }
 
 fn task_page(

@@ -509,9 +509,14 @@ async fn a_metric_names_configured_roles_that_are_missing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_multi_step_request_is_authorized_and_audited_once() {
+    delete_in_steps(Level::NEWEST, &["delete_task"]).await;
+    delete_in_steps(Level::V18, &["delete_task", "cancel_runs"]).await;
+}
+
+async fn delete_in_steps(level: Level, actions: &[&str]) {
     /// More runs than one step cancels.
-    const RUNS: usize = 520;
-    let (nodes, admin) = cluster().await;
+    const RUNS: usize = 1040;
+    let (nodes, admin) = cluster_of(|config| config.replica.max_level = level).await;
     let [leader, follower] = [0, 1].map(|node: usize| nodes[node].api_address().unwrap());
     for (role, right) in [("writer", "write"), ("founder", "namespaces")] {
         let put = call(leader, &admin, "PUT", &format!("/v1/roles/{role}"), json!({"rights": [right]})).await;
@@ -536,7 +541,9 @@ async fn a_multi_step_request_is_authorized_and_audited_once() {
     };
     let deleted = call(follower, &writer, "DELETE", &format!("{many}?runs=cancel"), Value::Null).await;
     assert_eq!(deleted.status, 200, "deleting a task includes cancelling its runs: {}", deleted.json());
-    let expected = ["delete_task", "cancel_runs"].map(|action| (action.to_owned(), true));
+    let namespace = call(follower, &admin, "GET", "/v1/namespaces/billing", Value::Null).await.json();
+    assert_eq!(namespace["live_runs"], 0);
+    let expected: Vec<_> = actions.iter().map(|action| (action.to_string(), true)).collect();
     assert_eq!(audited("writer").await, expected, "all cancellations share one audit row");
 
     assert_eq!(call(leader, &admin, "PUT", "/v1/namespaces/billing/tasks/other", task).await.status, 201);

@@ -9,6 +9,7 @@ mod events;
 mod floods;
 mod limits_and_successors;
 mod openapi;
+mod read_costs;
 mod shutdown;
 mod webhooks;
 mod work;

@@ -807,3 +807,34 @@ async fn invalid_worker_requests_name_the_field() {
     }
     node.shutdown(common::DRAIN).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_finishes_a_deletion_that_its_request_has_left() {
+    use campanile_model::{Command, DELETION_STEP, DeleteTask, TaskName};
+
+    const TASK: &str = "/v1/namespaces/default/tasks/job";
+    let node = common::single_node(|_| {}).await;
+    let api = node.api_address().unwrap();
+    let send = async |method, path: &str, body: &str| {
+        let kind = if path.ends_with(":batch") { "application/x-ndjson" } else { "application/json" };
+        common::http::send(api, method, path, &[("content-type", kind)], body.as_bytes()).await
+    };
+    assert_eq!(send("PUT", TASK, r#"{"target":{"queue":{"name":"mail"}}}"#).await.status, 201);
+    assert_eq!(send("POST", &format!("{TASK}/trigger:batch"), &"{}\n".repeat(DELETION_STEP + 1)).await.status, 200);
+    let task = TaskName { namespace: "default".into(), name: "job".into() };
+    let delete = Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true });
+    node.replica().propose(campanile_raft::Lane::Api, vec![delete]).await.unwrap();
+    let is_gone = async {
+        while let response = send("GET", TASK, "").await
+            && response.status != 404
+        {
+            let task = response.json();
+            assert_eq!(task["state"], "deleted");
+            assert!(task["problem"].as_str().unwrap().starts_with("it is being deleted"), "{task}");
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    };
+    common::within("the task is gone", is_gone).await;
+    assert_eq!(send("GET", "/v1/namespaces/default", "").await.json()["live_runs"], 0);
+    node.shutdown(common::DRAIN).await.unwrap();
+}

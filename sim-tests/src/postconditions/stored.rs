@@ -13,6 +13,7 @@ use campanile_store::schema::{self, NAMES, NAMESPACES, RUNS, Subspace};
 pub const PARTITION: Partition = Partition::FIRST;
 
 /// The probe names a family without saying that it is lazy.
+pub const DELETIONS: Family = Family::new(schema::DELETIONS.name);
 pub const JOURNALS: Family = Family::new(schema::JOURNALS.name);
 
 /// Rows by key. In a set of changes, `None` marks a deletion.

@@ -7,8 +7,10 @@ use campanile_model::{
     AbsentWorkers, Command, Decision, FireItem, Millis, Part, Reply, Rule, TaskChange, TaskId, TaskSpec, TaskState,
     TaskStatus,
 };
+use campanile_store::schema;
 
 use super::Step;
+use super::stored::{DELETIONS, RowView};
 
 pub(super) fn check(step: &Step) {
     let (mut latest, mut moved) = (BTreeMap::<TaskId, &TaskState>::new(), 0);
@@ -32,6 +34,7 @@ pub(super) fn check(step: &Step) {
         }
     }
     check_nothing_due(step);
+    check_deletion(step);
     if let (Command::Fire { lines } | Command::RearmTasks { items: lines, .. }, Reply::Lines { done }) =
         (step.command, step.reply)
     {
@@ -49,6 +52,21 @@ fn check_results(step: &Step, before: &TaskState, task: &TaskState) {
         step.written.runs.get(&run).and_then(|rows| rows.last()).or(unfired).is_some_and(|run| run.state == state);
     step.require(has_ended && state.is_finished() && at == step.time, || {
         format!("the last result of task {} is {last:?}, but the command did not end that run so", task.id)
+    });
+}
+
+/// Checks that a deletion which cancels runs leaves none behind, unless it is recorded and goes on.
+fn check_deletion(step: &Step) {
+    let is_recorded = |rows: RowView<'_>, task| rows.bytes(DELETIONS, &schema::task_key(task)).is_some();
+    let task = match (step.command, step.reply) {
+        (Command::DeleteTask(delete), Reply::Task(reply)) if delete.cancel_runs => reply.id,
+        (&Command::ContinueDeletion { task }, _) if is_recorded(step.old_rows(), task) => task,
+        _ => return,
+    };
+    let mut runs = step.before.runs.keys().filter_map(|id| step.run(*id));
+    let left = runs.find(|run| run.task == task && run.owned_step().is_none() && !run.state.is_finished());
+    step.require(left.is_none() || is_recorded(step.new_rows(), task), || {
+        format!("the deletion of task {task} has ended, but left {left:?}")
     });
 }
 

@@ -262,7 +262,13 @@ async fn send(api: &Client, action: Action, page: Option<String>) -> Result<Outc
         Action::Trigger { name, idempotency_key } => {
             Outcome::Triggered { triggered: api.trigger_task(&name, idempotency_key.as_deref()).await? }
         }
-        Action::Get { name } => Outcome::Read { task: Box::new(api.get_task(&name).await?) },
+        Action::Get { name } => match api.get_task(&name).await? {
+            // Every other request finds no task while its deletion is in progress.
+            task if task.state == TaskStatus::Deleted => {
+                Outcome::Refused { status: 404, code: "task_not_found".into() }
+            }
+            task => Outcome::Read { task: Box::new(task) },
+        },
         Action::CancelRun { run } => Outcome::Run { run: Box::new(api.cancel_run(run).await?) },
         Action::GetRun { run } => Outcome::Run { run: Box::new(api.get_run(run).await?) },
         Action::RetryNow { run } => Outcome::Run { run: Box::new(api.retry_run_now(run).await?) },

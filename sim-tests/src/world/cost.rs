@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use campanile_client::{Client, Condition, Job, JobError, Worker};
 use campanile_model::{
-    DEFAULT_NAMESPACE, HttpTarget, Level, Millis, NodeId, QueueTarget, RunState, Schedule, Target, TaskSpec, Timestamp,
+    DEFAULT_NAMESPACE, HttpTarget, Level, Millis, NodeId, QueueTarget, Retention, RunState, Schedule, Target, TaskSpec,
+    Timestamp,
 };
 use campanile_store::engine::mem::DiskStats;
 use futures::{TryStreamExt, stream};
@@ -67,7 +68,7 @@ async fn run(workload: CostWorkload) -> Result<Measurement> {
     recorder.take_messages();
     let before = work_so_far(&nemesis, &recorder);
     let units = match workload {
-        CostWorkload::Standing | CostWorkload::Burst => {
+        CostWorkload::Standing | CostWorkload::Burst | CostWorkload::Aged => {
             nemesis.wait(FIRING_TIME).await;
             deliveries() - delivered
         }
@@ -98,6 +99,10 @@ fn standing_tasks(workload: CostWorkload) -> Vec<TaskSpec> {
     match workload {
         CostWorkload::Standing => (0..10).map(|number| every(1, number * 100)).collect(),
         CostWorkload::Burst => (0..500).map(|_| every(10, 0)).collect(),
+        CostWorkload::Aged => {
+            let retention = Retention { runs: 1, age: Millis::from_secs(1) };
+            vec![TaskSpec { retention, ..every(5, 0) }; 200]
+        }
         CostWorkload::Submit => Vec::new(),
         CostWorkload::Job | CostWorkload::LoneJob => {
             vec![TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(QUEUE)))]

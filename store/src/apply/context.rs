@@ -46,7 +46,7 @@ pub(super) struct Apply<'a> {
     pub cached: &'a mut StateCache,
     effects: &'a mut Vec<Effect>,
     pub partition: Partition,
-    index: u64,
+    pub index: u64,
     /// The entry's timestamp. Handlers must use no other clock.
     pub time: Timestamp,
     next_position: u32,

@@ -64,6 +64,7 @@ impl<'a> Apply<'a> {
             Command::CancelBackfill { task, id } => self.cancel_backfill(task, *id),
             Command::AdvanceBackfill { task } => self.advance_backfill(*task),
             Command::IndexRuns { max_runs } => self.index_runs(*max_runs),
+            Command::ContinueDeletion { task } => self.continue_deletion(*task),
             Command::AddQueueToSet { namespace, queue, set } => self.add_queue_to_set(namespace, queue, set),
             Command::EventAction { namespace, action } => self.handle_event_action(namespace, action),
             Command::EventStep { namespace, step } => self.handle_event_step(namespace, step),

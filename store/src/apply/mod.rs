@@ -99,6 +99,8 @@ struct StateCache {
     audit_counts: BTreeMap<u64, u64>,
     /// The audit buckets whose counts have changed since the last commit.
     changed_audit_buckets: BTreeSet<u64>,
+    /// The key that the last trim of the audit log ended with. No row of its bucket, or of the log, is before it.
+    audit_trimmed_until: Vec<u8>,
     /// Idempotency keys that expired before this instant have been removed, so the next scan may start here.
     keys_expired_until: Timestamp,
 }
@@ -145,6 +147,7 @@ impl StateCache {
             access_changed: false,
             audit_counts: schema::audit_counts(read, partition)?,
             changed_audit_buckets: BTreeSet::new(),
+            audit_trimmed_until: Vec::new(),
             keys_expired_until: Timestamp::MIN,
         })
     }

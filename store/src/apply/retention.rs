@@ -2,7 +2,7 @@
 //! leader chooses the batch sizes and cutoffs. Apart from timers, which the leader vouches for, data that is still
 //! needed stays whatever the command asks.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 
 use campanile_model::{
@@ -51,11 +51,12 @@ impl Apply<'_> {
     /// nothing is scanned.
     pub fn compact_entries(&mut self, id: TaskId, entries: &[(Timestamp, Origin)], before: Timestamp) -> ApplyResult {
         let Some(mut task) = schema::task(&self.read(), id)? else { return Ok(Reply::Lines { done: 0 }) };
-        let mut rows = BTreeMap::new();
-        for &(scheduled_at, origin) in entries {
-            let key = LedgerKey { task: id, scheduled_at, origin };
-            rows.extend(schema::ledger_row(&self.read(), key)?.map(|row| (key, row)));
-        }
+        let mut keys: Vec<_> =
+            entries.iter().map(|&(scheduled_at, origin)| LedgerKey { task: id, scheduled_at, origin }).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        let rows = schema::ledger_rows(&self.read(), &keys)?;
+        let rows = keys.into_iter().zip(rows).filter_map(|(key, row)| Some((key, row?))).collect();
         let done = self.compact(&mut task, rows, Some(before), u32::MAX, KeptFailures::All)?;
         Ok(self.finish_trim(&task, done))
     }
@@ -83,13 +84,15 @@ impl Apply<'_> {
     fn compact(
         &mut self,
         task: &mut TaskState,
-        rows: impl IntoIterator<Item = (LedgerKey, LedgerRow)>,
+        rows: Vec<(LedgerKey, LedgerRow)>,
         before: Option<Timestamp>,
         max_entries: u32,
         kept: KeptFailures,
     ) -> ApplyResult<u32> {
         let (task_expires, before) = (before.is_none(), before.unwrap_or(Timestamp::from_millis(i64::MAX)));
         let (mut done, mut dead_letters) = (0, VecDeque::new());
+        let runs: Vec<_> = rows.iter().filter_map(|(_, row)| row.run()).collect();
+        let mut stored_runs = schema::finished_runs(self.base, &runs)?.into_iter();
         for (entry_key, row) in rows {
             let last = if let LedgerRow::Range { last, .. } = row { last } else { entry_key.scheduled_at };
             if done == max_entries || last >= before {
@@ -102,10 +105,11 @@ impl Apply<'_> {
                     (entry_key, version)
                 }
                 LedgerRow::Fired { run } | LedgerRow::Missed { run, .. } => {
-                    if schema::is_live(&self.read(), run)? {
-                        continue;
-                    }
-                    let run = schema::required_finished_run(&self.read(), run)?;
+                    let run = match schema::overlaid_finished_run(self.overlay, stored_runs.next().flatten(), run)? {
+                        Some(run) => run,
+                        None if schema::is_live(&self.read(), run)? => continue,
+                        None => schema::required_finished_run(&self.read(), run)?,
+                    };
                     let is_kept = kept == KeptFailures::All && self.is_kept_failure(&run, task)?;
                     if is_kept || run.is_on_end_due() || self.has_steps_to_remove(&run, task, task_expires)? {
                         continue;
@@ -240,6 +244,7 @@ impl Apply<'_> {
     pub fn remove_run(&mut self, run: &Run, namespace: &str) -> StoreResult<()> {
         schema::delete_finished_run(self.overlay, run.id);
         self.leave_journal(run)?;
+        self.leave_set(run, namespace)?;
         if self.is_indexed(run) {
             schema::delete_indexed_run(self.overlay, run, namespace);
         }
@@ -273,7 +278,9 @@ impl Apply<'_> {
         self.delete_history(task)?;
         sometimes!(DeletedTaskRemoved, task.status == TaskStatus::Deleted);
         sometimes!(FinishedTaskRemoved, task.status == TaskStatus::Finished);
-        if task.status != TaskStatus::Deleted {
+        if task.status == TaskStatus::Deleted {
+            self.end_deletion(task)?;
+        } else {
             self.update_counts(&task.namespace, |counts| counts.tasks -= 1);
             schema::delete_task_name(self.overlay, task);
         }

@@ -9,7 +9,7 @@ use std::ops::Bound;
 use campanile_model::{LedgerRow, Origin, TaskId, Timestamp};
 
 use super::keys::{decode_instant, encode_instant, prefix_end};
-use super::rows::{bad_key, decode, get, put, scan_prefix};
+use super::rows::{bad_key, decode, get, get_many, put, scan_prefix};
 use super::tasks::task_key;
 use crate::engine::{Family, KeyValue, Read};
 use crate::error::StoreResult;
@@ -62,6 +62,11 @@ pub(crate) fn ledger_row(read: &dyn Read, entry: LedgerKey) -> StoreResult<Optio
     get(read, LEDGER, &ledger_key(entry))
 }
 
+/// Reads several entries, and returns them in the order of `entries`.
+pub(crate) fn ledger_rows(read: &dyn Read, entries: &[LedgerKey]) -> StoreResult<Vec<Option<LedgerRow>>> {
+    get_many(read, LEDGER, &entries.iter().map(|entry| ledger_key(*entry)).collect::<Vec<_>>())
+}
+
 pub(crate) fn decode_ledger_row((key, value): KeyValue) -> StoreResult<(LedgerKey, LedgerRow)> {
     let entry = parse_ledger_key(&key).ok_or_else(|| bad_key(LEDGER, &key))?;
     Ok((entry, decode(&value)?))
@@ -90,8 +95,17 @@ pub(crate) fn newest_ledger_rows(
     read: &dyn Read,
     task: TaskId,
 ) -> impl Iterator<Item = StoreResult<(LedgerKey, LedgerRow)>> {
+    ledger_rows_before(read, task, None)
+}
+
+/// Iterates over a task's ledger rows before the entry `before`, newest first.
+pub(crate) fn ledger_rows_before(
+    read: &dyn Read,
+    task: TaskId,
+    before: Option<LedgerKey>,
+) -> impl Iterator<Item = StoreResult<(LedgerKey, LedgerRow)>> {
     let lower = task_key(task);
-    let end = prefix_end(&lower);
+    let end = before.map(ledger_key).or_else(|| prefix_end(&lower));
     let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
     let rows = read.scan(LEDGER, Bound::Included(&lower), upper, true);
     rows.map(|row| decode_ledger_row(row?))

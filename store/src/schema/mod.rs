@@ -17,6 +17,7 @@ mod backup_tasks;
 mod calendars;
 mod counts;
 mod delayed;
+mod deletions;
 mod failures;
 mod graphs;
 mod history;
@@ -34,6 +35,7 @@ mod queues;
 mod rows;
 mod run_index;
 mod run_labels;
+mod run_sets;
 mod runs;
 mod sources;
 mod specs;
@@ -57,6 +59,7 @@ pub use backup_tasks::*;
 pub use calendars::*;
 pub use counts::*;
 pub use delayed::*;
+pub use deletions::*;
 pub use failures::*;
 pub use graphs::*;
 pub use history::*;
@@ -74,6 +77,7 @@ pub use queues::*;
 pub(crate) use rows::*;
 pub use run_index::*;
 pub use run_labels::*;
+pub use run_sets::*;
 pub use runs::*;
 pub use sources::*;
 pub use specs::*;
@@ -90,7 +94,7 @@ pub use workers::*;
 use crate::engine::Family;
 
 /// Every family of the state database, in the order in which the digest reads them.
-pub const FAMILIES: [Family; 32] = [
+pub const FAMILIES: [Family; 34] = [
     META,
     NAMES,
     TASKS,
@@ -123,4 +127,6 @@ pub const FAMILIES: [Family; 32] = [
     APPROVALS,
     UNSETTLED,
     JOURNALS,
+    RUN_SETS,
+    DELETIONS,
 ];

@@ -6,16 +6,19 @@
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::Versioned;
-use campanile_model::{Partition, TaskId, TaskName, TaskState, TaskStatus};
+use campanile_model::{Partition, RunId, TaskId, TaskName, TaskState, TaskStatus};
 
 use super::keys::namespaced_key;
 use super::rows::{decode, get, put};
 use super::tasks::{required_task, task, task_key};
-use crate::engine::{Family, Read, Rows};
+use crate::engine::{Family, KeyValue, Read, Rows};
 use crate::error::StoreResult;
 use crate::overlay::Overlay;
 
 pub const NAMES: Family = Family::new("names");
+
+/// A seek costs about as much as passing this many rows.
+const SEEK_ROWS: usize = 8;
 
 /// The tables that share the `names` family with task names. The discriminant is the key's second byte; no namespace
 /// starts with such a byte.
@@ -127,6 +130,31 @@ pub(crate) fn scan_names<'a>(read: &'a dyn Read, prefix: &[u8]) -> Rows<'a> {
     super::scan_prefix(read, NAMES, prefix, None)
 }
 
+/// Visits the first `max` rows of each group in a subspace. The keys of a group differ only in the run's id at their end.
+pub(crate) fn visit_first_rows(
+    read: &dyn Read,
+    subspace: [u8; 2],
+    max: usize,
+    mut visit: impl FnMut(KeyValue) -> StoreResult<()>,
+) -> StoreResult<()> {
+    let mut rows = scan_names(read, &subspace);
+    let (mut group, mut count) = (Vec::new(), 0);
+    while let Some((key, value)) = rows.next().transpose()? {
+        let own_group = &key[..key.len().saturating_sub(size_of::<RunId>())];
+        if group != own_group {
+            (group, count) = (own_group.to_vec(), 0);
+        }
+        count += 1;
+        if count <= max {
+            visit((key, value))?;
+        } else if count > max + SEEK_ROWS {
+            let last = [&group[..], &[u8::MAX; size_of::<RunId>()]].concat();
+            rows = super::scan_prefix(read, NAMES, &subspace, Some(&last));
+        }
+    }
+    Ok(())
+}
+
 /// Returns a task's key in `names`. Unnamed tasks have a row there too, so that listings find them.
 pub(crate) fn task_name_key(task: &TaskState) -> Vec<u8> {
     match task.name.as_str() {
@@ -145,6 +173,15 @@ pub(crate) fn delete_task_name(overlay: &mut Overlay, task: &TaskState) {
 
 /// Finds a task by the name that a client uses, which may be the text of its id. Ignores deleted tasks.
 pub(crate) fn find_task(read: &dyn Read, partition: Partition, task_name: &TaskName) -> StoreResult<Option<TaskState>> {
+    Ok(find_any_task(read, partition, task_name)?.filter(|task| task.status != TaskStatus::Deleted))
+}
+
+/// Like [`find_task`], but also finds a deleted task by its id, and one that is being deleted by its name.
+pub(crate) fn find_any_task(
+    read: &dyn Read,
+    partition: Partition,
+    task_name: &TaskName,
+) -> StoreResult<Option<TaskState>> {
     let found = match task_name.name.parse::<TaskId>() {
         Ok(id) => task(read, id)?,
         Err(_) => match task_id_by_name(read, partition, task_name)? {
@@ -152,5 +189,5 @@ pub(crate) fn find_task(read: &dyn Read, partition: Partition, task_name: &TaskN
             None => None,
         },
     };
-    Ok(found.filter(|task| task.namespace == task_name.namespace && task.status != TaskStatus::Deleted))
+    Ok(found.filter(|task| task.namespace == task_name.namespace))
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | hash of namespace, key and value; `RunId` | empty |
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use campanile_model::{Labels, Partition, RunId};
 
@@ -34,14 +34,15 @@ pub(crate) fn delete_run_labels(overlay: &mut Overlay, namespace: &str, run: Run
     }
 }
 
-/// Iterates over the runs below `before` that may have a label, newest first.
+/// Iterates over the runs among `ids` that may have a label.
 pub(crate) fn labelled_runs<'a>(
     read: &'a dyn Read,
     (partition, namespace): (Partition, &str),
     label: (&str, &str),
-    before: RunId,
+    ids: Range<RunId>,
+    newest_first: bool,
 ) -> impl Iterator<Item = StoreResult<RunId>> + use<'a> {
-    let [lower, upper] = [RunId(0), before].map(|run| label_key(partition, namespace, label, run));
-    read.scan(RUN_LABELS, Bound::Included(&lower), Bound::Excluded(&upper), true)
+    let [lower, upper] = [ids.start, ids.end].map(|run| label_key(partition, namespace, label, run));
+    read.scan(RUN_LABELS, Bound::Included(&lower), Bound::Excluded(&upper), newest_first)
         .map(|row| parse_run_suffix(RUN_LABELS, &row?.0))
 }

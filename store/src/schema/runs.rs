@@ -87,6 +87,17 @@ pub(crate) fn finished_run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run
     get(read, RUNS, &run_key(id))
 }
 
+/// Like [`live_runs`], for finished runs.
+pub(crate) fn finished_runs(read: &dyn Read, ids: &[RunId]) -> StoreResult<Vec<Option<Run>>> {
+    let keys: Vec<_> = ids.iter().map(|id| run_key(*id)).collect();
+    get_many(read, RUNS, &keys)
+}
+
+/// Like [`overlaid_live_run`], for a finished run.
+pub(crate) fn overlaid_finished_run(overlay: &Overlay, stored: Option<Run>, id: RunId) -> StoreResult<Option<Run>> {
+    overlaid(overlay, stored, RUNS, &run_key(id))
+}
+
 /// Reads a run that is in its task's ledger and is not live. A missing run is corruption.
 pub(crate) fn required_finished_run(read: &dyn Read, id: RunId) -> StoreResult<Run> {
     finished_run(read, id)?.ok_or_else(|| StoreError::Corrupt(format!("run {id} is in the ledger but has no row")))

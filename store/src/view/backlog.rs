@@ -14,18 +14,38 @@ const RANKS: usize = 1000;
 impl View {
     /// Returns since when the oldest run of a queue has waited.
     pub fn waiting_since(&self, namespace: &str, queue: &str) -> StoreResult<Option<Timestamp>> {
+        if self.queue(namespace, queue)?.is_none_or(|row| row.waiting == 0) {
+            return Ok(None);
+        }
+        let floor = self.first_pending(namespace, queue)?;
         let queue = schema::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
-        let mut after = schema::with_subspace(&queue, Subspace::QueueEntry, 1);
+        let start = schema::with_subspace(&queue, Subspace::QueueEntry, 1);
         // A byte of 0 or 1 ends the queue's name.
-        let (end, mut oldest) = ([&after[..], &[2]].concat(), None::<Timestamp>);
+        let (mut end, mut oldest) = ([&start[..], &[2]].concat(), None::<Timestamp>);
+        let entry_between = |start: &[u8], end: &[u8], is_last| {
+            let row = self.read().scan(schema::NAMES, Bound::Included(start), Bound::Excluded(end), is_last).next();
+            row.map(|row| schema::decode_queue_entry(row?)).transpose()
+        };
+        // The deleted rows of claimed runs lie at the start of each rank, so a rank is found by its last row.
         for _ in 0..RANKS {
-            let mut rows = self.read().scan(schema::NAMES, Bound::Excluded(&after), Bound::Excluded(&end), false);
-            let Some(row) = rows.next() else { break };
-            let (_, position, since) = schema::decode_queue_entry(row?)?;
-            oldest = Some(oldest.map_or(since, |oldest| oldest.min(since)));
-            after = schema::queue_entry_key(&queue, schema::QueuePosition { run: RunId(u64::MAX), ..position });
+            let Some((_, last, _)) = entry_between(&start, &end, true)? else { break };
+            let from = schema::queue_entry_key(&queue, schema::QueuePosition { run: floor, ..last });
+            let first = entry_between(&from, &end, false)?;
+            oldest = oldest.into_iter().chain(first.map(|(_, _, since)| since)).min();
+            end = schema::queue_rank_prefix(&queue, last.rank);
         }
         Ok(oldest)
+    }
+
+    /// Returns an id below which no run waits in a queue.
+    fn first_pending(&self, namespace: &str, queue: &str) -> StoreResult<RunId> {
+        let floor = self.inner.live_floor;
+        if !self.has_sets()? {
+            return Ok(floor);
+        }
+        let set = schema::RunSet { kind: schema::RunKind::Pending, namespace, queue }.prefix(self.partition());
+        let first = schema::set_members(self.read(), &set, floor..self.next_run_id(), false).next();
+        Ok(first.transpose()?.unwrap_or(floor))
     }
 
     /// Counts the dead letters of a queue, up to `max`.

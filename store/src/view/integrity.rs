@@ -8,6 +8,7 @@ mod events;
 mod history;
 mod jobs;
 mod journals;
+mod run_sets;
 mod work;
 mod workflows;
 
@@ -100,6 +101,7 @@ impl View {
         self.check_workflows(&rows, &mut violations)?;
         self.check_history(&rows, &mut violations)?;
         self.check_jobs(&rows, &mut violations)?;
+        self.check_run_sets(&rows, &mut violations)?;
         self.check_journals(&rows, &mut violations)?;
         self.check_events(&rows, &mut violations)?;
         let counts = self.counts()?;
@@ -297,14 +299,16 @@ impl View {
         });
     }
 
-    /// Checks that `names` has a row for every task that is not deleted, and for no other.
+    /// Checks that `names` has a row for every task whose deletion has not finished, and for no other.
     fn check_names(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
         let names = self
             .scan_all(schema::NAMES)
             .filter(|row| row.as_ref().map_or(true, |(key, _)| Subspace::of(key).is_none()));
         let names = names.map(|row| row.and_then(|(key, row)| Ok((key, schema::decode_name_row(&row)?))));
         let names: BTreeMap<Vec<u8>, TaskId> = names.collect::<StoreResult<_>>()?;
-        let visible = rows.tasks.values().filter(|task| task.status != TaskStatus::Deleted);
+        let deletions = self.deletions()?;
+        let visible =
+            rows.tasks.values().filter(|task| task.status != TaskStatus::Deleted || deletions.contains(&task.id));
         let expected = visible.map(|task| (schema::task_name_key(task), task.id)).collect();
         violations.require(names == expected, || {
             format!("names resolve to {:?}, expected {:?}", names.values(), expected.values())

@@ -4,7 +4,6 @@
 //! A page ends when it is full, or after [`limits::SCAN_ROWS`] rows have been scanned. Its `next` cursor is a storage
 //! key, opaque outside this crate. A forged cursor is harmless: it never selects rows outside the query.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use campanile_model::codec::Versioned;
@@ -14,11 +13,11 @@ use campanile_model::{
 };
 use campanile_seam::{knob, sometimes};
 
-use super::View;
+use super::{RunScope, View};
 use crate::dead_letters;
 use crate::engine::is_empty_range;
 use crate::error::StoreResult;
-use crate::schema::{self, RunBlob, Subspace};
+use crate::schema::{self, RunBlob, RunKind, Subspace};
 
 /// Definitions read in one batch. Kept small, because they may be large.
 const SPEC_BATCH_SIZE: usize = 64;
@@ -387,45 +386,17 @@ impl View {
 
     /// Lists a queue's unfinished runs, both waiting and leased, oldest first.
     pub fn runs_in_queue(&self, queue: (&str, &str), after: Option<Vec<u8>>, max: usize) -> StoreResult<Page<Run>> {
-        let (mut builder, first) = (PageBuilder::new(max), schema::run_key(self.inner.live_floor));
-        let lower = match after.as_deref() {
-            Some(after) if after >= first.as_slice() => Bound::Excluded(after),
-            _ => Bound::Included(first.as_slice()),
-        };
-        for row in self.read().scan(schema::LIVE, lower, Bound::Unbounded, false) {
-            let (key, value) = row?;
-            let run: Run = schema::decode(&value)?;
-            let in_queue = run.work.as_ref().is_some_and(|work| {
-                let route = &work.route;
-                (route.namespace.as_str(), route.queue.as_str()) == queue
-            });
-            if !builder.push(in_queue.then_some(run), || key) {
+        let mut builder = PageBuilder::new(max);
+        let after = after.and_then(|key| key.first_chunk().copied()).map(|id| RunId(u64::from_be_bytes(id)));
+        for run in self.runs_in(RunScope::of_queue(queue.0, queue.1, &[RunKind::Pending, RunKind::Started]), after)? {
+            let run = run?;
+            let key = schema::run_key(run.id);
+            let route = run.work.as_ref().map(|work| (work.route.namespace.as_str(), work.route.queue.as_str()));
+            if !builder.push((route == Some(queue)).then_some(run), || key.to_vec()) {
                 break;
             }
         }
         Ok(builder.page)
-    }
-
-    /// Returns when the oldest waiting run of each of these queues fired. Reads at most [`limits::SCAN_ROWS`] of the
-    /// cluster's oldest live runs, so a queue whose runs are all younger than those is left out.
-    pub fn oldest_waiting(&self, namespace: &str, queues: &[&str]) -> StoreResult<BTreeMap<String, Timestamp>> {
-        let (mut oldest, first) = (BTreeMap::new(), schema::run_key(self.inner.live_floor));
-        for row in
-            self.read().scan(schema::LIVE, Bound::Included(&first), Bound::Unbounded, false).take(limits::SCAN_ROWS)
-        {
-            if oldest.len() == queues.len() {
-                break;
-            }
-            let run: Run = schema::decode(&row?.1)?;
-            if let Some(route) = run.work.as_ref().map(|work| &work.route)
-                && run.is_in_queue()
-                && route.namespace == namespace
-                && queues.contains(&route.queue.as_str())
-            {
-                oldest.entry(route.queue.clone()).or_insert(run.fired_at);
-            }
-        }
-        Ok(oldest)
     }
 
     /// Returns whether a run is one of a queue's dead letters.

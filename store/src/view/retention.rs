@@ -12,9 +12,10 @@ use campanile_model::{LedgerRow, Millis, Origin, Run, RunState, TaskId, TaskStat
 use campanile_seam::knob;
 
 use super::View;
-use crate::dead_letters;
+use crate::batches::in_batches;
 use crate::error::StoreResult;
 use crate::schema::{self, LedgerKey, RunBlob};
+use crate::{dead_letters, lookups};
 
 /// How many of a task's oldest runs, and of its newest, estimate the size of all.
 const SIZE_SAMPLES: usize = 8;
@@ -100,13 +101,16 @@ impl View {
         let mut older_runs = fired.saturating_sub(from.passed() + kept);
         let max_results =
             if over_limit > 0 { limits::RESULTS_KEPT_BYTES / self.mean_run_bytes(task.id, from)? } else { 0 };
-        for (scanned, row) in schema::ledger_rows_after(self.read(), task.id, from.after).enumerate() {
+        if (over_limit, over_retention) == (0, 0) {
+            return Ok(found);
+        }
+        let rows = in_batches(schema::ledger_rows_after(self.read(), task.id, from.after), |rows| self.with_runs(rows));
+        for (scanned, row) in rows.enumerate() {
             found.has_more = found.entries.len() == max || scanned == knob!(ScanRows, limits::SCAN_ROWS);
             if found.has_more || (over_limit, over_retention) == (0, 0) {
                 break;
             }
-            let (key, row) = row?;
-            let run = row.run().map(|run| self.required_run(run)).transpose()?;
+            let (key, row, run) = row?;
             let last = if let LedgerRow::Range { last, .. } = row { last } else { key.scheduled_at };
             let is_fired = matches!(row, LedgerRow::Fired { .. });
             // A job may have waited for long, and a backfill's run is for a past occurrence.
@@ -146,6 +150,18 @@ impl View {
             }
         }
         Ok(found)
+    }
+
+    /// Adds to each ledger entry its run, if it has one.
+    fn with_runs(&self, rows: Vec<(LedgerKey, LedgerRow)>) -> StoreResult<Vec<(LedgerKey, LedgerRow, Option<Run>)>> {
+        let ids: Vec<_> = rows.iter().filter_map(|(_, row)| row.run()).collect();
+        let mut runs = lookups::runs_or_delayed(self.read(), &ids)?.into_iter().peekable();
+        let mut read = Vec::with_capacity(rows.len());
+        for (key, row) in rows {
+            let run = row.run().map(|id| runs.next_if(|run| run.id == id).map_or_else(|| self.required_run(id), Ok));
+            read.push((key, row, run.transpose()?));
+        }
+        Ok(read)
     }
 
     fn mean_run_bytes(&self, task: TaskId, from: TrimCursor) -> StoreResult<u64> {

@@ -1,17 +1,19 @@
-//! Lists a namespace's runs across its tasks, newest first. Finished runs come from their index. Live runs and delayed
-//! jobs come from their own tables, which all namespaces share. A list by the runs' own labels comes from the index of
-//! those instead. Pagination works as in [`super::lists`].
+//! Lists a namespace's runs across its tasks. Finished runs come from their index by time, and the others from their
+//! sets. A list by the runs' own labels comes from the index of those instead. Pagination works as in [`super::lists`].
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::Range;
 
-use campanile_model::{MinuteCounts, Namespace, Run, RunId, RunState, TaskId, Timestamp};
+use campanile_model::{MinuteCounts, Namespace, Run, RunId, RunState, TaskId, TaskName, TaskState, Timestamp};
 
 use super::View;
 use super::lists::{Page, PageBuilder, has_labels};
-use crate::error::{StoreError, StoreResult};
-use crate::schema::{self, RunPosition};
+use super::run_sets::{RunScope, Runs};
+use crate::batches::in_batches;
+use crate::error::StoreResult;
+use crate::lookups;
+use crate::schema::{self, RunKind, RunPosition};
 
 /// Selects runs of a namespace. All given conditions must hold.
 #[derive(Clone, Debug, Default)]
@@ -65,7 +67,7 @@ struct Candidate {
 type Candidates<'a> = Box<dyn Iterator<Item = StoreResult<Candidate>> + 'a>;
 
 impl View {
-    /// Lists runs with the names of their tasks.
+    /// Lists runs with the names of their tasks, newest first.
     pub fn list_runs(&self, filter: &RunFilter) -> StoreResult<Page<(Run, String)>> {
         let mut builder = PageBuilder::new(filter.max);
         let Some(namespace) = self.namespace(&filter.namespace)? else { return Ok(builder.page) };
@@ -74,8 +76,7 @@ impl View {
         let mut cursor = filter.after.as_deref().and_then(Cursor::decode).unwrap_or(start);
         cursor.before = cursor.before.min(end);
         let mut sources = Vec::new();
-        let has_delayed = self.job_counts(&filter.namespace)?.delayed > 0;
-        for mut source in self.sources(filter, &namespace, has_delayed, cursor) {
+        for mut source in self.sources(filter, cursor)? {
             sources.extend(source.next().transpose()?.map(|head| (head, source)));
         }
         let mut names: BTreeMap<TaskId, Option<String>> = BTreeMap::new();
@@ -102,58 +103,65 @@ impl View {
         Ok(Page { next: builder.page.next.filter(|_| !sources.is_empty()), ..builder.page })
     }
 
-    /// Lists runs in the order in which they were created. The first page decides which run is the last,
-    /// so the retries of listed runs are never listed. Each page reads the whole index of the selected states.
+    /// Lists runs that have not succeeded, in the order in which they were created. The first page decides which run is
+    /// the last, so the retries of listed runs are never listed.
     pub fn list_oldest_runs(&self, filter: &RunFilter) -> StoreResult<Page<Run>> {
-        let mut page = Page { items: Vec::new(), next: None };
-        let Some(namespace) = self.namespace(&filter.namespace)? else { return Ok(page) };
+        let mut builder = PageBuilder::new(filter.max);
+        let Some(namespace) = self.namespace(&filter.namespace)? else { return Ok(builder.page) };
         let (after, last) = match filter.after.as_deref().map(<[u8]>::as_chunks) {
             Some((&[after, last], [])) => (RunId(u64::from_be_bytes(after)), RunId(u64::from_be_bytes(last))),
-            _ => (RunId(0), RunId(u64::MAX)),
+            _ => (RunId(0), RunId(self.next_run_id().0 - 1)),
         };
-        let all = Cursor { before: (filter.until.unwrap_or(Timestamp::LAST), RunId(0)), live_before: RunId(u64::MAX) };
-        let (mut oldest, mut newest, mut is_selected) = (BTreeSet::new(), after, BTreeMap::new());
-        for candidate in self.sources(filter, &namespace, false, all).into_iter().flatten() {
-            let Candidate { position: (_, id), task, live } = candidate?;
-            if id <= after || id > last || live.is_some_and(|run| !selects_run(filter, &run)) {
-                continue;
+        let ids = RunId(after.0.saturating_add(1))..RunId(last.0.saturating_add(1));
+        let finished = RunState::FINISHED.into_iter().filter(|state| selects(filter, *state));
+        let kinds: Vec<_> = live_kinds(filter).into_iter().chain(finished.filter_map(RunKind::of_state)).collect();
+        let mut runs = match filter.run_labels.first() {
+            Some(label) => self.labelled(filter, label, ids, false),
+            None => {
+                self.search(RunScope::new(&filter.namespace, &kinds), self.task_of(filter)?.as_ref(), ids, false)?
             }
-            if let Entry::Vacant(unknown) = is_selected.entry(task) {
-                unknown.insert(self.name_if_selected(filter, &namespace, task)?.is_some());
+        };
+        let mut is_selected = BTreeMap::new();
+        for run in runs.by_ref() {
+            let run = run?;
+            if let Entry::Vacant(unknown) = is_selected.entry(run.task) {
+                unknown.insert(self.name_if_selected(filter, &namespace, run.task)?.is_some());
             }
-            if is_selected[&task] {
-                newest = newest.max(id);
-                oldest.insert(id);
-                if oldest.len() > filter.max {
-                    oldest.pop_last();
-                }
+            let id = run.id;
+            let item = (is_selected[&run.task] && selects_run(filter, &run)).then_some(run);
+            if !builder.push(item, || [id, last].map(schema::run_key).concat()) {
+                break;
             }
         }
-        page.next = oldest.last().filter(|id| **id < newest).map(|id| [*id, newest].map(schema::run_key).concat());
-        for id in oldest {
-            page.items.extend(self.run_or_delayed(id)?);
-        }
-        Ok(page)
+        Ok(Page { next: builder.page.next.filter(|_| runs.next().is_some()), ..builder.page })
+    }
+
+    fn task_of(&self, filter: &RunFilter) -> StoreResult<Option<TaskState>> {
+        let Some(name) = filter.task.clone() else { return Ok(None) };
+        self.find_task(&TaskName { namespace: filter.namespace.clone(), name })
+    }
+
+    fn labelled(
+        &self,
+        filter: &RunFilter,
+        label: &(String, String),
+        ids: Range<RunId>,
+        newest_first: bool,
+    ) -> Runs<'_> {
+        let place = (self.partition(), filter.namespace.as_str());
+        let ids = schema::labelled_runs(self.read(), place, (&label.0, &label.1), ids, newest_first);
+        Box::new(in_batches(ids, |ids| lookups::runs_or_delayed(self.read(), &ids)))
     }
 
     /// Opens the tables that may have matching runs, each newest first.
-    fn sources(
-        &self,
-        filter: &RunFilter,
-        namespace: &Namespace,
-        has_delayed: bool,
-        cursor: Cursor,
-    ) -> Vec<Candidates<'_>> {
-        let candidate = |run: Run| Candidate { position: (run.created_at(), run.id), task: run.task, live: Some(run) };
-        let read_run = move |id: RunId| {
-            let missing = || StoreError::Corrupt(format!("run {id} is in an index but has no row"));
-            self.run_or_delayed(id)?.map(candidate).ok_or_else(missing)
+    fn sources(&self, filter: &RunFilter, cursor: Cursor) -> StoreResult<Vec<Candidates<'_>>> {
+        let candidate = |run: StoreResult<Run>| {
+            run.map(|run| Candidate { position: (run.created_at(), run.id), task: run.task, live: Some(run) })
         };
-        let (place, since) = ((self.partition(), filter.namespace.as_str()), filter.since.unwrap_or(Timestamp::MIN));
-        if let Some((key, value)) = filter.run_labels.first() {
-            let runs = schema::labelled_runs(self.read(), place, (key, value), cursor.live_before);
-            return vec![Box::new(runs.map(move |id| read_run(id?)))];
+        if let Some(label) = filter.run_labels.first() {
+            return Ok(vec![Box::new(self.labelled(filter, label, RunId(0)..cursor.live_before, true).map(candidate))]);
         }
+        let (place, since) = ((self.partition(), filter.namespace.as_str()), filter.since.unwrap_or(Timestamp::MIN));
         let only_delayed = filter.delayed == Some(true);
         let finished =
             RunState::FINISHED.into_iter().filter(|state| selects(filter, *state) && !only_delayed).map(|state| {
@@ -162,23 +170,24 @@ impl View {
                     as Candidates<'_>
             });
         let mut sources: Vec<_> = finished.collect();
-        let ids = (self.inner.live_floor, cursor.live_before);
-        let is_in_range = move |row: &StoreResult<Candidate>| row.as_ref().map_or(true, |row| row.position.0 >= since);
-        let wants_live = filter.states.is_empty() || filter.states.iter().any(|state| !state.is_finished());
-        if wants_live && !only_delayed && namespace.counts.live_runs > 0 && ids.0 < ids.1 {
-            let [lower, upper] = [ids.0, ids.1].map(schema::run_key);
-            let rows = self.read().scan(schema::LIVE, Bound::Included(&lower), Bound::Excluded(&upper), true);
-            sources
-                .push(Box::new(rows.map(move |row| Ok(candidate(schema::decode(&row?.1)?))).take_while(is_in_range)));
+        let task = self.task_of(filter)?;
+        let mut add_unfinished = |kinds: &[RunKind], end: RunId| -> StoreResult<()> {
+            let runs = self.search(RunScope::new(&filter.namespace, kinds), task.as_ref(), RunId(0)..end, true)?;
+            let is_in_range =
+                move |row: &StoreResult<Candidate>| row.as_ref().map_or(true, |row| row.position.0 >= since);
+            sources.push(Box::new(runs.map(candidate).take_while(is_in_range)));
+            Ok(())
+        };
+        let kinds = live_kinds(filter);
+        if !kinds.is_empty() && self.namespace(&filter.namespace)?.is_some_and(|row| row.counts.live_runs > 0) {
+            let end = cursor.live_before;
+            add_unfinished(&kinds, filter.until.map_or(Ok(end), |until| self.end_of_runs_before(until, end))?)?;
         }
-        if has_delayed && filter.delayed != Some(false) && selects(filter, RunState::Pending) {
-            let jobs = schema::delayed_jobs(self.read(), self.partition(), ids, true).map(move |job| {
-                let job = job?;
-                Ok(candidate(job.to_run(&schema::required_task(self.read(), job.task)?)))
-            });
-            sources.push(Box::new(jobs.take_while(is_in_range)));
+        let wants_delayed = filter.delayed != Some(false) && selects(filter, RunState::Pending);
+        if wants_delayed && self.job_counts(&filter.namespace)?.delayed > 0 {
+            add_unfinished(&[RunKind::Delayed], cursor.live_before)?;
         }
-        sources
+        Ok(sources)
     }
 
     /// Returns a task's name if its runs match the filter.
@@ -216,6 +225,18 @@ fn selects_run(filter: &RunFilter, run: &Run) -> bool {
         && filter.until.is_none_or(|until| at < until)
         && filter.delayed.is_none_or(|delayed| delayed == run.is_delayed())
         && filter.run_labels.iter().all(|(key, value)| run.details.labels.get(key) == Some(value))
+}
+
+/// Returns the kinds of the live runs that may match.
+fn live_kinds(filter: &RunFilter) -> Vec<RunKind> {
+    let pending = selects(filter, RunState::Pending);
+    let started = selects(filter, RunState::Running) || selects(filter, RunState::Retrying);
+    let kinds = [(RunKind::Unqueued, pending || started), (RunKind::Pending, pending), (RunKind::Started, started)];
+    kinds
+        .into_iter()
+        .filter(|(_, is_selected)| *is_selected && filter.delayed != Some(true))
+        .map(|(kind, _)| kind)
+        .collect()
 }
 
 fn selects(filter: &RunFilter, state: RunState) -> bool {

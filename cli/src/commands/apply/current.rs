@@ -139,7 +139,7 @@ impl Current {
 
 async fn find_task(client: &Client, name: &str) -> Result<Option<TaskView>, Failure> {
     match client.get_task(name).await {
-        Ok(task) => Ok(Some(task)),
+        Ok(task) => Ok(Some(task).filter(|task| task.state != campanile_model::TaskStatus::Deleted)),
         Err(error) if error.code() == Some(Code::TaskNotFound.as_str()) => Ok(None),
         Err(error) => Err(error.into()),
     }

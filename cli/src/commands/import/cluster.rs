@@ -147,6 +147,7 @@ impl Crontab {
         names.retain(|name| !tasks.contains_key(name));
         for name in names {
             match client.get_task(&name).await {
+                Ok(task) if task.state == campanile_model::TaskStatus::Deleted => {}
                 Ok(task) => drop(tasks.insert(name, task)),
                 Err(error) if error.code() == Some("task_not_found") => {}
                 Err(error) => return Err(error.into()),

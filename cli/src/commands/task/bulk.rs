@@ -3,10 +3,11 @@
 //! Only the tasks in the preview are changed: they are addressed by id, and deleted only at the version that was shown.
 
 use std::cell::Cell;
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
 
-use campanile_client::{Client, DeleteTask, Error, ErrorKind, SubmitOptions, TaskFilter, TaskQuery};
-use campanile_model::api::{JobRequest, TaskView};
+use campanile_client::{Client, DeleteTask, Error, ErrorKind, RunsOnDelete, SubmitOptions, TaskFilter, TaskQuery};
+use campanile_model::api::{Change, JobRequest, TaskView, TaskWritten};
 use campanile_model::{RunId, TaskId, TaskStatus, limits};
 use clap::Args;
 use futures::{StreamExt, stream};
@@ -21,6 +22,7 @@ use super::{print_triggered, print_written, show};
 const CONCURRENT_REQUESTS: usize = 16;
 /// The most tasks that a confirmation or an error lists.
 const MAX_LISTED: usize = 20;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The tasks that a command acts on.
 #[derive(Debug, Args)]
@@ -128,6 +130,40 @@ async fn select(client: &Client, labels: Vec<(String, String)>, state: Option<Ta
     }
 }
 
+/// Deletes a task. If cancelling its runs outlasts the request, reports the progress until the task is gone.
+async fn delete(client: &Client, name: &str, options: DeleteTask) -> Result<TaskWritten, Error> {
+    let unknown = match client.delete_task(name, options).await {
+        Err(error) if error.kind() == ErrorKind::OutcomeUnknown && options.runs == RunsOnDelete::Cancel => error,
+        answer => return answer,
+    };
+    let Some(mut task) = client.get_task(name).await.ok().filter(|task| task.state == TaskStatus::Deleted) else {
+        return Err(unknown);
+    };
+    loop {
+        // Lost progress must not fail the command.
+        let _ = writeln!(io::stderr(), "task {}: {}", task.id, task.problem.as_deref().unwrap_or_default());
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        match client.get_task(&task.id.to_string()).await {
+            Err(error) if error.code() == Some("task_not_found") => break,
+            answer => task = answer?,
+        }
+    }
+    let TaskView { id, namespace, name, version, state, tally, .. } = task;
+    let (change, fired) = (Change::Deleted, Some(tally.fired > 0));
+    Ok(TaskWritten {
+        id,
+        namespace,
+        name,
+        version,
+        state,
+        change,
+        next: None,
+        warnings: Vec::new(),
+        fired,
+        live_runs: Vec::new(),
+    })
+}
+
 fn preview(items: &[Item]) -> String {
     let rows = items.iter().map(|item| vec![item.name.clone(), json_name(item.state), item.schedule.clone()]);
     table(&["NAME", "STATE", "SCHEDULE"], rows)
@@ -157,7 +193,7 @@ impl Action {
             Self::Pause => client.pause_task(name, None).await?,
             Self::Resume { skip: false } => client.resume_task(name, None).await?,
             Self::Resume { skip: true } => client.resume_task_skipping(name, None).await?,
-            Self::Delete(options) => client.delete_task(name, options).await?,
+            Self::Delete(options) => delete(client, name, options).await?,
             Self::Trigger { job, options } => {
                 return print_triggered(output, &client.submit_job(name, &job, &options).await?);
             }
@@ -191,7 +227,7 @@ impl Action {
             Self::Pause => client.pause_task(&id, None).await,
             Self::Resume { skip: false } => client.resume_task(&id, None).await,
             Self::Resume { skip: true } => client.resume_task_skipping(&id, None).await,
-            Self::Delete(options) => client.delete_task(&id, DeleteTask { version: Some(version), ..*options }).await,
+            Self::Delete(options) => delete(client, &id, DeleteTask { version: Some(version), ..*options }).await,
             Self::Trigger { job, options } => {
                 let mut options = options.clone();
                 options.idempotency_key = options.idempotency_key.map(|key| format!("{key}-{id}"));

@@ -42,8 +42,7 @@ pub struct QueueView {
     /// and a second of its rate allow.
     #[serde(default)]
     pub demand: u64,
-    /// When the oldest waiting run fired. Present only with `include=age`, and only if that run is among the cluster's
-    /// 10,000 oldest live runs.
+    /// Since when the oldest waiting run has been in the queue. Present only with `include=age`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_waiting: Option<Timestamp>,
 }

@@ -204,6 +204,7 @@ impl Command {
             | Self::RearmTasks { .. }
             | Self::AdvanceBackfill { .. }
             | Self::IndexRuns { .. }
+            | Self::ContinueDeletion { .. }
             | Self::CompactLedger { .. }
             | Self::StartDelayed { .. }
             | Self::ClusterStep(_)

@@ -334,7 +334,7 @@ impl<Context, A: Decode<Context>, B: Decode<Context>> Decode<Context> for Extend
 
 pub fn encode<T: Versioned>(value: &T, level: Level) -> Vec<u8> {
     // Most rows fit.
-    let mut out = Vec::with_capacity(128);
+    let mut out = Vec::with_capacity(192);
     encode_into(value, level, &mut out);
     out
 }

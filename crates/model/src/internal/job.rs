@@ -10,6 +10,8 @@ use crate::{
 
 /// The most delayed jobs that one command starts, or cancels with their task.
 pub const DELAYED_STEP: usize = 250;
+/// The most runs that one step of a task's deletion cancels.
+pub const DELETION_STEP: usize = 1000;
 
 /// What a trigger chooses beside its payload. All of it needs level 17.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

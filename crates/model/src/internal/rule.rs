@@ -218,6 +218,10 @@ rules! {
         SourcesReachOverdueWaits,
         /// Retention keeps the parts of a fan-out whose ids a retry may have to send again.
         PartsStayForRetries,
+        /// The ids of runs are indexed by namespace, kind and queue.
+        RunSets,
+        /// The deletion of a task with many runs is recorded first, and cancels them in later entries.
+        RecordedDeletions,
     }
 }
 

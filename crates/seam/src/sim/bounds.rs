@@ -58,7 +58,7 @@ bounds! {
     BackgroundBatch, "background_batch", 1..=3, "tasks that one step re-arms, and runs that one step indexes";
     EventStep, "event_step", 1..=4, "matches that one step applies, and rows about events that one step removes";
     EventBacklog, "event_backlog", 5..=50, "unmatched events of a namespace at which further events are refused";
-    CancelsPerEntry, "cancels_per_entry", 1..=4, "runs that one log entry cancels before their task is deleted";
+    CancelsPerEntry, "cancels_per_entry", 1..=4, "runs that one log entry cancels when their task is deleted";
     ChildRunsPerEntry, "child_runs_per_entry", 1..=2, "child runs that one log entry creates";
     WorkflowWork, "workflow_work", 2..=12, "units of work that one log entry spends on workflow runs";
     SuccessorsPerWork, "successors_per_work", 1..=2, "successors that one unit of work counts an ended step into";

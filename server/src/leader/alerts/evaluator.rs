@@ -46,7 +46,7 @@ impl Drop for Gauges<'_> {
 
 async fn evaluate_as_leader(replica: &Replica, gauges: Gauges<'_>) -> StoreResult<()> {
     wait_for_resume(replica).await;
-    let mut changes = replica.subscribe("alert-rules", 1, |effect| *effect == Effect::AlertsChanged);
+    let mut changes = replica.subscribe("alert-rules", 1, |effect| matches!(effect, Effect::AlertsChanged));
     let (mut memory, mut activity) = (Memory::default(), None);
     loop {
         while changes.next().now_or_never().flatten().is_some() {}

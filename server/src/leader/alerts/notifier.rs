@@ -112,7 +112,7 @@ impl Notifier {
     async fn run(&self) -> StoreResult<()> {
         wait_for_resume(&self.replica).await;
         let clock = self.replica.clock();
-        let mut changes = self.replica.subscribe("notifications", 1, |effect| *effect == Effect::AlertsChanged);
+        let mut changes = self.replica.subscribe("notifications", 1, |effect| matches!(effect, Effect::AlertsChanged));
         let (mut paces, mut busy) = (BTreeMap::<RuleName, Pace>::new(), BTreeMap::<RuleName, Pool>::new());
         let mut serving = FuturesUnordered::new();
         loop {

@@ -2,16 +2,17 @@
 //! idempotency keys. Every removal goes through the log, in ranges, in the backlog lane. One job runs at a time,
 //! outside the scheduler's loop.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use campanile_model::{Command, Millis, Reply, Rule, TaskId, Timer, Timestamp, limits};
 use campanile_raft::Lane;
 use campanile_seam::{self as seam, knob, planted, probe_fill, sometimes};
-use campanile_store::{LedgerExcess, StoreResult, TimerKey, TrimCursor, View};
+use campanile_store::{StoreResult, TimerKey, View};
 use tokio::sync::Mutex;
 
 use super::Context;
+use super::ledger_trims::{Cursors, REMOVED_PER_ENTRY, TRIM_QUEUE, trim_ledgers};
 use super::legacy_retention::ledger_excess;
 use super::trim_schedule::TrimSchedule;
 use super::window::task_of_row;
@@ -23,20 +24,10 @@ const SCAN_INTERVAL: Millis = Millis::from_secs(10);
 const SCAN_STEP: usize = 4096;
 /// Task rows read in one batch.
 const READ_BATCH: usize = 512;
-/// Maximum ledger entries or idempotency keys that one log entry removes.
-const REMOVED_PER_ENTRY: u32 = 1000;
-/// Maximum tasks queued for trimming. A task that does not fit is found by a later sweep.
-const TRIM_QUEUE: usize = 10_000;
 /// Tasks trimmed by one job.
 const TRIM_BATCH: usize = 256;
 /// Tasks that a sweep reads in each scan interval.
 const SWEEP_STEP: usize = 10_000;
-/// How often to look at entries that wait for something other than their age: dead letters, and long runs.
-const RECHECK_INTERVAL: Millis = Millis::from_hours(1);
-/// A quiet task is trimmed late by its retention's age divided by this, so that a trim removes many entries.
-const SLACK_DIVISOR: u64 = 10;
-/// A trim that has passed fewer entries than this begins at the start again.
-const MIN_PASSED: u32 = 64;
 /// How long the timer of an unusable definition is postponed. Another build may lead by then.
 const POSTPONE_BY: Millis = Millis::from_mins(10);
 /// Maximum unusable definitions collected in one scan.
@@ -60,9 +51,6 @@ struct Trims {
     cursors: Cursors,
     schedule: TrimSchedule,
 }
-
-/// For each task that was trimmed lately: where the next trim continues, and when a trim last began at the start.
-type Cursors = BTreeMap<TaskId, (TrimCursor, Timestamp)>;
 
 impl GarbageCollector {
     /// Queues a task whose ledger exceeds its retention.
@@ -128,17 +116,17 @@ impl GarbageCollector {
 /// Runs one collection. Removals that cannot be committed are left for the next job.
 async fn collect_garbage(
     context: &Arc<Context>,
-    tasks: BTreeSet<TaskId>,
+    mut tasks: BTreeSet<TaskId>,
     Trims { cursors, schedule }: &mut Trims,
     undecided_since: Option<Timestamp>,
 ) -> StoreResult<()> {
     let max_removed = knob!(RemovedPerEntry, REMOVED_PER_ENTRY);
-    for task in tasks {
-        if context.replica.store().view().level().has(Rule::KeptFailures) {
-            let next = trim_ledger(context, task, cursors).await?;
+    if context.replica.store().view().level().has(Rule::KeptFailures) {
+        for (task, next) in trim_ledgers(context, std::mem::take(&mut tasks), cursors).await? {
             schedule.set(task, next, context.replica.retention_time());
-            continue;
         }
+    }
+    for task in tasks {
         while let Some((before, lines)) =
             ledger_excess(&context.replica.store().view(), task, context.replica.retention_time())?
         {
@@ -177,43 +165,6 @@ async fn collect_garbage(
         propose_until_done(context, Command::TrimTimers { before: trim_before }).await;
     }
     Ok(())
-}
-
-/// Removes the entries of a task's ledger that its retention no longer keeps. Returns when to trim it again.
-async fn trim_ledger(context: &Context, task: TaskId, cursors: &mut Cursors) -> StoreResult<Option<Timestamp>> {
-    let (mut cursor, since) = cursors.remove(&task).unwrap_or((TrimCursor::default(), context.clock.now()));
-    let (is_done, old_at, result_expires_at) = loop {
-        let (view, now) = (context.replica.store().view(), context.replica.retention_time());
-        let max = knob!(RemovedPerEntry, REMOVED_PER_ENTRY) as usize;
-        let found = seam::run_blocking(move || view.ledger_excess(task, cursor, now, max)).await??;
-        let LedgerExcess { entries, before, next, again, has_more, old_at, result_expires_at } = found;
-        let count = entries.len() as u32;
-        let is_done = count == 0 || propose(context, Command::CompactLedger { task, entries, before }).await == count;
-        cursor = if is_done { next } else { again };
-        if !(is_done && has_more) {
-            break (is_done, old_at, result_expires_at);
-        }
-    };
-    let view = context.replica.store().view();
-    // A running backfill adds entries behind the cursor.
-    let is_backfilled = view.backfill_timers()?.iter().any(|timer| timer.task == task);
-    let state = view.task(task)?;
-    // A full ledger is trimmed all the time, and a scan from its start has to skip what the last trims removed.
-    let is_full = state.as_ref().is_some_and(|state| state.lines >= limits::LEDGER_LINES);
-    let has_passed_many = cursor.passed() >= knob!(TrimEvery, MIN_PASSED).into();
-    if (is_full || has_passed_many) && !is_backfilled && cursors.len() < TRIM_QUEUE {
-        cursors.insert(task, (cursor, since));
-    }
-    // The next entry beyond the retention reports a task that has none now.
-    let Some(task) = state.filter(|task| task.lines > task.retention.runs) else { return Ok(None) };
-    let now = context.replica.retention_time();
-    let is_busy = !is_done || view.task_counts(&task)?.live > 0 || cursor.passed() == 0;
-    let recheck = now.saturating_add(if is_busy { task.retention.age.min(RECHECK_INTERVAL) } else { RECHECK_INTERVAL });
-    Ok(Some(match old_at.map(|at| at.saturating_add(Millis(task.retention.age.0 / SLACK_DIVISOR))) {
-        Some(at) if is_done && cursor.passed() == 0 => at,
-        Some(at) => at.min(recheck),
-        None => result_expires_at.map_or(recheck, |at| at.min(recheck)),
-    }))
 }
 
 /// Proposes a command repeatedly, until it removes less than a full batch or fails.
@@ -343,6 +294,26 @@ mod tests {
         node.stop().await;
     }
 
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_trims_of_many_tasks_share_an_entry() {
+        let node = OneNode::start().await;
+        let spec = TaskSpec { retention: Retention { runs: 1, age: Millis(0) }, ..webhook(Vec::new()) };
+        let mut tasks = Vec::new();
+        for (name, runs) in [("a", 3), ("b", 1), ("c", 2)] {
+            tasks.push(node.put(name, spec.clone()).await);
+            for _ in 0..runs {
+                node.end(node.trigger(name).await, Outcome::Succeeded).await;
+            }
+        }
+        node.clock.shift(3_600_000);
+        let before = node.replica.store().view().index();
+        trim_ledgers(&leader_context(&node), tasks.iter().copied().collect(), &mut Cursors::new()).await.unwrap();
+        let view = node.replica.store().view();
+        let entries: Vec<u32> = view.tasks(&tasks).unwrap().into_iter().flatten().map(|task| task.lines).collect();
+        assert_eq!((entries, view.index() - before), (vec![1, 1, 1], 1));
+        node.stop().await;
+    }
+
     /// Triggers the task `a` many times, and returns the runs.
     async fn trigger_many(node: &OneNode, count: usize) -> Vec<RunId> {
         let mut runs = Vec::new();
@@ -370,7 +341,7 @@ mod tests {
     /// Trims a task's ledger, and returns how many runs of each group are left.
     async fn trim<const N: usize>(node: &OneNode, cursors: &mut Cursors, groups: [&[RunId]; N]) -> [usize; N] {
         let task = node.replica.store().view().find_task(&named("a")).unwrap().unwrap().id;
-        trim_ledger(&leader_context(node), task, cursors).await.unwrap();
+        trim_ledgers(&leader_context(node), [task].into(), cursors).await.unwrap();
         let view = node.replica.store().view();
         groups.map(|runs| runs.iter().filter(|run| view.run(**run).unwrap().is_some()).count())
     }

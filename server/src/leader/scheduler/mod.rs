@@ -17,6 +17,7 @@ mod decide;
 pub(crate) mod deregistration;
 mod due_queue;
 mod gc;
+mod ledger_trims;
 mod legacy_retention;
 mod placement;
 mod proposals;

@@ -24,7 +24,7 @@ use campanile_model::{
 };
 use campanile_raft::Lane;
 use campanile_seam::{self as seam, knob, sometimes};
-use campanile_store::{StoreResult, View};
+use campanile_store::{Queues, RunKind, RunScope, StoreResult, View};
 use rand::Rng;
 
 use super::Context;
@@ -91,13 +91,23 @@ struct PageScan {
     last: Option<RunId>,
 }
 
-/// Scans all live runs and proposes actions for the stuck ones. Gives up if this node stops leading.
+/// Scans the live runs that can be stuck, and proposes actions for those that are.
 async fn recover_runs(context: &Context) -> StoreResult<()> {
-    let (mut after, mut rescan) = (None::<RunId>, false);
+    recover_runs_in(context, RunScope::of_cluster(&[RunKind::Unqueued, RunKind::Pending], Queues::OfNodes)).await?;
+    if context.replica.store().view().has_runs_behind_limits()? {
+        recover_runs_in(context, RunScope::of_cluster(&[RunKind::Pending], Queues::All)).await?;
+    }
+    Ok(())
+}
+
+/// Gives up if this node stops leading.
+async fn recover_runs_in(context: &Context, scope: RunScope<'static>) -> StoreResult<()> {
+    let mut after = None::<RunId>;
     loop {
         let (view, now) = (context.replica.store().view(), context.clock.now());
         // There may be a million live runs, so keep the scan off the leader's async threads.
-        let PageScan { lost, unblocked, last } = seam::run_blocking(move || scan_page(&view, after, now)).await??;
+        let PageScan { lost, unblocked, last } =
+            seam::run_blocking(move || scan_page(&view, scope, after, now)).await??;
         if !lost.is_empty() {
             sometimes!(AttemptRepeated);
             tracing::info!(attempts = lost.len(), "repeating attempts of a lost node");
@@ -123,11 +133,7 @@ async fn recover_runs(context: &Context) -> StoreResult<()> {
             }
         }
         if last.is_none() {
-            if !rescan || !context.replica.leadership().borrow().is_leader {
-                return Ok(());
-            }
-            context.clock.sleep(RETRY_AFTER).await;
-            rescan = false;
+            return Ok(());
         }
         after = last;
     }
@@ -155,10 +161,10 @@ async fn withdraw_removed_nodes(context: &Context) -> StoreResult<()> {
 }
 
 /// Scans one page of live runs, starting after `after`.
-fn scan_page(view: &View, after: Option<RunId>, now: Timestamp) -> StoreResult<PageScan> {
+fn scan_page(view: &View, scope: RunScope<'_>, after: Option<RunId>, now: Timestamp) -> StoreResult<PageScan> {
     let nodes = view.nodes()?;
     let fences: BTreeMap<NodeId, Token> = nodes.iter().map(|node| (node.id, node.fence)).collect();
-    let page = view.live_runs(after, knob!(RecoveryPage, PAGE))?;
+    let page = view.runs_in(scope, after)?.take(knob!(RecoveryPage, PAGE)).collect::<StoreResult<Vec<_>>>()?;
     let mut scan = PageScan::default();
     for run in &page {
         let line = |action| AttemptItem { run: run.id, expected: run.token, action };

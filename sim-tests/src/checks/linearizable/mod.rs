@@ -38,6 +38,7 @@ pub fn check(history: &History) -> Finding {
     let model = Model {
         saw_410: history.events.iter().any(|timed| matches!(timed.event, Event::Answer { status: 410, .. })),
         expires: history.end() / 1000 >= history.header.time(Bound::FinishedKept, FINISHED_KEPT).0,
+        deletes_in_steps: history.header.bounds.contains_key(Bound::CancelsPerEntry.name()),
     };
     let mut violations = Vec::new();
     let mut checked = 0;

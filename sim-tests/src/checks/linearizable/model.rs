@@ -18,6 +18,8 @@ pub struct Model {
     pub saw_410: bool,
     /// Whether the history is long enough for finished tasks to be removed.
     pub expires: bool,
+    /// Whether a deletion can take several entries. A request that repeats it meanwhile succeeds too.
+    pub deletes_in_steps: bool,
 }
 
 /// What is known about a task name.
@@ -92,6 +94,13 @@ impl Model {
         match outcome {
             None if matches!(action, Action::Put { .. }) => put_unanswered(&state, action, specs),
             None => verb_unanswered(&state, action).into_iter().collect(),
+            Some(Outcome::Written { task })
+                if self.deletes_in_steps
+                    && matches!(action, Action::Delete { cancel_runs: true, .. })
+                    && state.statuses == ABSENT =>
+            {
+                (state.id_floor <= task.id.0).then_some(state).into_iter().collect()
+            }
             Some(outcome) => answered(&state, action, outcome, specs).into_iter().collect(),
         }
     }

@@ -55,6 +55,10 @@ struct Replay<'h> {
     buffer_limit: usize,
     /// From level 17 on, a change of a task cancels only the waiting runs of its schedules.
     keeps_jobs: bool,
+    /// Whether the bound on one entry's cancellations is so low that a delete may leave them to later entries.
+    cancels_in_steps: bool,
+    /// The tasks that such a delete has deleted. The postconditions check that it leaves no run.
+    deleted_in_steps: BTreeSet<TaskId>,
     report: Report,
     models: BTreeMap<TaskId, Model>,
     names: BTreeMap<TaskId, String>,
@@ -74,6 +78,8 @@ impl<'h> Replay<'h> {
             requests: CancelRequests::gather(operations(facts.history)),
             buffer_limit: buffer_limit(&facts.history.header),
             keeps_jobs: false,
+            cancels_in_steps: facts.history.header.bounds.contains_key(Bound::CancelsPerEntry.name()),
+            deleted_in_steps: BTreeSet::new(),
             report: Report::new("overlap"),
             models: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -194,7 +200,13 @@ impl<'h> Replay<'h> {
         let paused = row.status == TaskStatus::Paused && model.status == Some(TaskStatus::Active);
         let waiting =
             model.waiting().filter(|live| live.is_scheduled || !self.keeps_jobs).map(|live| live.run).collect();
-        let required = if deleted && self.requests.delete_cancels_runs(row, model, t) {
+        if deleted && self.cancels_in_steps && self.requests.is_cancelling_delete_active(row.task, &row.name, t) {
+            self.deleted_in_steps.insert(row.task);
+        }
+        let required = if self.deleted_in_steps.contains(&row.task) {
+            model.cancelled.clear();
+            Vec::new()
+        } else if deleted && self.requests.delete_cancels_runs(row, model, t) {
             model.before.iter().map(|live| live.run).collect()
         } else if deleted || updated || paused {
             waiting
@@ -251,7 +263,8 @@ impl<'h> Replay<'h> {
         let (t, index) = (self.t, self.index);
         for task in std::mem::take(&mut self.touched) {
             let Some(model) = self.models.get_mut(&task) else { continue };
-            if self.requests.is_cancelling_delete_active(task, self.names.get(&task).map_or("", String::as_str), t) {
+            let name = self.names.get(&task).map_or("", String::as_str);
+            if self.deleted_in_steps.contains(&task) || self.requests.is_cancelling_delete_active(task, name, t) {
                 model.cancelled.clear();
             }
             Self::check_cancellations(&mut self.report, &self.requests, model, &[], t, index, &|| {

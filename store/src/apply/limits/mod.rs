@@ -50,17 +50,22 @@ type Heads = BTreeMap<i8, (RunId, Timestamp)>;
 
 /// Rebuilds the cache from the rows of all wait queues.
 pub(super) fn load(read: &dyn Read, partition: Partition) -> StoreResult<LowerPriorityHeads> {
-    let (mut heads, mut previous) = (LowerPriorityHeads::new(), (Vec::new(), 0));
-    for row in schema::scan_names(read, &schema::subspace_prefix(partition, Subspace::WaitQueueEntry)) {
-        let (mut prefix, _) = row?;
-        let (priority, run) = decode_wait_position(&prefix)?;
-        prefix.truncate(prefix.len() - schema::WAIT_ENTRY_SUFFIX_BYTES);
-        if previous.0 == prefix && previous.1 != priority {
-            let since = waiting_since(&schema::required_live_run(read, run)?);
-            heads.entry(prefix.clone()).or_default().insert(priority, (run, since));
-        }
-        previous = (prefix, priority);
-    }
+    let (mut heads, mut previous) = (LowerPriorityHeads::new(), Vec::new());
+    schema::visit_first_rows(
+        read,
+        schema::subspace_prefix(partition, Subspace::WaitQueueEntry),
+        1,
+        |(mut prefix, _)| {
+            let (priority, run) = decode_wait_position(&prefix)?;
+            prefix.truncate(prefix.len() - schema::WAIT_ENTRY_SUFFIX_BYTES);
+            if previous == prefix {
+                let since = waiting_since(&schema::required_live_run(read, run)?);
+                heads.entry(prefix.clone()).or_default().insert(priority, (run, since));
+            }
+            previous = prefix;
+            Ok(())
+        },
+    )?;
     Ok(heads)
 }
 
@@ -242,7 +247,8 @@ impl Apply<'_> {
     /// Makes a run pending in a wait queue, and arms its deadline. The caller writes the run.
     fn block_in_wait_queue(&mut self, run: &mut Run, key: &[u8], queue: WaitQueue, gate: Admission) -> StoreResult<()> {
         set_gate(run, gate);
-        (run.state, run.retry_at) = (RunState::Pending, None);
+        self.set_live_state(run, RunState::Pending)?;
+        run.retry_at = None;
         self.insert_waiting_run(run, key, queue)?;
         self.arm_deadline(run);
         self.emit_run_changed(run);

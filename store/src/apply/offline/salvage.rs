@@ -18,12 +18,13 @@ use crate::schema::{self, FailureRow, RunBlob, Subspace};
 use crate::{DumpPage, Loader, Store, StoreError, StoreResult};
 
 /// The tables that can lose rows, and what is lost with them.
-const SALVAGEABLE: [(Family, &str); 6] = [
+const SALVAGEABLE: [(Family, &str); 7] = [
     (schema::SPECS, "one-time tasks, parts and earlier versions of tasks"),
     (schema::RUNS, "payloads, results, checkpoints and finished runs"),
     (schema::IDEM, "idempotency and dedup keys"),
     (schema::RUN_INDEX, "counts of runs by minute"),
     (schema::RUN_LABELS, "entries of the index of runs by label"),
+    (schema::RUN_SETS, "an index of runs, which is built again"),
     (schema::UNSETTLED, "entries of the list of runs with work in doubt"),
 ];
 /// How often the keys between two unreadable places are halved in the search for readable ones.
@@ -159,7 +160,8 @@ impl Repair {
                 schema::put_indexed_run(apply.overlay, &run, &task.namespace);
             }
             Ok(())
-        })
+        })?;
+        self.step(|apply| apply.refill_sets())
     }
 
     /// Visits the runs and delayed jobs that should have a payload of their own.

@@ -5,7 +5,7 @@
 
 use campanile_model::{
     Code, DELAYED_STEP, Dedup, DedupMode, DelayTimer, DelayedJob, Due, Leftover, Millis, Origin, Overlap, Reply, Rule,
-    RunContext, RunId, RunState, TaskId, TaskState, Timestamp, limits,
+    RunContext, RunId, RunState, TaskId, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::sometimes;
 
@@ -13,7 +13,7 @@ use super::{OverlapDecision, RunInput};
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::schema::{self, RunBlob};
+use crate::schema::{self, RunBlob, RunSet};
 
 /// How often due jobs look for room in a full buffer.
 const BUFFER_POLL: Millis = Millis::from_secs(1);
@@ -75,6 +75,7 @@ impl Apply<'_> {
         }
         schema::put_run_labels(self.overlay, namespace, job.id, &job.labels);
         schema::put_delayed_job(self.overlay, &job);
+        self.set_member(Some(RunSet::delayed(namespace)), job.id, true)?;
         self.update_job_counts(namespace, |counts| counts.delayed += 1)?;
         self.update_task_counts(task.id, |counts| counts.delayed += 1)?;
         self.save_task(&task);
@@ -158,6 +159,9 @@ impl Apply<'_> {
     }
 
     fn start_job(&mut self, mut task: TaskState, job: &DelayedJob) -> ApplyResult<()> {
+        if task.status == TaskStatus::Deleted {
+            return self.cancel_job(job).map(drop);
+        }
         sometimes!(DelayedJobStarted);
         let mut input = self.take_job(job, &task.namespace)?;
         if let Some(restored) = self.cached.globals.restored.filter(|restored| restored.covers(job.due_at))
@@ -223,6 +227,7 @@ impl Apply<'_> {
     /// Removes a job's row, and returns the input of its run.
     fn take_job(&mut self, job: &DelayedJob, namespace: &str) -> StoreResult<RunInput> {
         schema::delete_delayed_job(self.overlay, job);
+        self.set_member(Some(RunSet::delayed(namespace)), job.id, false)?;
         self.update_job_counts(namespace, |counts| counts.delayed -= 1)?;
         self.update_task_counts(job.task, |counts| counts.delayed -= 1)?;
         let payload = if job.own_payload { schema::run_blob(&self.read(), job.id, RunBlob::Payload)? } else { None };

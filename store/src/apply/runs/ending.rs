@@ -68,6 +68,7 @@ impl Apply<'_> {
                 work.stage = QueueStage::Outside;
             }
         }
+        self.leave_set(&run, namespace)?;
         run.state = state;
         run.retry_at = None;
         run.finished_at = Some(self.time);

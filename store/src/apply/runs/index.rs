@@ -32,6 +32,7 @@ impl Apply<'_> {
             return Ok(());
         }
         schema::put_indexed_run(self.overlay, run, namespace);
+        self.join_set(run, namespace)?;
         let minute = self.time.minute();
         let mut counts = match self.cached.namespaces[namespace].run_counts {
             Some(counts) if counts.minute == minute => counts,
@@ -73,13 +74,21 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Indexes the next finished runs or, after the last, the approvals of live runs. Replies with the number of runs.
-    /// Indexing a run again changes nothing.
+    /// Adds the next runs to the first index that is incomplete, and replies with their number. Indexing a run again
+    /// changes nothing.
     pub fn index_runs(&mut self, max_runs: u32) -> ApplyResult {
-        let Some(after) = schema::index_cursor(&self.read(), self.partition)? else {
-            let after = schema::approvals_cursor(&self.read(), self.partition)?;
-            return after.map_or(Ok(Reply::Lines { done: 0 }), |after| self.index_approvals(after, max_runs));
-        };
+        if let Some(after) = schema::index_cursor(&self.read(), self.partition)? {
+            self.index_finished_runs(after, max_runs)
+        } else if let Some(after) = schema::approvals_cursor(&self.read(), self.partition)? {
+            self.index_approvals(after, max_runs)
+        } else if let Some(after) = schema::run_sets_cursor(&self.read(), self.partition)? {
+            self.fill_sets(after, max_runs)
+        } else {
+            Ok(Reply::Lines { done: 0 })
+        }
+    }
+
+    fn index_finished_runs(&mut self, after: RunId, max_runs: u32) -> ApplyResult {
         let (after, read) = (schema::run_key(after), self.read());
         // Longer keys are run blobs.
         let rows = read.scan(schema::RUNS, Bound::Excluded(&after), Bound::Unbounded, false);

@@ -175,11 +175,13 @@ impl Apply<'_> {
                 );
             }
             run.details.refusals = None;
+            self.leave_set(&run, namespace)?;
             self.change_route(&mut run, |route| {
                 route.queue = current.queue;
                 route.labels.retain(|key, _| key == DURABLE_LABEL);
                 route.labels.extend(current.labels);
             })?;
+            self.join_set(&run, namespace)?;
             schema::put_live_run(self.overlay, &run);
         }
         Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }))

@@ -15,6 +15,7 @@ mod overlap;
 mod part_records;
 pub(crate) mod parts;
 mod retries;
+mod sets;
 
 use super::notice::{Notice, WorkflowStart};
 pub use on_end::CALLBACK_LABEL;
@@ -166,6 +167,7 @@ impl Apply<'_> {
         }
         let mut run = Run { retry_of: input.retry_of, details, ..run };
         self.join_journal(&mut run)?;
+        self.join_set(&run, &task.namespace)?;
         schema::put_run_labels(self.overlay, &task.namespace, run.id, &run.details.labels);
         if run.counts_while_live() {
             self.update_task_counts(task.id, |counts| counts.live += 1)?;
@@ -266,7 +268,7 @@ impl Apply<'_> {
             return Ok(());
         }
         if run.work.is_some() {
-            run.state = RunState::Pending;
+            self.set_live_state(&mut run, RunState::Pending)?;
             run.retry_at = None;
             self.enqueue(&mut run, self.time);
             schema::put_live_run(self.overlay, &run);

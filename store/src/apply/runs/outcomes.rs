@@ -125,7 +125,7 @@ impl Apply<'_> {
             work.stage = QueueStage::Outside;
         }
         let wake_at = self.time.saturating_add(delay);
-        run.state = state;
+        self.set_live_state(&mut run, state)?;
         run.retry_at = Some(wake_at);
         self.emit_run_changed(&run);
         schema::put_live_run(self.overlay, &run);

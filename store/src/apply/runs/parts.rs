@@ -376,7 +376,8 @@ impl Apply<'_> {
             let worker = work.route.worker.as_deref().unwrap_or_default();
             error = self.error_text(AttemptError::NodeLost { worker });
         }
-        (run.state, run.token) = (RunState::Running, Token::at(self.next_log_position()));
+        self.set_live_state(&mut run, RunState::Running)?;
+        run.token = Token::at(self.next_log_position());
         run.attempt += 1;
         let outcome = retry_after.map_or(Outcome::Failed, |after| Outcome::Retry { after, timed_out: false });
         self.finish_attempt(run, None, outcome, AttemptReport::error(error))?;

@@ -80,12 +80,15 @@ impl Apply<'_> {
         let mut task = self.existing_task(&delete.task)?;
         check_version(&task, delete.if_version)?;
         self.check_settled(&task)?;
-        if self.cancel_jobs_of(task.id, delete.cancel_runs)? {
+        let is_recorded = delete.cancel_runs && self.has_many_runs(&task)?;
+        if !is_recorded && self.cancel_jobs_of(task.id, delete.cancel_runs)? {
             task = schema::required_task(&self.read(), task.id)?;
         }
         self.skip_held(&mut task)?;
         let mut cancelled = 0;
-        if delete.cancel_runs {
+        if is_recorded {
+            schema::put_deletion(self.overlay, task.id, schema::Deletion { checked_from: None });
+        } else if delete.cancel_runs {
             for id in self.find_live_runs(&task, usize::MAX)? {
                 let run = schema::required_live_run(&self.read(), id)?;
                 self.end_run_as_cancelled(run, &task.namespace)?;
@@ -94,7 +97,9 @@ impl Apply<'_> {
         } else {
             cancelled = self.cancel_buffered_occurrences(&mut task)?;
         }
-        schema::delete_task_name(self.overlay, &task);
+        if !is_recorded {
+            schema::delete_task_name(self.overlay, &task);
+        }
         self.release_calendars(&task)?;
         self.stop_backfill(&task)?;
         self.forget_backup_task(&task)?;
@@ -180,13 +185,14 @@ mod tests {
     #[test]
     fn delete_cancels_a_run_older_than_the_ledger_limit() {
         let mut m = Machine::new();
-        m.create("a", manual_task(), None);
+        let task = m.create("a", manual_task(), None);
         let stuck = m.trigger("a");
         for _ in 0..limits::LEDGER_LINES + 1 {
             let run = m.trigger("a");
             m.outcome(run, Outcome::Succeeded);
         }
         m.delete("a", true);
+        while m.run(Command::ContinueDeletion { task }) != Reply::Done {}
         assert_eq!(m.get_run(stuck).state, RunState::Cancelled);
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod backfills;
 mod backups;
 mod calendars;
+mod deletion;
 mod fire;
 pub(crate) mod history;
 pub(crate) mod idempotency;

@@ -19,7 +19,7 @@ impl Apply<'_> {
         }
         let name = &put.task.name;
         // A put without a name always creates a new task.
-        let current = if name.is_empty() { None } else { schema::find_task(&self.read(), self.partition, &put.task)? };
+        let current = if name.is_empty() { None } else { self.task_to_replace(&put.task)? };
         match (put.mode, &current) {
             (PutMode::Create, Some(_)) => return reject(Code::TaskExists, format!("task {name:?} already exists")),
             (PutMode::UpdateVersion(expected), Some(task)) => {

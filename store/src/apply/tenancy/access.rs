@@ -185,8 +185,12 @@ impl Apply<'_> {
             None => schema::subspace_prefix(self.partition, Subspace::Audit).to_vec(),
         };
         let mut to_remove = Vec::new();
-        for row in schema::scan_names(&self.read(), &prefix).take(max_rows as usize) {
-            let (key, row) = row.map_err(StoreError::from)?;
+        let mut trimmed_until = std::mem::take(&mut self.cached.audit_trimmed_until);
+        for row in
+            schema::scan_prefix(&self.read(), schema::NAMES, &prefix, Some(&trimmed_until)).take(max_rows as usize)
+        {
+            let (scanned, row) = row.map_err(StoreError::from)?;
+            let key = scanned.clone();
             let (key, bucket) = match fullest {
                 Some(bucket) => {
                     (schema::audit_key_from_index(&key).ok_or_else(|| schema::bad_key(schema::NAMES, &key))?, bucket)
@@ -198,7 +202,9 @@ impl Apply<'_> {
                 break;
             }
             to_remove.push((key, bucket));
+            trimmed_until = scanned;
         }
+        self.cached.audit_trimmed_until = trimmed_until;
         let done = to_remove.len() as u32;
         if done > 0 {
             self.access_counts_mut().rows -= u64::from(done);

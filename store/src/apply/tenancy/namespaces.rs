@@ -149,9 +149,11 @@ impl Apply<'_> {
 
     /// Removes a namespace if it is empty. Otherwise marks it as closing, so that nothing more can be added.
     fn close_namespace(&mut self, name: &str, max_keys: u32) -> ApplyResult {
+        // A task that is being deleted is not counted, but may still have delayed jobs.
+        let delayed = self.job_counts(name)?.delayed;
         let namespace = self.cached.namespaces.get_mut(name).expect("the caller has checked that the namespace exists");
         let Counts { tasks, live_runs, .. } = namespace.row.counts;
-        let is_empty = (tasks, live_runs) == (0, 0);
+        let is_empty = (tasks, live_runs, delayed) == (0, 0, 0);
         namespace.row.closing = true;
         namespace.changed = true;
         if !is_empty
@@ -213,6 +215,9 @@ impl Apply<'_> {
         if to == Rule::RestoreGap.since() {
             self.open_gap(None);
             self.start_indexing_approvals()?;
+        }
+        if to == Rule::RunSets.since() {
+            self.start_filling_sets()?;
         }
         Ok(Reply::Lines { done: 1 })
     }

@@ -116,7 +116,9 @@ impl Transcript {
                     schema::NAMESPACES => (escaped(&key), row_text::<Namespace>(&value)),
                     schema::COUNTS if key[1] == 0 => (hex(&key), row_text::<TaskCounts>(&value)),
                     schema::COUNTS => (escaped(&key), row_text::<JobCounts>(&value)),
-                    schema::DELAYED | schema::FAILURES | schema::RUN_LABELS => (escaped(&key), hex(&value)),
+                    schema::DELAYED | schema::FAILURES | schema::RUN_LABELS | schema::RUN_SETS => {
+                        (escaped(&key), hex(&value))
+                    }
                     _ => (hex(&key), row_text::<NodeState>(&value)),
                 };
                 writeln!(self.text, "  {:<11} {key} = {value}", family.name).unwrap();
@@ -526,7 +528,7 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
     [run(1), run(2)]
 }
 
-/// Runs the transcript and the other scripts, which together use every command.
+/// Runs the transcript and the other scripts, which together use every command but the steps of a long deletion.
 pub(super) fn all_scripts() -> [Machine; 11] {
     [
         record_transcript().m,
@@ -552,7 +554,9 @@ fn every_stored_format_still_decodes() {
     let mut commands = BTreeSet::new();
     others.iter().for_each(|script| add_rows(&mut all, script));
     all.add(&crate::DumpPage { family: "tasks".into(), rows: vec![(vec![1], vec![2, 3])], next: Some(vec![2, 1]) });
-    for (_, entry) in scripts.iter().flat_map(|machine| &machine.log) {
+    // Its hundreds of runs would add no format.
+    let deletion = super::jobs::script_deletion();
+    for (_, entry) in scripts.iter().flat_map(|machine| &machine.log).chain(deletion.log.last()) {
         all.add(entry);
         commands.extend(entry.commands.iter().map(<&str>::from));
     }

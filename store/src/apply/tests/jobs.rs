@@ -206,3 +206,18 @@ pub(super) fn script_jobs() -> Machine {
     assert_eq!((counts(&m).failed, counts(&m).delayed), (2, 1));
     m
 }
+
+/// Deletes a task in steps.
+pub fn script_deletion() -> Machine {
+    let mut m = Machine::new();
+    let task = m.create("a", queue_task(), None);
+    let options = Some(Box::new(JobOptions { due: Some(Due::After(Millis(1))), ..JobOptions::default() }));
+    let (namespace, what, carried) = ("default".into(), RunSource::Task("a".into()), RunContext::default());
+    let job = StartRun { namespace, what, payload: None, carried, idempotency: None, options };
+    for _ in 0..=DELAYED_STEP {
+        m.run(Command::StartRun(Box::new(job.clone())));
+    }
+    m.delete("a", true);
+    m.run(Command::ContinueDeletion { task });
+    m
+}

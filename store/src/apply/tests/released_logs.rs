@@ -12,6 +12,7 @@ use campanile_model::{Entry, Level, codec};
 
 use super::chain_scripts::script_chain;
 use super::golden::all_scripts;
+use super::jobs::script_deletion;
 use crate::apply::testing::Machine;
 
 const DIRECTORY: &str = "../tests/formats/released";
@@ -27,7 +28,8 @@ fn apply(machine: &mut Machine, index: u64, entry: &Entry) -> String {
 
 fn record() -> String {
     let mut text = String::new();
-    for (script, recorded) in all_scripts().into_iter().chain((0..CHAINS).map(script_chain)).enumerate() {
+    let scripts = all_scripts().into_iter().chain([script_deletion()]).chain((0..CHAINS).map(script_chain));
+    for (script, recorded) in scripts.enumerate() {
         let mut machine = Machine::blank();
         for (index, entry) in &recorded.log {
             let digest = apply(&mut machine, *index, entry);

@@ -95,7 +95,7 @@ fn row_type(family: Family, key: &[u8]) -> Option<RowType> {
         schema::BACKFILLS if key[1] == 0 => of::<Backfills>(),
         schema::BACKFILLS if key[1] == 1 => of::<schema::BackfillTimes>(),
         schema::BACKFILLS => of::<schema::BackfillTimer>(),
-        schema::RUN_INDEX if key[1] == 0 => of::<schema::IndexCursor>(),
+        schema::RUN_INDEX | schema::RUN_SETS if key[1] == 0 => of::<schema::IndexCursor>(),
         schema::RUN_INDEX if key[1] == 1 => of::<MinuteCounts>(),
         schema::EVENTS | schema::TRIGGERS => {
             match (family, key[schema::namespaced_key(Partition::FIRST, "default", "").len()]) {
@@ -140,6 +140,8 @@ fn row_type(family: Family, key: &[u8]) -> Option<RowType> {
         schema::IDEM_EXPIRY
         | schema::EVALUATIONS
         | schema::RUN_LABELS
+        | schema::RUN_SETS
+        | schema::DELETIONS
         | schema::BACKUP_TASKS
         | schema::APPROVALS
         | schema::UNSETTLED => None,

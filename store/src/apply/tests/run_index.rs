@@ -87,3 +87,67 @@ fn runs_from_before_level_16_are_indexed_in_steps() {
     assert_eq!(list(&m, RunFilter::default()), [runs[2], runs[1], runs[0]]);
     assert_eq!((m.view().has_runs_to_index().unwrap(), m.view().check_integrity().unwrap()), (false, Vec::new()));
 }
+
+fn list_oldest(m: &Machine, filter: RunFilter) -> Vec<RunId> {
+    let (mut filter, mut runs) = (RunFilter { namespace: "default".into(), max: 1, ..filter }, Vec::new());
+    loop {
+        let page = m.view().list_oldest_runs(&filter).unwrap();
+        runs.extend(page.items.into_iter().map(|run| run.id));
+        filter.after = page.next;
+        if filter.after.is_none() {
+            return runs;
+        }
+    }
+}
+
+#[test]
+fn lists_are_the_same_before_while_and_after_the_sets_are_filled() {
+    let mut m = Machine::at_level(Level::V18).with_node();
+    m.create("hook", manual_task(), None);
+    m.create("job", queue_task(), None);
+    let [failed, sent, leased, waiting] = ["hook", "hook", "job", "job"].map(|name| m.trigger(name));
+    m.outcome(failed, Outcome::Failed);
+    m.claim(claim_of("w", None, 1));
+    let in_states = |states: &[RunState]| RunFilter { states: states.to_vec(), ..RunFilter::default() };
+    let mut steps = vec![Command::IndexRuns { max_runs: 3 }; 2];
+    steps.push(Command::RaiseLevel { to: Level::V19 });
+    loop {
+        assert_eq!(list(&m, in_states(&[RunState::Running])), [leased, sent]);
+        assert_eq!(list_oldest(&m, in_states(&[RunState::Pending, RunState::Failed])), [failed, waiting]);
+        let queued = m.view().runs_in_queue(("default", "mail"), None, 9).unwrap().items;
+        assert_eq!(queued.iter().map(|run| run.id).collect::<Vec<_>>(), [leased, waiting]);
+        assert_eq!(m.view().waiting_since("default", "mail").unwrap(), Some(at(0)));
+        assert_eq!(m.view().check_integrity().unwrap(), Vec::<String>::new());
+        let Some(step) = steps.pop() else { break };
+        m.run(step);
+        assert_eq!(m.view().has_sets_to_fill().unwrap(), !steps.is_empty());
+    }
+}
+
+#[test]
+fn a_filter_by_name_also_finds_the_runs_of_a_deleted_task_with_that_name() {
+    let mut m = Machine::new();
+    m.create("a", queue_task(), None);
+    m.create("b", queue_task(), None);
+    let old = m.trigger("a");
+    m.delete("a", false);
+    m.create("a", queue_task(), None);
+    let [_, new, _] = ["b", "a", "b"].map(|name| m.trigger(name));
+    let filter = RunFilter { task: Some("a".into()), ..RunFilter::default() };
+    assert_eq!((list(&m, filter.clone()), list_oldest(&m, filter)), (vec![new, old], vec![old, new]));
+}
+
+#[test]
+fn until_lists_exactly_the_earlier_live_runs() {
+    let mut m = Machine::new();
+    m.create("a", queue_task(), None);
+    let mut runs = Vec::new();
+    for secs in 0..20 {
+        m.now = at(secs / 2);
+        runs.insert(0, m.trigger("a"));
+    }
+    for secs in 0..=10 {
+        let filter = RunFilter { until: Some(at(secs)), ..RunFilter::default() };
+        assert_eq!(list(&m, filter), runs[20 - 2 * secs as usize..], "until second {secs}");
+    }
+}

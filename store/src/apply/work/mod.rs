@@ -86,6 +86,7 @@ impl Apply<'_> {
                 if let Some(mut run) = self.admit_suspect(run, &claim.worker)? {
                     run.details.may_send_steps = self.may_send_steps(claim, &run, &mut durable)?;
                     let confirms = claim.confirm && self.can_spare_attempt(&run, &mut retried)?;
+                    self.set_live_state(&mut run, RunState::Running)?;
                     reply.runs.push(self.grant_lease(run, claim, confirms, expiries));
                 }
             }
@@ -190,7 +191,6 @@ impl Apply<'_> {
             progress,
             waited_since,
         });
-        run.state = RunState::Running;
         run.attempt += 1;
         if self.level().has(Rule::Machines) {
             if run.details.starts.len() >= limits::START_HISTORY {
@@ -505,8 +505,7 @@ impl Apply<'_> {
         run.attempt -= 1;
         // Restore the previous attempt's token, if any. Tokens are never reused, so the undone token stays invalid.
         run.token = run.attempts.last().map_or(Token::default(), |last| last.token);
-        run.state = RunState::Pending;
-        Ok(())
+        self.set_live_state(run, RunState::Pending)
     }
 }
 

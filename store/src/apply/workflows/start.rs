@@ -282,6 +282,7 @@ impl Driver<'_, '_> {
         run.details.occurrence = self.step_id(task, key, row.rounds, payload.as_ref())?;
         run.details.resend(&row.work);
         let id = run.id;
+        self.apply.join_set(&run, namespace)?;
         self.apply.update_counts(namespace, |counts| counts.live_runs += 1);
         self.apply.start_attempt(run, Token::at(id.place()))?;
         Ok(id)

@@ -16,7 +16,8 @@ impl View {
             let stands_for_it =
                 |timer: &DelayTimer| timer.task == job.task && timer.job.is_none() && job.due_at <= self.time();
             let has_timer = timers.iter().any(|timer| *timer == job.timer() || stands_for_it(timer));
-            let has_task = rows.tasks.get(&job.task).is_some_and(|task| task.status != TaskStatus::Deleted);
+            let has_task = rows.tasks.get(&job.task).is_some_and(|task| task.status != TaskStatus::Deleted)
+                || schema::deletion(self.read(), job.task)?.is_some();
             violations.require(has_timer && has_task, || format!("delayed job {} has no timer or no task", job.id));
         }
         let turns = rows.live.values().filter(|run| run.details.turn.is_some()).count();

@@ -301,7 +301,7 @@ pub enum Command {
     AdvanceBackfill {
         task: TaskId,
     },
-    /// Adds at most `max_runs` of the runs that finished before level 16 to the run index.
+    /// Adds at most `max_runs` runs to an index that is newer than they are.
     IndexRuns {
         max_runs: u32,
     },
@@ -360,6 +360,10 @@ pub enum Command {
         worker: WorkerName,
     },
     StoreSteps(Box<StoreSteps>),
+    /// Cancels the next runs of a task that is being deleted, and frees its name after the last.
+    ContinueDeletion {
+        task: TaskId,
+    },
 }
 
 impl Command {
@@ -410,6 +414,7 @@ impl Command {
                 Level::V19
             }
             Self::StoreSteps(_) => Level::V18,
+            Self::ContinueDeletion { .. } => Level::V19,
             Self::Claim(claim) if claim.confirm => Level::V18,
             Self::PutQueue { settings, .. } if settings.strict_priority => Level::V18,
             Self::StartRun(start) if start.options.as_ref().is_some_and(|it| it.content_key.is_some()) => Level::V18,
@@ -510,6 +515,7 @@ impl Command {
             Self::Audit { rows } => 2 + rows.len(),
             Self::TrimAudit { max_rows, .. } => 2 + *max_rows as usize,
             Self::RearmTasks { items, .. } => 2 + items.len(),
+            Self::ContinueDeletion { .. } => 4 * crate::DELETION_STEP,
             Self::AdvanceBackfill { .. } => 4 * crate::BACKFILL_STEP,
             Self::ClusterStep(step) if matches!(**step, crate::ClusterStep::SetNode { .. }) => 2,
             Self::ResumeCluster | Self::ClusterStep(_) => 4 * crate::RESUME_STEP,

@@ -87,6 +87,7 @@ impl Repair {
         self.each(schema::TASKS, &[], |apply, _, task| {
             Ok(apply.correct_task(task, jump, &|task, after| next(&view, task, after), &mut report)?)
         })?;
+        self.step(|apply| apply.refill_sets())?;
         report.fired_early.sort_by_key(|early| early.run);
         Ok(report)
     }

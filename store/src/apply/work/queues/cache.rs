@@ -30,18 +30,17 @@ pub(crate) struct CachedQueue {
 pub(super) struct RankHead {
     /// The first runs of the rank, in order. Never empty.
     pub(super) prefetched: VecDeque<WaitingRun>,
-    /// Number of all waiting runs of the rank, prefetched or not.
-    count: u64,
+    /// Whether more runs may follow those.
+    has_more: bool,
 }
 
 impl RankHead {
     pub(super) fn add(&mut self, new: WaitingRun) {
-        let has_all = self.prefetched.len() as u64 == self.count;
-        self.count += 1;
         let index = self.prefetched.partition_point(|waiting| waiting.run < new.run);
         // Do not append after the last prefetched run if other runs may lie between the two on disk.
-        if index < self.prefetched.len() || has_all {
+        if index < self.prefetched.len() || !self.has_more {
             self.prefetched.insert(index, new);
+            self.has_more |= self.prefetched.len() > PREFETCH_RUNS;
             self.prefetched.truncate(PREFETCH_RUNS);
         }
     }
@@ -53,20 +52,13 @@ impl RankHead {
         read: &dyn Read,
         queue: &[u8],
     ) -> StoreResult<Option<Self>> {
-        self.count -= 1;
         self.prefetched.retain(|waiting| waiting.run != position.run);
-        if self.count > 0 && self.prefetched.is_empty() {
+        if self.has_more && self.prefetched.is_empty() {
             let next = rows_after(read, queue, position).take(PREFETCH_RUNS).map(|row| decode_waiting_run(row?));
             self.prefetched = next.collect::<StoreResult<_>>()?;
-            if self.prefetched.is_empty() {
-                let message = format!(
-                    "queue rows are missing: expected {} more waiting runs after run {}",
-                    self.count, position.run
-                );
-                return Err(crate::StoreError::Corrupt(message));
-            }
+            self.has_more = self.prefetched.len() == PREFETCH_RUNS;
         }
-        Ok((self.count > 0).then_some(self))
+        Ok((!self.prefetched.is_empty()).then_some(self))
     }
 }
 
@@ -138,12 +130,19 @@ pub(crate) fn load(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMa
             (key, queue)
         })
         .collect();
-    for row in schema::scan_names(read, &schema::subspace_prefix(partition, Subspace::QueueEntry)) {
-        let (queue, QueuePosition { rank, run }, since) = schema::decode_queue_entry(row?)?;
-        let missing = || crate::StoreError::Corrupt(format!("run {run} waits in a queue that does not exist"));
-        let queue = queues.get_mut(&queue).ok_or_else(missing)?;
-        queue.heads.entry(rank).or_default().add(WaitingRun { run, since });
-    }
+    // One more than fits shows that the rank has more.
+    schema::visit_first_rows(
+        read,
+        schema::subspace_prefix(partition, Subspace::QueueEntry),
+        PREFETCH_RUNS + 1,
+        |row| {
+            let (queue, QueuePosition { rank, run }, since) = schema::decode_queue_entry(row)?;
+            let missing = || crate::StoreError::Corrupt(format!("run {run} waits in a queue that does not exist"));
+            let queue = queues.get_mut(&queue).ok_or_else(missing)?;
+            queue.heads.entry(rank).or_default().add(WaitingRun { run, since });
+            Ok(())
+        },
+    )?;
     Ok(queues)
 }
 
