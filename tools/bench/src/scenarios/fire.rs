@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use campanile_client::Client;
-use campanile_model::{Millis, Timestamp};
+use campanile_model::{Millis, Timestamp, limits};
 use tokio::time::sleep;
 
 use super::BenchOptions;
-use super::tasks::{BATCH, batch_json, repeating_json};
+use super::tasks::{BATCH, batch_json, repeating_json, task_json};
 use crate::clock;
 use crate::cluster::{ClusterOptions, ProcessCluster};
 use crate::cost::{Cost, Meter};
@@ -23,6 +23,7 @@ pub const BURST: &str = "fire_commit_burst";
 pub const SCATTERED: &str = "fire_commit_scattered";
 pub const ONE_NODE: &str = "fire_one_node";
 pub const ONE_NODE_LATENESS: &str = "fire_one_node_lateness";
+pub const LATE: &str = "fire_late_cost";
 const CONNECTIONS: usize = 6;
 /// The submit rate assumed when choosing the first due time: a third of the target for batches.
 const SETUP_PER_SECOND: u64 = 10_000;
@@ -49,6 +50,27 @@ pub async fn one_node(options: &BenchOptions) -> Result<Vec<Row>> {
     let fired = fire_in_order(options, steady).await?;
     let lateness = Row { value: fired.p99_ms, unit: "ms (p99)", ..fired.row(ONE_NODE_LATENESS, steady, IN_ORDER) };
     Ok(vec![options.floor(rate, Floor::AtLeast(245_000.0)), options.floor(lateness, Floor::AtMost(50.0))])
+}
+
+/// Compares the processor time of fires that are past their grace with that of fires within it.
+pub async fn late(options: &BenchOptions) -> Result<Vec<Row>> {
+    let load = Load { count: options.size(600_000, 50_000), within: Millis(0), nodes: 1 };
+    let mut costs = Vec::new();
+    for grace in [Millis::from_hours(1), limits::GRACE_MIN] {
+        let batch = move |url: &str, start, _| {
+            let task = task_json(url, start).replacen('{', &format!(r#"{{"catch_up":{{"grace":"{grace}"}},"#), 1);
+            format!("{task}\n").repeat(BATCH).into()
+        };
+        costs.push(fire(options, load, batch).await?.cost.cpu_us);
+    }
+    let detail = format!(
+        "{} one-time tasks at one instant: {:.1} µs within their grace, {:.1} µs with a grace of {}",
+        load.count,
+        costs[0],
+        costs[1],
+        limits::GRACE_MIN
+    );
+    Ok(vec![options.floor(Row::new(LATE, costs[1] / costs[0], "times").detail(detail), Floor::AtMost(1.2))])
 }
 
 const IN_ORDER: &str = "one-time tasks in order";

@@ -25,7 +25,6 @@ use crate::load::{Connection, Endpoint};
 use crate::report::{Floor, Row};
 
 pub const WHOLE: &str = "job_throughput";
-pub const GROWTH: &str = "job_cost_growth";
 pub const SINGLE: &str = "job_single";
 pub const BATCHES: &str = "trigger_batch";
 pub const DELAYED_RSS: &str = "delayed_rss";
@@ -33,20 +32,27 @@ pub const WAIT: &str = "trigger_wait";
 
 const TRIGGER: &str = "/v1/namespaces/default/tasks/job/trigger";
 const TRIGGER_AND_WAIT: &str = "/v1/namespaces/default/tasks/job/trigger?wait=30s";
-const TRIGGER_BATCH: &str = "/v1/namespaces/default/tasks/job/trigger:batch";
+pub const TRIGGER_BATCH: &str = "/v1/namespaces/default/tasks/job/trigger:batch";
 const POLL: Duration = Duration::from_millis(10);
 /// The longest time without a completed job.
 const STALL: Duration = Duration::from_secs(60);
 
 pub async fn cluster_with_task(options: &BenchOptions) -> Result<ProcessCluster> {
-    let cluster = options.cluster().await?;
+    with_task(options.cluster().await?).await
+}
+
+pub async fn with_task(cluster: ProcessCluster) -> Result<ProcessCluster> {
     let spec = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(QUEUE)));
     cluster.client()?.put_task("job", &spec, Condition::None).await?;
     Ok(cluster)
 }
 
 /// Starts workers that count their completed runs in `done`.
-async fn start_workers(cluster: &ProcessCluster, count: usize, done: &Arc<AtomicU64>) -> Result<JoinSet<Result<()>>> {
+pub async fn start_workers(
+    cluster: &ProcessCluster,
+    count: usize,
+    done: &Arc<AtomicU64>,
+) -> Result<JoinSet<Result<()>>> {
     let mut workers = JoinSet::new();
     for number in 0..count {
         let (mut worker, done) = (BenchWorker::connect(&cluster.endpoints(), number).await?, done.clone());
@@ -65,7 +71,7 @@ async fn start_workers(cluster: &ProcessCluster, count: usize, done: &Arc<Atomic
 
 /// Sends the requests with these numbers over several connections, and fails unless every job is accepted.
 /// `request` returns a body and its idempotency key.
-async fn send_all(
+pub async fn send_all(
     cluster: &ProcessCluster,
     (path, connections): (&'static str, usize),
     numbers: std::ops::Range<u64>,
@@ -91,25 +97,16 @@ async fn send_all(
     clients.join_all().await.into_iter().collect()
 }
 
-/// Measures jobs that 64 clients submit singly, each with a key, while four workers do them. It compares the nodes'
-/// processor time for a job at the start and at the end.
+/// Measures jobs that 64 clients submit singly, each with a key, while four workers do them.
 pub async fn whole(options: &BenchOptions) -> Result<Vec<Row>> {
-    let (warm_up, sample, total) = options.size((5000, 20_000, 500_000), (5000, 10_000, 50_000));
+    let total = options.size(300_000, 50_000);
     let (cluster, done) = (cluster_with_task(options).await?, Arc::default());
     let mut workers = start_workers(&cluster, 4, &done).await?;
     let (meter, started) = (Meter::read(&cluster).await?, Instant::now());
-    let (mut first, mut costs) = (0, Vec::new());
-    for end in [warm_up, warm_up + sample, total - sample, total] {
-        let meter = Meter::read(&cluster).await?;
-        submit_and_wait(&cluster, first..end, &mut workers, &done).await?;
-        costs.push(meter.cost(&cluster, end - first).await?.cpu_us);
-        first = end;
-    }
+    submit_and_wait(&cluster, 0..total, &mut workers, &done).await?;
     let rate = Row::new(WHOLE, total as f64 / started.elapsed().as_secs_f64(), "jobs/s");
     let rate = rate.cost(meter.cost(&cluster, total).await?);
-    let rate = rate.detail(format!("{total} jobs on one task, from 64 clients' triggers to 4 workers' completions"));
-    let detail = format!("{:.0} µs on all nodes after {warm_up} jobs, {:.0} µs at the end", costs[1], costs[3]);
-    Ok(vec![rate, options.floor(Row::new(GROWTH, costs[3] / costs[1], "times").detail(detail), Floor::AtMost(1.1))])
+    Ok(vec![rate.detail(format!("{total} jobs on one task, from 64 clients' triggers to 4 workers' completions"))])
 }
 
 /// Like [`whole`], with 64 workers that each do one job at a time.
@@ -136,8 +133,12 @@ async fn submit_and_wait(
     let job = Bytes::from(format!(r#"{{"payload":"{PAYLOAD}"}}"#));
     let request = move |number| (job.clone(), Some(format!("{:016x}", scatter(number))));
     send_all(cluster, (TRIGGER, 64), numbers.clone(), request).await?;
+    wait_until_done(numbers.end, workers, done).await
+}
+
+pub async fn wait_until_done(jobs: u64, workers: &mut JoinSet<Result<()>>, done: &AtomicU64) -> Result<()> {
     let deadline = Instant::now() + STALL;
-    while done.load(Ordering::Relaxed) < numbers.end {
+    while done.load(Ordering::Relaxed) < jobs {
         workers.try_join_next().transpose()?.transpose()?;
         ensure!(Instant::now() < deadline, "the workers have not completed all jobs");
         sleep(POLL).await;
@@ -146,7 +147,7 @@ async fn submit_and_wait(
 }
 
 /// Makes keys come in no order, as random ones do.
-fn scatter(number: u64) -> u64 {
+pub fn scatter(number: u64) -> u64 {
     number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 

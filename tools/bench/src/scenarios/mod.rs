@@ -4,6 +4,7 @@
 //! guarantee, it fails instead of reporting a result.
 
 mod agents;
+mod backlog;
 mod deliver;
 mod events;
 mod everyday;
@@ -110,6 +111,7 @@ enum Scenario {
     FireBurst,
     FireScattered,
     FireOneNode,
+    FireLate,
     DeliverBurst,
     DeliverLargeBurst,
     PacedLateness,
@@ -154,13 +156,15 @@ enum Scenario {
     AlertRules,
     Backup,
     Pending,
+    Backlog,
+    JobGrowth,
     Overdue,
     Growth,
     Soak,
 }
 
 /// All scenarios, in running order. `Pending` and those after it come last because they fill the page cache.
-const SCENARIOS: [Scenario; 56] = [
+const SCENARIOS: [Scenario; 59] = [
     Scenario::SubmitSingle { connections: 1 },
     Scenario::SubmitSingle { connections: 64 },
     Scenario::SubmitSingle { connections: 256 },
@@ -170,6 +174,7 @@ const SCENARIOS: [Scenario; 56] = [
     Scenario::FireBurst,
     Scenario::FireScattered,
     Scenario::FireOneNode,
+    Scenario::FireLate,
     Scenario::DeliverBurst,
     Scenario::DeliverLargeBurst,
     Scenario::PacedLateness,
@@ -214,6 +219,8 @@ const SCENARIOS: [Scenario; 56] = [
     Scenario::AlertRules,
     Scenario::Backup,
     Scenario::Pending,
+    Scenario::Backlog,
+    Scenario::JobGrowth,
     Scenario::Overdue,
     Scenario::Growth,
     Scenario::Soak,
@@ -240,6 +247,7 @@ impl Scenario {
                 vec![
                     overload::THROUGHPUT.into(),
                     overload::REFUSAL.into(),
+                    overload::CLAIM.into(),
                     overload::LATENESS.into(),
                     overload::RECOVERY.into(),
                 ]
@@ -250,7 +258,10 @@ impl Scenario {
             Self::Reads => {
                 vec![neighbours::READS.into(), neighbours::READS_LATENESS.into(), neighbours::READS_HEARTBEATS.into()]
             }
-            Self::WholeJobs => vec![jobs::WHOLE.into(), jobs::GROWTH.into()],
+            Self::WholeJobs => vec![jobs::WHOLE.into()],
+            Self::FireLate => vec![fire::LATE.into()],
+            Self::Backlog => vec![backlog::PAGE.into(), backlog::DRAIN.into()],
+            Self::JobGrowth => vec![backlog::GROWTH.into()],
             Self::SingleJobs => vec![jobs::SINGLE.into()],
             Self::TriggerBatch => vec![jobs::BATCHES.into()],
             Self::DelayedJobs => vec![jobs::DELAYED_RSS.into()],
@@ -343,6 +354,9 @@ impl Scenario {
             Self::DeadReceiver => neighbours::dead_receiver(options).await,
             Self::Reads => neighbours::reads(options).await,
             Self::WholeJobs => jobs::whole(options).await,
+            Self::FireLate => fire::late(options).await,
+            Self::Backlog => backlog::fill_and_drain(options).await,
+            Self::JobGrowth => backlog::growth(options).await,
             Self::SingleJobs => jobs::single(options).await,
             Self::TriggerBatch => jobs::batches(options).await,
             Self::DelayedJobs => jobs::delayed(options).await,
