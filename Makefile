@@ -74,11 +74,14 @@ install: tools
 install-sim: sim-build
 	scripts/install-simulator.sh "$(SIMULATOR)" "$${CARGO_INSTALL_ROOT:-$${CARGO_HOME:-$$HOME/.cargo}}"
 
-docs:
-	PATH=$$PATH:$$($(find-program) mdbook) $(VENV)/python scripts/manual.py target
+build-manual = PATH=$$PATH:$$($(find-program) mdbook) $(VENV)/python scripts/manual.py target
 
-package: linux docs sim-build
+docs: dev-binary
+	$(build-manual) "$(CAMPANILE_BINARY)"
+
+package: linux sim-build
 	$(MAKE) --no-print-directory build PROFILE=dist
+	$(build-manual) target/dist/campanile
 	scripts/package.sh target/dist/campanile "$(SIMULATOR)" target/package target/manual
 	$(VENV)/python scripts/wheels.py target/dist/campanile target/package
 	sdk/typescript/scripts/package.sh target/package

@@ -11,9 +11,9 @@ from urllib.parse import unquote, urlsplit
 import pytest
 from markdown_it import MarkdownIt
 
-from harness import DEADLINE_SECONDS, ROOT
+from harness import BINARY, DEADLINE_SECONDS, ROOT
 
-pytestmark = [pytest.mark.lint, pytest.mark.requires("mdbook")]
+pytestmark = pytest.mark.requires("mdbook")
 
 DOCS = ROOT / "docs"
 
@@ -51,7 +51,7 @@ def broken_links(file: Path, page: Page, anchors: dict[Path, set[str]]) -> list[
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("site")
-    command = [sys.executable, ROOT / "scripts/manual.py", directory]
+    command = [sys.executable, ROOT / "scripts/manual.py", directory, BINARY]
     result = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_SECONDS, check=False)
     # mdBook only warns about text that it drops as unclosed HTML, such as <name> outside of code.
     assert result.returncode == 0 and "WARN" not in result.stderr, result.stderr
@@ -89,6 +89,12 @@ def test_the_site_loads_nothing_from_the_network(site: Path, pages: dict[Path, P
     for style in site.rglob("*.css"):
         loaded.update(re.findall(r"""url\(['"]?([^'")]+)""", style.read_text()))
     assert loaded and [url for url in loaded if urlsplit(url).netloc] == []
+
+
+def test_the_site_has_the_help_of_each_command(site: Path) -> None:
+    page = (site / "reference/cli.html").read_text()
+    assert "Usage: campanile task delete" in page and "--cancel-runs" in page
+    assert page.count("Global options:") == 1
 
 
 def test_links_that_leave_the_manual_become_paths(site: Path) -> None:

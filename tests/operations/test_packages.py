@@ -93,7 +93,7 @@ class Packages(Case):
         # The simulator may not be built yet. sim-tests/tests/usage installs the real one.
         simulator = Path(shutil.copy(shutil.which("true"), cls.packages / "campanile-sim"))
         simulator.with_suffix(".commit").write_text("abc1234\n")
-        output(sys.executable, REPOSITORY / "scripts/manual.py", cls.packages)
+        output(sys.executable, REPOSITORY / "scripts/manual.py", cls.packages, BINARY)
         manual = cls.packages / "manual"
         output(REPOSITORY / "scripts/package.sh", BINARY, simulator, cls.packages, manual, GZIP_LEVEL="1")
 

@@ -1,6 +1,4 @@
-//! Generates the command line reference from the command tree, and tests that its pages are current.
-
-use std::collections::BTreeMap;
+//! Generates the command line reference from the command tree, and tests that its page is current.
 
 use clap::{Command, CommandFactory};
 
@@ -8,16 +6,11 @@ use super::groups::{GROUPS, about};
 use super::{Cli, failure};
 use crate::config::page::assert_page_is_current;
 
-/// The folder of the commands' pages. The index has the same name.
-const FOLDER: &str = "../docs/reference/cli";
-/// Sections of the help that are printed each time. Any other is a group of flags that commands may share.
-const OWN_SECTIONS: [&str; 4] = ["Commands", "Arguments", "Options", "Examples"];
-
 fn index(root: &Command) -> String {
     let mut text = format!(
         "# Command line\n\n\
-         These pages are generated from the program (`UPDATE_DOCS=1 cargo test -p campanile-cli`); `campanile help` and\n\
-         `campanile help COMMAND` show the same text.\n\n\
+         This page is generated from the program (`UPDATE_DOCS=1 cargo test -p campanile-cli`). `campanile help COMMAND`\n\
+         shows a command's flags, and the site of `make docs` has them below.\n\n\
          By default, commands print text. `--json` prints one JSON document on standard output instead: the API's\n\
          response, with RFC 3339 instants. A list is an object with `items`, and `next_page_token` if there are more\n\
          (`--all` reads every page). `next --json` prints an array of `{{\"at\": …, \"utc\": …}}`, `at` with the offset of\n\
@@ -39,7 +32,7 @@ fn index(root: &Command) -> String {
     for (title, names) in GROUPS {
         text += &format!("\n## {title}\n\n| Command | Does |\n|---|---|\n");
         for name in names {
-            text += &format!("| [{name}](cli/{name}.md) | {} |\n", about(root, name));
+            text += &format!("| `{name}` | {} |\n", about(root, name));
         }
     }
     text
@@ -49,44 +42,14 @@ fn help(mut command: Command) -> String {
     command.render_help().to_string().trim_end().lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
-/// Describes a command and its subcommands. `printed` has the groups of flags on the page so far, with their commands.
-fn describe(command: &Command, path: &str, printed: &mut BTreeMap<String, String>) -> String {
-    let help = help(without_globals(command));
-    let sections = help.split("\n\n").map(|section| match section.split_once(":\n") {
-        Some((title, _)) if !OWN_SECTIONS.contains(&title) => {
-            let first = printed.entry(section.to_owned()).or_insert_with(|| path.to_owned());
-            if first == path { section.to_owned() } else { format!("{title}: the flags of `{first}`") }
-        }
-        _ => section.to_owned(),
-    });
-    let mut text = format!("# `{path}`\n\n```text\n{}\n```\n", sections.collect::<Vec<_>>().join("\n\n"));
-    for sub in command.get_subcommands().filter(|sub| sub.get_name() != "help") {
-        text += &format!("\n#{}", describe(sub, &format!("{path} {}", sub.get_name()), printed));
-    }
-    text
-}
-
 /// Hides the current values of environment variables, which must not end up on the page.
 fn without_env_values(command: Command) -> Command {
     command.mut_args(|arg| arg.hide_env_values(true)).mut_subcommands(without_env_values)
-}
-
-fn without_globals(command: &Command) -> Command {
-    command.clone().mut_args(|arg| {
-        let global = arg.is_global_set() || arg.get_id() == "help";
-        if global { arg.hide(true) } else { arg }
-    })
 }
 
 #[test]
 fn cli_reference_is_current() {
     let mut root = without_env_values(Cli::command());
     root.build();
-    assert_page_is_current(&format!("{FOLDER}.md"), &index(&root));
-    std::fs::create_dir_all(FOLDER).unwrap();
-    for name in GROUPS.iter().flat_map(|(_, names)| *names) {
-        let page = describe(root.find_subcommand(name).unwrap(), &format!("campanile {name}"), &mut BTreeMap::new());
-        let footer = "The [command line](../cli.md) page has the global flags and the exit statuses.";
-        assert_page_is_current(&format!("{FOLDER}/{name}.md"), &format!("{page}\n{footer}\n"));
-    }
+    assert_page_is_current("../docs/reference/cli.md", &index(&root));
 }

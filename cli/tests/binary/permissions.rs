@@ -246,16 +246,24 @@ fn table(required: &BTreeMap<&str, BTreeSet<Right>>) -> String {
     table
 }
 
+/// Returns the commands at or below `path` that have no subcommands, as the help lists them.
+fn commands_below(path: &[&str]) -> Vec<String> {
+    let help = String::from_utf8(Command::new(CAMPANILE).arg("help").args(path).output().unwrap().stdout).unwrap();
+    let listing = match help.split_once("\nCommands:\n") {
+        Some((_, rest)) => rest.split("\n\n").next().unwrap(),
+        None if path.is_empty() => &help,
+        None => return vec![path.join(" ")],
+    };
+    let names = listing.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let names = names.filter(|name| name.starts_with(char::is_alphabetic) && *name != "help");
+    names.flat_map(|name| commands_below(&[path, &[name]].concat())).collect()
+}
+
 #[test]
 fn every_command_is_covered() {
-    let pages = std::fs::read_dir("../docs/reference/cli").unwrap();
-    let reference: String = pages.map(|page| std::fs::read_to_string(page.unwrap().path()).unwrap()).collect();
-    let headings = reference.lines().filter_map(|line| line.split_once("# `campanile ")?.1.strip_suffix('`'));
-    let headings: Vec<&str> = headings.collect();
-    let is_group = |name: &&&str| headings.iter().any(|other| other.starts_with(&format!("{name} ")));
-    let is_online = |name: &&&str| !OFFLINE.contains(*name) && !is_group(name);
-    let documented: BTreeSet<&str> = headings.iter().filter(is_online).copied().collect();
-    assert_eq!(documented, COMMANDS.iter().map(|(command, _)| *command).collect());
+    let commands = commands_below(&[]);
+    let online: BTreeSet<&str> = commands.iter().map(String::as_str).filter(|name| !OFFLINE.contains(name)).collect();
+    assert_eq!(online, COMMANDS.iter().map(|(command, _)| *command).collect());
 }
 
 #[tokio::test(flavor = "multi_thread")]
