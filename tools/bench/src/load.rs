@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::sleep_until;
+use tokio::time::{sleep, sleep_until};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -224,7 +224,7 @@ impl Load {
     }
 
     /// Runs the load until `requests` have been sent or the time is up. `body` builds the body of the n-th request. Any
-    /// unsuccessful response is an error, except for a 429 or 503 during a flood.
+    /// unsuccessful response is an error, except for a 429 or 503 during a flood. Otherwise, `overloaded` is retried.
     pub async fn run<F>(&self, nodes: &[String], body: F) -> Result<Submitted>
     where
         F: Fn(u64) -> Bytes + Send + Sync + 'static,
@@ -281,7 +281,10 @@ impl Load {
             }
             let body = (shared.1)(n);
             let sent = Instant::now();
-            let (status, response) = connection.post(body).await?;
+            let (mut status, mut response) = connection.post(body.clone()).await?;
+            while self.flood.is_none() && waits_for_room(&response, sent).await {
+                (status, response) = connection.post(body.clone()).await?;
+            }
             let took = sent.elapsed();
             let refused = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
             if self.flood.is_some() && refused {
@@ -303,6 +306,16 @@ impl Load {
             }
         }
     }
+}
+
+/// If a node had no room for a request that was first sent at `sent`, waits a moment and returns true: send it again, as
+/// the SDKs do. Gives up after a minute.
+pub async fn waits_for_room(response: &[u8], sent: Instant) -> bool {
+    let is_refused = response.starts_with(br#"{"type":"/v1/errors/overloaded""#) && sent.elapsed().as_secs() < 60;
+    if is_refused {
+        sleep(Duration::from_millis(500)).await;
+    }
+    is_refused
 }
 
 /// How many tasks of one request were created and rejected.

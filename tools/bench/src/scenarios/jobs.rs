@@ -21,7 +21,7 @@ use super::worker::{BenchWorker, QUEUE};
 use crate::cluster::ProcessCluster;
 use crate::cost::Meter;
 use crate::latency::Latencies;
-use crate::load::{Connection, Endpoint};
+use crate::load::{Connection, Endpoint, waits_for_room};
 use crate::report::{Floor, Row};
 
 pub const WHOLE: &str = "job_throughput";
@@ -87,8 +87,11 @@ pub async fn send_all(
                 if number >= numbers.end {
                     return Ok(());
                 }
-                let (body, key) = request(number);
-                let (status, answer) = connection.post_with_key(path, body, key).await?;
+                let ((body, key), sent) = (request(number), Instant::now());
+                let (mut status, mut answer) = connection.post_with_key(path, body.clone(), key.clone()).await?;
+                while waits_for_room(&answer, sent).await {
+                    (status, answer) = connection.post_with_key(path, body.clone(), key.clone()).await?;
+                }
                 let answer = String::from_utf8_lossy(&answer);
                 ensure!(status.is_success() && !answer.contains("\"error\""), "a job was refused: {answer:.300}");
             }
