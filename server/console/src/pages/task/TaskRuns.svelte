@@ -38,7 +38,9 @@
       {#if list.items.length}
         <RunTable runs={list.items} showsTask={false} />
       {:else}
-        <Empty title={list.more ? 'No match so far' : 'No runs'}>A run appears when the task is due, or triggered.</Empty>
+        <Empty title={list.more ? 'No match so far' : 'No runs'}>
+          A run appears when the task is due, or triggered.
+        </Empty>
       {/if}
       <More {list} />
     {/snippet}
