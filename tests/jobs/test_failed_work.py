@@ -15,6 +15,16 @@ class Bounds(JobCase):
         self.work(1, GIVE_UP)
         self.assertEqual(warnings(self.node.call("DELETE", f"{self.path}/tasks/mail")), ["dead_letters_discarded"])
 
+    def test_the_jobs_of_a_deleted_task_are_reported_and_can_be_cancelled(self):
+        self.submit_all([{}] * 12)
+        printed = self.cli("task", "delete", "mail")
+        self.assertIn("at least 12 runs are live", printed)
+        self.node.call("POST", f"{self.path}/runs:cancel", {"task": "mail", "max": 1})
+        self.assertEqual(len(self.node.get(f"{self.path}/runs?state=pending")["items"]), 11)
+        self.cli(*printed.split("`")[1].split()[1:], "--yes")
+        self.assertEqual(self.node.get(f"{self.path}/runs?state=pending")["items"], [])
+        self.refused("task_not_found", "POST", f"{self.path}/runs:cancel", {"task": "mail"})
+
     def test_an_eviction_is_counted_and_shown(self):
         self.use_own_node()
         self.set_quota(dead_letters=3)

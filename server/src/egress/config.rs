@@ -148,7 +148,7 @@ mod with_rustls {
     ) -> Result<Arc<ClientConfig>, String> {
         let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
         roots.add_parsable_certificates(authorities.iter().cloned());
-        let verifier = server_verifier(roots, authorities, "the `ca` of --receivers")?;
+        let verifier = server_verifier(roots, authorities, "the `ca` of --webhook-tls")?;
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?

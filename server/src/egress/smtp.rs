@@ -105,7 +105,8 @@ impl Mail<'_> {
         let mut features = self.greet(&mut session).await?;
         if !server.is_secure && !self.settings.plaintext {
             if features.extension("STARTTLS").is_none() {
-                let error = "the mail server does not offer STARTTLS; to send without TLS, set `plaintext`";
+                let error = "the mail server does not offer STARTTLS; to send without TLS and a login, set \
+                             `plaintext` (--mail-plaintext)";
                 return Err(error.to_owned().into());
             }
             session.ask("STARTTLS").await?.require('2', "STARTTLS")?;

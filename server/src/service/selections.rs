@@ -147,10 +147,6 @@ fn filter_of(
 /// Returns a page of runs, and a command for each that is not left as it is.
 fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<(Listed<SelectedRun>, Vec<Command>)> {
     check_run_filter(view, filter)?;
-    // A misspelt name must not look like a task without such runs.
-    if let Some(name) = filter.task.clone() {
-        find_task(view, &TaskName { namespace: filter.namespace.clone(), name })?;
-    }
     // Retries and moves keep the order of their runs. A cancel begins with the newest, and so lets no waiting run start.
     let (runs, next) = if action != RunAction::Cancel {
         let mut page = view.list_oldest_runs(filter)?;
@@ -165,6 +161,11 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<(
         let page = view.list_runs(filter)?;
         (page.items.into_iter().map(|(run, _)| run).collect(), page.next)
     };
+    // A misspelt name must not look like a task without such runs. The runs of a deleted task can still be cancelled.
+    let may_be_deleted = action == RunAction::Cancel && (filter.after.is_some() || !runs.is_empty());
+    if let Some(name) = filter.task.clone().filter(|_| !may_be_deleted) {
+        find_task(view, &TaskName { namespace: filter.namespace.clone(), name })?;
+    }
     let (mut items, mut commands) = (Vec::new(), Vec::new());
     for run in runs {
         let is_selected = match action {

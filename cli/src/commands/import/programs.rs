@@ -126,7 +126,8 @@ impl Destination {
             output.note(&format!("wrote {name}; a running agent reloads it"));
         }
         let concurrency = file.programs.len().max(MIN_CONCURRENCY);
-        let mut options = format!("--queue {queue} --programs {} --concurrency {concurrency}", shell_word(&name));
+        let path = shell_word(&name);
+        let mut options = format!("--queue {queue} --programs {path} --concurrency {concurrency} --outlast-outages");
         if programs.values().any(|program| program.keep_processes) {
             options.push_str(" --allow-setuid");
         }

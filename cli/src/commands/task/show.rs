@@ -9,6 +9,8 @@ use super::super::times::Clock;
 
 /// The most steps of a workflow that are shown with its task.
 const MAX_STEPS_SHOWN: usize = 50;
+/// The most live runs of a deleted task that are named.
+const MAX_RUNS_SHOWN: usize = 10;
 
 /// Formats the result of a write as one line.
 pub fn written(written: &TaskWritten) -> String {
@@ -17,6 +19,11 @@ pub fn written(written: &TaskWritten) -> String {
         Some(next) => format!("next at {}", next.scheduled_at),
         None if written.fired == Some(false) => "it had not fired".into(),
         None if written.fired == Some(true) && written.live_runs.is_empty() => "it had fired; no run is live".into(),
+        None if written.live_runs.len() > MAX_RUNS_SHOWN => format!(
+            "it had fired; at least {} runs are live, and `campanile run cancel --task {}` cancels them",
+            written.live_runs.len(),
+            written.id
+        ),
         None if written.fired == Some(true) => {
             let live: Vec<String> = written.live_runs.iter().map(ToString::to_string).collect();
             format!("it had fired; live runs: {}", live.join(" "))
