@@ -25,6 +25,10 @@ class Bounds(JobCase):
         self.assertEqual(self.node.get(f"{self.path}/runs?state=pending")["items"], [])
         self.refused("task_not_found", "POST", f"{self.path}/runs:cancel", {"task": "mail"})
 
+    def test_changing_a_queue_says_when_it_creates_one(self):
+        self.assertIn("this creates it", self.cli("queue", "set", "typo", "--pause"))
+        self.assertNotIn("this creates it", self.cli("queue", "set", "typo", "--resume"))
+
     def test_an_eviction_is_counted_and_shown(self):
         self.use_own_node()
         self.set_quota(dead_letters=3)

@@ -214,7 +214,10 @@ impl Set {
     async fn run(self, client: &Client, output: &mut Output) -> campanile_client::Result<QueueView> {
         let current = match client.get_queue(&self.name).await {
             Ok(queue) => queue.settings(),
-            Err(error) if error.code() == Some("queue_not_found") => QueueSettings::default(),
+            Err(error) if error.code() == Some("queue_not_found") => {
+                output.note(&format!("there is no queue {:?} yet, so this creates it", self.name));
+                QueueSettings::default()
+            }
             Err(error) => return Err(error),
         };
         let settings = QueueSettings {
