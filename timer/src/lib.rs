@@ -41,7 +41,7 @@ pub mod zone;
 pub use calendar::Calendar;
 pub use cron::{cron_warnings, overridden_zone, unify_zone, zone_in};
 pub use filter::Calendars;
-pub use plan::{Anchors, Decided, Moves, Plan, following, parse_expression, render, zone_of};
+pub use plan::{Anchors, Decided, Moves, NewOccurrences, Plan, following, parse_expression, render, zone_of};
 pub use wheel::Wheel;
 pub use words::describe;
 

@@ -9,10 +9,12 @@ use campanile_model::{
 use jiff::tz::TimeZone;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+mod legacy;
 mod moves;
 mod nominal;
 mod zone_data;
 
+pub use legacy::NewOccurrences;
 pub use moves::Moves;
 pub use zone_data::Decided;
 
@@ -57,6 +59,8 @@ pub struct Plan {
     /// The first instant no longer allowed.
     end_at: Timestamp,
     jitter: Millis,
+    /// See [`Self::with_old_offsets`].
+    old_offsets_until: Timestamp,
 }
 
 #[derive(Clone, Debug)]
@@ -110,7 +114,16 @@ impl Plan {
         };
         let rules = compile_all(&spec.schedules, spec.start_at, anchors)?;
         let Anchors { version_at, since, .. } = anchors;
-        Ok(Self { rules, calendars: None, version_at, since, start_at, end_at, jitter })
+        Ok(Self {
+            rules,
+            calendars: None,
+            version_at,
+            since,
+            start_at,
+            end_at,
+            jitter,
+            old_offsets_until: Timestamp::MIN,
+        })
     }
 
     /// Compiles schedules that belong to no task: unbounded, without jitter.
@@ -118,7 +131,7 @@ impl Plan {
         let rules = compile_all(schedules, None, anchors)?;
         let (start_at, end_at, jitter) = (Timestamp::MIN, AFTER_LAST, Millis(0));
         let Anchors { version_at, since, .. } = anchors;
-        Self { rules, calendars: None, version_at, since, start_at, end_at, jitter }
+        Self { rules, calendars: None, version_at, since, start_at, end_at, jitter, old_offsets_until: Timestamp::MIN }
             .require_occurrence(schedules, anchors)
     }
 

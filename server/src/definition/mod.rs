@@ -6,6 +6,7 @@ mod brokers;
 mod calendar_cache;
 mod expressions;
 pub(crate) mod json_errors;
+mod legacy;
 mod placeholders;
 pub(crate) mod plan_cache;
 mod plugins;

@@ -10,6 +10,7 @@ use campanile_store::{StoreError, View};
 use campanile_timer::{Anchors, Calendars, Plan};
 
 use super::calendar_cache::CalendarCache;
+use super::legacy;
 use super::spec_cache::SpecCache;
 use crate::policy::zone_data;
 
@@ -101,7 +102,7 @@ impl PlanCache {
         let plan =
             Plan::compile_existing(&spec, Anchors { created_at, version_at, since, spread }).map_err(unusable)?;
         let plan = self.with_calendars(view, &state.namespace, &spec, plan)?.map_err(unusable)?;
-        let plan = plan.with_covered(&state.details.covered);
+        let plan = legacy::with_old_offsets(view, state, &spec, plan.with_covered(&state.details.covered))?;
         let has_moved = zone_data::is_moving(state, &plan, view.restored());
         Ok(CompiledTask { spec, plan, has_moved })
     }
@@ -161,14 +162,6 @@ impl PlanCache {
     }
 
     fn insert(&self, state: &TaskState, compiled: CompiledTask) -> Arc<CompiledTask> {
-        if zone_data::may_lose_occurrence(state, &compiled.plan) {
-            tracing::warn!(
-                namespace = state.namespace,
-                task = state.display_name(),
-                "new zone data puts this task's hours an hour earlier; if its first run of today was under release 0.5, \
-                 it gets one run less today, and `campanile task trigger` makes up for that"
-            );
-        }
         let compiled = Arc::new(compiled);
         let version = (state.id, state.version);
         let mut entries = self.entries();

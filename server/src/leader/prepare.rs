@@ -123,7 +123,8 @@ impl Preparer {
             .unwrap_or(current.decided_until)
             .max(decided_until(&current, &proposal.settled));
         // With new zone data, the last occurrence may come again before the next one.
-        let kept = zone_data::kept_by_update(&current, &compiled.plan, &proposal.settled).filter(|_| keeps_times);
+        let kept =
+            zone_data::kept_by_update(&current, &compiled.plan, &proposal.settled, level).filter(|_| keeps_times);
         let moved = zone_data::moved(&current, &compiled.plan, proposal.view.restored());
         let moved = moved.filter(|_| keeps_times && kept.is_none());
         let decided_until =

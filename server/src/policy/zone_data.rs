@@ -17,30 +17,30 @@ pub fn is_moving(task: &TaskState, plan: &Plan, restored: Option<Restored>) -> b
     recorded_moves(task, plan).map_or_else(|| moved(task, plan, restored).is_some(), |moves| !moves.is_empty())
 }
 
-/// Returns whether an upgrade from release 0.5 may cost a task one of today's occurrences.
-pub fn may_lose_occurrence(task: &TaskState, plan: &Plan) -> bool {
-    let unrecorded = task.next.filter(|_| recorded_offsets(task).is_none());
-    unrecorded.is_some_and(|next| plan.may_hide_occurrence(task.decided_until, next.scheduled_at))
-}
-
 /// Returns a task's next occurrence and its offsets after the `settled` items, if the offsets come from other zone data.
 /// An update that keeps the task's times keeps both.
-pub fn kept_by_update(task: &TaskState, plan: &Plan, settled: &[FireItem]) -> Option<(Next, Vec<i32>)> {
+pub fn kept_by_update(task: &TaskState, plan: &Plan, settled: &[FireItem], level: Level) -> Option<(Next, Vec<i32>)> {
     let decided = settled.iter().rfind(|item| item.task == task.id && item.decision != Decision::Rearm);
+    let is_recorded = level.has(Rule::ZoneOffsets);
     let (next, offsets) = match decided {
-        Some(item) => (item.next?, item.offsets.as_slice()),
-        None => (task.next?, recorded_offsets(task)?),
+        Some(item) if is_recorded => (item.next?, item.offsets.clone()),
+        Some(item) => (item.next?, plan.known_offsets(item.next?.scheduled_at)?),
+        None => (task.next?, recorded_offsets(task, plan)?),
     };
-    (!plan.moves(next.scheduled_at, offsets).is_empty()).then(|| (next, offsets.to_vec()))
+    let has_moved = !plan.moves(next.scheduled_at, &offsets).is_empty();
+    has_moved.then(|| (next, if is_recorded { offsets } else { Vec::new() }))
 }
 
-fn recorded_offsets(task: &TaskState) -> Option<&[i32]> {
-    let offsets = task.details.zone_offsets.as_ref()?;
-    (offsets.at == task.next?.scheduled_at).then_some(&offsets.seconds)
+fn recorded_offsets(task: &TaskState, plan: &Plan) -> Option<Vec<i32>> {
+    let at = task.next?.scheduled_at;
+    match &task.details.zone_offsets {
+        Some(offsets) => (offsets.at == at).then(|| offsets.seconds.to_vec()),
+        None => plan.known_offsets(at),
+    }
 }
 
 fn recorded_moves(task: &TaskState, plan: &Plan) -> Option<Moves> {
-    Some(plan.moves(task.next?.scheduled_at, recorded_offsets(task)?))
+    Some(plan.moves(task.next?.scheduled_at, &recorded_offsets(task, plan)?))
 }
 
 /// Returns the occurrence that a task's stored next one stands for, if that is at another instant.

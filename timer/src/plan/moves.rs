@@ -37,7 +37,7 @@ impl Rule {
         zone.to_fixed_offset().is_err().then_some(zone)
     }
 
-    fn offset_at(&self, at: Timestamp) -> i32 {
+    pub(super) fn offset_at(&self, at: Timestamp) -> i32 {
         self.zone().zip(at.to_jiff()).map_or(0, |(zone, at)| zone.to_offset(at).seconds())
     }
 }
@@ -98,6 +98,6 @@ impl Plan {
     }
 }
 
-fn later_by(at: Timestamp, seconds: i32) -> Timestamp {
+pub(super) fn later_by(at: Timestamp, seconds: i32) -> Timestamp {
     Timestamp::from_millis(at.as_millis().saturating_add(i64::from(seconds) * 1000))
 }

@@ -4,10 +4,9 @@
 //! the stored one would repeat the occurrence if it is later now, and could drop the following one if it is earlier.
 //!
 //! This module has only the instants to go by. It serves tasks without recorded offsets, and misses a move by a whole
-//! hour in the middle of `0 9-17 * * *`. [`super::moves`] serves the others.
+//! hour in the middle of `0 9-17 * * *`. [`super::moves`] serves the others, and [`super::legacy`] that case.
 
 use campanile_model::{Millis, Next, Timestamp};
-use jiff::tz::TimeZone;
 
 use super::Plan;
 use crate::filter::just_before;
@@ -15,7 +14,6 @@ use crate::filter::just_before;
 /// No zone's offset has ever changed by more than this.
 const MAX_MOVE: Millis = Millis::from_hours(26);
 const USUAL_MOVE: Millis = Millis::from_hours(1);
-const HAVANA_IN_RELEASE_0_5: &str = "CST5CDT,M3.2.0/0,M11.1.0/1";
 
 /// What a task has decided before its next occurrence.
 #[derive(Clone, Copy, Debug)]
@@ -38,26 +36,6 @@ impl Plan {
     /// Returns whether an instant alone shows that other zone data has given it.
     pub fn is_from_other_zone_data(&self, stored: Timestamp) -> bool {
         self.has_zone() && !self.occurs_at(stored)
-    }
-
-    /// Returns whether `stored` may follow an occurrence that never fires, if release 0.5 has computed it.
-    ///
-    /// This zone data puts Havana's winter an hour earlier than the data of 0.5 did. In the middle of `0 9-17 * * *`, the
-    /// stored 11:00 then reads 12:00, and the instant of 11:00 has fired already, as 10:00.
-    pub fn may_hide_occurrence(&self, decided_until: Timestamp, stored: Timestamp) -> bool {
-        let old_zone = || TimeZone::posix(HAVANA_IN_RELEASE_0_5).ok();
-        let has_changed = |zone: &TimeZone| {
-            matches!(zone.iana_name(), Some("America/Havana" | "Cuba"))
-                && stored.to_jiff().zip(old_zone()).is_some_and(|(at, old)| old.to_offset(at) != zone.to_offset(at))
-        };
-        let earlier = stored.saturating_sub(USUAL_MOVE);
-        // A schedule that has every hour loses nothing.
-        let has_gap = || (1..24).any(|hours| !self.occurs_at(stored.saturating_add(Millis::from_hours(hours))));
-        self.rules.iter().filter_map(|rule| rule.zone()).any(has_changed)
-            && earlier <= decided_until
-            && self.occurs_at(earlier)
-            && self.moved(Decided { until: decided_until, is_occurrence: true }, stored).is_none()
-            && has_gap()
     }
 
     /// Returns the occurrence that `stored` stands for, if that is at another instant.
@@ -92,29 +70,5 @@ impl Plan {
         let usual = near.iter().take_while(|at| distance(at) <= USUAL_MOVE).find(both_moved);
         let at = *usual.or_else(|| near.iter().find(fits)).or(near.first())?;
         (at != stored).then(|| self.with_due_time(at))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{Anchors, parse_expression};
-
-    #[test]
-    fn only_the_middle_of_an_hourly_window_in_havanas_winter_may_hide_an_occurrence() {
-        for (expression, zone, stored, expected) in [
-            ("0 9-17 * * *", "America/Havana", "2027-01-04T16:00:00Z", true),
-            ("0 9-17 * * *", "Cuba", "2027-01-04T16:00:00Z", true),
-            ("0 9-17 * * *", "America/Havana", "2027-07-05T16:00:00Z", false),
-            ("0 9-17 * * *", "America/Halifax", "2027-01-04T16:00:00Z", false),
-            ("0 * * * *", "America/Havana", "2027-01-04T16:00:00Z", false),
-            ("0 12 * * *", "America/Havana", "2027-01-04T16:00:00Z", false),
-        ] {
-            let stored: Timestamp = stored.parse().unwrap();
-            let schedule = parse_expression(expression, zone, Default::default()).unwrap();
-            let plan = Plan::of(&[schedule], Anchors::new(stored.saturating_sub(Millis::from_days(9)), 0)).unwrap();
-            let decided_until = stored.saturating_sub(USUAL_MOVE);
-            assert_eq!(plan.may_hide_occurrence(decided_until, stored), expected, "{expression} in {zone} at {stored}");
-        }
     }
 }
