@@ -204,6 +204,17 @@ class Apply(FilesCase):
         self.apply("--set", "s", "--force")
         self.assertEqual(self.tasks()["theirs"]["labels"], {"campanile/set": "s"})
 
+    def test_taking_over_a_synced_or_imported_task_warns_once(self):
+        labels = {"synced": {"campanile/app": "true"}, "imported": {"crontab": "web"}, "manual": {}}
+        self.write("a.json", [task(name, labels=labels[name]) for name in labels])
+        self.assertNotIn("was written by", self.apply() + self.apply())
+        output = self.apply("--set", "s")
+        self.assertIn('task "synced" was written by an app\'s sync', output)
+        self.assertIn('task "imported" was written by `campanile import`', output)
+        self.assertEqual(output.count("was written by"), 2)
+        self.write("a.json", [task(name, labels=labels[name], priority=1) for name in labels])
+        self.assertNotIn("was written by", self.apply("--set", "s"))
+
     def test_an_empty_file_prunes_only_with_force(self):
         self.write("a.json", list(map(task, "abc")))
         self.write("d.yaml", task("d"))

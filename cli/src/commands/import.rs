@@ -25,6 +25,8 @@ mod files;
 mod plan;
 mod programs;
 
+pub use plan::SOURCE_LABEL;
+
 use destination::Destination;
 use files::Translation;
 use plan::{Existing, Planner};

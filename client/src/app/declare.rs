@@ -5,16 +5,13 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use campanile_model::{APP_NAME_LABEL, Dst, Durable, Json, QueueTarget, Schedule, Target, TaskSpec};
+use campanile_model::{APP_LABEL, APP_NAME_LABEL, Dst, Durable, Json, QueueTarget, Schedule, Target, TaskSpec};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::middleware::BoxFuture;
 use super::task::{Producer, Task};
 use crate::worker::{Handler, Job, JobError, to_function, to_output};
-
-/// Marks the tasks that a sync may replace.
-pub(super) const APP_LABEL: &str = "campanile/app";
 
 /// The most ignored fields that a task warns of. The keys of a map could make their paths differ in every job.
 const MAX_IGNORED_FIELDS: usize = 32;

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use campanile_model::api::{BatchLine, Change, RunSelection, TaskView, TaskWritten};
-use campanile_model::{APP_NAME_LABEL, Code, Overlap, RunState, SET_LABEL, Schedule, TaskSpec, TaskStatus, limits};
+use campanile_model::{
+    APP_LABEL, APP_NAME_LABEL, Code, Overlap, RunState, SET_LABEL, Schedule, TaskSpec, TaskStatus, limits,
+};
 use http::{HeaderName, Method};
 
-use super::declare::{APP_LABEL, Declared};
+use super::declare::Declared;
 use super::task::Producer;
 use crate::activity::RunFilter;
 use crate::call::{Call, Idempotency};

@@ -17,7 +17,7 @@ use super::programs::{self, Programs};
 use super::{Crontab, Input};
 
 /// The label that names the crontab that a task was imported from.
-pub(super) const SOURCE_LABEL: &str = "crontab";
+pub const SOURCE_LABEL: &str = "crontab";
 /// The fingerprint of the line, for an import with `--queue` or if the task's name does not tell it. Release 0.4 did
 /// not set it.
 const LINE_LABEL: &str = "crontab-line";

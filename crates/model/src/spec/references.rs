@@ -7,6 +7,8 @@ use crate::{ExecTarget, PluginTarget, Target, TaskSpec, Workflow};
 
 /// The label that names the set of a definition.
 pub const SET_LABEL: &str = "campanile/set";
+/// Marks the tasks that an app's sync may replace.
+pub const APP_LABEL: &str = "campanile/app";
 /// The label that names the app of a task.
 pub const APP_NAME_LABEL: &str = "campanile/app-name";
 

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use campanile_client::{BatchMode, Client, NamedTask};
 use campanile_definitions::{Defined, Kind, now};
 use campanile_model::api::Warning;
-use campanile_model::{Code, TaskStatus};
+use campanile_model::{APP_LABEL, Code, Labels, SET_LABEL, TaskStatus};
 
 use super::super::super::failure::Failure;
+use super::super::super::import::SOURCE_LABEL;
 use super::super::writes;
 use super::{Action, Plan};
 
@@ -38,6 +39,10 @@ impl Plan {
             samples.extend((is_sample && !checked.contains(name)).then_some(task));
             warnings.extend(current.tasks.get(name).and_then(|old| ignored_state(name, task, old.state)));
         }
+        for step in steps.iter().filter(|step| step.kind == Kind::Task && step.action == Action::Update) {
+            let old = &current.tasks[&step.name].spec.labels;
+            warnings.extend(other_writer(&step.name, &definitions.tasks[&step.name], old));
+        }
         let sent: Vec<&NamedTask> = samples.iter().map(|task| &task.value).collect();
         let outcomes = match writes::send(client, &sent, BatchMode::DryRun).await {
             Err(failure) if failure.has_code(Code::Forbidden) => Vec::new(),
@@ -60,6 +65,16 @@ impl Plan {
         warnings.retain(|warning| seen.insert(warning.clone()));
         Ok(())
     }
+}
+
+/// Warns that an update overwrites a task that something else keeps up to date.
+fn other_writer(name: &str, task: &Defined<NamedTask>, old: &Labels) -> Option<String> {
+    let writers = [(APP_LABEL, "an app's sync"), (SOURCE_LABEL, "`campanile import`")];
+    let (_, writer) = writers.iter().find(|(label, _)| old.contains_key(*label) && !old.contains_key(SET_LABEL))?;
+    let position = task.document.position("name");
+    Some(format!(
+        "{position}: task {name:?} was written by {writer}; if that still maintains it, remove this definition"
+    ))
 }
 
 /// Warns that a file's `state` differs from that of the existing task.
