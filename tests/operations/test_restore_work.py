@@ -326,8 +326,10 @@ class Hold(WorkCase):
         printed = self.cli("cluster", "resume", "--dry-run")
         self.assertRegex(printed, r"(?s)expire +default +once-job +2 .*fire +default +fires +2 .*matched first: 1")
         self.assertTrue(self.node.get("/v1/cluster")["held"])
+        self.assertIn("held after a restore", self.cli("task", "why", "fires"))
         self.trigger("once-job")
         self.cli("cluster", "resume")
+        self.assertNotIn("held after a restore", self.cli("task", "why", "fires"))
         for job in jobs:
             self.node.wait_for_run(DEFAULT, job, "failed")
             self.assertIn("at_most_once", self.call("GET", f"runs/{job}")["error"])

@@ -50,6 +50,12 @@ impl Why {
         report.sentences.extend(matches.map(|text| format!("Events without a run: {text}.")));
         report.add_events().await?;
         report.add_outlook();
+        // Ask only with cause: the caller may lack the permission, and a denial enters the audit log.
+        let is_due = task.next.is_some_and(|next| next.due_at < report.clock.now);
+        if is_due && client.cluster().await.is_ok_and(|cluster| cluster.held) {
+            let hold = "The cluster is held after a restore: nothing fires until `campanile cluster resume`.";
+            report.sentences.push(hold.into());
+        }
         let sentences = report.sentences;
         let document = json!({"task": task.name, "since": since, "until": until, "sentences": sentences});
         output.print(&document, |_| sentences.iter().map(|sentence| sanitize(sentence, false) + "\n").collect())
