@@ -2,7 +2,7 @@
 
 mod sample;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -93,14 +93,9 @@ fn describe(running: &DevCluster) -> String {
         ("endpoints", running.endpoints.join(" ")),
         ("console", running.console.clone()),
         ("data and logs", running.directory.display().to_string()),
-        ("first run", running.keys.as_ref().map(|keys| export_command(keys)).unwrap_or_default()),
+        ("first run", running.keys.as_ref().map(|keys| super::init::export_command(keys)).unwrap_or_default()),
         ("try", format!("campanile --endpoint {} cluster status", running.endpoints.join(","))),
     ])
-}
-
-fn export_command(keys: &Path) -> String {
-    let keys = keys.display();
-    format!("export CAMPANILE_CA={keys}/ca.pem CAMPANILE_TOKEN=\"$(cat {keys}/admin.token)\"")
 }
 
 /// Returns the path of this executable, which the nodes run.

@@ -26,6 +26,7 @@ use serde::Serialize;
 
 use super::failure::Failure;
 use super::output::{Output, key_values};
+use super::words::shell_word;
 use crate::config::Cluster;
 use crate::files::read_text;
 
@@ -160,7 +161,7 @@ fn stale_files(directory: &Path, node_dir: &Path, peer: &str, cluster: &BTreeMap
 }
 
 fn describe(report: &InitReport) -> String {
-    let InitReport { directory, nodes, renewed, ca, token, endpoints, join, .. } = report;
+    let InitReport { directory, nodes, renewed, endpoints, join, .. } = report;
     let names = |ids: &[NodeId], file: &str| {
         let names: Vec<String> = ids.iter().map(|id| format!("node-{id}{file}")).collect();
         names.join(", ")
@@ -178,10 +179,17 @@ fn describe(report: &InitReport) -> String {
             "copy its directory to its machine, and run: campanile serve --config node-ID/campanile.toml".into(),
         ),
         ("client", format!("export CAMPANILE_ENDPOINT={endpoints}")),
-        ("", format!("export CAMPANILE_CA={} CAMPANILE_TOKEN=\"$(cat {})\"", ca.display(), token.display())),
+        ("", export_command(directory)),
         ("then", then.into()),
         ("keep", "ca.key away from the nodes: anyone who has it can create node certificates".into()),
     ])
+}
+
+/// Returns the shell command that gives a client the CA and the admin token of `directory`, wherever it runs later.
+pub fn export_command(directory: &Path) -> String {
+    let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
+    let file = |name: &str| shell_word(&directory.join(name).to_string_lossy());
+    format!("export CAMPANILE_CA={} CAMPANILE_TOKEN=\"$(cat {})\"", file("ca.pem"), file("admin.token"))
 }
 
 /// Returns each node's API address. Fails if two nodes would share one.
@@ -428,4 +436,16 @@ fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
         let _ = fs::remove_file(path);
         unwritable(path, &error)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_export_command_has_absolute_and_quoted_paths() {
+        let here = std::env::current_dir().unwrap();
+        let command = export_command(Path::new("my keys"));
+        assert!(command.contains(&format!("CAMPANILE_CA='{}/my keys/ca.pem'", here.display())), "{command}");
+    }
 }

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::super::failure::Failure;
 use super::super::output::{Output, excerpt};
+use super::super::words::shell_word;
 use super::super::worker::programs::{Entry as Program, ProgramFile, read_file};
 use super::destination::Destination;
 
@@ -150,11 +151,6 @@ fn has_content(path: &Path) -> bool {
 fn has_comments(path: &Path) -> bool {
     let has_comment = |text: String| text.lines().any(|line| line.trim_start().starts_with('#'));
     has_content(path) && std::fs::read_to_string(path).is_ok_and(has_comment)
-}
-
-fn shell_word(text: &str) -> String {
-    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "._-/".contains(c));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Writes a file in one step where that is possible, so that an agent never reads a part of it.
