@@ -16,7 +16,7 @@ from zipfile import ZipFile
 import pytest
 
 from harness import BINARY, DEADLINE_SECONDS, HOST, ROOT, environment, free_ports, wait_for
-from sdk_support import GUIDE_ENDPOINT, guide_example
+from sdk_support import guide_example
 from test_packages import check_notices, output
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("strip", "readelf")]
@@ -125,7 +125,7 @@ def test_campanile_dev(venv, tmp_path):
 @pytest.mark.long
 def test_the_fixture_ignores_the_projects_cluster_and_leaves_nothing_behind(venv, tmp_path):
     elsewhere = f"http://{HOST}:{free_ports(1)[0]}"
-    (tmp_path / "shop.py").write_text(guide_example("class Receipt").replace(GUIDE_ENDPOINT, elsewhere))
+    (tmp_path / "shop.py").write_text(guide_example("class Receipt").replace("App(", f"App({elsewhere!r}, "))
     (tmp_path / "test_a_isolation.py").write_text(ISOLATION)
     (tmp_path / "test_guide.py").write_text(guide_example("campanile_node"))
     variables = {"CAMPANILE_ENDPOINT": elsewhere, "CAMPANILE_NAMESPACE": "other", "CAMPANILE_CONFIG": "missing.toml"}

@@ -22,7 +22,6 @@ from harness import DEADLINE_SECONDS, ENDED, HOST, environment, unique, wait_for
 from nodes import running_node
 
 SDK = Path(__file__).parents[1]
-GUIDE_ENDPOINT = "http://127.0.0.1:7701"
 DROP = object()
 """A proxy's rule returns this to close the connection without a response."""
 

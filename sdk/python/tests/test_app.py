@@ -14,7 +14,7 @@ import pytest
 from campanile import ApiError, App, BatchError, Job, PermanentError, RunFailedError
 from campanile.testing import FakeJob, call, call_async
 from harness import BINARY, run
-from sdk_support import DROP, GUIDE_ENDPOINT, Case, guide_example
+from sdk_support import DROP, Case, guide_example
 
 
 @dataclass
@@ -44,7 +44,7 @@ class Apps(Case):
         self.assertEqual(result.returncode, 0, result.stderr)
 
     def test_the_guides_examples(self):
-        (self.directory / "shop.py").write_text(guide_example("app = App(").replace(GUIDE_ENDPOINT, self.endpoint))
+        (self.directory / "shop.py").write_text(guide_example("app = App("))
         worker = self.spawn(*guide_example("-m campanile worker", language="sh").split()[1:])
         self.output(self.spawn("-c", "from shop import app; app.sync()"))
         self.assertEqual(self.output(self.spawn("-c", guide_example("print(run.result"))), "ann@example.org\n")

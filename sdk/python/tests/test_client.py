@@ -17,7 +17,7 @@ from campanile import ApiError, AsyncClient, BatchError, CampanileError, Client,
 from campanile._sender import REQUESTS
 from harness import HOST, Node, free_ports, run, unique, wait_for
 from nodes import BINARY
-from sdk_support import DROP, GUIDE_ENDPOINT, SDK, Case, guide_example, problem
+from sdk_support import DROP, SDK, Case, guide_example, problem
 
 PRELOADED = """
 import os, sys, campanile
@@ -40,7 +40,7 @@ class Calls(Case):
             self.assertTrue(is_current, f"{name} is out of date: run `make generate`")
 
     def test_the_guides_example(self):
-        printed = self.output(self.spawn("-c", guide_example("reprot").replace(GUIDE_ENDPOINT, self.endpoint)))
+        printed = self.output(self.spawn("-c", guide_example("reprot")))
         self.assertEqual(printed.splitlines(), ["pending", "report", "404 task_not_found"])
         task = self.client.get_task("report")
         self.assertEqual(task["schedules"][0]["time_zone"], "Europe/Berlin")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from harness import wait_for
-from sdk_support import GUIDE_ENDPOINT, SDK, Case, guide_example
+from sdk_support import SDK, Case, guide_example
 
 BLOCKING_WORKER = """
 import pathlib, sys, time, campanile
@@ -198,9 +198,7 @@ class Processes(Case):
         self.assertTrue(package.is_relative_to(self.directory / "venv"), package)
         self.assertTrue((package / "py.typed").exists())
 
-        process = self.spawn(
-            "-c", guide_example("def welcome(job)").replace(GUIDE_ENDPOINT, self.endpoint), python=python
-        )
+        process = self.spawn("-c", guide_example("def welcome(job)"), python=python)
         runs = wait_for("the run", lambda: self.client.find_runs(state="succeeded")["items"])
         self.assertEqual(self.client.get_run(runs[0]["id"])["output"], {"sent": "ann@example.org"})
         process.terminate()
