@@ -53,9 +53,9 @@ FULL_STAGES := lint test-build unit doc-tests pytest
 FULL_BESIDE := lint-sim sim-build stories scenarios-short sweep-short sim-usage cost
 # `make test-long` has volume and variants.
 RELEASES := e1d1429 2f2ea2f 330acc1 a1c7896
-LONG_STAGES := test-build unit-long books properties rustdoc $(RELEASES:%=compat-%) \
+LONG_STAGES := test-build unit-long properties rustdoc $(RELEASES:%=compat-%) \
 	pytest-long operations-long brokers-long kubernetes month orders check-macos arm64
-LONG_BESIDE := sim-build sim-usage-long sim-unit scenarios regressions hunt sweep-1 sweep-2 sweep-3
+LONG_BESIDE := sim-build sim-usage-long sim-unit books scenarios regressions hunt sweep-1 sweep-2 sweep-3
 
 .PHONY: $(SHORT_STAGES) $(SHORT_BESIDE) $(FULL_STAGES) $(FULL_BESIDE) $(LONG_STAGES) $(LONG_BESIDE) \
 	build install install-sim docs package demo check check-sim test test-long usage jobs brokers operations openapi sdks \
@@ -174,12 +174,9 @@ unit-short: short-build
 	$(run-tests) --workspace --test binary crash:: || status=1; \
 	exit $$status
 
-# The ignored tests, which have volume. The receiver's books, with every history of four faults and actions, take longest.
+# The ignored tests, which have volume, except those of `books`.
 unit-long: test-build
 	cargo test $(WORKSPACE) --locked --no-fail-fast --lib --bins --tests -- --ignored --skip all_histories_of_four
-
-books: test-build
-	cargo test $(WORKSPACE) --locked --no-fail-fast --lib -- --ignored all_histories_of_four
 
 # The tests with real nodes, and the linters of everything but Rust. The targets below run parts of them.
 pytest: test-build
@@ -277,6 +274,10 @@ sim-short: sim-short-build
 
 sim-unit: tools
 	$(sim-cargo) test --release --locked --lib -p campanile-server
+
+# The receiver's books in every history of four faults and actions. They reuse the optimised build of `sim-unit`.
+books: tools
+	$(sim-cargo) test --release --locked --lib -p campanile-server -- --ignored all_histories_of_four
 
 sim: stories scenarios regressions sweep sim-usage cost
 
