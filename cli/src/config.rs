@@ -260,11 +260,11 @@ pub struct Settings {
     #[arg(long, env = "CAMPANILE_HEARTBEAT", value_name = "SPAN")]
     pub heartbeat: Option<Millis>,
 
-    /// Minimum election timeout: how long a follower waits without a leader before it starts an election
+    /// Least time between giving up on a leader and starting an election
     #[arg(long, env = "CAMPANILE_ELECTION_MIN", value_name = "SPAN")]
     pub election_min: Option<Millis>,
 
-    /// Maximum election timeout
+    /// How long a follower waits for a silent leader, and the most time from then to an election
     #[arg(long, env = "CAMPANILE_ELECTION_MAX", value_name = "SPAN")]
     pub election_max: Option<Millis>,
 }
