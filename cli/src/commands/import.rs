@@ -25,8 +25,6 @@ mod files;
 mod plan;
 mod programs;
 
-pub use plan::SOURCE_LABEL;
-
 use destination::Destination;
 use files::Translation;
 use plan::{Existing, Planner};
@@ -222,7 +220,7 @@ impl Crontab {
         // Agents have the same limits for a command as nodes.
         let check = |entry: Entry| {
             let mut spec = task_of(&entry);
-            spec.labels.insert(plan::SOURCE_LABEL.into(), source.clone());
+            spec.labels.insert(campanile_definitions::crontab::SOURCE_LABEL.into(), source.clone());
             unify_urls(&mut spec);
             match check_definition(&entry.name, &spec, clock.now) {
                 Ok(()) => Ok(entry),

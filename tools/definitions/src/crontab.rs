@@ -3,6 +3,8 @@
 use campanile_model::{Delivery, HttpTarget, Json, QueueTarget, Target, TaskSpec};
 use campanile_timer::crontab::{Entry, Job};
 
+/// The label that names the crontab that a task was imported from.
+pub const SOURCE_LABEL: &str = "crontab";
 /// The label with the `--queue` of a task's import, which a webhook's target does not tell. Release 0.4 did not set it.
 pub const QUEUE_LABEL: &str = "crontab-queue";
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_client::{Client, Condition, DeleteTask, NamedTask, TaskQuery};
+use campanile_definitions::crontab::SOURCE_LABEL;
 use campanile_model::api::{Change, TaskView};
 use campanile_model::{Code, Counts, Target, TaskId, TaskName, TaskSpec, TaskStatus, Timestamp};
 use campanile_server::{check_definition, hide_secrets, spread_of};
@@ -15,7 +16,7 @@ use super::super::connection::Connection;
 use super::super::failure::{Exit, Failure};
 use super::super::output::{Output, json_name, or_dash, table};
 use super::super::task::random_key;
-use super::plan::{Existing, Line, Planner, SOURCE_LABEL, programs_of};
+use super::plan::{Existing, Line, Planner, programs_of};
 use super::{Crontab, Input};
 
 /// The result for one crontab line, or for a task whose line was removed.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_definitions::crontab::{QUEUE_LABEL, task_for_agents, task_of};
+use campanile_definitions::crontab::{QUEUE_LABEL, SOURCE_LABEL, task_for_agents, task_of};
 use campanile_model::{Code, Delivery, ExecTarget, Schedule, Target, TaskSpec, Timestamp, limits};
 use campanile_server::{hide_secrets, unify_urls};
 use campanile_timer::crontab::{Entry, Job, shell_line};
@@ -16,8 +16,6 @@ use super::super::worker::programs::Entry as Program;
 use super::programs::{self, Programs};
 use super::{Crontab, Input};
 
-/// The label that names the crontab that a task was imported from.
-pub const SOURCE_LABEL: &str = "crontab";
 /// The fingerprint of the line, for an import with `--queue` or if the task's name does not tell it. Release 0.4 did
 /// not set it.
 const LINE_LABEL: &str = "crontab-line";

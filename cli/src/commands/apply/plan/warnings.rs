@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use campanile_client::{BatchMode, Client, NamedTask};
+use campanile_definitions::crontab::SOURCE_LABEL;
 use campanile_definitions::{Defined, Kind, now};
 use campanile_model::api::Warning;
 use campanile_model::{APP_LABEL, Code, Labels, SET_LABEL, TaskStatus};
 
 use super::super::super::failure::Failure;
-use super::super::super::import::SOURCE_LABEL;
 use super::super::writes;
 use super::{Action, Plan};
 
