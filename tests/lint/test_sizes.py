@@ -71,7 +71,8 @@ def test_a_stage_runs_every_ignored_rust_test() -> None:
         targets, _, filters = command.partition(" -- --ignored")
         is_skipped = any(word in name for word in re.findall(r"--skip (\S+)", filters))
         words = re.sub(r"--skip \S+|--\S+", "", filters).split()
-        is_built = "--workspace" in targets and ("--tests" in targets or "/src/" in file)
+        has_crate = "--workspace" in targets or f"campanile-{file.partition('/')[0]}" in targets.split()
+        is_built = has_crate and ("--tests" in targets or "/src/" in file)
         return is_built and not is_skipped and (not words or any(word in name for word in words))
 
     commands = [command for command in stage_commands() if " -- --ignored" in command]
