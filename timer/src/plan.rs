@@ -167,6 +167,11 @@ impl Plan {
         calendars.map(|calendars| calendars.change)
     }
 
+    /// Returns whether calendars can add occurrences. Otherwise they only decide which of them fire.
+    pub fn has_shift(&self) -> bool {
+        (0..self.rules.len()).any(|index| self.filter(index).is_some_and(|filter| filter.shift.is_some()))
+    }
+
     /// Returns the plan as if the task had existed since before `from`. An `every` keeps its phase.
     #[must_use]
     pub fn reaching_back_to(mut self, from: Timestamp) -> Self {

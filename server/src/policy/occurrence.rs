@@ -95,11 +95,12 @@ pub fn decide(
 /// Returns the item that corrects a task's next occurrence, if a change of its calendars has shifted an occurrence to
 /// an earlier time or has taken the next one away. Nothing is added before the change.
 pub fn rearm_item(task: &TaskState, plan: &Plan) -> Option<FireItem> {
-    let change = plan.calendar_change()?;
-    let scheduled_at = task.next?.scheduled_at;
-    let next = plan.next(task.decided_until.max(change.at));
-    let is_stale = scheduled_at > change.at && next.is_none_or(|next| next.scheduled_at != scheduled_at);
-    if is_stale && zone_data::moved(task, plan, None).is_none() { rearm_to(task, plan, next) } else { None }
+    let change = plan.calendar_change().filter(|_| zone_data::is_stale(task, plan))?;
+    let stored = task.next.map(|next| next.scheduled_at).filter(|stored| *stored > change.at)?;
+    // Calendars add none of a schedule's own occurrences. One before the stored one has run under other zone data.
+    let next = std::iter::successors(plan.next(change.at), |next| plan.next(next.scheduled_at))
+        .find(|next| next.scheduled_at >= stored || !plan.is_own(next.scheduled_at));
+    if next.is_none_or(|next| next.scheduled_at != stored) { rearm_to(task, plan, next) } else { None }
 }
 
 fn rearm_to(task: &TaskState, plan: &Plan, next: Option<Next>) -> Option<FireItem> {
@@ -245,9 +246,10 @@ fn push(lines: &mut Vec<FireItem>, task: &TaskState, occurrence: Next, reason: O
 mod tests {
     use super::*;
     use campanile_model::{
-        HttpTarget, LogPosition, OnFinish, Overlap, Partition, Retention, Schedule, Tally, Target, TaskId, ZoneOffsets,
+        CalendarRules, HttpTarget, LogPosition, OnFinish, Overlap, Partition, Retention, Schedule, Shift, Tally,
+        Target, TaskId, ZoneOffsets,
     };
-    use campanile_timer::Anchors;
+    use campanile_timer::{Anchors, Calendar, Calendars};
     use proptest::prelude::*;
 
     const CREATED: Timestamp = Timestamp::from_millis(1_000_000_000_000);
@@ -472,26 +474,45 @@ mod tests {
     /// Runs a task for four days, and changes the zone of its first schedule to one with another offset after `hours`.
     /// Its other schedules are in UTC. Returns its fires, and fails if it skips an occurrence.
     fn fire_across_new_zone_data(expressions: &[&str], hours: i64, new_zone: &str, level: Level) -> Vec<Timestamp> {
+        fire_on_calendars(expressions, &CalendarRules::default(), hours, new_zone, level)
+    }
+
+    /// The same with calendar rules. The calendar `holidays` is written again after each fire.
+    fn fire_on_calendars(
+        expressions: &[&str],
+        rules: &CalendarRules,
+        hours: i64,
+        new_zone: &str,
+        level: Level,
+    ) -> Vec<Timestamp> {
+        let holidays = serde_json::from_value(serde_json::json!({ "dates": ["12-25"] })).unwrap();
+        let by_name = [("holidays".into(), Calendar::compile(&holidays).unwrap().into())].into();
+        let mut calendars = Calendars { by_name, ..Calendars::default() };
         let (mut task, mut spec, _) = every("1s", policy(CatchUpPolicy::Skip));
         let mut plan_in = |zone: &str| {
             let zones = std::iter::once(zone).chain(std::iter::repeat("UTC"));
             let parse = |(it, zone): (&&str, &str)| campanile_timer::parse_expression(it, zone, Default::default());
-            spec.schedules = expressions.iter().zip(zones).map(parse).collect::<Result<_, _>>().unwrap();
-            Plan::compile(&spec, Anchors::new(CREATED, 0)).unwrap()
+            let schedules = expressions.iter().zip(zones).map(parse);
+            spec.schedules = schedules.map(|schedule| schedule.unwrap().with_calendars(rules.clone())).collect();
+            (Plan::compile(&spec, Anchors::new(CREATED, 0)).unwrap(), spec.schedules.clone())
         };
         let (old, new) = (plan_in("Asia/Dubai"), plan_in(new_zone));
-        (task.next, task.period) = (old.first(CREATED), None);
-        task.details.zone_offsets = ZoneOffsets::new(task.next, &zone_data::offsets(&old, task.next, level));
+        (task.next, task.period) = (old.0.first(CREATED), None);
+        task.details.zone_offsets = ZoneOffsets::new(task.next, &zone_data::offsets(&old.0, task.next, level));
         let mut fires = Vec::new();
         while let Some(now) = task.next.map(|next| next.due_at).filter(|now| *now < at(4 * 86_400 - 10_800)) {
-            let plan = if now < at(hours * 3600) { &old } else { &new };
-            for item in super::decide(&task, &spec, plan, now, None, level).lines {
+            let (plan, schedules) = if now < at(hours * 3600) { &old } else { &new };
+            calendars.change.at = task.decided_until.max(CREATED).saturating_add(Millis::from_mins(1));
+            calendars.change.revision.0 += 1;
+            let plan = plan.clone().with_calendars(schedules, &calendars).unwrap().with_covered(&task.details.covered);
+            for item in super::decide(&task, &spec, &plan, now, None, level).lines {
                 assert_eq!(Some(item.scheduled_at), task.next.map(|next| next.scheduled_at));
                 assert!(matches!(item.decision, Decision::Fire | Decision::Rearm), "{item:?}");
                 if item.decision == Decision::Fire {
                     assert!(item.scheduled_at > task.decided_until && item.scheduled_at <= now, "{item:?}");
                     task.decided_until = item.scheduled_at;
                     task.details.zone_offsets = ZoneOffsets::new(item.next, &item.offsets);
+                    task.details.covered = item.covered;
                     fires.push(item.scheduled_at);
                 }
                 task.next = item.next;
@@ -530,6 +551,21 @@ mod tests {
         assert_fires_daily(&["*/15 9-11 * * *"], 12, Level::NEWEST);
         assert_fires_daily(&["0 9 * * *", "10,50 3-6 * * *"], 9, Level::NEWEST);
         assert_fires_daily(&["0 9-12 * * *", "10,50 3-9 * * *"], 18, Level::NEWEST);
+    }
+
+    #[test]
+    fn a_change_of_calendars_hides_no_move() {
+        for shift in [None, Some(Shift::Next)] {
+            let rules = CalendarRules::new(Vec::new(), vec!["holidays".into()], shift);
+            let mixed = ["0 9-12 * * *", "10,50 3-9 * * *"];
+            for (expressions, daily) in [(&["0 9 * * *"][..], 1), (&["0 9-12 * * *"], 4), (&mixed, 18)] {
+                for (new_zone, hours) in NEW_ZONES.into_iter().flat_map(|zone| (0..30).map(move |hours| (zone, hours)))
+                {
+                    let fires = fire_on_calendars(expressions, &rules, hours, new_zone, Level::NEWEST);
+                    assert_eq!(fires.len(), 4 * daily, "{expressions:?} {shift:?} {new_zone} {hours}: {fires:?}");
+                }
+            }
+        }
     }
 
     #[test]

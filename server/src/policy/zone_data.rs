@@ -48,12 +48,22 @@ pub fn moved(task: &TaskState, plan: &Plan, restored: Option<Restored>) -> Optio
     moved_with_rest(task, plan, restored).0
 }
 
+/// Returns whether a change of calendars may have shifted another occurrence into the place of the stored one.
+pub fn is_stale(task: &TaskState, plan: &Plan) -> bool {
+    let until = task.decided_until;
+    let change = plan.calendar_change().filter(|change| plan.has_shift() && until <= change.at);
+    let Some((change, stored)) = change.zip(task.next) else { return false };
+    let Some(moves) = recorded_moves(task, plan).filter(|moves| !moves.is_empty()) else { return true };
+    let before_stored = stored.scheduled_at.saturating_sub(Millis(1));
+    plan.next_moved(until, change.at.min(before_stored), &moves).0 != plan.next_moved(until, before_stored, &moves).0
+}
+
 /// Like [`moved`], and also returns the moves that remain with the occurrence.
 fn moved_with_rest(task: &TaskState, plan: &Plan, restored: Option<Restored>) -> (Option<Next>, Moves) {
     let until = task.decided_until;
-    // The stored occurrence may come from earlier calendars.
-    let is_stale = plan.calendar_change().is_some_and(|change| until <= change.at);
-    let Some(stored) = task.next.filter(|_| !is_stale).map(|next| next.scheduled_at) else { return Default::default() };
+    let Some(stored) = task.next.filter(|_| !is_stale(task, plan)).map(|next| next.scheduled_at) else {
+        return Default::default();
+    };
     match recorded_moves(task, plan) {
         Some(moves) if moves.is_empty() => Default::default(),
         Some(moves) => {

@@ -63,9 +63,9 @@ impl Plan {
     /// Returns the first occurrence that the old offsets put after `after`, and the moves that remain with it. Its
     /// instant is after `decided_until`.
     pub fn next_moved(&self, decided_until: Timestamp, after: Timestamp, moves: &Moves) -> (Option<Next>, Moves) {
-        let schedules = 0..self.rules.len();
+        let (schedules, moved) = (0..self.rules.len(), self.with_covered_moved(moves));
         let new: Vec<_> =
-            schedules.clone().map(|it| self.undecided_of(it, later_by(after, moves.of(it)), moves)).collect();
+            schedules.clone().map(|it| moved.undecided_of(it, later_by(after, moves.of(it)), moves)).collect();
         let old: Vec<_> = schedules.clone().map(|it| new[it].map(|at| later_by(at, -moves.of(it)))).collect();
         let Some(first) = new.iter().flatten().copied().min() else { return (None, Moves::default()) };
         let remaining = schedules.map(|it| {
@@ -84,7 +84,18 @@ impl Plan {
 
     /// Returns whether calendars exclude an occurrence that may have an old offset.
     pub fn excludes_moved(&self, at: Timestamp, moves: &Moves) -> bool {
-        self.excludes(at) && moves.0.iter().all(|seconds| self.excludes(later_by(at, *seconds)))
+        self.excludes(at)
+            && moves.0.iter().all(|seconds| self.with_covered_moved(moves).excludes(later_by(at, *seconds)))
+    }
+
+    /// Gives the occurrences that have run their new instants. Their old ones may now be those of undecided occurrences.
+    fn with_covered_moved(&self, moves: &Moves) -> Self {
+        let mut plan = self.clone();
+        for range in plan.calendars.iter_mut().flat_map(|calendars| &mut calendars.covered.0) {
+            let seconds = moves.of(range.schedule as usize);
+            (range.first, range.last) = (later_by(range.first, seconds), later_by(range.last, seconds));
+        }
+        plan
     }
 
     /// Returns a schedule's next occurrence. One that has moved may now lie before the version was written.

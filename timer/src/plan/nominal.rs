@@ -89,6 +89,11 @@ impl Plan {
         OwnOccurrences { plan: self, index, covered: &[] }
     }
 
+    /// Returns whether a schedule has an occurrence at an instant without any shift.
+    pub fn is_own(&self, at: Timestamp) -> bool {
+        (0..self.rules.len()).any(|index| self.all_own(index).next_after(just_before(at)) == Some(at))
+    }
+
     /// Returns the occurrences of one schedule that a fire at `at` runs. A fire of the schedule's own takes nothing
     /// from the future, so a daily task still runs on a holiday that becomes a working day again.
     fn run_by(&self, index: usize, at: Timestamp) -> Vec<Timestamp> {
