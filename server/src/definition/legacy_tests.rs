@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use campanile_model::{Command, Decision, Entry, Level, Partition, PutMode, PutTask, Rule, Schedule, TaskStatus};
+use campanile_model::{
+    CalendarRules, Command, Decision, Entry, Level, Partition, PutMode, PutTask, Retention, Rule, Schedule, TaskStatus,
+};
 use campanile_raft::Prepare;
-use campanile_store::Store;
 use campanile_store::engine::MemDisk;
+use campanile_store::{LedgerExcess, Store, TrimCursor};
 use campanile_timer::Anchors;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -38,12 +40,26 @@ struct Cluster {
 
 impl Cluster {
     fn new(expression: &str, is_old: bool) -> Self {
+        let mut cluster = Self::without_task(expression);
+        cluster.edit(hour(0), is_old);
+        cluster
+    }
+
+    fn with_holiday(expression: &str, date: &str) -> Self {
+        let mut cluster = Self::without_task(expression);
+        cluster.set_holiday(hour(0), date);
+        let rules = CalendarRules::new(Vec::new(), vec!["holidays".into()], None);
+        cluster.spec.schedules = vec![cluster.spec.schedules[0].clone().with_calendars(rules)];
+        cluster.edit(hour(0), true);
+        cluster
+    }
+
+    fn without_task(expression: &str) -> Self {
         let store = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap();
         let old_plan = Plan::of(&in_zone(expression, "America/Bogota"), Anchors::new(hour(0), 0)).unwrap();
         let spec = webhook(in_zone(expression, "America/Havana"));
         let mut cluster = Self { store, index: 0, spec, old_plan, fires: Vec::new() };
         cluster.apply(hour(0), (2..=Level::V18.0).map(|to| Command::RaiseLevel { to: Level(to) }).collect());
-        cluster.edit(hour(0), is_old);
         cluster
     }
 
@@ -79,17 +95,51 @@ impl Cluster {
         self.apply(now, commands);
     }
 
+    fn task(&self) -> TaskState {
+        self.store.view().find_task(&named("a")).unwrap().unwrap()
+    }
+
+    fn cancel_runs(&mut self, now: Timestamp) {
+        let view = self.store.view();
+        let entries = view.oldest_ledger_rows(self.task().id, 1000).unwrap();
+        let runs = entries.iter().filter_map(|entry| view.run(entry.run?).unwrap());
+        let live = runs.filter(|run| !run.state.is_finished());
+        self.apply(now, live.map(|run| Command::CancelRun { namespace: "default".into(), run: run.id }).collect());
+    }
+
+    /// Removes all that a retention of no runs removes.
+    fn purge(&mut self, now: Timestamp, is_old: bool) {
+        self.cancel_runs(now);
+        let view = self.store.view();
+        let task = TaskState { retention: Retention { runs: 0, age: Millis(0) }, ..self.task() };
+        let now = now.saturating_add(Millis(1));
+        let excess = if is_old {
+            view.ledger_excess(&task, None, TrimCursor::default(), now, 1000)
+        } else {
+            PlanCache::default().ledger_excess(&view, &task, TrimCursor::default(), now, 1000)
+        };
+        let LedgerExcess { entries, before, .. } = excess.unwrap();
+        self.apply(now, vec![Command::CompactLedger { task: task.id, entries, before }]);
+    }
+
+    fn set_holiday(&mut self, now: Timestamp, date: &str) {
+        let calendar = serde_json::from_value(serde_json::json!({ "dates": [date] })).unwrap();
+        self.apply(now, vec![Command::PutCalendar { namespace: "default".into(), name: "holidays".into(), calendar }]);
+    }
+
+    fn decide(&mut self, now: Timestamp, is_old: bool) {
+        let (view, task) = (self.store.view(), self.task());
+        let compiled = PlanCache::default().get(&view, &task).unwrap();
+        let plan = if is_old { &self.old_plan } else { &compiled.plan };
+        let lines = decide(&task, &self.spec, plan, now, None, view.level()).lines;
+        let fired = lines.iter().filter(|item| item.decision == Decision::Fire);
+        self.fires.extend(fired.map(|item| item.scheduled_at));
+        self.apply(now, vec![Command::Fire { lines }]);
+    }
+
     fn run_until(&mut self, end: Timestamp, is_old: bool) {
-        loop {
-            let view = self.store.view();
-            let task = view.find_task(&named("a")).unwrap().unwrap();
-            let Some(now) = task.next.map(|next| next.due_at).filter(|now| *now <= end) else { return };
-            let compiled = PlanCache::default().get(&view, &task).unwrap();
-            let plan = if is_old { &self.old_plan } else { &compiled.plan };
-            let lines = decide(&task, &self.spec, plan, now, None, view.level()).lines;
-            let fired = lines.iter().filter(|item| item.decision == Decision::Fire);
-            self.fires.extend(fired.map(|item| item.scheduled_at));
-            self.apply(now, vec![Command::Fire { lines }]);
+        while let Some(now) = self.task().next.map(|next| next.due_at).filter(|now| *now <= end) {
+            self.decide(now, is_old);
         }
     }
 }
@@ -133,4 +183,36 @@ fn a_day_that_began_with_the_new_zone_data_gets_no_further_run() {
     cluster.edit(hour(14), false);
     cluster.run_until(hour(48), false);
     assert_eq!(cluster.fires, [13, 14, 15, 16, 37, 38, 39, 40].map(hour));
+}
+
+#[test]
+fn a_purge_changes_no_days_runs() {
+    for (upgrade, first_day) in [(0, [13, 14, 15, 16]), (15, [14, 15, 16, 17])] {
+        let mut cluster = Cluster::new("0 9-12 * * *", upgrade > 0);
+        for now in 1..48 {
+            cluster.run_until(hour(now), now <= upgrade);
+            cluster.purge(hour(now), now <= upgrade);
+        }
+        assert_eq!(cluster.fires, [first_day.map(hour), [37, 38, 39, 40].map(hour)].concat());
+        assert_eq!(cluster.task().lines, 1, "the day's first entry stays");
+
+        cluster.apply(hour(48), vec![Command::RaiseLevel { to: Level::NEWEST }]);
+        cluster.run_until(hour(61), false);
+        cluster.purge(hour(61), false);
+        assert_eq!(cluster.task().lines, 0, "the recorded offsets replace it");
+    }
+}
+
+#[test]
+fn a_change_of_calendars_around_an_upgrade_costs_no_run() {
+    for (expression, daily) in [("0 9 * * *", 1), ("0 9-12 * * *", 4)] {
+        for (change, upgrade) in (12..18).flat_map(|change| [(change, change), (change, change + 1)]) {
+            let mut cluster = Cluster::with_holiday(expression, "2027-12-24");
+            cluster.run_until(hour(change), true);
+            cluster.set_holiday(hour(change).saturating_add(Millis(1)), "2027-12-25");
+            cluster.run_until(hour(upgrade), true);
+            cluster.run_until(hour(48), false);
+            assert_eq!(cluster.fires.len(), 2 * daily, "{expression} at {change}, {upgrade}: {:?}", cluster.fires);
+        }
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use campanile_model::{Next, Rejection, TaskId, TaskSpec, TaskState, Timestamp};
 use campanile_seam::{knob, probe_fill, sometimes};
-use campanile_store::{StoreError, View};
+use campanile_store::{LedgerExcess, StoreError, TrimCursor, View};
 use campanile_timer::{Anchors, Calendars, Plan};
 
 use super::calendar_cache::CalendarCache;
@@ -145,6 +145,31 @@ impl PlanCache {
             Err(PlanError::Store(error)) => Err(error),
             Err(PlanError::Compile { .. } | PlanError::Missing { .. }) => Ok(false),
         }
+    }
+
+    /// Returns an occurrence whose ledger entry must outlast the task's retention. Without the entry, the next leader
+    /// would conclude that release 0.5 has passed over the occurrence.
+    pub fn needed_occurrence(&self, view: &View, state: &TaskState) -> Result<Option<Timestamp>, StoreError> {
+        if state.next.is_none() || state.details.zone_offsets.is_some() {
+            return Ok(None);
+        }
+        match self.get(view, state) {
+            Ok(compiled) => Ok(compiled.plan.new_occurrences(state.decided_until).map(|new| new.last)),
+            Err(PlanError::Store(error)) => Err(error),
+            Err(PlanError::Compile { .. } | PlanError::Missing { .. }) => Ok(None),
+        }
+    }
+
+    /// Finds at most `max` ledger entries that the retention of `task` no longer keeps, and that no plan needs.
+    pub fn ledger_excess(
+        &self,
+        view: &View,
+        task: &TaskState,
+        from: TrimCursor,
+        now: Timestamp,
+        max: usize,
+    ) -> Result<LedgerExcess, StoreError> {
+        view.ledger_excess(task, self.needed_occurrence(view, task)?, from, now, max)
     }
 
     /// Returns the plan of a version that is about to be replaced. A definition that does not compile gets an empty

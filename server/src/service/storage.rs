@@ -54,8 +54,11 @@ impl Service {
         let mut purged = PurgedRuns::default();
         let mut cursor = TrimCursor::default();
         loop {
+            let plans = self.plans.clone();
             let search = self.read(namespace, move |view| match view.task(task)? {
-                Some(task) => Ok(view.excess_of(&TaskState { retention, ..task }, cursor, now, limits::PAGE_ITEMS)?),
+                Some(task) => {
+                    Ok(plans.ledger_excess(view, &TaskState { retention, ..task }, cursor, now, limits::PAGE_ITEMS)?)
+                }
                 None => Ok(LedgerExcess::default()),
             });
             let LedgerExcess { entries, before, next, has_more, .. } = search.await?;

@@ -60,12 +60,6 @@ pub struct LedgerExcess {
 }
 
 impl View {
-    /// Finds at most `max` entries to remove.
-    pub fn ledger_excess(&self, id: TaskId, from: TrimCursor, now: Timestamp, max: usize) -> StoreResult<LedgerExcess> {
-        let nothing = LedgerExcess { next: from, again: from, ..LedgerExcess::default() };
-        self.task(id)?.map_or(Ok(nothing), |task| self.excess_of(&task, from, now, max))
-    }
-
     /// Reads `max` tasks after one. Returns those that have more entries than their retention's number of runs, and the
     /// task after which to continue.
     pub fn tasks_over_retention(&self, after: TaskId, max: usize) -> StoreResult<(Vec<TaskId>, Option<TaskId>)> {
@@ -81,10 +75,12 @@ impl View {
         Ok((found, None))
     }
 
-    /// Like [`Self::ledger_excess`], by the retention of `task`, which may differ from the stored one.
-    pub fn excess_of(
+    /// Finds at most `max` entries to remove by the retention of `task`, which may differ from the stored one. The entry
+    /// of the occurrence `needed` stays.
+    pub fn ledger_excess(
         &self,
         task: &TaskState,
+        needed: Option<Timestamp>,
         from: TrimCursor,
         now: Timestamp,
         max: usize,
@@ -131,6 +127,8 @@ impl View {
             let is_live = run.as_ref().is_some_and(|run| !run.state.is_finished());
             let is_kept = run.as_ref().map_or(Ok(false), |run| self.is_kept_failure(run, task, now))?;
             let is_held = run.as_ref().map_or(Ok(false), |run| self.is_held_run(run))?;
+            let is_needed =
+                key.origin == Origin::Schedule && needed.is_some_and(|at| (key.scheduled_at..=last).contains(&at));
             let is_counted = match run.as_ref().filter(|run| run.details.is_counted) {
                 Some(run) => (is_live && run.counts_while_live()) || self.is_open_failure(run, task)?,
                 None => false,
@@ -139,7 +137,7 @@ impl View {
             found.next.after = Some(key);
             if is_kept && is_counted {
                 found.next.failed += 1;
-            } else if is_kept || is_live || is_held {
+            } else if is_kept || is_live || is_held || is_needed {
                 found.next.others += 1;
             } else {
                 found.entries.push((key.scheduled_at, key.origin));

@@ -127,9 +127,12 @@ async fn collect_garbage(
         }
     }
     for task in tasks {
-        while let Some((before, lines)) =
-            ledger_excess(&context.replica.store().view(), task, context.replica.retention_time())?
-        {
+        loop {
+            let view = context.replica.store().view();
+            let Some(state) = view.task(task)? else { break };
+            let Some((before, lines)) = ledger_excess(&view, task, context.replica.retention_time())? else { break };
+            let before = context.plans.needed_occurrence(&view, &state)?.map_or(before, |needed| before.min(needed));
+            drop(view);
             let max_lines = lines.min(max_removed);
             let done = propose(context, Command::TrimLedger { task, before, max_lines }).await;
             if done < max_removed {

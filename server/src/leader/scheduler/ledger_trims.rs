@@ -8,6 +8,7 @@ use campanile_seam::{self as seam, knob};
 use campanile_store::{LedgerExcess, StoreResult, TrimCursor, View};
 
 use super::Context;
+use crate::definition::plan_cache::PlanCache;
 
 /// Maximum ledger entries or idempotency keys that one log entry removes.
 pub(super) const REMOVED_PER_ENTRY: u32 = 1000;
@@ -44,8 +45,9 @@ pub(super) async fn trim_ledgers(
     let mut next_trims = Vec::new();
     while !waiting.is_empty() {
         let (view, now) = (context.replica.store().view(), context.replica.retention_time());
+        let plans = context.plans.clone();
         let found;
-        (found, waiting) = seam::run_blocking(move || (find_excess(&view, &mut waiting, now), waiting)).await?;
+        (found, waiting) = seam::run_blocking(move || (find_excess(&view, &plans, &mut waiting, now), waiting)).await?;
         let found = found?;
         let mut replies = propose(context, &found).await.into_iter();
         let view = context.replica.store().view();
@@ -73,12 +75,20 @@ pub(super) async fn trim_ledgers(
 }
 
 /// Takes the first trims, until they fill a log entry.
-fn find_excess(view: &View, waiting: &mut VecDeque<Trim>, now: Timestamp) -> StoreResult<Vec<(Trim, LedgerExcess)>> {
+fn find_excess(
+    view: &View,
+    plans: &PlanCache,
+    waiting: &mut VecDeque<Trim>,
+    now: Timestamp,
+) -> StoreResult<Vec<(Trim, LedgerExcess)>> {
     let (mut found, mut room) = (Vec::new(), knob!(RemovedPerEntry, REMOVED_PER_ENTRY) as usize);
     while room > 0
         && let Some(trim) = waiting.pop_front()
     {
-        let excess = view.ledger_excess(trim.task, trim.cursor, now, room)?;
+        let excess = match view.task(trim.task)? {
+            Some(task) => plans.ledger_excess(view, &task, trim.cursor, now, room)?,
+            None => LedgerExcess::default(),
+        };
         room -= excess.entries.len();
         found.push((trim, excess));
     }
