@@ -6,9 +6,9 @@
 //!    lease is counted from the last time that a quorum confirmed the leader. So all leases of a leader without a
 //!    quorum expire before the next leader may declare a node lost. A lease is valid only after its holder has applied
 //!    the log index at which it was granted, so a fenced node learns of its fence before it delivers again.
-//! 3. The leader's own lease is its leadership, and ends before another node can be elected. It also ends when the
-//!    leader transfers leadership, or proposes its own removal from the voters: a sole remaining voter elects itself at
-//!    once. A leader that is the only voter is its own quorum, and is always confirmed.
+//! 3. The leader's own lease is its leadership: it starts no delivery once another node can be elected. The lease also
+//!    ends when the leader transfers leadership, or proposes its own removal from the voters: a sole remaining voter
+//!    elects itself at once. A leader that is the only voter is its own quorum, and is always confirmed.
 //! 4. A leader that receives no heartbeats from a quorum of the voters for some time steps down. Otherwise a one-way
 //!    partition could block the cluster: its appends would prevent elections while no proposal reaches it. Nodes that
 //!    cannot reach it do not vote for it either ([`crate::peer_server`]). A leader also steps down if no quorum
@@ -43,7 +43,7 @@ use crate::cluster_time::{Correction, RetentionTime};
 use crate::config::Timing;
 use crate::leaderless::LeaderlessTimer;
 use crate::leadership::{Leadership, address_of};
-use crate::leases::{Leases, may_start};
+use crate::leases::{Leases, may_start, own_lease};
 use crate::levels::Levels;
 use crate::liveness::{Liveness, PeerStatus};
 use crate::network::client::{Peers, Traffic};
@@ -230,15 +230,15 @@ impl Heartbeats {
         let now = inner.clock.instant();
         let leadership = *inner.leadership.borrow();
         if leadership.is_leader {
-            // No voter accepts a candidate until `election_max` has passed since its last contact with the leader.
             let state = inner.state();
             let (is_holder, granted_at) = state.leases.grant_for(inner.node, inner.incarnation);
             let is_up = state.term == leadership.term && is_holder && granted_at <= applied;
             let resigned = state.leases.has_resigned(leadership.term);
             drop(state);
-            // A transfer target is elected without that delay, and so is a sole remaining voter.
+            // A transfer target is elected without any delay, and so is a sole remaining voter.
             let is_replaceable = resigned || inner.is_non_voter();
-            let duration = if planted!(LeadsTooLong) { inner.timing.lease } else { inner.timing.election_max };
+            let duration =
+                if planted!(LeadsTooLong) { inner.timing.lease } else { own_lease(inner.timing.election_max) };
             let until = if is_replaceable { now } else { inner.confirmed_until(duration, now) };
             if !is_up {
                 return false;

@@ -82,6 +82,15 @@ impl Leases {
     }
 }
 
+/// Returns how long a leader's own lease lasts after a quorum has confirmed it.
+///
+/// No voter accepts a candidate for `election_max`. Deliveries may start in that time, less a tenth for clock drift.
+/// The margin comes on top, because a confirmation over slow links is already most of `election_max` old. That is safe:
+/// a new leader waits longer than the margin before it fences the previous one.
+pub fn own_lease(election_max: Duration) -> Duration {
+    election_max * 9 / 10 + LEASE_MARGIN
+}
+
 /// Whether a delivery may start under a lease that ends `until`.
 pub fn may_start(now: Instant, until: Instant) -> bool {
     now + LEASE_MARGIN < until

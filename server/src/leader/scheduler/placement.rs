@@ -24,7 +24,8 @@ use super::{Context, Proposal, Source, proposals::Proposals};
 const JOIN_MAX_SILENCE: Duration = Duration::from_secs(1);
 /// A node that has been silent for this long may be gone, and gets no additional shards.
 const SUSPECT_AFTER: Duration = Duration::from_millis(500);
-/// How long a new leader waits for a heartbeat from the previous leader.
+/// How long a new leader waits for a heartbeat from the previous leader. It must exceed the margin at the end of a
+/// lease, in which that leader may still be sending.
 const PREVIOUS_LEADER_GRACE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Placement {
