@@ -374,7 +374,7 @@ async fn refuses_to_start_with_data_of_another_node_or_cluster() {
     attached.write_file("node.json", other_identity.as_bytes()).unwrap();
     let refused = start_error(&other).await;
     assert!(matches!(refused, StartError::OtherLog { found: NodeId(1), configured: NodeId(2) }), "{refused}");
-    attached.write_file("node.json", &identity).unwrap();
+    disk.attach().write_file("node.json", &identity).unwrap();
 
     // The same disk among nodes of another cluster.
     let mut others = Cluster::start(1).await;
@@ -436,8 +436,6 @@ async fn a_second_cluster_blocks_a_start_only_without_a_majority() {
     cluster.host(3).kill().await;
     let refused = start_error(cluster.host(2)).await;
     assert!(matches!(refused, StartError::OtherCluster { peer: NodeId(1), .. }), "{refused}");
-    // The process ends with its refusal, which closes the databases.
-    cluster.host(2).disk.power_off();
     // Members that start together find each other.
     futures::future::join_all(cluster.hosts.values_mut().skip(1).map(Host::start)).await;
     cluster.host(3).kill().await;
@@ -454,10 +452,10 @@ async fn start_error(host: &Host) -> StartError {
         std::sync::Arc::new(PrepareManual),
         host.clock.clone(),
     );
-    match started.await {
-        Ok(_) => panic!("node {} started unexpectedly", host.id),
-        Err(error) => error,
-    }
+    let Err(error) = started.await else { panic!("node {} started unexpectedly", host.id) };
+    // The process ends with its refusal, which closes the databases.
+    host.disk.power_off();
+    error
 }
 
 #[tokio::test(flavor = "multi_thread")]
