@@ -157,6 +157,13 @@ class Guards(BooksCase):
         self.assertTrue(shown["note"]["stale"])
         self.expect_effects("reserve", "note", "load", "free", "reserve", "load")
 
+    def test_a_plan_says_that_force_resends_work_and_then_repeats_it(self):
+        run = self.failed({"reserve": self.reserve(), "ship": self.hook("ship", "reserve")}, ship="closed")
+        self.assertNotIn("new id", self.cli("run", "retry", run, "--dry-run"))
+        self.assertRegex(self.cli("run", "retry", run, "--dry-run", "--force"), r"ship .* resend .* under a new id")
+        self.retried(run, "succeeded", None, force=True)
+        self.expect_effects("reserve", "ship", "free", "reserve", "ship")
+
     def test_force_repeats_work_in_doubt_that_is_at_most_once_only_once(self):
         self.put("text", self.books.target("text"), delivery="at_most_once", retry=ONCE)
         steps = {"reserve": self.reserve(), "text": step("reserve", task="text")}

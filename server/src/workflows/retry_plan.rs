@@ -514,9 +514,9 @@ impl Planner<'_> {
             if row.history.undoes_first { Plan::UndoFirst } else { moved.or(guard).unwrap_or_else(|| plan(work)) };
         let mut line = describe(&name, planned, work.state);
         let is_kept = matches!(planned, Plan::Keep | Plan::KeepStale);
-        let is_repeat = planned == Plan::Resend
-            && work.state == WorkState::InDoubt
-            && !view.chains().runs_after_resend(run, step, &row)?;
+        let is_resend = planned == Plan::Resend && work.state == WorkState::InDoubt;
+        let runs_again = is_resend && view.chains().runs_after_resend(run, step, &row)?;
+        let is_repeat = is_resend && !runs_again;
         if !is_dropped && (is_kept || is_repeat) && run.is_outlived(&step, &row, row.history.newest_before) {
             self.notes.outlived.push(name.clone());
             if planned == Plan::Keep {
@@ -549,6 +549,9 @@ impl Planner<'_> {
         }
         if step.races && matches!(planned, Plan::Run | Plan::Resend) {
             "unless another step is first".clone_into(&mut line.why);
+        }
+        if runs_again {
+            line.why.push_str("; after that it runs again under a new id, because a step before it was undone");
         }
         if let Some(child) = child.filter(|_| planned == Plan::Run && work.kind == WorkKind::Child) {
             "its child workflow goes on".clone_into(&mut line.why);
