@@ -79,7 +79,7 @@ impl Driver {
     ) -> Result<Option<RunId>, Error> {
         let newest = chain[chain.len() - 1];
         if request.force {
-            // Work that has an undo is undone before it is repeated, and work in doubt keeps its id.
+            // Work that has an undo is undone before it is repeated.
             self.record(OrderEvent::Excused { order: order.number, pieces: order.repeated_by_force() });
             return self.force(newest, request).await;
         }
@@ -161,7 +161,11 @@ impl Driver {
             }
             3 => self.retry_step_by_hand(run.id, order).await?,
             4 if is_exact => self.settle_by_books(order, run).await?,
-            5 if is_exact => (request.from, request.force) = (None, true),
+            5 if is_exact => {
+                (request.from, request.force) = (None, true);
+                let in_doubt = run.unsettled.iter().filter(|piece| piece.in_doubt).filter_map(|piece| piece.work_id);
+                self.books.lock().forced.extend(in_doubt.map(|id| (id, order.repeated_by_force())));
+            }
             _ => {}
         }
         order.can_succeed &= request.payload.is_none();

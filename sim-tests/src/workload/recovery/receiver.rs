@@ -37,6 +37,9 @@ pub struct Entries {
     pub voided: BTreeMap<u64, (Instant, RunId)>,
     /// Each order's pieces that were ever done.
     pub made: BTreeSet<(u64, String)>,
+    /// The ids that were in doubt at a forced retry, with the pieces that it may repeat. Their work counts as done before
+    /// that retry, whenever it arrives.
+    pub forced: BTreeMap<OccurrenceId, Vec<String>>,
 }
 
 impl Books {
@@ -142,7 +145,12 @@ impl Receiver {
             if may_fail && self.rng.random_bool(LOST_ANSWERS[usize::from(self.is_deep)]) {
                 self.unanswered.insert(run);
             }
+            let forced = books.forced.remove(&id).filter(|_| !ignores_id);
+            let excused = forced.map(|repeated| repeated.into_iter().filter(|piece| pieces.contains(piece)).collect());
             self.recorder.record(Event::Order(OrderEvent::Applied { order, pieces, is_undo, run, needs_approval }));
+            if let Some(pieces) = excused {
+                self.recorder.record(Event::Order(OrderEvent::Excused { order, pieces }));
+            }
         }
         let is_unanswered = self.unanswered.contains(&run);
         let output = books.outputs.get(&id).filter(|_| !is_unanswered).cloned();
