@@ -236,6 +236,39 @@ mod tests {
     }
 
     #[test]
+    fn an_update_that_keeps_a_used_up_count_has_no_occurrence() {
+        use campanile_model::api::Change;
+        use campanile_model::{Schedule, TaskStatus};
+
+        use super::super::testing::{Script, TASK, fired, put_with, second};
+        use crate::history::{Event, TaskRow};
+
+        let row = |index, version, until_s, fires| {
+            Event::Task(TaskRow {
+                index,
+                task: TASK,
+                name: "a".into(),
+                version,
+                status: if fires == 0 { TaskStatus::Active } else { TaskStatus::Finished },
+                next: None,
+                decided_until: second(until_s),
+                remaining: Some(u32::from(fires == 0)),
+                tally: Tally { fired: fires, ..Tally::default() },
+            })
+        };
+        let schedules = vec![Schedule::At(second(1)), Schedule::At(second(2))];
+        let put = |count| put_with(|spec| (spec.schedules, spec.remaining) = (schedules.clone(), Some(count)));
+        let updated_to = |count| {
+            let script = Script::new().invoke(1, put(1)).entry(3).event(row(3, 1, 0, 0)).wrote(1, Change::Created, 1);
+            let script = script.at(1000).entry(4).event(row(4, 1, 1, 1)).row(&fired(4, 1));
+            script.at(3000).invoke(2, put(count)).entry(5).event(row(5, 2, 3, 1)).wrote(2, Change::Updated, 2).done()
+        };
+        let held = check(&updated_to(1));
+        assert!(matches!(held, Finding::Held { .. }), "{held:?}");
+        assert!(violation_text(&check(&updated_to(2))).contains("under version 2 that is in no ledger entry"));
+    }
+
+    #[test]
     fn occurrence_delayed_by_jitter_passes_to_the_next_version() {
         let finding = check(&jittered_update(true));
         assert!(matches!(finding, Finding::Held { .. }), "{finding:?}");

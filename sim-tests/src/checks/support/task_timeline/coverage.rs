@@ -151,6 +151,14 @@ pub fn stays_exhausted(timeline: &TaskTimeline, position: usize) -> bool {
     (is_known || version.next.is_none()) && version.specs.iter().copied().any(inherits)
 }
 
+/// Returns whether a version has inherited a count of `remaining` that is used up. Below level 17, the count restarts.
+fn keeps_used_count(timeline: &TaskTimeline, position: usize, spec: &TaskSpec) -> bool {
+    let Some(previous) = position.checked_sub(1) else { return false };
+    let (version, before) = (&timeline.versions[position], &timeline.versions[previous]);
+    let keeps_count = |old: &&TaskSpec| keeps_schedule(old, spec) && old.remaining == spec.remaining;
+    before.is_exhausted && version.is_exhausted && version.next.is_none() && before.specs.iter().any(keeps_count)
+}
+
 /// Returns the occurrences of one version of a task. `open_until` limits them for a version that has not ended.
 pub fn expected(
     timeline: &TaskTimeline,
@@ -159,7 +167,7 @@ pub fn expected(
     open_until: Timestamp,
 ) -> Result<Vec<Expected>, oracle::ParseError> {
     let version = &timeline.versions[position];
-    if version.starts_finished {
+    if version.starts_finished || keeps_used_count(timeline, position, spec) {
         return Ok(Vec::new());
     }
     let after = decided_before(timeline, position).max(timeline.checkable_after);
