@@ -74,6 +74,8 @@ struct Monitor<'h> {
     excusing_faults: BTreeSet<usize>,
     /// Nodes that report being a ready leader, and since when.
     leaders: BTreeMap<NodeId, u64>,
+    /// When each term's leader was elected. It is ready only once it has reached a majority.
+    elections: BTreeMap<u64, u64>,
     /// When a leader that could have handed over shut down gracefully.
     leader_stopped_at: Option<u64>,
     /// When a leader crashed, if nothing else was wrong then or since.
@@ -111,6 +113,7 @@ impl<'h> Monitor<'h> {
             voters: founders,
             excusing_faults: BTreeSet::new(),
             leaders: BTreeMap::new(),
+            elections: BTreeMap::new(),
             leader_stopped_at: None,
             leader_died_at: None,
             majorities: majorities(founders),
@@ -156,7 +159,11 @@ impl<'h> Monitor<'h> {
             Event::FaultEnds { id } => {
                 self.excusing_faults.remove(id);
             }
-            Event::Raft(state) if !state.leads => {
+            Event::Raft(state) if state.leads => {
+                self.elections.entry(state.term).or_insert(t);
+                return;
+            }
+            Event::Raft(state) => {
                 if self.leaders.remove(&state.node).is_none() {
                     return;
                 }
@@ -246,7 +253,8 @@ impl<'h> Monitor<'h> {
                 }
                 let others = self.voters.iter().filter(|other| **other != node);
                 let since = others.map(|other| self.cut_links.get(&(*other, node)).copied().unwrap_or(u64::MAX)).max();
-                let unreachable_for = since.map_or(0, |since| self.now.saturating_sub(since));
+                let elected_at = self.elections.get(term).copied().unwrap_or(self.now);
+                let unreachable_for = since.map_or(0, |since| elected_at.saturating_sub(since));
                 self.report.check(
                     unreachable_for < allowances::UNREACHABLE_CANDIDATE.in_world(self.world),
                     self.now,
@@ -476,6 +484,9 @@ mod tests {
         accepts(NAME, elected(1_999));
         refuses(NAME, elected(2_040).slow());
         accepts(NAME, elected(2_039).slow());
+        // A leader that has waited for its majority was elected earlier.
+        let waiting = three().at(1_000).killed(1).raft(2, 2, |state| state.leads = true);
+        accepts(NAME, leads(cut_links(waiting, &deaf).at(4_000), 2, 2));
         // One node that reaches the candidate is enough.
         accepts(NAME, leads(cut_links(three(), &deaf[..1]).at(2_900).killed(1).at(3_000), 2, 2));
     }
