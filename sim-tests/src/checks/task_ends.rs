@@ -64,6 +64,10 @@ fn may_apply_at(windows: &RequestWindows, name: &str, t: u64) -> bool {
     windows.get(name).into_iter().flatten().any(|(from, to)| *from <= t && t <= *to)
 }
 
+fn next_occurrence(row: &TaskRow) -> Option<Timestamp> {
+    row.next.map(|next| next.scheduled_at)
+}
+
 /// The state of the log replay.
 struct Replay<'f, 'h> {
     facts: &'f Facts<'h>,
@@ -190,7 +194,10 @@ impl<'h> Replay<'_, 'h> {
         if is_new {
             let left = task.initial_remaining.map(|initial| initial.saturating_sub(task.fires));
             (task.version_at, task.fires, task.failures, task.auto_paused_at) = (stamp, 0, 0, None);
-            task.since = if keeps_schedule { task.since } else { stamp };
+            // An occurrence that jitter is delaying passes to the new version, which then begins just before it.
+            let delayed = before.and_then(next_occurrence).filter(|at| Some(*at) == next_occurrence(row));
+            let begins = delayed.map_or(stamp, |at| stamp.min(at.saturating_sub(Millis(1))));
+            task.since = if keeps_schedule { task.since } else { begins };
             task.initial_remaining = match spec.zip(keeps_count) {
                 Some((_, true)) => left,
                 Some((spec, false)) => spec.remaining,
