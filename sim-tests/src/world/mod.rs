@@ -460,7 +460,9 @@ impl ChurnMachine {
     /// Stops the workload and waits for it to clean up, which is quick in a converged cluster.
     async fn finish(self, nemesis: &mut Nemesis, recorder: &Recorder) {
         self.stop.store(true, Ordering::Relaxed);
-        for _ in 0..MAX_ATTEMPTS * 3 {
+        // A round that has just begun needs about this many commits.
+        let delay = nemesis.cluster.world.commits(40).to_std();
+        for _ in 0..MAX_ATTEMPTS * 3 + delay.div_duration_f32(RETRY_DELAY) as u32 {
             if self.task.is_finished() {
                 return;
             }

@@ -57,14 +57,30 @@ impl WorkloadMachine {
     pub fn recovery(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
         let (rng, nodes) = (generate::recovery_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
         Some(Self::start("recovery", "10.0.8.8", |stop| {
-            recovery::run(Kind::Workflows, nodes, scenario.workload.deep, rng, recorder.clone(), stop)
+            recovery::run(
+                Kind::Workflows,
+                nodes,
+                scenario.workload.deep,
+                scenario.world.clone(),
+                rng,
+                recorder.clone(),
+                stop,
+            )
         }))
     }
 
     pub fn functions(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
         let (rng, nodes) = (generate::function_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
         Some(Self::start("functions", "10.0.8.20", |stop| {
-            recovery::run(Kind::Functions, nodes, scenario.workload.deep, rng, recorder.clone(), stop)
+            recovery::run(
+                Kind::Functions,
+                nodes,
+                scenario.workload.deep,
+                scenario.world.clone(),
+                rng,
+                recorder.clone(),
+                stop,
+            )
         }))
     }
 

@@ -239,7 +239,9 @@ fn bounds(scenario: &Scenario, seed: u64) -> Bounds {
             let mut rng = SmallRng::seed_from_u64(world_seed(seed) ^ xxhash_rust::xxh3::xxh3_64(name.as_bytes()));
             if rng.random_bool(share) {
                 let value = rng.random_range(bound.small()) * world::scale(*bound, &scenario.world);
-                bounds.insert(bound.name().to_owned(), value);
+                if world::allows(*bound, value, &scenario.world) {
+                    bounds.insert(bound.name().to_owned(), value);
+                }
             }
         }
         staged::set_bounds(scenario, seed, &mut bounds);

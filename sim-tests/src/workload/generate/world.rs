@@ -44,6 +44,7 @@ pub fn scale(bound: Bound, world: &World) -> u64 {
         Bound::CatchUpPerEntry
         | Bound::RemovedPerEntry
         | Bound::CancelsPerEntry
+        | Bound::RecoveryPage
         | Bound::FireItems
         | Bound::WaitingDecisions
         | Bound::OutcomeItems
@@ -56,6 +57,12 @@ pub fn scale(bound: Bound, world: &World) -> u64 {
         Bound::NodeLease => 1 + world.commits(2).0 / 1000,
         _ => 1,
     }
+}
+
+/// Returns whether work can succeed with this value. A worker's first heartbeat needs a commit, and may take a sixth of
+/// the time for confirming a claim.
+pub fn allows(bound: Bound, value: u64, world: &World) -> bool {
+    bound != Bound::ConfirmWithin || value >= world.commits(6).0
 }
 
 /// Draws a value, and often the limit itself.

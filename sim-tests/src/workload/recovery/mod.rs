@@ -30,6 +30,7 @@ use super::clients::MASTER_KEY;
 use super::nodes::{Nodes, RETRY_DELAY, is_transient, unless};
 use super::recorder::Recorder;
 use crate::history::{Event, OrderEvent};
+use crate::scenario::world::World;
 
 pub const NAMESPACE: &str = "recovery";
 /// The most runs in the chain of one order.
@@ -50,6 +51,7 @@ pub async fn run(
     kind: Kind,
     addresses: Vec<String>,
     is_deep: bool,
+    world: World,
     rng: SmallRng,
     recorder: Recorder,
     stop: Arc<AtomicBool>,
@@ -58,7 +60,7 @@ pub async fn run(
     let nodes = Nodes::new(addresses.clone(), namespace);
     let driver =
         Driver { nodes, is_deep, rng, recorder: recorder.clone(), books: Books::default(), stop, last_runs: 0 };
-    if let Err(error) = driver.run(kind, namespace, addresses).await {
+    if let Err(error) = driver.run(kind, namespace, addresses, &world).await {
         let (what, error) = (format!("the result of the {namespace} workload"), error.to_string());
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
@@ -77,11 +79,11 @@ struct Driver {
 }
 
 impl Driver {
-    async fn run(mut self, kind: Kind, namespace: &str, addresses: Vec<String>) -> Result<(), Error> {
+    async fn run(mut self, kind: Kind, namespace: &str, addresses: Vec<String>, world: &World) -> Result<(), Error> {
         let clients = if self.is_deep { DEEP_CLIENTS } else { 1 };
         let (rule, tasks) = match kind {
             Kind::Workflows => (Rule::RetryChains, definitions::all()),
-            Kind::Functions => (Rule::Functions, shop::definitions(clients)),
+            Kind::Functions => (Rule::Functions, shop::definitions(clients, world)),
         };
         if !self.nodes.wait_for(rule, &self.stop).await? {
             return Ok(());
@@ -91,7 +93,7 @@ impl Driver {
         if kind == Kind::Functions {
             let client = Client::builder(addresses).namespace(namespace).token(MASTER_KEY)?.build()?;
             let Self { rng, recorder, books, stop, .. } = self.fork();
-            let worker = shop::worker(client, rng, recorder, books, stop)?;
+            let worker = shop::worker(client, world, rng, recorder, books, stop)?;
             shop = Some(worker.handle());
             campanile_seam::spawn(worker.run());
         }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use campanile_client::{Client, Error, Job, JobError, Step, StepFailed, Wait, Worker};
-use campanile_model::{Json, TaskSpec, Token};
+use campanile_model::{Json, Millis, TaskSpec, Token};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::receiver::Books;
 use crate::history::{Event, OrderEvent};
+use crate::scenario::world::World;
 use crate::workload::generate::QUEUE;
 use crate::workload::recorder::Recorder;
 
@@ -30,7 +31,8 @@ pub const REFUNDED: &str = "the order was refunded";
 const LOST_ANSWERS: f64 = 0.3;
 
 /// The receiver of the recovery workload does the calls.
-pub fn definitions(clients: u64) -> Vec<(&'static str, TaskSpec)> {
+pub fn definitions(clients: u64, world: &World) -> Vec<(&'static str, TaskSpec)> {
+    let (timeout, deadline) = (Millis(4000 + world.commits(2).0), Millis(20_000 + world.commits(20).0));
     let (retry, limit) = (json!({"max_attempts": 2, "initial": "50ms"}), json!({"key": "shop", "limit": clients}));
     let retention = json!({"runs": 1, "age": "0s"});
     let specs = [
@@ -43,7 +45,7 @@ pub fn definitions(clients: u64) -> Vec<(&'static str, TaskSpec)> {
             FUNCTION,
             json!({
                 "target": {"queue": {"name": FUNCTION}}, "durable": {"calls": ["ship", COURIER]},
-                "timeout": "4s", "deadline": "20s", "retry": retry, "concurrency": limit, "retention": retention,
+                "timeout": timeout, "deadline": deadline, "retry": retry, "concurrency": limit, "retention": retention,
             }),
         ),
     ];
@@ -88,6 +90,7 @@ struct Shop(Arc<Mutex<Provider>>);
 
 pub fn worker(
     client: Client,
+    world: &World,
     rng: SmallRng,
     recorder: Recorder,
     books: Books,
@@ -95,7 +98,9 @@ pub fn worker(
 ) -> Result<Worker, Error> {
     let provider = Provider { rng, recorder, books, stop, made: BTreeSet::new(), stored: BTreeMap::new() };
     let shop = Shop(Arc::new(Mutex::new(provider)));
-    let builder = Worker::builder(client, "shop").queues([FUNCTION]).capacity(4).lease(Duration::from_secs(3));
+    // A heartbeat needs a commit, and may take a sixth of the lease.
+    let lease = Duration::from_secs(3) + world.commits(6).to_std();
+    let builder = Worker::builder(client, "shop").queues([FUNCTION]).capacity(4).lease(lease);
     let courier = shop.clone();
     builder
         .on_durable_task(COURIER, &[], move |job| courier.clone().send(job))
