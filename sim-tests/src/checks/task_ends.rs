@@ -367,6 +367,22 @@ mod tests {
     }
 
     #[test]
+    fn version_begins_before_an_occurrence_that_jitter_delays() {
+        let due = |at| Some(NextAt { scheduled_at: second(at), due_at: second(30) });
+        let changed = put_with(|spec| spec.schedules = vec![Schedule::At(second(10)), Schedule::Delay(Millis(3000))]);
+        let ends = |next| {
+            let script = created(|spec| spec.schedules = vec![Schedule::At(second(10))]).entry(3);
+            let script = script.event(Event::Task(TaskRow { next: due(10), ..row(3, Active, None) }));
+            let script = script.at(15_000).invoke(2, changed.clone()).entry(4);
+            let script = script.event(Event::Task(TaskRow { version: 2, next, ..row(4, Active, None) }));
+            let finished = TaskRow { version: 2, decided_until: second(13), ..row(5, Finished, None) };
+            script.wrote(2, Change::Updated, 2).at(30_000).entry(5).event(Event::Task(finished))
+        };
+        accepts(NAME, ends(due(10)));
+        refuses(NAME, ends(due(18)));
+    }
+
+    #[test]
     fn only_a_restored_task_may_start_finished() {
         let invoked = |begins| {
             let mut action = put();
