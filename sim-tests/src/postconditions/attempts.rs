@@ -36,7 +36,8 @@ pub(super) fn check(step: &Step) {
                 .any(|item| matches!(item.action, AttemptAction::Steps | AttemptAction::Parts | AttemptAction::Follow));
             for (_, item, before) in step.unique_items(lines, |item| item.run) {
                 let Some((before, run)) = before.zip(step.run(item.run)) else { continue };
-                let is_cancelled = run.state == RunState::Cancelled || cancel_deadline(run) != cancel_deadline(before);
+                let is_told_to_stop = cancel_deadline(before).is_none() && cancel_deadline(run).is_some();
+                let is_cancelled = run.state == RunState::Cancelled || is_told_to_stop;
                 if !(may_cancel_others && is_cancelled) {
                     check_decision(step, item, before, run);
                 }
