@@ -58,6 +58,8 @@ pub struct Tracker {
     workers: BTreeMap<WorkerName, WorkerState>,
     nodes: BTreeMap<NodeId, NodeState>,
     stored: RawRows,
+    /// Workflow runs that have something left to do. After a forced cancel, that outlasts the run's end.
+    open_workflows: BTreeSet<RunId>,
     /// The steps that have accepted a signal, with their workflow runs.
     signalled: BTreeSet<(RunId, String)>,
     /// The index of the entry that last changed each namespace's calendars.
@@ -89,6 +91,8 @@ struct Writes {
     runs: BTreeMap<RunId, Vec<Run>>,
     /// Rewritten rows of runs that had already ended.
     ended: Vec<Run>,
+    /// Workflow runs, each with whether it has nothing left to do.
+    workflows: BTreeMap<RunId, bool>,
     workers: BTreeMap<WorkerName, Option<WorkerState>>,
     nodes: BTreeMap<NodeId, NodeState>,
     /// Only the rows that the command changed.
@@ -176,6 +180,12 @@ impl Tracker {
                 false => self.runs.remove(&run.id),
             };
         }
+        for (run, is_done) in written.workflows {
+            match is_done {
+                true => self.open_workflows.remove(&run),
+                false => self.open_workflows.insert(run),
+            };
+        }
         for (name, row) in written.workers {
             match row {
                 Some(row) => self.workers.insert(name, row),
@@ -199,6 +209,7 @@ impl Writes {
                 Row::Detail(Detail::Spec(task, version, spec)) => written.specs.push(((task, version), *spec)),
                 Row::Detail(Detail::Worker(name, row)) => drop(written.workers.insert(name, row.map(|row| *row))),
                 Row::Detail(Detail::Ended(run)) => written.ended.push(*run),
+                Row::Detail(Detail::Workflow(run, is_done)) => drop(written.workflows.insert(run, is_done)),
                 Row::Detail(Detail::Stored(family, key, value)) => {
                     written.stored.write(Family::new(family), key, value)
                 }

@@ -38,11 +38,10 @@ fn run_cause(step: &Step, code: Code) -> Option<bool> {
         }
         // A part may be live, and so may the steps of a workflow run after a forced cancel.
         (Code::RunLive, _) => {
-            let may_be_stopping = ended.is_some_and(|run| {
-                let is_cancelled_workflow = run.is_workflow() && run.state == RunState::Cancelled;
-                run.shards().is_some() || is_cancelled_workflow || step.old_rows().has_open_steps(&run)
-            });
-            live.is_some() || is_delayed || may_be_stopping
+            live.is_some()
+                || is_delayed
+                || step.before.open_workflows.contains(&run)
+                || ended.is_some_and(|run| run.shards().is_some() || step.old_rows().has_open_steps(&run))
         }
         (Code::AlreadyRetried, _) => ended.is_some_and(|run| {
             run.details.retried_as.or(run.retry_of).is_some()

@@ -321,6 +321,20 @@ fn a_rejection_must_have_a_cause() {
 }
 
 #[test]
+fn a_workflow_run_is_live_only_until_it_has_nothing_left_to_do() {
+    let run = waiting().id;
+    let retry = RetryRun { namespace: "default".into(), run, payload: None, idempotency: None };
+    let commands = vec![Command::Evaluations { items: Vec::new() }, Command::RetryRun(Box::new(retry))];
+    let entry = Entry { time: NOW, commands };
+    let replies = [Reply::Done, Reply::Rejected(Rejection::new(Code::RunLive, "no"))];
+    let mut tracker = Tracker { level: Some(Level::NEWEST), ..Tracker::default() };
+    for (is_done, expected) in [(false, 0), (true, 1)] {
+        let rows = [Detail::Workflow(run, is_done), Detail::CommandEnd].map(Row::Detail).into();
+        assert_eq!(tracker.check_entry(INDEX, &entry, &replies, rows).violations.len(), expected);
+    }
+}
+
+#[test]
 fn child_runs_are_cancelled_with_their_parent() {
     let parent = |tasks| {
         let parts = Trailing(Some(Box::new(Parts { tasks, ..Parts::default() })));

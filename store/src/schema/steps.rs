@@ -15,6 +15,9 @@
 use std::ops::Bound;
 
 use campanile_model::{EventKey, Json, RunId, StepKey, StepPart, StepRow, StepState, Timestamp, WorkflowRun};
+use campanile_seam::probe_row;
+#[cfg(madsim)]
+use campanile_seam::sim::Detail;
 
 use super::keys::{decode_instant, encode_instant};
 use super::rows::{bad_key, decode, get, get_json, put, put_json};
@@ -94,6 +97,7 @@ pub(crate) fn workflow_run(read: &dyn Read, run: RunId) -> StoreResult<Option<Wo
 }
 
 pub(crate) fn put_workflow_run(overlay: &mut Overlay, run: &WorkflowRun) {
+    probe_row!(Detail, Detail::Workflow(run.id, run.phase >= campanile_model::Phase::Done));
     put(overlay, STEPS, key(run.id, RUN, &[]), run);
 }
 

@@ -38,6 +38,8 @@ pub enum Detail {
     Worker(WorkerName, Option<Box<WorkerState>>),
     /// The row of a run that had already ended.
     Ended(Box<Run>),
+    /// A workflow run's state was written, and whether it has nothing left to do.
+    Workflow(RunId, bool),
     /// Any other row as stored: column family, key, and value (`None` if deleted).
     Stored(&'static str, Vec<u8>, Option<Vec<u8>>),
     Hint(Hint),
