@@ -15,6 +15,8 @@ use crate::oracle::{self, Anchors};
 const HORIZON: Millis = Millis::from_days(400);
 /// A leader answers other nodes for up to this many microseconds before the history notes that it leads.
 const LEADER_NOTED_WITHIN: u64 = 500_000;
+/// A node measures its leader's clock to within half a round trip, and ignores round trips above `max_clock_skew`.
+const MEASUREMENT_ERROR_MS: u64 = 250;
 /// The most periods of an interval schedule that are tried within the clock's error.
 const MAX_PERIODS: u64 = 100;
 
@@ -45,7 +47,10 @@ pub fn check_spec_preview(
 fn clock_range(read: &CompletedRead) -> (Timestamp, Timestamp) {
     let facts = read.tables.facts;
     let own = facts.clock_skew_ms(read.operation.node, read.operation.invoked, read.t);
-    let error = Millis(own.max(leaders_skew_ms(read)));
+    // A node takes its leader's time once either clock is wrong, and keeps it for as long as it is cut off.
+    let leaders = leaders_skew_ms(read);
+    let may_follow_leader = leaders > 0 || facts.clock_skew_ms(read.operation.node, 0, read.t) > 0;
+    let error = Millis(if may_follow_leader { own.max(leaders + MEASUREMENT_ERROR_MS) } else { 0 });
     let at = |t: u64| Timestamp::from_millis(facts.history.wall_ms(t));
     (at(read.operation.invoked).saturating_sub(error), at(read.t).saturating_add(error))
 }

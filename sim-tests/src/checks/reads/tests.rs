@@ -533,8 +533,16 @@ fn preview_uses_the_clock_of_the_responding_node_or_its_leader() {
     accepts(NAME, with(1, 11_000));
     refuses(NAME, with(1, 10_099));
     refuses(NAME, with(2, 10_100));
-    accepts(NAME, with(3, 10_100));
-    refuses(NAME, with(3, 10_099));
+    // The leader's clock is only measured.
+    accepts(NAME, with(3, 9_850));
+    refuses(NAME, with(3, 9_849));
+    let healed = |at: i64| {
+        let action = Action::PreviewSpec { spec: Box::new(spec()), count: 1, after: None };
+        let script = Script::new().entry(2).begin_at(1, 0, jump()).at(500).end(0);
+        script.at(1000).invoke(1, action).at(1005).returned(1, Outcome::Preview { items: occurrences(&[(at, at)]) })
+    };
+    accepts(NAME, healed(10_750));
+    refuses(NAME, healed(10_749));
     let leads_at = |at| with(2, 10_100).at(at).node(2, crate::history::NodeEvent::Leads { term: 2 });
     accepts(NAME, leads_at(1505));
     refuses(NAME, leads_at(1506));
