@@ -30,7 +30,7 @@ DENY = $(if $(or $(filter true,$(CI)),$(filter 1.95.%,$(shell rustc --version)))
 export CAMPANILE_BINARY := $(abspath $(TARGET))/debug/campanile
 VENV = "$$(scripts/venv.sh)"/bin
 # Prints the directory of a program, which it installs if necessary.
-find-program = PYTHONPATH=tests/compat $(VENV)/python tests/common/programs.py
+find-program = PYTHONPATH=tests $(VENV)/python -m support.programs
 
 # Release builds link RocksDB and OpenSSL statically. RUSTFLAGS, even if empty, replaces the flags of .cargo/local.toml.
 # pkg-config never links a system library statically, so OpenSSL's directory is named.
@@ -202,7 +202,7 @@ generate: setup
 	UPDATE_GOLDEN=1 cargo test --workspace --locked --test generated
 	UPDATE_GOLDEN=1 cargo test $(SAME_FEATURES) -p campanile-server $(OPENAPI) --locked --lib the_committed_document
 	$(MAKE) test-build
-	venv=$(VENV) && PYTHONPATH=tests/compat $$venv/python sdk/python/tests/nodes.py | \
+	venv=$(VENV) && PYTHONPATH=tests $$venv/python -m support.nodes | \
 		$$venv/python sdk/python/generate.py sdk/python/src/campanile
 	scripts/npm.sh sdk/typescript run generate -- "$(CAMPANILE_BINARY)"
 
@@ -216,8 +216,8 @@ compat: $(RELEASES:%=compat-%)
 
 $(RELEASES:%=compat-%): compat-%: dev-binary
 	old=$$(scripts/build-release.sh $*); \
-	python3 tests/compat/mixed.py "$$old" "$(CAMPANILE_BINARY)"; \
-	python3 tests/compat/levels.py "$$old" "$(CAMPANILE_BINARY)"
+	PYTHONPATH=tests python3 tests/compat/mixed.py "$$old" "$(CAMPANILE_BINARY)"; \
+	PYTHONPATH=tests python3 tests/compat/levels.py "$$old" "$(CAMPANILE_BINARY)"
 
 # The long pytest tests that have no stage of their own.
 pytest-long: test-build

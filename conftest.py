@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-import programs
-from harness import BINARY, run
+from support import programs
+from support.harness import BINARY, run
 
 
 def pytest_configure() -> None:

@@ -47,7 +47,7 @@ jobs:
           path: ${{ env.CACHED }}
           key: >-
             ci-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.cargo/config.toml', '.github/actions/setup/action.yml',
-            '.github/workflows/ci.yml', 'tests/common/programs.py', 'tests/requirements.txt') }}
+            '.github/workflows/ci.yml', 'tests/support/programs.py', 'tests/requirements.txt') }}
 
       - run: .ci/run
 

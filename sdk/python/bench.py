@@ -28,7 +28,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 # After PYTHONPATH, which may name another version of the SDK.
-sys.path += [str(ROOT / "sdk/python/src"), str(ROOT / "tests/compat")]
+sys.path += [str(ROOT / "sdk/python/src"), str(ROOT / "tests")]
 
 from campanile import AsyncClient, Client, Job, Worker  # noqa: E402
 

@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 
 import pytest
 
-import support
-from harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, Node, free_ports, highest_level, run, unique, wait_for
-from programs import require
-from servers import PASSWORD, Kafka, KafkaMock, Message, Mosquitto, Nats, RabbitMq
+from support.case import QUEUE, Case, warnings
+from support.harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, Node, free_ports, highest_level, run, unique, wait_for
+from support.programs import require
+from support.servers import PASSWORD, Kafka, KafkaMock, Message, Mosquitto, Nats, RabbitMq
 
 PROGRAMS = {
     Nats: "nats-server",
@@ -21,7 +21,7 @@ PROGRAMS = {
     Kafka: "kafka-java",
     KafkaMock: "openssl",
 }
-ON_SHOP_EVENTS = {"triggers": [{"event": {"type": "shop.*"}}], "target": support.QUEUE}
+ON_SHOP_EVENTS = {"triggers": [{"event": {"type": "shop.*"}}], "target": QUEUE}
 ROWS = []
 
 
@@ -43,7 +43,7 @@ def now():
     return datetime.now(UTC)
 
 
-class Stage(support.Case):
+class Stage(Case):
     """Starts nodes and servers, and stops them in `doCleanups`."""
 
     __test__ = False
@@ -167,7 +167,7 @@ class Play(Stage):
         """Returns the codes of the warnings. A field that is `None` is left out."""
         spec = {"broker": self.name, "topic": self.name, "type": "shop.plain", **fields}
         spec = {field: value for field, value in spec.items() if value is not None}
-        return support.warnings(self.call("PUT", f"sources/{name}", spec))
+        return warnings(self.call("PUT", f"sources/{name}", spec))
 
     def read(self, name="s", **fields):
         """Writes a source, and waits until it reads."""

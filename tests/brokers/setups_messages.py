@@ -8,8 +8,8 @@ import pika
 import pytest
 
 from accounting import ON_SHOP_EVENTS, Account, now, own_connections, row, start
-from harness import DEADLINE_SECONDS, DEFAULT, HOST, free_ports, wait_for
-from servers import PASSWORD, Kafka, Message, Mosquitto, Nats, RabbitMq
+from support.harness import DEADLINE_SECONDS, DEFAULT, HOST, free_ports, wait_for
+from support.servers import PASSWORD, Kafka, Message, Mosquitto, Nats, RabbitMq
 
 # Rejected messages.
 

@@ -10,8 +10,8 @@ from confluent_kafka import ElectionType, TopicPartition
 from confluent_kafka.admin import NewPartitions
 
 from accounting import Account, now, own_connections, row, start
-from harness import ROOT, wait_for
-from servers import Kafka, KafkaMock, Message, Mosquitto, Nats, RabbitMq
+from support.harness import ROOT, wait_for
+from support.servers import Kafka, KafkaMock, Message, Mosquitto, Nats, RabbitMq
 
 # Which stream a subject of NATS means.
 

@@ -11,7 +11,7 @@ from dataclasses import astuple
 import pytest
 
 from accounting import ROWS, Play, Stage
-from harness import Failure, Unavailable, wait_for
+from support.harness import Failure, Unavailable, wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("openssl")]
 

@@ -10,13 +10,13 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from confluent_kafka.admin import AclOperation
 
-import support
-from harness import DEFAULT, HOST, run, unique, wait_for
-from servers import PASSWORD, Kafka, Message, Mosquitto, Nats, RabbitMq
+from support.case import QUEUE, Case
+from support.harness import BINARY, DEFAULT, HOST, run, unique, wait_for
+from support.servers import PASSWORD, Kafka, Message, Mosquitto, Nats, RabbitMq
 
 STRUCTURED = "application/cloudevents+json"
 WRONG_PASSWORD = f"wrong-{unique()}"
-cluster = support.Case()
+cluster = Case()
 pytestmark = [pytest.mark.slow, pytest.mark.requires("openssl")]
 
 
@@ -59,7 +59,7 @@ class EveryBroker:
         self.node, self.name, self.runs = cluster.nodes[0], f"t{unique()}", {}
         self.path = f"/v1/namespaces/{self.name}"
         self.node.call("PUT", self.path, {})
-        self.call("PUT", "tasks/t", {"triggers": [{"event": {"type": "shop.*"}}], "target": support.QUEUE})
+        self.call("PUT", "tasks/t", {"triggers": [{"event": {"type": "shop.*"}}], "target": QUEUE})
         self.put_broker()
         self.server.create_topic(self.name)
         self.addCleanup(self.node.send, "DELETE", f"{self.path}/sources/s")
@@ -131,7 +131,7 @@ class EveryBroker:
         self.assertRegex(source["error"], f"(?i){pattern}")
         metric = f'campanile_source_failing{{namespace="{self.name}",source="s"}}'
         wait_for(metric, lambda: f"{metric} 1" in self.node.get("/metrics"))
-        doctor = run(support.BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", self.node.token, "doctor"])
+        doctor = run(BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", self.node.token, "doctor"])
         self.assertIn(f"source s of namespace {self.name} is failing", doctor.stdout)
         self.assertNotEqual(doctor.returncode, 0)
         logs = [node.log.read_text() for node in cluster.nodes]
@@ -232,7 +232,7 @@ class EveryBroker:
             self.node = cluster.nodes[source["node"] % 3]
             holder.kill()
             self.addCleanup(holder.wait_until_ready)
-            self.addCleanup(holder.start, support.BINARY)
+            self.addCleanup(holder.start, BINARY)
             self.source(lambda moved: moved["node"] != source["node"])
 
         self.put_source()

@@ -6,12 +6,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import stripe
 
-from books_support import BooksCase
-from event_support import PAYMENT, event, on
-from harness import BINARY, unique, wait_for
-from servers import PASSWORD, Message, Nats
-from shifted_clock import shifted_clock
-from workflow_support import workflow
+from support.books import BooksCase
+from support.events import PAYMENT, event, on
+from support.harness import BINARY, unique, wait_for
+from support.servers import PASSWORD, Message, Nats
+from support.shifted_clock import shifted_clock
+from support.workflows import workflow
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("openssl", "nats-server")]
 SECRET = "whsec_test"

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from chaos_support import PYTHON_PATH, chaos, command
-from harness import DEADLINE_SECONDS, HOST, environment, free_ports, wait_for
+from support.chaos import PYTHON_PATH, chaos, command
+from support.harness import DEADLINE_SECONDS, HOST, environment, free_ports, wait_for
 
 QUEUE = {"queue": {"name": "q"}}
 WORKER = """

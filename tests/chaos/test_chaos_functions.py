@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from chaos_support import PYTHON_PATH, chaos
+from support.chaos import PYTHON_PATH, chaos
 
 APP = """
 import os, pathlib, uuid

@@ -7,8 +7,8 @@ from xml.etree import ElementTree
 
 import pytest
 
-from chaos_support import PYTHON_PATH, chaos, shop_arguments
-from harness import ROOT
+from support.chaos import PYTHON_PATH, chaos, shop_arguments
+from support.harness import ROOT
 
 pytestmark = pytest.mark.slow
 

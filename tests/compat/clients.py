@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from harness import DEADLINE_SECONDS, HOST, Node, environment, expect
+from support.harness import DEADLINE_SECONDS, HOST, Node, environment, expect
 
 COMPAT = Path(__file__).resolve().parent
 PROGRAM_SECONDS = 300

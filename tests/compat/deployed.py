@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from clients import COMPAT, agent, execute, install_npm_package, variables_for
-from harness import Json
+from support.harness import Json
 from unfinished import Namespace, expect_equal
 
 RELEASE = COMPAT / "2f2ea2f"

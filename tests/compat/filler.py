@@ -6,7 +6,7 @@ cluster removes or changes with time lives in namespaces of its own, of which li
 
 from urllib.parse import urlsplit
 
-from harness import DEFAULT, Json, Node, expect, wait_for
+from support.harness import DEFAULT, Json, Node, expect, wait_for
 from unfinished import CENTURY, Delayed, Namespace, Waiting, event, queue, step
 from unfinished_17 import DelayedJobs, DerivedIds, Jobs, ShortLived, Workflows
 from unfinished_18 import DelayedFunctions, FailedPart, Functions, Machines, Recovery, ShortLivedMachines, Worker

@@ -10,7 +10,8 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
-from harness import (
+from mixed import Report
+from support.harness import (
     DEFAULT,
     HOST,
     KEY_ARGUMENTS,
@@ -23,7 +24,6 @@ from harness import (
     wait_for,
     webhook_receiver,
 )
-from mixed import Report
 
 # The kinds of entry that a joining node meets: those of level 1 it replays, and those of later levels it cannot.
 FIRST_LEVEL = 1

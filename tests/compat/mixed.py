@@ -17,7 +17,8 @@ from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
-from harness import (
+from old_command_line import OldCommandLine
+from support.harness import (
     DEFAULT,
     HOST,
     KEY_ARGUMENTS,
@@ -34,7 +35,6 @@ from harness import (
     wait_for,
     webhook_receiver,
 )
-from old_command_line import OldCommandLine
 from unfinished import Delayed, Waiting
 from unfinished_17 import DelayedJobs, Jobs, ShortLived, Workflows
 from unfinished_18 import DelayedFunctions, FailedPart, Functions, Machines, Recovery, ShortLivedMachines

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 
 from clients import COMPAT, agent, execute, variables_for
 from deployed import Imported, ImportedMachines
-from harness import DEFAULT, HOST, Node, expect, run, wait_for
-from inbox import inbox
+from support.harness import DEFAULT, HOST, Node, expect, run, wait_for
+from support.inbox import inbox
 from unfinished import Namespace, expect_equal, queue, step
 from unfinished_17 import undoable
 from unfinished_18 import ONCE, Attempt, Recovery

@@ -16,7 +16,8 @@ from pathlib import Path
 from clients import npm_tarball, wheel
 from deployed import DjangoProject, Imported, ImportedMachines, Synced, python_shop, typescript_shop
 from filler import BILLING, EXPIRING, FUTURE, Filler
-from harness import (
+from released_sdks import LANGUAGES, Orders, Program, orders_program
+from support.harness import (
     DEFAULT,
     HOST,
     KEY_ARGUMENTS,
@@ -30,10 +31,9 @@ from harness import (
     run,
     wait_for,
 )
-from inbox import inbox
-from programs import require
-from released_sdks import LANGUAGES, Orders, Program, orders_program
-from servers import KafkaMock, Nats
+from support.inbox import inbox
+from support.programs import require
+from support.servers import KafkaMock, Nats
 from unfinished import CENTURY
 from unfinished_17 import DerivedIds
 from unfinished_source import KafkaSource, Source

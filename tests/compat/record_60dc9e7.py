@@ -12,9 +12,9 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from filler import FUTURE, SIGNING_SECRET, Filler
-from harness import DEFAULT, HOST, Json, Node, expect, free_ports, wait_for, webhook_receiver
 from record import save_answers, save_archive
-from shifted_clock import shifted_clock
+from support.harness import DEFAULT, HOST, Json, Node, expect, free_ports, wait_for, webhook_receiver
+from support.shifted_clock import shifted_clock
 
 TASKS = f"{DEFAULT}/tasks"
 ELSEWHERE = {"http": {"url": "http://receiver.invalid/"}}

@@ -18,9 +18,9 @@ from clients import (
     variables_for,
     wheel,
 )
-from harness import DEADLINE_SECONDS, ROOT, environment, expect
-from javascript import typescript_sdk
-from programs import go_environment
+from support.harness import DEADLINE_SECONDS, ROOT, environment, expect
+from support.javascript import typescript_sdk
+from support.programs import go_environment
 from unfinished import expect_equal
 from unfinished_18 import Worker
 

@@ -11,10 +11,21 @@ import pytest
 
 from clients import COMPAT, agent, execute, install_npm_package, install_python_package, variables_for
 from deployed import DjangoProject, Synced, python_shop, typescript_shop
-from harness import BINARY, HOST, KEY_ARGUMENTS, ROOT, Node, create_keys, free_ports, highest_level, unique, wait_for
 from old_command_line import use_agent, use_machine
-from programs import go_environment, npm_project
 from released_sdks import CURRENT, create_go_project, npm_package, python_package
+from support.harness import (
+    BINARY,
+    HOST,
+    KEY_ARGUMENTS,
+    ROOT,
+    Node,
+    create_keys,
+    free_ports,
+    highest_level,
+    unique,
+    wait_for,
+)
+from support.programs import go_environment, npm_project
 from unfinished import Namespace, queue
 
 RELEASES = ("330acc1", "2f2ea2f", "e1d1429")

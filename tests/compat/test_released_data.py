@@ -11,7 +11,8 @@ import pytest
 
 from clients import COMPAT, unpack
 from deployed import DjangoProject, Imported, ImportedMachines, Synced, python_shop, typescript_shop
-from harness import (
+from released_sdks import CURRENT, Orders, npm_package, orders_program, python_package
+from support.harness import (
     BINARY,
     DEADLINE_SECONDS,
     DEFAULT,
@@ -26,10 +27,9 @@ from harness import (
     run,
     wait_for,
 )
-from inbox import Inbox, inbox
-from released_sdks import CURRENT, Orders, npm_package, orders_program, python_package
-from servers import Nats
-from shifted_clock import shifted_clock
+from support.inbox import Inbox, inbox
+from support.servers import Nats
+from support.shifted_clock import shifted_clock
 from unfinished import Delayed, Namespace, Waiting
 from unfinished_17 import DelayedJobs, DerivedIds, Jobs, ShortLived, Workflows
 from unfinished_18 import DelayedFunctions, FailedPart, Functions, Machines, Recovery, ShortLivedMachines

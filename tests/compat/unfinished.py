@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping
 from pathlib import Path
 
-from harness import Json, Node, expect, unique, wait_for
+from support.harness import Json, Node, expect, unique, wait_for
 
 CENTURY = "36500d"
 ECHO = base64.b64encode(Path(__file__).with_name("echo.wasm").read_bytes()).decode()

@@ -3,7 +3,7 @@
 import hmac
 import json
 
-from harness import Json, unique, wait_for
+from support.harness import Json, unique, wait_for
 from unfinished import HOOK_SECRET, WORKER, Namespace, event, expect_equal, queue, step
 
 

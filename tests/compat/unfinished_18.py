@@ -3,7 +3,7 @@
 import hashlib
 import json
 
-from harness import Json, expect, unique, wait_for
+from support.harness import Json, expect, unique, wait_for
 from unfinished import WORKER, Namespace, expect_equal, queue, step
 from unfinished_17 import undoable
 

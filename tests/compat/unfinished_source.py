@@ -5,8 +5,8 @@ A recording must have it paused, or the node would connect to whatever has the r
 
 import json
 
-from harness import DEFAULT, wait_for
-from servers import PASSWORD, USER, KafkaMock, Message, Nats
+from support.harness import DEFAULT, wait_for
+from support.servers import PASSWORD, USER, KafkaMock, Message, Nats
 from unfinished import Namespace, event, expect_equal, queue
 
 TOPIC = "orders"

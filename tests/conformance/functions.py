@@ -2,8 +2,8 @@
 
 import json
 
-from harness import DEFAULT, unique, wait_for
 from scenario import Scenario
+from support.harness import DEFAULT, unique, wait_for
 
 RETRY = {"max_attempts": 2, "initial": "10ms"}
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import HOST, expect, free_ports, wait_for
-from programs import require
+from support.harness import HOST, expect, free_ports, wait_for
+from support.programs import require
 
 
 def debian_defaults(program):

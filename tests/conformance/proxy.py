@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from harness import DEADLINE_SECONDS, HOST, Json
+from support.harness import DEADLINE_SECONDS, HOST, Json
 
 
 @dataclass

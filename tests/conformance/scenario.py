@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import (
+from proxy import Proxy
+from support.harness import (
     BINARY,
     DEFAULT,
     HOST,
@@ -26,7 +27,6 @@ from harness import (
     unique,
     wait_for,
 )
-from proxy import Proxy
 from worker import EMBEDDED, LANGUAGES, REMOTE, Worker, worker_command
 
 SHORT_LEASE = 6

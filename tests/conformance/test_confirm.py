@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from harness import wait_for
 from scenario import ClusterCase, only_in, results
+from support.harness import wait_for
 from worker import SDKS
 
 in_every_sdk = only_in(*SDKS)

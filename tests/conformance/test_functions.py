@@ -9,8 +9,8 @@ from datetime import datetime, timedelta
 import pytest
 
 from functions import THROW, FunctionScenario, attempt, ignore, run, sleep, together, wait
-from harness import DEFAULT, wait_for
 from scenario import LONG_LEASE, SHORT_LEASE, ClusterCase, only_in, results
+from support.harness import DEFAULT, wait_for
 from worker import ASYNCIO, EMBEDDED, LANGUAGES, SDKS
 
 everywhere = only_in(*LANGUAGES, ASYNCIO)

@@ -1,7 +1,7 @@
 """What a handler receives, and what its results do to the run."""
 
-from harness import DEFAULT, wait_for
 from scenario import SHORT_LEASE, ClusterCase, in_every_language, results
+from support.harness import DEFAULT, wait_for
 from worker import EMBEDDED
 
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"

@@ -3,8 +3,8 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import DEADLINE_SECONDS, DEFAULT, wait_for
 from scenario import ClusterCase, available_languages, endpoint
+from support.harness import DEADLINE_SECONDS, DEFAULT, wait_for
 
 CONCURRENCY = 16
 HELD = CONCURRENCY // 2

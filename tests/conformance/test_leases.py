@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import wait_for
 from scenario import SHORT_LEASE, ClusterCase, in_every_language, over_the_network, results, wait_for_heartbeats
+from support.harness import wait_for
 from worker import EMBEDDED, REMOTE
 
 LONGER_THAN_A_LEASE = 1.25

@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from harness import BINARY, DEADLINE_SECONDS
 from scenario import ClusterCase, available_languages, results
+from support.harness import BINARY, DEADLINE_SECONDS
 from worker import SDKS
 
 TIMEOUT_SECONDS = 15

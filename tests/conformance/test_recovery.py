@@ -2,8 +2,8 @@
 
 import socket
 
-from harness import HOST, wait_for
 from scenario import SHORT_LEASE, ClusterCase, endpoint, over_the_network, results
+from support.harness import HOST, wait_for
 
 REJECTED_TOKEN = (401, 429)
 """A node returns 429 after many invalid tokens from one address, which all workers here share."""

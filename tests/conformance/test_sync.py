@@ -1,7 +1,7 @@
 """What an app's sync does to the tasks of its earlier versions, and of other apps."""
 
-from harness import DEFAULT, unique
 from scenario import ClusterCase, only_in
+from support.harness import DEFAULT, unique
 
 with_every_app = only_in("rust", "python", "typescript")
 YEAR = 365 * 86400

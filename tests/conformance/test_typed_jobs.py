@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from harness import DEFAULT, HOST, free_ports, unique, wait_for
 from scenario import ClusterCase, only_in, results
+from support.harness import DEFAULT, HOST, free_ports, unique, wait_for
 from worker import SDKS
 
 in_every_sdk = only_in(*SDKS)

@@ -6,9 +6,9 @@ import subprocess
 import sys
 import zlib
 
-from harness import BINARY, ROOT, environment, expect, unique, wait_for
-from javascript import typescript_sdk
-from programs import CACHE, go_environment, missing
+from support.harness import BINARY, ROOT, environment, expect, unique, wait_for
+from support.javascript import typescript_sdk
+from support.programs import CACHE, go_environment, missing
 
 SDKS = ("rust", "python", "typescript", "go")
 REMOTE = (*SDKS, "rust-app")

@@ -11,9 +11,9 @@ from shutil import which
 
 import pytest
 
-from harness import BINARY, ROOT, Json, environment
-from javascript import FileRun, Result, each_test, is_long
-from programs import npm_project, require
+from support.harness import BINARY, ROOT, Json, environment
+from support.javascript import FileRun, Result, each_test, is_long
+from support.programs import npm_project, require
 
 
 def chromium() -> str:

@@ -11,7 +11,7 @@ from urllib.parse import unquote, urlsplit
 import pytest
 from markdown_it import MarkdownIt
 
-from harness import BINARY, DEADLINE_SECONDS, ROOT
+from support.harness import BINARY, DEADLINE_SECONDS, ROOT
 
 pytestmark = pytest.mark.requires("mdbook")
 

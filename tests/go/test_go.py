@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import BINARY, HOST, ROOT, Node, environment, free_ports
-from programs import go_environment
+from support.harness import BINARY, HOST, ROOT, Node, environment, free_ports
+from support.programs import go_environment
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ import sys
 import tempfile
 
 import campanile
-from harness import ROOT
+from support.harness import ROOT
 
 os.environ.setdefault("GRPC_VERBOSITY", "none")
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import grpc
 from campanile.v1 import progress_pb2, runs_pb2
 
-from harness import DEADLINE_SECONDS, HOST, Unavailable, free_ports, run, unique, wait_for
-from support import BINARY, QUEUE, Case
+from support.case import BINARY, QUEUE, Case
+from support.harness import DEADLINE_SECONDS, HOST, Unavailable, free_ports, run, unique, wait_for
 
 ROOT = Path(__file__).resolve().parents[2]
 GUIDE = ROOT / "docs/reference/grpc.md"

@@ -3,7 +3,7 @@
 import re
 
 from grpc_support import GUIDE, METHODS, NO_RUN, ROOT, GrpcCase, SharedNodeCase, definition, failure, lease, summary
-from harness import unique, wait_for
+from support.harness import unique, wait_for
 
 NAMESPACE = "/v1/namespaces/{ns}"
 

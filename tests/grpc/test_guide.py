@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from grpc_support import GUIDE, ROOT, STUBS, GrpcCase, TlsCase
-from harness import DEADLINE_SECONDS, HOST, environment, wait_for
+from support.harness import DEADLINE_SECONDS, HOST, environment, wait_for
 
 BLOCKS = re.findall(r"^```sh\n(.*?)^```", GUIDE.read_text(), re.DOTALL | re.MULTILINE)
 TLS_BLOCKS = [block for block in BLOCKS if "-cacert" in block]

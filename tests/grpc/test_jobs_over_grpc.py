@@ -3,7 +3,7 @@
 import http.client
 
 from grpc_support import SharedNodeCase, json_string, state_name
-from harness import DEADLINE_SECONDS, HOST
+from support.harness import DEADLINE_SECONDS, HOST
 
 
 class Jobs(SharedNodeCase):

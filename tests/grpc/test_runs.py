@@ -6,8 +6,8 @@ from campanile.v1 import runs_pb2 as pb
 from campanile.v1 import workers_pb2, workflows_pb2
 
 from grpc_support import BIG_NUMBERS, NO_RUN, SharedNodeCase, json_string
-from harness import wait_for
-from support import QUEUE
+from support.case import QUEUE
+from support.harness import wait_for
 
 
 class Runs(SharedNodeCase):

@@ -20,7 +20,7 @@ from grpc_support import (
     json_string,
     summary,
 )
-from harness import DEADLINE_SECONDS, wait_for
+from support.harness import DEADLINE_SECONDS, wait_for
 
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
 TRACE_METADATA = [("traceparent", f"00-{TRACE}-00f067aa0ba902b7-01"), ("tracestate", "shop=1")]

@@ -6,7 +6,7 @@ from campanile.v1 import runs_pb2
 from campanile.v1 import workers_pb2 as pb
 
 from grpc_support import BIG_NUMBERS, NO_RUN, SharedNodeCase, json_string, lease, state_name
-from harness import wait_for
+from support.harness import wait_for
 
 
 class Workers(SharedNodeCase):

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from harness import DEFAULT, HOST
-from support import Case
+from support.case import Case
+from support.harness import DEFAULT, HOST
 
 ONCE = {"max_attempts": 1}
 

@@ -3,8 +3,8 @@
 import http.client
 import json
 
-from harness import DEADLINE_SECONDS, HOST, unique, wait_for
-from support import SharedCase
+from support.case import SharedCase
+from support.harness import DEADLINE_SECONDS, HOST, unique, wait_for
 
 SUCCEED = {"result": "succeed"}
 GIVE_UP = {"result": "fail", "error": "boom", "retry": "never"}

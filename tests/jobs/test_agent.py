@@ -6,8 +6,8 @@ import tomllib
 
 import pytest
 
-from agent_support import ONCE, AgentCase, is_alive
-from harness import BINARY, DEADLINE_SECONDS, DEFAULT, wait_for
+from support.agents import ONCE, AgentCase, is_alive
+from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, wait_for
 
 STUBBORN = "trap 'echo terminated' TERM; echo $$; while :; do sleep 1 & wait; done"
 

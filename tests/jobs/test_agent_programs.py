@@ -6,9 +6,9 @@ import signal
 import unittest
 from contextlib import suppress
 
-from agent_support import ONCE, AgentCase, is_alive
-from harness import DEADLINE_SECONDS, DEFAULT, wait_for
-from support import QUEUE
+from support.agents import ONCE, AgentCase, is_alive
+from support.case import QUEUE
+from support.harness import DEADLINE_SECONDS, DEFAULT, wait_for
 
 UNTIL_GO = "echo $$; until test -e go; do sleep 0.1; done"
 

@@ -2,9 +2,9 @@
 
 import json
 
-from harness import wait_for
 from job_support import SUCCEED, JobCase
-from support import warnings
+from support.case import warnings
+from support.harness import wait_for
 
 NEW_QUEUE = {"queue": {"name": "new"}}
 

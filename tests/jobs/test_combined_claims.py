@@ -2,8 +2,8 @@
 
 import http.client
 
-from harness import DEADLINE_SECONDS, HOST, wait_for
 from job_support import SUCCEED, JobCase
+from support.harness import DEADLINE_SECONDS, HOST, wait_for
 
 
 def lease(run, **fields):

@@ -2,8 +2,8 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import BINARY, wait_for
 from job_support import SUCCEED, JobCase
+from support.harness import BINARY, wait_for
 
 
 def attempts(runs):

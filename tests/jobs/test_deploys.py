@@ -2,8 +2,8 @@
 
 import pytest
 
-from harness import wait_for
 from job_support import GIVE_UP, SUCCEED, JobCase
+from support.harness import wait_for
 
 
 class Deploys(JobCase):

@@ -4,9 +4,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from harness import BINARY, wait_for
 from job_support import GIVE_UP, SUCCEED, JobCase
-from support import warnings
+from support.case import warnings
+from support.harness import BINARY, wait_for
 
 
 class Bounds(JobCase):

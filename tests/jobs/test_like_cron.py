@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-import programs
-from agent_support import ONCE, AgentCase, is_alive
-from harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, environment, wait_for
+from support import programs
+from support.agents import ONCE, AgentCase, is_alive
+from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, environment, wait_for
 
 RARELY = "0 8 29 2 *"
 IMPORT = ["import", "crontab", "-", "--source", "s", "--tz", "UTC", "--queue", "q", "--programs"]

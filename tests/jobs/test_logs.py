@@ -2,8 +2,8 @@
 
 import json
 
-from agent_support import AgentCase
-from harness import BINARY, DEFAULT, wait_for
+from support.agents import AgentCase
+from support.harness import BINARY, DEFAULT, wait_for
 
 FAIL = {"result": "fail", "error": "boom"}
 

@@ -1,7 +1,7 @@
 """What the cluster knows of machines: who is lost, whom a broadcast left out, and who started a run."""
 
-from harness import wait_for
 from job_support import SUCCEED, JobCase
+from support.harness import wait_for
 
 
 class MachineCase(JobCase):

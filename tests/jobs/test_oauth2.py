@@ -13,8 +13,8 @@ from urllib.parse import quote, urlencode
 import pytest
 
 from api_support import ONCE, ApiCase
-from harness import DEFAULT, HOST, free_ports, wait_for
-from programs import npm_project
+from support.harness import DEFAULT, HOST, free_ports, wait_for
+from support.programs import npm_project
 
 SECRET = "s3cr:t+with/odd=chars%"
 HIDDEN = "whsec_***"

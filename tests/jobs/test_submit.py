@@ -5,8 +5,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from harness import wait_for
 from job_support import GIVE_UP, SUCCEED, JobCase
+from support.harness import wait_for
 
 
 class Options(JobCase):

@@ -5,8 +5,8 @@ from urllib.parse import parse_qs, unquote
 import pytest
 
 from api_support import ApiCase
-from harness import DEFAULT, wait_for
-from support import warnings
+from support.case import warnings
+from support.harness import DEFAULT, wait_for
 
 HOSTILE = "a/b?c=d&e #é$(id) {{ secrets.key }}"
 

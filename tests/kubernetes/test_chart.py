@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from harness import unique, wait_for
+from support.harness import unique, wait_for
 from test_helm import EVERYTHING
 from test_packages import CHART
 

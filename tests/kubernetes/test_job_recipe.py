@@ -11,9 +11,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 import yaml
 
-import programs
-from harness import DEFAULT, HOST, unique, wait_for
 from recipe_support import RECIPES, RETRY, RecipeCase
+from support import programs
+from support.harness import DEFAULT, HOST, unique, wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.requires("jq")]
 

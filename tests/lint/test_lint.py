@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import ROOT
-from programs import CACHE, go_environment, npm_project
+from support.harness import ROOT
+from support.programs import CACHE, go_environment, npm_project
 
 pytestmark = [pytest.mark.lint, pytest.mark.slow]
 

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from harness import ROOT
+from support.harness import ROOT
 
 pytestmark = pytest.mark.lint
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from harness import ROOT
+from support.harness import ROOT
 
 pytestmark = pytest.mark.lint
 

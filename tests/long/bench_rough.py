@@ -14,10 +14,10 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from unittest.mock import patch
 
-import programs
-from harness import BINARY, DEFAULT, HOST, free_ports, wait_for
-from name_server import NameServers, needs_name_server
-from rough import RoughCase
+from support import programs
+from support.harness import BINARY, DEFAULT, HOST, free_ports, wait_for
+from support.name_server import NameServers, needs_name_server
+from support.rough import RoughCase
 
 ROUND_TRIP = 0.05
 KILLS = 5

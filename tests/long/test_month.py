@@ -8,9 +8,9 @@ from datetime import timedelta
 
 import pytest
 
-from harness import BINARY, DEFAULT, HOST, wait_for
-from shifted_clock import shifted_clock
-from support import QUEUE, Case
+from support.case import QUEUE, Case
+from support.harness import BINARY, DEFAULT, HOST, wait_for
+from support.shifted_clock import shifted_clock
 
 pytestmark = pytest.mark.long
 

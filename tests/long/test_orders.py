@@ -12,9 +12,9 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 
 import pytest
 
-from books_support import Books, BooksCase
-from harness import BINARY, ENDED, Unavailable, unique, wait_for
-from workflow_support import SIGNAL, step, workflow
+from support.books import Books, BooksCase
+from support.harness import BINARY, ENDED, Unavailable, unique, wait_for
+from support.workflows import SIGNAL, step, workflow
 
 pytestmark = pytest.mark.long
 

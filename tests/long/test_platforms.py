@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import ROOT, environment
-from programs import InstallError, call, install, missing, unpack_debian, write_launcher
+from support.harness import ROOT, environment
+from support.programs import InstallError, call, install, missing, unpack_debian, write_launcher
 
 # They need no binary for this machine.
 pytestmark = [pytest.mark.long, pytest.mark.lint]

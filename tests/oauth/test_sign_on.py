@@ -12,9 +12,19 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import pytest
 
-from harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, ROOT, free_ports, highest_level, wait_for
-from programs import npm_project
-from support import QUEUE, Case
+from support.case import QUEUE, Case
+from support.harness import (
+    BINARY,
+    DEADLINE_SECONDS,
+    DEFAULT,
+    HOST,
+    KEY_ARGUMENTS,
+    ROOT,
+    free_ports,
+    highest_level,
+    wait_for,
+)
+from support.programs import npm_project
 
 ADDRESS = "ada@example.test"
 GROUPS = [str(uuid.uuid5(uuid.NAMESPACE_OID, str(number))) for number in range(200)]

@@ -59,7 +59,7 @@ from campanile_client.api.work import (
 from campanile_client.api.workflows import list_steps, pause_run, reject_step, resume_run, signal_step
 from campanile_client.types import File
 
-from harness import DEADLINE_SECONDS, wait_for
+from support.harness import DEADLINE_SECONDS, wait_for
 
 T = TypeVar("T")
 

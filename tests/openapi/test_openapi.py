@@ -16,7 +16,7 @@ import httpx
 import jsonschema
 import pytest
 
-from harness import BINARY, DEADLINE_SECONDS, environment, wait_for
+from support.harness import BINARY, DEADLINE_SECONDS, environment, wait_for
 
 Json = dict[str, Any]
 

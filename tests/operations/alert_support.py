@@ -7,10 +7,10 @@ from contextlib import closing
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from event_support import EventCase
-from harness import BINARY, DEADLINE_SECONDS, HOST, run, unique, wait_for
-from support import QUEUE
-from workflow_support import FAIL, fence, succeed
+from support.case import QUEUE
+from support.events import EventCase
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, run, unique, wait_for
+from support.workflows import FAIL, fence, succeed
 
 FAILED = {"consecutive_failures": 1}
 BOTH = ["firing", "resolved"]

@@ -2,8 +2,8 @@
 
 import subprocess
 
-from harness import BINARY, DEFAULT, HOST, ROOT, wait_for
-from support import Case
+from support.case import Case
+from support.harness import BINARY, DEFAULT, HOST, ROOT, wait_for
 
 RECIPES = ROOT / "examples/agent"
 RETRY = {"max_attempts": 2, "initial": "10ms"}

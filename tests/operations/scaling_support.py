@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from harness import BINARY, DEADLINE_SECONDS, ROOT, environment
+from support.harness import BINARY, DEADLINE_SECONDS, ROOT, environment
 
 PAGE = (ROOT / "docs/guide/scaling.md").read_text()
 

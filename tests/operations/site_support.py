@@ -9,8 +9,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from harness import BINARY, DEADLINE_SECONDS, environment, free_ports, wait_for
-from name_server import NameServers, needs_name_server
+from support.harness import BINARY, DEADLINE_SECONDS, environment, free_ports, wait_for
+from support.name_server import NameServers, needs_name_server
 
 USER = 1234
 # The binary may be in root's home directory, so the user may read anything. It writes only its own files.

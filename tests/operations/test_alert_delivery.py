@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 import pytest
 
 from alert_support import BOTH, AlertCase
-from harness import HOST, free_ports, wait_for
-from support import warnings
-from workflow_support import FAIL, succeed
+from support.case import warnings
+from support.harness import HOST, free_ports, wait_for
+from support.workflows import FAIL, succeed
 
 AWKWARD = '"}, "admin": true, "x": {"\\ \n\t<!channel> & {{ secrets.key }} {{ alert }} 失败'
 

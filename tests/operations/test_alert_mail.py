@@ -16,8 +16,8 @@ from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 
 from alert_support import FAILED, AlertCase
-from harness import BINARY, DEADLINE_SECONDS, HOST, free_ports, wait_for
-from workflow_support import FAIL, succeed
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, free_ports, wait_for
+from support.workflows import FAIL, succeed
 
 PASSWORD = "hush wörd"
 ADDRESSES = {"from": "campanile@example.com", "to": ["ops@example.com", "dev@example.com"]}

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from alert_support import AlertCase
-from harness import HOST, free_ports, wait_for
-from programs import require
+from support.harness import HOST, free_ports, wait_for
+from support.programs import require
 
 SETTINGS = """
 compatibility_level = 3.6

@@ -8,10 +8,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from alert_support import BOTH, FAILED, AlertCase
-from event_support import on
-from harness import HOST, Node, free_ports, wait_for
-from support import BINARY, QUEUE, warnings
-from workflow_support import FAIL, step, succeed
+from support.case import BINARY, QUEUE, warnings
+from support.events import on
+from support.harness import HOST, Node, free_ports, wait_for
+from support.workflows import FAIL, step, succeed
 
 
 class Conditions(AlertCase):

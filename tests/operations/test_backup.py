@@ -14,9 +14,19 @@ from unittest import mock
 
 import pytest
 
-from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, environment, free_ports, run, unique, wait_for
-from programs import require
-from support import BINARY, QUEUE, Case
+from support.case import BINARY, QUEUE, Case
+from support.harness import (
+    DEADLINE_SECONDS,
+    DEFAULT,
+    HOST,
+    KEY_ARGUMENTS,
+    environment,
+    free_ports,
+    run,
+    unique,
+    wait_for,
+)
+from support.programs import require
 
 BUCKET = "s3://backups/prod"
 

@@ -6,8 +6,8 @@ from contextlib import suppress
 
 import pytest
 
-from harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, Unavailable, wait_for
-from rough import RoughCase
+from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, Unavailable, wait_for
+from support.rough import RoughCase
 
 JOBS = 100
 

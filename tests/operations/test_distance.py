@@ -4,8 +4,8 @@ import copy
 
 import pytest
 
-from harness import BINARY, DEFAULT, HOST, run, wait_for
-from rough import Link, RoughCase, slow_disk
+from support.harness import BINARY, DEFAULT, HOST, run, wait_for
+from support.rough import Link, RoughCase, slow_disk
 
 
 class Distance(RoughCase):

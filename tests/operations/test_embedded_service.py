@@ -8,8 +8,8 @@ from collections import Counter
 
 import pytest
 
-from harness import BINARY, DEADLINE_SECONDS, HOST, environment, free_ports, run, wait_for
-from support import Case
+from support.case import Case
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, environment, free_ports, run, wait_for
 
 SERVICE = BINARY.parent / "examples/service"
 NODES = (1, 2, 3)

@@ -6,9 +6,9 @@ from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
 import campanile
-from harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, ROOT, free_ports, highest_level, wait_for
 from scaling_support import block, shell
-from support import QUEUE, Case
+from support.case import QUEUE, Case
+from support.harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, ROOT, free_ports, highest_level, wait_for
 
 SECOND = timedelta(seconds=1)
 CRON = {"cron": "* * * * * *"}

@@ -10,8 +10,8 @@ from contextlib import suppress
 
 import pytest
 
-from harness import DEADLINE_SECONDS, HOST, Node, environment, free_ports, wait_for
-from support import BINARY
+from support.case import BINARY
+from support.harness import DEADLINE_SECONDS, HOST, Node, environment, free_ports, wait_for
 from test_backup import BackupCase
 from test_helm import pod, render
 from test_packages import output, path_with_binary

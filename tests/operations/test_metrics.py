@@ -12,9 +12,9 @@ from urllib.parse import urlencode
 import pytest
 import yaml
 
-from event_support import STRUCTURED, event
-from harness import HOST, Node, free_ports, unique, wait_for
-from workflow_support import FAIL, WorkflowCase, failing, step
+from support.events import STRUCTURED, event
+from support.harness import HOST, Node, free_ports, unique, wait_for
+from support.workflows import FAIL, WorkflowCase, failing, step
 
 ROOT = Path(__file__).resolve().parents[2]
 RULES = ROOT / "deploy/prometheus/rules.yml"

@@ -4,8 +4,8 @@ import base64
 import json
 import tomllib
 
-from harness import DEFAULT, HOST, wait_for
-from rough import RoughCase
+from support.harness import DEFAULT, HOST, wait_for
+from support.rough import RoughCase
 
 
 class MissingKey(RoughCase):

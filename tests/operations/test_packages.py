@@ -19,8 +19,8 @@ from unittest import mock
 import pytest
 import yaml
 
-from harness import DEADLINE_SECONDS, HOST, Node, Unavailable, environment, free_ports, run, wait_for
-from support import BINARY, Case
+from support.case import BINARY, Case
+from support.harness import DEADLINE_SECONDS, HOST, Node, Unavailable, environment, free_ports, run, wait_for
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 CHART = REPOSITORY / "deploy/helm/campanile"

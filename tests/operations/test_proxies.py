@@ -17,10 +17,10 @@ from pathlib import Path
 
 import pytest
 
-from harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, ROOT, environment, free_ports, run, wait_for
-from javascript import typescript_sdk
-from page_support import blocks
-from programs import conda_forge
+from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, ROOT, environment, free_ports, run, wait_for
+from support.javascript import typescript_sdk
+from support.pages import blocks
+from support.programs import conda_forge
 
 GUIDE = (ROOT / "docs/guide/operations.md").read_text()
 QUEUE = {"target": {"queue": {"name": "q"}}}

@@ -2,8 +2,8 @@
 
 import signal
 
-from harness import DEFAULT, wait_for
-from support import Case
+from support.case import Case
+from support.harness import DEFAULT, wait_for
 
 WAIT = {"argv": ["until test -e go; do sleep 0.1; done"], "shell": True}
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from event_support import BATCH, event
-from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, run, unique, wait_for
-from support import BINARY
+from support.case import BINARY
+from support.events import BATCH, event
+from support.harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, run, unique, wait_for
 from test_backup import BackupCase, files
 
 TASKS = f"{DEFAULT}/tasks"

@@ -9,10 +9,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from event_support import BATCH, event, on
-from harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, create_keys, unique, wait_for
+from support.events import BATCH, event, on
+from support.harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, create_keys, unique, wait_for
+from support.workflows import FAIL, fence, step, succeed, workflow
 from test_backup import BackupCase
-from workflow_support import FAIL, fence, step, succeed, workflow
 
 TASKS = f"{DEFAULT}/tasks"
 TIME = "2026-01-01T00:00:00Z"

@@ -8,8 +8,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from harness import BINARY, HOST, wait_for
 from site_support import USER, Site
+from support.harness import BINARY, HOST, wait_for
 
 
 class Runbooks(Site):

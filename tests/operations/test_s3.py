@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import pytest
 
-from harness import BINARY, DEADLINE_SECONDS, HOST, environment
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, environment
 from test_backup import BUCKET, BackupCase
 
 ROLES = "/latest/meta-data/iam/security-credentials/"

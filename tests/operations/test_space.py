@@ -7,8 +7,8 @@ from contextlib import suppress
 
 import pytest
 
-from harness import DEFAULT, wait_for
-from rough import RoughCase
+from support.harness import DEFAULT, wait_for
+from support.rough import RoughCase
 
 FULL = ["--min-free-disk", "1000000GiB"]
 MIB = 1 << 20

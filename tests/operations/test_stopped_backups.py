@@ -1,7 +1,7 @@
 """Only the permission `cluster` stops backups, and `doctor` says when they have stopped."""
 
-from harness import DEFAULT, wait_for
-from rough import RoughCase
+from support.harness import DEFAULT, wait_for
+from support.rough import RoughCase
 
 
 class StoppedBackups(RoughCase):

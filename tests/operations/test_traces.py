@@ -10,9 +10,9 @@ from unittest import mock
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from harness import DEADLINE_SECONDS, DEFAULT, HOST, unique, wait_for
-from support import QUEUE, Case
-from workflow_support import fence, step, workflow
+from support.case import QUEUE, Case
+from support.harness import DEADLINE_SECONDS, DEFAULT, HOST, unique, wait_for
+from support.workflows import fence, step, workflow
 
 
 def attributes(owner):

@@ -15,8 +15,8 @@ from zipfile import ZipFile
 
 import pytest
 
-from harness import BINARY, DEADLINE_SECONDS, HOST, ROOT, environment, free_ports, wait_for
 from sdk_support import guide_example
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, ROOT, environment, free_ports, wait_for
 from test_packages import check_notices, output
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("strip", "readelf")]

@@ -5,10 +5,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from event_support import BATCH, event
-from harness import BINARY, DEADLINE_SECONDS, DEFAULT, wait_for
-from rough import RoughCase
-from shifted_clock import shifted_clock
+from support.events import BATCH, event
+from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, wait_for
+from support.rough import RoughCase
+from support.shifted_clock import shifted_clock
 
 YEAR = timedelta(days=365)
 VIEWER = [{"role": "viewer"}]

@@ -4,8 +4,8 @@ import http.client
 
 import pytest
 
-from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, run, wait_for
-from support import BINARY, Case
+from support.case import BINARY, Case
+from support.harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, run, wait_for
 
 
 class Zones(Case):

@@ -14,9 +14,9 @@ import time
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "compat"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from harness import DEFAULT, HOST, Node, expect, free_ports, highest_level, unique, wait_for  # noqa: E402
+from support.harness import DEFAULT, HOST, Node, expect, free_ports, highest_level, unique, wait_for  # noqa: E402
 
 # (module (memory (export "memory") 1) (func (export "_start")))
 EMPTY = b"\0asm\1\0\0\0\1\4\1\x60\0\0\3\2\1\0\5\3\1\0\1\7\x13\2\6memory\2\0\6_start\0\0\x0a\4\1\2\0\x0b"

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import DEADLINE_SECONDS
-from workflow_support import WorkflowCase
+from support.harness import DEADLINE_SECONDS
+from support.workflows import WorkflowCase
 
 ONCE = {"max_attempts": 1}
 

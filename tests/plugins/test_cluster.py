@@ -1,7 +1,7 @@
 """Every node of a cluster calls the current version, also after it was down."""
 
 from plugin_support import SLEEP, PluginCase, module, plugin
-from support import BINARY
+from support.case import BINARY
 
 
 class Cluster(PluginCase):

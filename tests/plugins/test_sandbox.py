@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import wait_for
 from plugin_support import LOOP, ONCE, PRINT, SLEEP, PluginCase, assemble, module, plugin, wasi
+from support.harness import wait_for
 
 BAD_DESCRIPTOR = 8
 CALLS_AT_ONCE = 16

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from harness import HOST, run, unique, wait_for
 from plugin_support import ONCE, PluginCase, module, plugin
-from support import BINARY, warnings
+from support.case import BINARY, warnings
+from support.harness import HOST, run, unique, wait_for
 
 
 class Versions(PluginCase):

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import BINARY, ROOT, environment
-from javascript import FileRun, each_test, is_long, typescript_sdk
+from support.harness import BINARY, ROOT, environment
+from support.javascript import FileRun, each_test, is_long, typescript_sdk
 
 
 @functools.cache

@@ -9,11 +9,11 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from chaos_support import chaos, shop_arguments
-from harness import DEADLINE_SECONDS, DEFAULT, HOST, ROOT, environment, wait_for
-from javascript import typescript_sdk
-from nodes import running_node
-from postgres import Postgres
+from support.chaos import chaos, shop_arguments
+from support.harness import DEADLINE_SECONDS, DEFAULT, HOST, ROOT, environment, wait_for
+from support.javascript import typescript_sdk
+from support.nodes import running_node
+from support.postgres import Postgres
 
 SHOP = ROOT / "examples/shop/typescript"
 

@@ -7,8 +7,8 @@ import subprocess
 
 import pytest
 
-from harness import DEFAULT, HOST
-from support import QUEUE, Case
+from support.case import QUEUE, Case
+from support.harness import DEFAULT, HOST
 
 
 class Access(Case):

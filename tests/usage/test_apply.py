@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import DEFAULT, HOST, free_ports, run, wait_for
-from support import BINARY, QUEUE, Case
+from support.case import BINARY, QUEUE, Case
+from support.harness import DEFAULT, HOST, free_ports, run, wait_for
 
 ROOT = Path(__file__).resolve().parents[2]
 NDJSON = {"content-type": "application/x-ndjson"}

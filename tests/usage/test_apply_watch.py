@@ -3,8 +3,8 @@
 import shutil
 import subprocess
 
-from harness import DEFAULT, HOST, environment, wait_for
-from support import BINARY
+from support.case import BINARY
+from support.harness import DEFAULT, HOST, environment, wait_for
 from test_apply import FilesCase, calendar, task
 
 

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from harness import wait_for
-from support import QUEUE
-from workflow_support import FAIL, SIGNAL, WorkflowCase, step, workflow
+from support.case import QUEUE
+from support.harness import wait_for
+from support.workflows import FAIL, SIGNAL, WorkflowCase, step, workflow
 
 
 class ApprovalCase(WorkflowCase):

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from harness import wait_for
-from support import BINARY, warnings
-from workflow_support import FAIL, WorkflowCase, step, workflow
+from support.case import BINARY, warnings
+from support.harness import wait_for
+from support.workflows import FAIL, WorkflowCase, step, workflow
 
 NIGHTLY = [{"cron": "30 0 * * *", "time_zone": "Europe/Berlin"}]
 # Berlin's clock goes forward on the 30th.

@@ -5,9 +5,9 @@ from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 
-from harness import DEFAULT, run, wait_for
-from support import BINARY, Case, warnings
-from workflow_support import WorkflowCase
+from support.case import BINARY, Case, warnings
+from support.harness import DEFAULT, run, wait_for
+from support.workflows import WorkflowCase
 
 DAY = timedelta(days=1)
 

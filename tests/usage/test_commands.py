@@ -5,8 +5,8 @@ import unittest
 
 import pytest
 
-from harness import DEFAULT, wait_for
-from support import Case
+from support.case import Case
+from support.harness import DEFAULT, wait_for
 
 
 class Commands(Case):

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import DEADLINE_SECONDS, environment, free_ports
-from support import BINARY
+from support.case import BINARY
+from support.harness import DEADLINE_SECONDS, environment, free_ports
 
 
 class Dev(unittest.TestCase):

@@ -1,7 +1,7 @@
 """What a caller is told about changes that affect durable functions."""
 
-from harness import DEFAULT, wait_for
-from support import Case, warnings
+from support.case import Case, warnings
+from support.harness import DEFAULT, wait_for
 
 
 class Warnings(Case):

@@ -5,8 +5,8 @@ import socket
 
 import pytest
 
-from harness import DEFAULT, HOST, free_ports, highest_level, wait_for
-from support import BINARY, QUEUE, Case
+from support.case import BINARY, QUEUE, Case
+from support.harness import DEFAULT, HOST, free_ports, highest_level, wait_for
 
 TASK = f"{DEFAULT}/tasks/a"
 

@@ -15,8 +15,8 @@ import standardwebhooks
 import stripe
 from slack_sdk.signature import SignatureVerifier
 
-from event_support import EventCase, on
-from harness import DEADLINE_SECONDS, unique, wait_for
+from support.events import EventCase, on
+from support.harness import DEADLINE_SECONDS, unique, wait_for
 
 JSON = {"content-type": "application/json"}
 FORM = {"content-type": "application/x-www-form-urlencoded"}

@@ -4,8 +4,8 @@ import json
 import re
 import shlex
 
-from agent_support import AgentCase
-from harness import DEFAULT, HOST, KEY_ARGUMENTS, free_ports
+from support.agents import AgentCase
+from support.harness import DEFAULT, HOST, KEY_ARGUMENTS, free_ports
 
 # No run comes due during a test.
 RARELY = "0 8 29 2 *"

@@ -14,10 +14,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from aiosmtpd.controller import Controller
 
-from harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, ROOT, environment, free_ports, wait_for
-from page_support import blocks
-from shifted_clock import shifted_clock
-from support import Case
+from support.case import Case
+from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, ROOT, environment, free_ports, wait_for
+from support.pages import blocks
+from support.shifted_clock import shifted_clock
 
 PAGE = (ROOT / "docs/guide/cron.md").read_text()
 # The first three blocks set up real machines. The tests choose their own instants.

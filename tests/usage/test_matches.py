@@ -2,10 +2,10 @@
 
 import json
 
-from event_support import PAYMENT, EventCase, event, on
-from harness import wait_for
-from support import warnings
-from workflow_support import workflow
+from support.case import warnings
+from support.events import PAYMENT, EventCase, event, on
+from support.harness import wait_for
+from support.workflows import workflow
 
 
 def orders(count):

@@ -7,8 +7,8 @@ import re
 import subprocess
 import sys
 
-from harness import DEFAULT, ROOT, wait_for
-from page_support import PageCase, blocks, page
+from support.harness import DEFAULT, ROOT, wait_for
+from support.pages import PageCase, blocks, page
 
 
 class Guides(PageCase):

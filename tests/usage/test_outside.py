@@ -11,8 +11,8 @@ import urllib.request
 
 import pytest
 
-from harness import DEFAULT, HOST, environment, free_ports, run, wait_for
-from support import BINARY, QUEUE, Case, warnings
+from support.case import BINARY, QUEUE, Case, warnings
+from support.harness import DEFAULT, HOST, environment, free_ports, run, wait_for
 
 TRACE = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 

@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, wait_for
-from support import Case
+from support.case import Case
+from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, wait_for
 
 
 class Ramp(Case):

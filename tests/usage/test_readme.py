@@ -5,8 +5,8 @@ import re
 
 import pytest
 
-from harness import DEFAULT, ROOT
-from page_support import PageCase, blocks
+from support.harness import DEFAULT, ROOT
+from support.pages import PageCase, blocks
 
 README = (ROOT / "README.md").read_text()
 

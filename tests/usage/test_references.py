@@ -3,10 +3,10 @@
 import json
 import re
 
-from harness import HOST
-from support import QUEUE, warnings
+from support.case import QUEUE, warnings
+from support.harness import HOST
+from support.workflows import WorkflowCase, step, workflow
 from test_apply import calendar, cron, task
-from workflow_support import WorkflowCase, step, workflow
 
 # (module (memory (export "memory") 1) (func (export "_start")))
 PLUGIN = b"\0asm\1\0\0\0\1\4\1\x60\0\0\3\2\1\0\5\3\1\0\1\7\x13\2\6memory\2\0\6_start\0\0\x0a\4\1\2\0\x0b"

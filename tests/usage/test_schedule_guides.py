@@ -9,8 +9,8 @@ import re
 import subprocess
 from urllib.parse import urlsplit
 
-from harness import DEADLINE_SECONDS, DEFAULT, wait_for
-from page_support import PageCase, blocks, page
+from support.harness import DEADLINE_SECONDS, DEFAULT, wait_for
+from support.pages import PageCase, blocks, page
 
 HOLIDAYS = {"0326": "Good Friday", "0329": "Easter Monday", "0509": "Mother's Day", "1225": "Christmas Day"}
 

@@ -5,10 +5,10 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from event_support import PAYMENT, EventCase, event, on
-from harness import DEADLINE_SECONDS, wait_for
-from support import QUEUE
-from workflow_support import FAIL, step, workflow
+from support.case import QUEUE
+from support.events import PAYMENT, EventCase, event, on
+from support.harness import DEADLINE_SECONDS, wait_for
+from support.workflows import FAIL, step, workflow
 
 
 class Triggers(EventCase):

@@ -2,8 +2,8 @@
 
 from datetime import UTC, datetime, timedelta
 
-from harness import DEFAULT, HOST, free_ports, run, wait_for
-from support import BINARY, Case, warnings
+from support.case import BINARY, Case, warnings
+from support.harness import DEFAULT, HOST, free_ports, run, wait_for
 
 
 class Tasks(Case):

@@ -2,10 +2,10 @@
 
 import pytest
 
-from books_support import ONCE, BooksCase
-from harness import BINARY, highest_level, unique, wait_for
-from support import warnings
-from workflow_support import FAIL, SIGNAL, fence, step, succeed, workflow
+from support.books import ONCE, BooksCase
+from support.case import warnings
+from support.harness import BINARY, highest_level, unique, wait_for
+from support.workflows import FAIL, SIGNAL, fence, step, succeed, workflow
 
 THRICE = {"max_attempts": 3, "initial": "1ms"}
 

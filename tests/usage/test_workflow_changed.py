@@ -2,8 +2,8 @@
 
 import pytest
 
-from books_support import BooksCase
-from workflow_support import SIGNAL, step, workflow
+from support.books import BooksCase
+from support.workflows import SIGNAL, step, workflow
 
 LARGE = "payload > 1000"
 

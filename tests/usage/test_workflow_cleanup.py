@@ -2,10 +2,10 @@
 
 import threading
 
-from event_support import EventCase, on
-from harness import DEADLINE_SECONDS, wait_for
-from support import QUEUE, warnings
-from workflow_support import FAIL, SIGNAL, failing, step, workflow
+from support.case import QUEUE, warnings
+from support.events import EventCase, on
+from support.harness import DEADLINE_SECONDS, wait_for
+from support.workflows import FAIL, SIGNAL, failing, step, workflow
 
 UNDO = {"target": QUEUE}
 

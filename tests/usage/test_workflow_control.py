@@ -2,9 +2,9 @@
 
 import pytest
 
-from harness import unique, wait_for
-from support import QUEUE
-from workflow_support import FAIL, SIGNAL, WorkflowCase, diamond, echo, failing, fence, step, succeed, workflow
+from support.case import QUEUE
+from support.harness import unique, wait_for
+from support.workflows import FAIL, SIGNAL, WorkflowCase, diamond, echo, failing, fence, step, succeed, workflow
 
 UNDO = {"target": QUEUE}
 REPORT = {"report": step(given="run.state")}

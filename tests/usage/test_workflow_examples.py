@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import DEFAULT, HOST, environment
-from workflow_support import WorkflowCase
+from support.harness import DEFAULT, HOST, environment
+from support.workflows import WorkflowCase
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples/workflows"

@@ -4,9 +4,9 @@ from collections import defaultdict
 
 import pytest
 
-from harness import wait_for
-from support import BINARY, QUEUE
-from workflow_support import SIGNAL, WorkflowCase, diamond, echo, failing, label, step, workflow
+from support.case import BINARY, QUEUE
+from support.harness import wait_for
+from support.workflows import SIGNAL, WorkflowCase, diamond, echo, failing, label, step, workflow
 
 
 @pytest.mark.short

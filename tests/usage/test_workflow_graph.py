@@ -2,9 +2,9 @@
 
 import pytest
 
-from harness import wait_for
-from support import QUEUE, warnings
-from workflow_support import FAIL, SIGNAL, WorkflowCase, diamond, echo, failing, label, step, succeed, workflow
+from support.case import QUEUE, warnings
+from support.harness import wait_for
+from support.workflows import FAIL, SIGNAL, WorkflowCase, diamond, echo, failing, label, step, succeed, workflow
 
 
 class WorkflowGraph(WorkflowCase):

@@ -3,9 +3,9 @@
 The books in the server's unit tests cover the rules. These tests show each once, through the API and the command line.
 """
 
-from books_support import ONCE, BooksCase
-from support import warnings
-from workflow_support import step, workflow
+from support.books import ONCE, BooksCase
+from support.case import warnings
+from support.workflows import step, workflow
 
 
 class Guards(BooksCase):

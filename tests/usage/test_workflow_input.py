@@ -1,8 +1,8 @@
 """Bad workflows and bad requests get a clear error, and change nothing."""
 
-from harness import wait_for
-from support import QUEUE
-from workflow_support import SIGNAL, WorkflowCase, diamond, failing, fence, step, succeed, workflow
+from support.case import QUEUE
+from support.harness import wait_for
+from support.workflows import SIGNAL, WorkflowCase, diamond, failing, fence, step, succeed, workflow
 
 
 class WorkflowInput(WorkflowCase):

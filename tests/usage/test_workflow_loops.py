@@ -4,10 +4,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from event_support import EventCase, event, on
-from harness import wait_for
-from support import warnings
-from workflow_support import FAIL, SIGNAL, echo, failing, label, step, succeed, workflow
+from support.case import warnings
+from support.events import EventCase, event, on
+from support.harness import wait_for
+from support.workflows import FAIL, SIGNAL, echo, failing, label, step, succeed, workflow
 
 POLL = {"until": "output == 'done'", "every": "100ms", "max": 3}
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from books_support import BooksCase
-from harness import wait_for
-from support import warnings
-from workflow_support import SIGNAL, step, workflow
+from support.books import BooksCase
+from support.case import warnings
+from support.harness import wait_for
+from support.workflows import SIGNAL, step, workflow
 
 
 class Chains(BooksCase):

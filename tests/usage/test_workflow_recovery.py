@@ -2,10 +2,10 @@
 
 import pytest
 
-from event_support import EventCase, event, on
-from harness import wait_for
-from support import QUEUE
-from workflow_support import FAIL, SIGNAL, echo, failing, label, step, succeed, workflow
+from support.case import QUEUE
+from support.events import EventCase, event, on
+from support.harness import wait_for
+from support.workflows import FAIL, SIGNAL, echo, failing, label, step, succeed, workflow
 
 UNDO = {"target": QUEUE}
 PAYMENT = {"event": {"type": "payment"}}

@@ -4,11 +4,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from books_support import BooksCase
-from event_support import PAYMENT, event, on
-from harness import wait_for
-from support import warnings
-from workflow_support import SIGNAL, echo, failing, step, workflow
+from support.books import BooksCase
+from support.case import warnings
+from support.events import PAYMENT, event, on
+from support.harness import wait_for
+from support.workflows import SIGNAL, echo, failing, step, workflow
 
 POLL = {"until": "true", "every": "1s", "max": 100}
 

@@ -5,9 +5,9 @@ import re
 
 import pytest
 
-from harness import HOST, wait_for
-from support import QUEUE
-from workflow_support import FAIL, WorkflowCase, echo, label, step, succeed, workflow
+from support.case import QUEUE
+from support.harness import HOST, wait_for
+from support.workflows import FAIL, WorkflowCase, echo, label, step, succeed, workflow
 
 ONCE = {"max_attempts": 1}
 SIGNING_SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"

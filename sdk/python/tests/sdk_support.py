@@ -18,8 +18,8 @@ from pathlib import Path
 from unittest import mock
 
 from campanile import Client, Worker
-from harness import DEADLINE_SECONDS, ENDED, HOST, environment, unique, wait_for
-from nodes import running_node
+from support.harness import DEADLINE_SECONDS, ENDED, HOST, environment, unique, wait_for
+from support.nodes import running_node
 
 SDK = Path(__file__).parents[1]
 DROP = object()

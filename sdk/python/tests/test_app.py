@@ -13,8 +13,8 @@ import pytest
 
 from campanile import ApiError, App, BatchError, Job, PermanentError, RunFailedError
 from campanile.testing import FakeJob, call, call_async
-from harness import BINARY, run
 from sdk_support import DROP, Case, guide_example
+from support.harness import BINARY, run
 
 
 @dataclass

@@ -8,8 +8,8 @@ from contextvars import ContextVar
 from unittest import mock
 
 from campanile import UnreadablePayload
-from harness import DEADLINE_SECONDS, wait_for
 from sdk_support import Case, problem
+from support.harness import DEADLINE_SECONDS, wait_for
 
 ONCE = {"max_attempts": 1}
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from unittest import mock
 
 from campanile import AsyncClient, Client, UnreachableError
-from harness import BINARY, HOST, run
+from support.harness import BINARY, HOST, run
 
 
 class Handler(http.server.BaseHTTPRequestHandler):

@@ -15,9 +15,9 @@ from unittest import mock
 
 from campanile import ApiError, AsyncClient, BatchError, CampanileError, Client, OutcomeUnknownError, UnreachableError
 from campanile._sender import REQUESTS
-from harness import HOST, Node, free_ports, run, unique, wait_for
-from nodes import BINARY
 from sdk_support import DROP, SDK, Case, guide_example, problem
+from support.harness import HOST, Node, free_ports, run, unique, wait_for
+from support.nodes import BINARY
 
 PRELOADED = """
 import os, sys, campanile

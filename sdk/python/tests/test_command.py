@@ -17,8 +17,8 @@ import pytest
 
 from campanile.__main__ import main
 from command_app import exists
-from harness import DEADLINE_SECONDS, HOST, wait_for
 from sdk_support import SDK, Case, problem, wait
+from support.harness import DEADLINE_SECONDS, HOST, wait_for
 
 
 class CommandCase(Case):

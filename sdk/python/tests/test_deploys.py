@@ -4,8 +4,8 @@ from collections import Counter
 from dataclasses import make_dataclass
 
 from campanile import App
-from harness import wait_for
 from sdk_support import Case, wait
+from support.harness import wait_for
 
 CHANGED = {1: [], 2: ["charge", "approve", "delivered", "rate"], 3: ["charge", "approve", "delivered", "rate", "hold"]}
 

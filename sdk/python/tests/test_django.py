@@ -15,9 +15,9 @@ import django
 import pytest
 
 from campanile import Client
-from harness import DEADLINE_SECONDS, HOST, ROOT, environment, unique, wait_for
-from postgres import Postgres
 from sdk_support import SDK, shared_node
+from support.harness import DEADLINE_SECONDS, HOST, ROOT, environment, unique, wait_for
+from support.postgres import Postgres
 
 pytestmark = pytest.mark.requires("postgres")
 

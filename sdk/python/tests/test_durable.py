@@ -10,8 +10,8 @@ from decimal import Decimal
 import pytest
 
 from campanile import App, CallStep, RunStep
-from harness import wait_for
 from sdk_support import Case, problem, wait
+from support.harness import wait_for
 
 POOL_APP = """
 import os, campanile

@@ -3,8 +3,8 @@
 from unittest import mock
 
 from campanile import ApiError, PermanentError, UnreadablePayload
-from harness import wait_for
 from sdk_support import Case, problem
+from support.harness import wait_for
 
 ONCE = {"max_attempts": 1}
 POOL_APP = """

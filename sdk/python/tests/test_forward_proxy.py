@@ -10,8 +10,8 @@ from unittest import mock
 import pytest
 
 from campanile import AsyncClient, CampanileError, Client, OutcomeUnknownError, UnreachableError
-from harness import BINARY, DEADLINE_SECONDS, HOST, Node, free_ports, run, wait_for
 from sdk_support import DROP, Case
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, Node, free_ports, run, wait_for
 
 pytestmark = pytest.mark.requires("tinyproxy")
 

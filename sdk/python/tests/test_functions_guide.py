@@ -2,8 +2,8 @@
 
 import pytest
 
-from harness import ROOT
 from sdk_support import Case, guide_example
+from support.harness import ROOT
 
 
 @pytest.mark.short

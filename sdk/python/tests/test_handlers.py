@@ -12,8 +12,8 @@ from unittest import mock
 import pytest
 
 from campanile import App, AsyncClient, Job, PermanentError, Release, RetryLater, Worker, trace_context
-from harness import DEADLINE_SECONDS, wait_for
 from sdk_support import SDK, Case, guide_example, problem, wait
+from support.harness import DEADLINE_SECONDS, wait_for
 
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
 

@@ -12,8 +12,8 @@ from unittest.mock import Mock
 from campanile import ApiError, AsyncClient, Client, OutcomeUnknownError
 from campanile._connections import IdleConnections
 from campanile._http import ResponseReader
-from harness import HOST
 from sdk_support import wait
+from support.harness import HOST
 
 BODY = b'{"run":"r1"}'
 OK = b"HTTP/1.1 202 Accepted\r\n"

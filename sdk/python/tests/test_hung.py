@@ -2,8 +2,8 @@
 
 import threading
 
-from harness import DEADLINE_SECONDS, wait_for
 from sdk_support import Case, wait
+from support.harness import DEADLINE_SECONDS, wait_for
 
 ONE_SHORT_ATTEMPT = {"timeout": "1s", "retry": {"max_attempts": 1}}
 

@@ -8,8 +8,8 @@ from unittest import mock
 from campanile import ApiError, AsyncClient, BatchError, OutcomeUnknownError, PermanentError
 from campanile._sender import LONG_POLLS
 from campanile._times import seconds
-from harness import wait_for
 from sdk_support import DROP, Case, problem
+from support.harness import wait_for
 
 
 class Jobs(Case):

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import BINARY, DEADLINE_SECONDS, ROOT, environment, wait_for
 from sdk_support import SDK, Case, guide_example
+from support.harness import BINARY, DEADLINE_SECONDS, ROOT, environment, wait_for
 
 RUN_ID = re.compile(r"\br\d{6,}\b")
 

@@ -4,8 +4,8 @@ import asyncio
 import threading
 from unittest import mock
 
-from harness import DEADLINE_SECONDS, wait_for
 from sdk_support import DROP, Case, problem, wait
+from support.harness import DEADLINE_SECONDS, wait_for
 
 LEASE = 3
 

@@ -9,8 +9,8 @@ from unittest import mock
 
 from campanile import ApiError, JobLogHandler, PermanentError, Release
 from campanile.testing import FakeJob, call
-from harness import DEADLINE_SECONDS, wait_for
 from sdk_support import DROP, Case, guide_example, problem, wait
+from support.harness import DEADLINE_SECONDS, wait_for
 
 FORKED_WORKERS = """
 import logging, os, campanile

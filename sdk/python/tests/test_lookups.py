@@ -7,8 +7,8 @@ from unittest import mock
 
 from campanile import AsyncClient, UnreachableError
 from campanile._connections import IdleConnections
-from harness import HOST, wait_for
 from sdk_support import Case, wait
+from support.harness import HOST, wait_for
 
 URL = "http://node.test"
 

@@ -11,8 +11,8 @@ from opentelemetry.trace import NoOpTracerProvider, SpanKind, StatusCode
 
 from campanile import ApiError, App, Release, trace_context
 from campanile.opentelemetry import instrument
-from harness import DEADLINE_SECONDS, wait_for
 from sdk_support import Case, guide_example, wait
+from support.harness import DEADLINE_SECONDS, wait_for
 
 TRACEPARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 

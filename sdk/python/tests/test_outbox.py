@@ -4,8 +4,8 @@ import queue
 import sqlite3
 from contextlib import closing
 
-from harness import DEADLINE_SECONDS, ROOT, wait_for
 from sdk_support import DROP, SDK, Case
+from support.harness import DEADLINE_SECONDS, ROOT, wait_for
 
 EXAMPLE = ROOT / "examples/outbox/python"
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import wait_for
 from sdk_support import SDK, Case, guide_example
+from support.harness import wait_for
 
 BLOCKING_WORKER = """
 import pathlib, sys, time, campanile

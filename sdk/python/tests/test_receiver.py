@@ -9,8 +9,8 @@ import unittest
 import httpx
 
 from campanile import FencingGuard, SignatureError, StaleTokenError, Webhook, verify_webhook
-from harness import DEADLINE_SECONDS, HOST, free_ports, wait_for
 from sdk_support import SDK, Case
+from support.harness import DEADLINE_SECONDS, HOST, free_ports, wait_for
 
 KEY = bytes(range(32))
 SECRET = "whsec_" + base64.b64encode(KEY).decode()

@@ -12,8 +12,8 @@ import pytest
 from sentry_sdk.envelope import Envelope
 
 from campanile import PermanentError, Release
-from harness import HOST, wait_for
 from sdk_support import Case, wait
+from support.harness import HOST, wait_for
 
 SENTRY_APP = """
 import asyncio, os, signal, time

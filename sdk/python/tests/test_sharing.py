@@ -7,8 +7,8 @@ from unittest import mock
 
 from campanile import ApiError, AsyncClient, OutcomeUnknownError, trace_context
 from campanile._sharing import IN_FLIGHT
-from harness import DEADLINE_SECONDS, wait_for
 from sdk_support import DROP, Case, problem, wait
+from support.harness import DEADLINE_SECONDS, wait_for
 
 
 def batches(requests):

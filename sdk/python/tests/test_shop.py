@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from harness import ROOT, wait_for
 from sdk_support import Case
+from support.harness import ROOT, wait_for
 
 SHOP = ROOT / "examples/shop/python"
 

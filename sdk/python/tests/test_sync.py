@@ -3,8 +3,8 @@
 from unittest import mock
 
 from campanile import ApiError, App
-from harness import wait_for
 from sdk_support import DROP, Case, problem
+from support.harness import wait_for
 
 CRON = {"cron": "@yearly"}
 

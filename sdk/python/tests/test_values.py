@@ -18,8 +18,8 @@ from typing_extensions import NotRequired, TypedDict
 
 from campanile import App, Cancelled, Job, PermanentError
 from campanile.testing import FakeJob, call, call_async
-from programs import CACHE
 from sdk_support import SDK, guide_example
+from support.programs import CACHE
 
 T = TypeVar("T")
 NOON = datetime(2030, 1, 2, 12, 0, 0, 123456, timezone.utc)

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-import programs
 from sdk_support import SDK, Case
+from support import programs
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
 

@@ -3,9 +3,9 @@
 import http.client
 import json
 
-from harness import BINARY, DEADLINE_SECONDS, HOST, run, unique, wait_for
-from support import QUEUE
-from workflow_support import WorkflowCase
+from support.case import QUEUE
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, run, unique, wait_for
+from support.workflows import WorkflowCase
 
 STRUCTURED = {"content-type": "application/cloudevents+json"}
 BATCH = {"content-type": "application/cloudevents-batch+json"}

@@ -6,7 +6,7 @@ import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
-from harness import BINARY, HOST, KEY_ARGUMENTS, Node, create_keys, free_ports, highest_level, wait_for
+from support.harness import BINARY, HOST, KEY_ARGUMENTS, Node, create_keys, free_ports, highest_level, wait_for
 
 
 @contextmanager

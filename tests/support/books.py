@@ -5,8 +5,8 @@ import threading
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from event_support import EventCase
-from harness import HOST
+from support.events import EventCase
+from support.harness import HOST
 
 ONCE = {"max_attempts": 1}
 LOST = ("closed", "silent", "large", "error", 502, 504)

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from harness import HOST, Json
+from support.harness import HOST, Json
 
 
 @dataclass(frozen=True)

@@ -30,8 +30,8 @@ from paho.mqtt import client as mqtt
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-from harness import DEADLINE_SECONDS, HOST, environment, expect, free_ports, unique, wait_for
-from programs import require
+from support.harness import DEADLINE_SECONDS, HOST, environment, expect, free_ports, unique, wait_for
+from support.programs import require
 
 USER, PASSWORD = "tester", f"password-{unique()}"
 KAFKA_IDS = itertools.count(1)

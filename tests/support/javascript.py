@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from programs import npm_project
+from support.programs import npm_project
 
 Result = tuple[str, str | None]
 """A test's title, and its error if it did not pass."""

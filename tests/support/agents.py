@@ -3,8 +3,8 @@
 import subprocess
 from pathlib import Path
 
-from harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, environment, unique, wait_for
-from support import Case
+from support.case import Case
+from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, environment, unique, wait_for
 
 ONCE = {"max_attempts": 1}
 

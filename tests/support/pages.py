@@ -4,8 +4,8 @@ import os
 import re
 import subprocess
 
-from harness import BINARY, DEADLINE_SECONDS, HOST, ROOT, Node, environment, free_ports, wait_for
-from support import Case
+from support.case import Case
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, ROOT, Node, environment, free_ports, wait_for
 
 # An error response fails the script, and each response ends with a line break.
 PRELUDE = 'curl() { command curl --disable --silent --show-error --fail-with-body "$@" && echo; }\n'

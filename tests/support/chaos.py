@@ -5,7 +5,7 @@ import shlex
 import shutil
 import subprocess
 
-from harness import BINARY, DEADLINE_SECONDS, ROOT, environment
+from support.harness import BINARY, DEADLINE_SECONDS, ROOT, environment
 
 PYTHON_PATH = f"--env=PYTHONPATH={ROOT / 'sdk/python/src'}"
 

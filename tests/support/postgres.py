@@ -9,8 +9,8 @@ from pathlib import Path
 
 import psycopg
 
-from harness import DEADLINE_SECONDS, HOST, free_ports, wait_for
-from programs import CACHE, require
+from support.harness import DEADLINE_SECONDS, HOST, free_ports, wait_for
+from support.programs import CACHE, require
 
 
 class Postgres:

@@ -11,8 +11,8 @@ import time
 from contextlib import contextmanager, suppress
 from unittest.mock import patch
 
-from harness import BINARY, HOST, KEY_ARGUMENTS, free_ports, highest_level, run, wait_for
-from support import Case
+from support.case import Case
+from support.harness import BINARY, HOST, KEY_ARGUMENTS, free_ports, highest_level, run, wait_for
 
 SLOW_SYNC = """
 #include <sys/syscall.h>

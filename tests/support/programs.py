@@ -19,7 +19,7 @@ from typing import NoReturn
 
 import pytest
 
-from harness import ROOT, environment
+from support.harness import ROOT, environment
 
 CACHE = Path(os.environ.get("CAMPANILE_CACHE") or Path.home() / ".cache/campanile").resolve()
 GO = "go-nocgo=1.26.3"

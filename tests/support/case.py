@@ -7,7 +7,7 @@ import unittest
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from harness import (
+from support.harness import (
     BINARY,
     DEFAULT,
     HOST,

@@ -10,7 +10,7 @@ import threading
 import unittest
 from contextlib import ExitStack
 
-from harness import HOST
+from support.harness import HOST
 
 needs_name_server = unittest.skipUnless(
     os.geteuid() == 0 and subprocess.run(["unshare", "--mount", "true"], check=False).returncode == 0,

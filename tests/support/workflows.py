@@ -3,8 +3,8 @@
 import time
 from urllib.parse import quote
 
-from harness import DEADLINE_SECONDS, ENDED, unique, wait_for
-from support import QUEUE, SharedCase
+from support.case import QUEUE, SharedCase
+from support.harness import DEADLINE_SECONDS, ENDED, unique, wait_for
 
 FAIL = {"result": "fail", "error": "boom", "retry": "never"}
 SIGNAL = {"signal": {}}
