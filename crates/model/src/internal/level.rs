@@ -27,10 +27,12 @@ impl Level {
     pub const V17: Self = Self(17);
     /// The level of release 0.5. What it writes must not change.
     pub const V18: Self = Self(18);
-    /// Everything that changed since release 0.5. The changelog lists it.
+    /// The level of release 0.6. What it writes must not change.
     pub const V19: Self = Self(19);
+    /// Everything that changed since release 0.6. The changelog lists it.
+    pub const V20: Self = Self(20);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::V19;
+    pub const NEWEST: Self = Self::V20;
 
     /// Returns whether this is one of the unreleased levels, at which only `--max-level` of the release of level 15
     /// can hold a cluster.
