@@ -1,9 +1,15 @@
-//! Nodes embedded in a service. `tests/released` runs the tests that are kept as programs of a release.
+//! Nodes embedded in a service.
 
 mod apps;
+mod faults;
+mod functions;
 mod handlers;
+mod jobs;
+mod node;
 mod router;
+mod schedules;
 mod support;
+mod workflows;
 
 #[test]
 fn the_readme_and_the_guide_show_the_example() {

@@ -1,4 +1,4 @@
-//! Uses what release 0.4 added to the crates. Its examples and other tests equal those of release 0.3.
+//! Tests the logs of runs, delayed jobs and approvals.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -11,12 +11,10 @@ use campanile::testing::{self, BEGINNING};
 use campanile::{HandlerContext, Node};
 use tokio::sync::Barrier;
 
+use crate::support::with_timeout;
+
 const DRAIN: Duration = Duration::from_secs(10);
 const HOUR: Duration = Duration::from_secs(3600);
-
-async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), future).await.expect("timed out")
-}
 
 async fn trigger_handler(client: &Client, handler: &str, start_by: Option<Millis>) -> RunId {
     let target = Target::Handler(HandlerTarget::new(handler));
@@ -149,22 +147,4 @@ async fn approvals_are_listed_approved_and_rejected() {
     cluster.advance(Duration::ZERO).await;
     assert_eq!(final_state(&client, runs[0]).await, RunState::Succeeded);
     assert_eq!(final_state(&client, runs[1]).await, RunState::Failed);
-}
-
-#[allow(dead_code, reason = "compiled, not run")]
-async fn other_calls(client: Client) -> campanile::client::Result<()> {
-    client.retry_runs(&RunSelection::default()).await?;
-    client.list_matches("task", None).await?;
-    client.replay_matches("task", &api::MatchSelection::default()).await?;
-    client.cancel_matches("task", &api::MatchSelection::default()).await?;
-    client.list_rejected("source", None).await?;
-    client.replay_rejected("source", &api::MessageSelection::default()).await?;
-    client.purge_rejected("source", &api::MessageSelection::default()).await?;
-    client.get_calendar_with_titles("holidays").await?;
-    client.test_alert("rule").await?;
-    client.preview_resume().await?;
-    client.list_findings(10).await?;
-    let work = async |job: Job| Ok(write!(job.log_writer().errors(), "{:?} {:?}", job.cluster_tag(), job.deadline())?);
-    Worker::builder(client, "w").grace(DRAIN).admission(DRAIN, Ok).on_queue("q", work).build().unwrap();
-    Ok(())
 }

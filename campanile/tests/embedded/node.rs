@@ -17,17 +17,15 @@ use axum::http::{Request, StatusCode};
 use campanile::client::{Client, Condition, TaskQuery};
 use campanile::model::api::{AddNode, PutNamespace, Role};
 use campanile::model::{
-    Broadcast, Grant, HandlerTarget, Labels, Level, Millis, NodeId, Quota, RunId, RunState, Schedule, Target, TaskSpec,
+    Broadcast, Grant, HandlerTarget, Labels, Millis, NodeId, Quota, RunId, RunState, Schedule, Target, TaskSpec,
 };
 use campanile::{FileToken, FileTokens, HandlerContext, Listen, Node, NodeConfig, StartError, new_token};
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tower::ServiceExt;
 
-const DRAIN: Duration = Duration::from_secs(10);
+use crate::support::with_timeout;
 
-async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), future).await.expect("timed out")
-}
+const DRAIN: Duration = Duration::from_secs(10);
 
 async fn send(router: &Router, method: &str, path: &str) -> (StatusCode, String) {
     let request = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();
@@ -50,10 +48,6 @@ async fn outbox_schedules_each_committed_row_once() {
     let client = node.client();
     let open = || outbox::open(data.path().join("shop.db").to_str().unwrap()).unwrap();
     let mut database = open();
-    // Wait for the newest feature level: earlier levels reject such a payload with another error code.
-    while client.cluster().await.unwrap().level < Level::NEWEST {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
     let quota = Some(Quota { payload_bytes: Some(1000), ..Quota::default() });
     client.put_namespace("default", &PutNamespace { quota, ..PutNamespace::default() }).await.unwrap();
 

@@ -1,0 +1,6 @@
+//! Tests the client and the worker against mock nodes.
+
+mod calls;
+mod node;
+mod queue;
+mod worker;
