@@ -3,7 +3,6 @@
 from concurrent.futures import ThreadPoolExecutor
 
 from job_support import SUCCEED, JobCase
-from support.harness import BINARY, wait_for
 
 
 def attempts(runs):
@@ -66,15 +65,3 @@ class ConfirmedClaims(JobCase):
             self.assertEqual([self.submit(key="same")["run"] for _ in range(3)], [first["run"]] * 3)
             run = self.submit()["run"]
             self.assertEqual(attempts(waiting.result()["runs"]), [(run, 1, True)])
-
-    def test_level_17_confirms_nothing(self):
-        self.use_own_node()
-        node = self.node
-        node.kill()
-        node.arguments[node.arguments.index("--data") + 1] = "old"
-        node.arguments += ["--max-level", "17"]
-        node.start(BINARY)
-        node.wait_until_ready()
-        wait_for("level 17", lambda: node.get("/v1/cluster")["level"] == 17)
-        self.setUp()
-        self.assertIsNone(self.confirmed())

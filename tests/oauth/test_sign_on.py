@@ -135,10 +135,10 @@ class SignOn(Case):
         arguments = [str(self.provider_port), f"{self.browser.root}/console/", self.directory / "provider.json"]
         self.serve(self.provider_port, "node", npm_project("tests/oauth") / "sign-on.mjs", *arguments)
 
-    def start_node(self, keys=KEY_ARGUMENTS, level=None):
-        level = level or highest_level(BINARY)
+    def start_node(self, keys=KEY_ARGUMENTS):
+        level = highest_level(BINARY)
         arguments = ["--node", "1", "--data", "data", "--cluster", f"1={HOST}:{self.ports[1]}", *keys]
-        self.node = self.spawn([*arguments, "--issuers", "issuers.toml", "--max-level", str(level)], self.ports)
+        self.node = self.spawn([*arguments, "--issuers", "issuers.toml"], self.ports)
         self.node.wait_until_ready()
         wait_for("the level", lambda: self.node.get("/v1/cluster")["level"] == level)
 
@@ -205,17 +205,10 @@ class SignOn(Case):
             self.assertEqual((self.browser.renew(), self.browser.cookies()), (401, {}), refusal)
 
     @pytest.mark.long
-    def test_large_tokens_pass_the_proxy_before_and_after_the_level_rises(self):
+    def test_large_tokens_pass_the_proxy(self):
         self.start_provider(**LARGE_TOKENS)
-        self.start_node(level=17)
-        self.assert_refused("ada", "limit_exceeded", "needs feature level 18")
-        self.sign_in("bob")
-        before = self.browser.cookies()
-        self.assertGreater(sum(map(len, before.values())), 4096)
-        self.assertEqual([value[:3] for value in before.values()], ["eyJ", "eyJ"], "both are JSON in base64")
-
-        self.node.stop()
         self.start_node()
+        self.sign_in("bob")
         self.assertEqual((self.browser.write(), self.browser.renew(), self.browser.write()), (200, 204, 200))
         self.assertLess(sum(map(len, self.browser.cookies().values())), 2500)
         self.sign_in("ada")

@@ -267,7 +267,7 @@ class Node:
             return []
         leases = [{"run": one["run"], "token": one["token"]} for one in claimed]
         beats = [{**lease, "progress": 0.5, "checkpoint": {"step": 1}} for lease in leases]
-        answers = self.call("POST", f"{namespace}/beats", {"worker": worker, "runs": beats})["runs"]
+        answers = self.call("POST", f"{namespace}/heartbeats", {"worker": worker, "runs": beats})["runs"]
         return [lease for lease, answer in zip(leases, answers, strict=True) if answer["state"] == "ok"]
 
     def complete(self, namespace: str, worker: str, leases: Sequence[Json], result: Mapping[str, Json]) -> None:

@@ -5,14 +5,14 @@ import re
 import shlex
 
 from support.agents import AgentCase
-from support.harness import DEFAULT, HOST, KEY_ARGUMENTS, free_ports
+from support.harness import DEFAULT, HOST
 
 # No run comes due during a test.
 RARELY = "0 8 29 2 *"
 SHARED = f"{RARELY} echo rotate\n"
 
 
-class ImportCase(AgentCase):
+class ImportAgain(AgentCase):
     def load(self, crontab, *flags, queue="q", status=0):
         """Imports a machine's crontab, and returns all that was printed."""
         place = ["--queue", queue, "--programs", str(self.directory / f"{queue}.json"), "--force"] if queue else []
@@ -28,8 +28,6 @@ class ImportCase(AgentCase):
     def programs(self):
         return json.loads((self.directory / "q.json").read_text())["programs"]
 
-
-class ImportAgain(ImportCase):
     def setUp(self):
         super().setUp()
         self.start()
@@ -226,14 +224,3 @@ class ImportAgain(ImportCase):
         waiting = self.node.trigger(DEFAULT, "a")
         self.assertRegex(self.cli(*apply, stdin="name: b\ntarget: {queue: {name: q}}\n"), f"waiting runs.*{waiting}")
         self.cli("run", "cancel", waiting)
-
-
-class DuringAnUpgrade(ImportCase):
-    def test_lines_are_imported_without_coalesce(self):
-        ports = free_ports(2)
-        arguments = ["--node", "1", "--data", "data", "--cluster", f"1={HOST}:{ports[1]}", "--max-level", "17"]
-        self.node = self.spawn([*arguments, *KEY_ARGUMENTS], ports)
-        self.node.wait_until_ready()
-        self.assertEqual(self.load(f"{SHARED}{RARELY} /opt/job\n").count("below feature level 18"), 1)
-        settings = [(task["delivery"], task.get("coalesce")) for task in self.tasks().values()]
-        self.assertEqual(settings, [("at_most_once", None)] * 2)

@@ -113,7 +113,7 @@ class Files(Case):
         (self.directory / "listed.pem").write_text("\ufeff" + cert.read_text())
         receivers = self.directory / "receivers.toml"
         receivers.write_text("")
-        self.start("--receivers", receivers.name)
+        self.start("--webhook-tls", receivers.name)
         self.put("a", {"http": target}, retry={"max_attempts": 1})
         self.assertIn("self-signed", str(self.ended("a", "failed")))
         receivers.write_text(f"['{HOST}']\nca = 'listed.pem'\n")

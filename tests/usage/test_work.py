@@ -129,7 +129,7 @@ class Tasks(Case):
         self.cli("namespace", "quota", "default", "--requests-per-second", "1")
         wait_for("the quota", lambda: self.node.send("GET", f"{DEFAULT}/tasks")[0] == 429)
         for _ in range(5):
-            self.assertEqual(self.node.send("POST", f"{DEFAULT}/beats", {"worker": "w", "runs": leases})[0], 200)
+            self.assertEqual(self.node.send("POST", f"{DEFAULT}/heartbeats", {"worker": "w", "runs": leases})[0], 200)
         self.assertEqual(self.node.send("POST", f"{DEFAULT}/tasks/a/pause")[0], 200)
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from support.books import ONCE, BooksCase
 from support.case import warnings
-from support.harness import BINARY, highest_level, unique, wait_for
+from support.harness import unique, wait_for
 from support.workflows import FAIL, SIGNAL, fence, step, succeed, workflow
 
 THRICE = {"max_attempts": 3, "initial": "1ms"}
@@ -221,31 +221,3 @@ class Jobs(BooksCase):
             self.work_as(repeated, succeed())
             self.finished(again, "succeeded")
             self.assertEqual(self.call("POST", "queues/q/dead/replay", {})["runs"], [])
-
-
-class Upgrade(BooksCase):
-    def test_a_chain_from_level_17_keeps_its_results_doubts_and_owed_undos(self):
-        [node] = self.nodes
-        node.kill()
-        node.arguments[node.arguments.index("--data") + 1] = "old"
-        node.arguments += ["--max-level", "17"]
-        node.start(BINARY)
-        wait_for("level 17", lambda: node.get("/v1/cluster")["level"] == 17)
-        self.setUp()
-        price = {"price": self.hook("price", given="payload")}
-        doubtful = self.failed({**price, **self.order("price", timeout="1s")}, 1, charge="silent")
-        owing = self.failed({**price, **self.order("price")}, 2, ship=500, refund=500)
-        self.books.faults = {"ship": 500, "refund": 500}
-        owing = self.retried(owing, "failed")
-        self.books.faults = {}
-
-        node.stop()
-        del node.arguments[-2:]
-        node.start(BINARY)
-        wait_for("the newest level", lambda: node.get("/v1/cluster")["level"] == highest_level(BINARY))
-        self.retried(doubtful, "succeeded", None)
-        answer = self.retry(owing, payload=3)
-        self.assertTrue(warnings(answer))
-        self.finished(answer["run"], "succeeded")
-        found = {name: self.books.inputs(name) for name in self.books.names()}
-        self.assertEqual(found, {"price": [1, 2], "charge": [1, 2, 3], "refund": [2], "ship": [1, 3]})
