@@ -1,15 +1,17 @@
-"""What all tests share: the number of workers, collection, the order of the tests, `requires` and the binary."""
+"""What all tests share: the number of workers, collection, the order of the tests, `requires` and fixtures."""
 
 import functools
 import os
 import signal
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from support import programs
-from support.harness import BINARY, run
+from support.harness import BINARY, Node, run
+from support.nodes import running_node
 
 
 def pytest_configure() -> None:
@@ -61,3 +63,10 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def binary() -> Path:
     """The `campanile` executable under test."""
     return BINARY
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[Node]:
+    """A cluster of one node, which the tests of a module share."""
+    with running_node() as started:
+        yield started

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 import pytest
 
 from support.case import QUEUE, Case, warnings
-from support.harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, Node, free_ports, highest_level, run, unique, wait_for
+from support.harness import BINARY, DEFAULT, run, unique, wait_for
 from support.programs import require
 from support.servers import PASSWORD, Kafka, KafkaMock, Message, Mosquitto, Nats, RabbitMq
 
@@ -43,36 +43,14 @@ def now():
     return datetime.now(UTC)
 
 
-class Stage(Case):
-    """Starts nodes and servers, and stops them in `doCleanups`."""
-
-    __test__ = False
-
-    def __init__(self):
-        super().__init__()
-        self.setUp()
-
-    def new_server(self, kind, *config):
-        require(PROGRAMS[kind])
-        return self.enterContext(kind(*config))
-
-    def new_node(self, binary=BINARY, backup=None):
-        """Starts a cluster of one node."""
-        ports, data = free_ports(2), self.directory / unique()
-        own = ["--node", "1", "--data", str(data), "--cluster", f"1={HOST}:{ports[1]}"]
-        if backup:
-            restored = run(binary, ["restore", str(backup), *own])
-            self.assertEqual(restored.returncode, 0, restored.stderr)
-        node = Node(self.directory, [*own, *KEY_ARGUMENTS], ports, self.token, data.with_suffix(".log"))
-        self.addCleanup(node.kill)
-        start(node, binary)
-        return node
+def make_server(kind, *config):
+    require(PROGRAMS[kind])
+    return kind(*config)
 
 
-def start(node, binary=BINARY):
-    node.start(binary)
-    node.wait_until_ready()
-    wait_for("the newest level", lambda: node.get("/v1/cluster")["level"] == highest_level(binary))
+def start(node):
+    node.start(BINARY)
+    node.wait_for_newest_level()
 
 
 @dataclass
@@ -91,14 +69,17 @@ class Account:
     """Their runs have failed to publish them."""
 
 
-class Play(Stage):
+class Play(Case):
     """One set-up, with its own namespace, broker and topic, which all have the name `name`.
 
     A message has a number: `n` in its data, or else the digits of its id. Each fires the task `t` once.
     """
 
+    __test__ = False
+
     def __init__(self, node, server):
         super().__init__()
+        self.setUp()
         self.node, self.server, self.name = node, server, f"t{unique()}"
         self.path = f"/v1/namespaces/{self.name}"
         self.sent, self.runs = 0, {}
@@ -116,6 +97,20 @@ class Play(Stage):
         self.call("PUT", "tasks/t", ON_SHOP_EVENTS)
         self.put_secret(PASSWORD)
         self.put_broker()
+
+    def new_server(self, kind, *config):
+        return self.enterContext(make_server(kind, *config))
+
+    def new_node(self, binary=BINARY, backup=None):
+        """Starts a cluster of one node."""
+        cluster = self.new_cluster(data=unique())
+        [node] = cluster.nodes
+        if backup:
+            own = ["--node", "1", "--data", str(node.data), "--cluster", cluster.members]
+            restored = run(binary, ["restore", str(backup), *own])
+            self.assertEqual(restored.returncode, 0, restored.stderr)
+        cluster.start(binary)
+        return node
 
     def use_own_node(self, binary=BINARY):
         self.node = self.new_node(binary)
@@ -150,7 +145,7 @@ class Play(Stage):
 
     def doctor(self):
         """What `doctor` says about this namespace."""
-        printed = run(BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", self.node.token, "--json", "doctor"]).stdout
+        printed = self.try_cli("--json", "doctor").stdout
         findings = json.JSONDecoder().raw_decode(printed)[0]
         return "\n".join(one["what"] for one in findings if f"namespace {self.name}" in one["what"])
 

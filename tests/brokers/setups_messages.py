@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pika
 import pytest
 
-from accounting import ON_SHOP_EVENTS, Account, now, own_connections, row, start
+from brokers.accounting import ON_SHOP_EVENTS, Account, now, own_connections, row, start
 from support.harness import DEADLINE_SECONDS, DEFAULT, HOST, free_ports, wait_for
 from support.servers import PASSWORD, Kafka, Message, Mosquitto, Nats, RabbitMq
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from confluent_kafka import ElectionType, TopicPartition
 from confluent_kafka.admin import NewPartitions
 
-from accounting import Account, now, own_connections, row, start
+from brokers.accounting import Account, now, own_connections, row, start
 from support.harness import ROOT, wait_for
 from support.servers import Kafka, KafkaMock, Message, Mosquitto, Nats, RabbitMq
 

@@ -5,32 +5,30 @@ Each row plays a set-up, and returns where its messages must end up. One test ju
 
 import functools
 import importlib
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import astuple
 
 import pytest
 
-from accounting import ROWS, Play, Stage
+from brokers.accounting import ROWS, Play, make_server
 from support.harness import Failure, Unavailable, wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("openssl")]
 
-for module in ("setups_positions", "setups_messages"):
+for module in ("brokers.setups_positions", "brokers.setups_messages"):
     pytest.register_assert_rewrite(module)
     importlib.import_module(module)
 
 
 @pytest.fixture(scope="module")
-def shared(request):
-    """Returns the node, and a function that returns the server of a kind."""
-    stage = Stage()
-    request.addfinalizer(stage.doCleanups)
-    return stage.new_node(), functools.cache(stage.new_server)
+def server_of():
+    """A function that returns the shared server of a kind."""
+    with ExitStack() as stack:
+        yield functools.cache(lambda kind: stack.enter_context(make_server(kind)))
 
 
 @pytest.fixture
-def play(shared, kind):
-    node, server_of = shared
+def play(node, server_of, kind):
     play = Play(node, server_of(kind))
     play.prepare()
     yield play

@@ -10,23 +10,22 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from confluent_kafka.admin import AclOperation
 
-from support.case import QUEUE, Case
+from support.case import QUEUE
 from support.harness import BINARY, DEFAULT, HOST, run, unique, wait_for
+from support.nodes import running_cluster
 from support.servers import PASSWORD, Kafka, Message, Mosquitto, Nats, RabbitMq
 
 STRUCTURED = "application/cloudevents+json"
 WRONG_PASSWORD = f"wrong-{unique()}"
-cluster = Case()
 pytestmark = [pytest.mark.slow, pytest.mark.requires("openssl")]
 
 
-@pytest.fixture(scope="module", autouse=True)
-def running_cluster(request):
-    request.addfinalizer(cluster.doCleanups)
-    cluster.setUp()
-    cluster.start(count=3)
-    for name, value in [("password", PASSWORD), ("wrong", WRONG_PASSWORD)]:
-        cluster.node.call("PUT", f"{DEFAULT}/secrets/{name}", {"value": value})
+@pytest.fixture(scope="module")
+def nodes():
+    with running_cluster(count=3) as cluster:
+        for name, value in [("password", PASSWORD), ("wrong", WRONG_PASSWORD)]:
+            cluster.nodes[0].call("PUT", f"{DEFAULT}/secrets/{name}", {"value": value})
+        yield cluster.nodes
 
 
 def plain(number, has_id=True):
@@ -55,8 +54,12 @@ class EveryBroker:
     def setUpClass(cls):
         cls.server = cls.enterClassContext(cls.new_server())
 
+    @pytest.fixture(autouse=True)
+    def use_nodes(self, nodes):
+        self.nodes = nodes
+
     def setUp(self):
-        self.node, self.name, self.runs = cluster.nodes[0], f"t{unique()}", {}
+        self.node, self.name, self.runs = self.nodes[0], f"t{unique()}", {}
         self.path = f"/v1/namespaces/{self.name}"
         self.node.call("PUT", self.path, {})
         self.call("PUT", "tasks/t", {"triggers": [{"event": {"type": "shop.*"}}], "target": QUEUE})
@@ -134,7 +137,7 @@ class EveryBroker:
         doctor = run(BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", self.node.token, "doctor"])
         self.assertIn(f"source s of namespace {self.name} is failing", doctor.stdout)
         self.assertNotEqual(doctor.returncode, 0)
-        logs = [node.log.read_text() for node in cluster.nodes]
+        logs = [node.log.read_text() for node in self.nodes]
         shown = str([source, doctor.stdout, doctor.stderr, self.node.get("/v1/brokers"), logs])
         self.assertEqual([secret for secret in (PASSWORD, WRONG_PASSWORD) if secret in shown], [])
 
@@ -228,8 +231,8 @@ class EveryBroker:
 
     def test_the_source_moves_when_its_node_is_killed(self):
         def kill(source):
-            holder = cluster.nodes[source["node"] - 1]
-            self.node = cluster.nodes[source["node"] % 3]
+            holder = self.nodes[source["node"] - 1]
+            self.node = self.nodes[source["node"] % 3]
             holder.kill()
             self.addCleanup(holder.wait_until_ready)
             self.addCleanup(holder.start, BINARY)

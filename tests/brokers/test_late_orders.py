@@ -71,6 +71,19 @@ class NatsCase(BooksCase):
         self.finished(run["id"], "succeeded")
         self.expect_effects("reserve", "ship")
 
+    def back_up(self):
+        self.cli("backup", "create", str(self.directory / self.namespace))
+
+    def restore(self, *options, shift=timedelta()):
+        self.node.kill()
+        arguments = self.node.arguments
+        data = arguments[arguments.index("--data") + 1] = str(self.directory / unique())
+        own = ["--data", data, "--node", "1", "--cluster", arguments[arguments.index("--cluster") + 1]]
+        with shifted_clock(shift, self.directory):
+            self.cli("restore", str(self.directory / self.namespace), *own, *options)
+            self.node.start(BINARY)
+        self.node.wait_until_ready()
+
 
 class Outages(NatsCase):
     def test_a_timeout_waits_for_a_link_that_is_down(self):
@@ -129,22 +142,7 @@ class LaterRestart(NatsCase):
         self.expect_shipped()
 
 
-class RestoreCase(NatsCase):
-    def back_up(self):
-        self.cli("backup", "create", str(self.directory / self.namespace))
-
-    def restore(self, *options, shift=timedelta()):
-        self.node.kill()
-        arguments = self.node.arguments
-        data = arguments[arguments.index("--data") + 1] = str(self.directory / unique())
-        own = ["--data", data, "--node", "1", "--cluster", arguments[arguments.index("--cluster") + 1]]
-        with shifted_clock(shift, self.directory):
-            self.cli("restore", str(self.directory / self.namespace), *own, *options)
-            self.node.start(BINARY)
-        self.node.wait_until_ready()
-
-
-class HeldRestore(RestoreCase):
+class HeldRestore(NatsCase):
     def test_an_order_sees_the_payment_that_was_sent_again_during_the_hold(self):
         self.define("10s")
         self.read("order")
@@ -159,7 +157,7 @@ class HeldRestore(RestoreCase):
         self.expect_shipped()
 
 
-class LaterRestore(RestoreCase):
+class LaterRestore(NatsCase):
     def test_messages_and_hooks_keep_their_work_ids_in_another_hour(self):
         self.listen("charge", **self.hook("charge"))
         self.read("order")

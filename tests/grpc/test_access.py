@@ -2,8 +2,8 @@
 
 import re
 
-from grpc_support import GUIDE, METHODS, NO_RUN, ROOT, GrpcCase, SharedNodeCase, definition, failure, lease, summary
-from support.harness import unique, wait_for
+from support.grpc_client import GUIDE, METHODS, NO_RUN, GrpcCase, SharedNodeCase, definition, failure, lease, summary
+from support.harness import ROOT, unique, wait_for
 
 NAMESPACE = "/v1/namespaces/{ns}"
 

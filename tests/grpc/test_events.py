@@ -2,7 +2,7 @@
 
 from campanile.v1.events_pb2 import Event
 
-from grpc_support import BIG_NUMBERS, SharedNodeCase, json_string
+from support.grpc_client import BIG_NUMBERS, SharedNodeCase, json_string
 
 
 def event(id, **fields):

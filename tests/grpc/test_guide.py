@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from grpc_support import GUIDE, ROOT, STUBS, GrpcCase, TlsCase
-from support.harness import DEADLINE_SECONDS, HOST, environment, wait_for
+from support.grpc_client import GUIDE, STUBS, GrpcCase, TlsCase
+from support.harness import DEADLINE_SECONDS, HOST, ROOT, environment, wait_for
 
 BLOCKS = re.findall(r"^```sh\n(.*?)^```", GUIDE.read_text(), re.DOTALL | re.MULTILINE)
 TLS_BLOCKS = [block for block in BLOCKS if "-cacert" in block]

@@ -2,7 +2,7 @@
 
 import http.client
 
-from grpc_support import SharedNodeCase, json_string, state_name
+from support.grpc_client import SharedNodeCase, json_string, state_name
 from support.harness import DEADLINE_SECONDS, HOST
 
 

@@ -6,8 +6,8 @@ import grpc
 from campanile.v1 import runs_pb2, workers_pb2
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from grpc_support import NO_RUN, GrpcCase, SharedNodeCase, failure, summary
 from support.case import QUEUE
+from support.grpc_client import NO_RUN, GrpcCase, SharedNodeCase, failure, summary
 from support.harness import DEADLINE_SECONDS, wait_for
 
 

@@ -5,8 +5,8 @@ import json
 from campanile.v1 import runs_pb2 as pb
 from campanile.v1 import workers_pb2, workflows_pb2
 
-from grpc_support import BIG_NUMBERS, NO_RUN, SharedNodeCase, json_string
 from support.case import QUEUE
+from support.grpc_client import BIG_NUMBERS, NO_RUN, SharedNodeCase, json_string
 from support.harness import wait_for
 
 

@@ -5,8 +5,8 @@ import time
 
 from campanile.v1 import tasks_pb2 as pb
 
-from grpc_support import BIG_NUMBERS, SharedNodeCase, definition, json_string
 from support.case import QUEUE
+from support.grpc_client import BIG_NUMBERS, SharedNodeCase, definition, json_string
 from support.harness import wait_for
 
 YEARLY = [{"cron": "0 0 1 1 *"}]

@@ -9,7 +9,7 @@ import pytest
 from google.protobuf import descriptor_pb2, empty_pb2, unknown_fields
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from grpc_support import (
+from support.grpc_client import (
     FILES,
     SERVICES,
     GrpcCase,

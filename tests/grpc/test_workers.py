@@ -5,7 +5,7 @@ import math
 from campanile.v1 import runs_pb2
 from campanile.v1 import workers_pb2 as pb
 
-from grpc_support import BIG_NUMBERS, NO_RUN, SharedNodeCase, json_string, lease, state_name
+from support.grpc_client import BIG_NUMBERS, NO_RUN, SharedNodeCase, json_string, lease, state_name
 from support.harness import wait_for
 
 

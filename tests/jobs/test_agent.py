@@ -6,7 +6,8 @@ import tomllib
 
 import pytest
 
-from support.agents import ONCE, AgentCase, is_alive
+from support.agents import AgentCase, is_alive
+from support.case import ONCE
 from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, wait_for
 
 STUBBORN = "trap 'echo terminated' TERM; echo $$; while :; do sleep 1 & wait; done"

@@ -3,7 +3,8 @@
 import signal
 import socket
 
-from support.agents import ONCE, AgentCase, is_alive
+from support.agents import AgentCase, is_alive
+from support.case import ONCE
 from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, wait_for
 
 UNTIL_GO = 'echo $$ >&2; until test -e "go-$CAMPANILE_TASK"; do sleep 0.1; done; echo done'

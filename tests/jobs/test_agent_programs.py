@@ -6,8 +6,8 @@ import signal
 import unittest
 from contextlib import suppress
 
-from support.agents import ONCE, AgentCase, is_alive
-from support.case import QUEUE
+from support.agents import AgentCase, is_alive
+from support.case import ONCE, QUEUE
 from support.harness import DEADLINE_SECONDS, DEFAULT, wait_for
 
 UNTIL_GO = "echo $$; until test -e go; do sleep 0.1; done"

@@ -2,9 +2,9 @@
 
 import json
 
-from job_support import SUCCEED, JobCase
 from support.case import warnings
 from support.harness import wait_for
+from support.jobs import SUCCEED, JobCase
 
 NEW_QUEUE = {"queue": {"name": "new"}}
 

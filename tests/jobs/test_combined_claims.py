@@ -2,8 +2,8 @@
 
 import http.client
 
-from job_support import SUCCEED, JobCase
 from support.harness import DEADLINE_SECONDS, HOST, wait_for
+from support.jobs import SUCCEED, JobCase
 
 
 def lease(run, **fields):

@@ -2,7 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-from job_support import SUCCEED, JobCase
+from support.jobs import SUCCEED, JobCase
 
 
 def attempts(runs):

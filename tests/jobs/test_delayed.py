@@ -4,8 +4,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from job_support import SUCCEED, JobCase
 from support.harness import BINARY, HOST, wait_for
+from support.jobs import SUCCEED, JobCase
 
 
 class Delayed(JobCase):

@@ -2,8 +2,8 @@
 
 import pytest
 
-from job_support import GIVE_UP, SUCCEED, JobCase
 from support.harness import wait_for
+from support.jobs import GIVE_UP, SUCCEED, JobCase
 
 
 class Deploys(JobCase):

@@ -4,9 +4,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from job_support import GIVE_UP, SUCCEED, JobCase
 from support.case import warnings
 from support.harness import BINARY, wait_for
+from support.jobs import GIVE_UP, SUCCEED, JobCase
 
 
 class Bounds(JobCase):

@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from support import programs
-from support.agents import ONCE, AgentCase, is_alive
+from support.agents import AgentCase, is_alive
+from support.case import ONCE
 from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, environment, wait_for
 
 RARELY = "0 8 29 2 *"

@@ -1,7 +1,7 @@
 """What the cluster knows of machines: who is lost, whom a broadcast left out, and who started a run."""
 
-from job_support import SUCCEED, JobCase
 from support.harness import wait_for
+from support.jobs import SUCCEED, JobCase
 
 
 class MachineCase(JobCase):

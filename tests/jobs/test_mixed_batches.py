@@ -1,7 +1,7 @@
 """A batch with the jobs of several tasks treats each job like its single trigger."""
 
-from job_support import JobCase
 from support.harness import wait_for
+from support.jobs import JobCase
 
 
 class MixedBatches(JobCase):

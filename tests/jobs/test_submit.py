@@ -5,8 +5,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from job_support import GIVE_UP, SUCCEED, JobCase
 from support.harness import wait_for
+from support.jobs import GIVE_UP, SUCCEED, JobCase
 
 
 class Options(JobCase):

@@ -4,24 +4,25 @@ from urllib.parse import parse_qs, unquote
 
 import pytest
 
-from api_support import ApiCase
-from support.case import warnings
-from support.harness import DEFAULT, wait_for
+from support.case import Case, warnings
+from support.harness import DEFAULT, Receiver, wait_for
 
 HOSTILE = "a/b?c=d&e #é$(id) {{ secrets.key }}"
 
 
-class Webhooks(ApiCase):
+class Webhooks(Case):
     def setUp(self):
         super().setUp()
         self.start()
-        self.url, self.requests = self.api()
+        api = self.enterContext(Receiver())
+        self.url = api.url
+        self.requests = api.requests
 
     @pytest.mark.short
     def test_form_and_text_bodies(self):
-        self.cli("task", "create", "call", "--url", self.url, "--body", "form")
+        self.cli("task", "create", "job", "--url", self.url, "--body", "form")
         self.job({"To": "+49 1", "Body": HOSTILE})
-        self.cli("task", "update", "call", "--body", "text")
+        self.cli("task", "update", "job", "--body", "text")
         self.job('<a b="é"/>')
         form, text = self.requests
         self.assertEqual(form.headers["content-type"], "application/x-www-form-urlencoded")
@@ -34,7 +35,7 @@ class Webhooks(ApiCase):
         self.put_secret("key", "hush-hush")
         url = self.url + "/orders/{{ payload.id }}?at={{ scheduled_at }}"
         headers = {"x-id": "{{ payload.id }}", "authorization": "Bearer {{ secrets.key }}:{{ payload.n }}"}
-        self.put("call", {"http": {"url": url, "method": "GET", "headers": headers, "templates": True}})
+        self.put("job", {"http": {"url": url, "method": "GET", "headers": headers, "templates": True}})
         run = self.job({"id": HOSTILE, "n": 7})
         (request,) = self.requests
         path, query = request.path.split("?")
@@ -48,10 +49,10 @@ class Webhooks(ApiCase):
         workflow = {"workflow": {"steps": {"a": {"target": {"http": http}}}}}
         for target, fields in [({"http": http}, {"shards": 2}), (workflow, {"callback": http})]:
             self.requests.clear()
-            self.put("call", target, labels={"team": "x"}, **fields)
+            self.put("job", target, labels={"team": "x"}, **fields)
             self.job({})
             wait_for("two requests", lambda: len(self.requests) == 2)
-            self.assertEqual([request.path for request in self.requests], ["/call/x"] * 2)
+            self.assertEqual([request.path for request in self.requests], ["/job/x"] * 2)
 
     def test_a_callback_cannot_read_the_payload_of_its_run(self):
         callback = {"url": self.url + "/{{ payload.id }}", "templates": True}
@@ -62,7 +63,7 @@ class Webhooks(ApiCase):
 
     def test_a_bad_value_makes_a_dead_letter_and_sends_nothing(self):
         http = {"url": self.url + "/{{ payload.id }}", "headers": {"x-a": "{{ payload.a }}"}, "templates": True}
-        self.put("call", {"http": http})
+        self.put("job", {"http": http})
         cases = [
             ({"a": 1}, "payload.id is missing"),
             ({"id": "..", "a": 1}, "segment"),
@@ -74,7 +75,7 @@ class Webhooks(ApiCase):
         self.assertEqual((self.requests, self.node.get(DEFAULT)["dead_letters"]), ([], 3))
 
     def test_without_the_flag_a_placeholder_is_sent_as_written(self):
-        answer = self.put("call", {"http": {"url": self.url, "headers": {"x-a": "{{ payload.a }}"}}})
+        answer = self.put("job", {"http": {"url": self.url, "headers": {"x-a": "{{ payload.a }}"}}})
         self.job({"a": 1})
         self.assertEqual(
             (warnings(answer), self.requests[0].headers["x-a"]), (["literal_placeholder"], "{{ payload.a }}")
@@ -86,19 +87,19 @@ class Webhooks(ApiCase):
             "with": {"id": "payload.n + 1"},
         }
         callback = {"url": self.url + "/{{ payload.state }}", "templates": True}
-        self.put("call", {"workflow": {"steps": {"a": step}}}, callback=callback)
+        self.put("job", {"workflow": {"steps": {"a": step}}}, callback=callback)
         run = self.job({"n": 1})
         wait_for("the callback", lambda: len(self.requests) == 2)
         self.assertEqual([request.path for request in self.requests], ["/2", f"/{run['state']}"])
 
 
-class Commands(ApiCase):
+class Commands(Case):
     def test_arguments_and_variables(self):
         self.start("--exec-shell")
         self.put_secret("key", "hush-hush")
         argv = ['printf "%s|%s" "$1" "$ORDER"', "{{ payload.id }}"]
         target = {"argv": argv, "shell": True, "env": {"ORDER": "{{ payload.id }}"}, "capture": True, "templates": True}
-        self.put("call", {"exec": target})
+        self.put("job", {"exec": target})
         self.assertEqual(self.job({"id": HOSTILE})["output"], f"{HOSTILE}|{HOSTILE}")
         (attempt,) = self.job({"id": "--force"}, "failed")["attempts"]
         self.assertIn("read as an option", attempt["error"])

@@ -12,8 +12,8 @@ from contextlib import ExitStack, closing
 import pytest
 
 from support import programs
+from support.deploy import output
 from support.harness import BINARY, DEADLINE_SECONDS, HOST, Unavailable, environment, free_ports, unique, wait_for
-from test_packages import output
 
 CONTROLLERS = "statefulset,serviceaccount,endpointslice,disruption,job,garbagecollector"
 

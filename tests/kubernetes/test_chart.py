@@ -5,9 +5,8 @@ import subprocess
 
 import pytest
 
+from support.deploy import CHART, EVERYTHING
 from support.harness import unique, wait_for
-from test_helm import EVERYTHING
-from test_packages import CHART
 
 pytestmark = [pytest.mark.long, pytest.mark.requires("helm")]
 

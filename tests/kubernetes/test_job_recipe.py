@@ -5,15 +5,13 @@ The Job controller is real. The tests play the kubelet: they set each pod's stat
 
 import re
 import ssl
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import yaml
 
-from recipe_support import RECIPES, RETRY, RecipeCase
 from support import programs
-from support.harness import DEFAULT, HOST, unique, wait_for
+from support.harness import DEFAULT, HOST, Receiver, unique, wait_for
+from support.recipes import RECIPES, RETRY, RecipeCase
 
 pytestmark = [pytest.mark.long, pytest.mark.requires("jq")]
 
@@ -34,14 +32,8 @@ spec:
 """
 
 
-class Kubelet(BaseHTTPRequestHandler):
-    def do_GET(self):
-        self.send_response(200)
-        self.end_headers()
-        self.wfile.write(f"output of {self.path.split('/')[3]}\n".encode())
-
-    def log_message(self, *_):
-        pass
+def pod_log(request):
+    return 200, f"output of {request.path.split('/')[3]}\n".encode(), {}
 
 
 class Jobs(RecipeCase):
@@ -81,10 +73,7 @@ class Jobs(RecipeCase):
         keys = self.kubernetes.directory / "keys/node-1"
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(keys / "node.pem", keys / "node.key")
-        server = self.enterContext(ThreadingHTTPServer((HOST, 0), Kubelet))
-        server.socket = tls.wrap_socket(server.socket, server_side=True)
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        self.addCleanup(server.shutdown)
+        server = self.enterContext(Receiver(pod_log, tls))
         status = {
             "addresses": [{"type": "InternalIP", "address": HOST}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": server.server_port}},

@@ -14,14 +14,12 @@ import pytest
 
 from support.case import QUEUE, Case
 from support.harness import (
-    BINARY,
     DEADLINE_SECONDS,
     DEFAULT,
     HOST,
     KEY_ARGUMENTS,
     ROOT,
     free_ports,
-    highest_level,
     wait_for,
 )
 from support.programs import npm_project
@@ -84,12 +82,14 @@ class Browser:
 class SignOn(Case):
     def setUp(self):
         super().setUp()
-        self.provider_port, proxy_port, *self.ports = free_ports(4)
+        self.provider_port, proxy_port = free_ports(2)
+        self.cluster = self.new_cluster("--issuers", "issuers.toml", keys=())
+        [self.node] = self.cluster.nodes
         self.browser = Browser(f"http://{HOST}:{proxy_port}/jobs")
         self.configure()
         block = re.search(r"```nginx\n(.*?)```", (ROOT / "docs/guide/console.md").read_text(), re.DOTALL)[1]
         paths = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-        server = f"server {{ listen {HOST}:{proxy_port}; {block.replace(':7701', f':{self.ports[0]}')} }}"
+        server = f"server {{ listen {HOST}:{proxy_port}; {block.replace(':7701', f':{self.node.port}')} }}"
         (self.directory / "nginx.conf").write_text(
             f"daemon off; master_process off; pid nginx.pid; events {{}} http {{ access_log off; {paths} {server} }}"
         )
@@ -136,11 +136,8 @@ class SignOn(Case):
         self.serve(self.provider_port, "node", npm_project("tests/oauth") / "sign-on.mjs", *arguments)
 
     def start_node(self, keys=KEY_ARGUMENTS):
-        level = highest_level(BINARY)
-        arguments = ["--node", "1", "--data", "data", "--cluster", f"1={HOST}:{self.ports[1]}", *keys]
-        self.node = self.spawn([*arguments, "--issuers", "issuers.toml"], self.ports)
-        self.node.wait_until_ready()
-        wait_for("the level", lambda: self.node.get("/v1/cluster")["level"] == level)
+        self.node.arguments += keys
+        self.cluster.start()
 
     def sign_in(self, person):
         status, answer = self.browser.sign_in(person)

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from alert_support import BOTH, AlertCase
+from support.alerts import BOTH, AlertCase
 from support.case import warnings
 from support.harness import HOST, free_ports, wait_for
 from support.workflows import FAIL, succeed
@@ -24,7 +24,7 @@ class Refusals(AlertCase):
         self.execute(succeed())
         self.sink.status = 200
         self.assertEqual(self.sink.statuses(2), BOTH)
-        self.assertGreater(self.sink.times[1] - self.sink.times[0], 2.9)
+        self.assertGreater(self.sink.requests[1].time - self.sink.requests[0].time, 2.9)
 
     def test_a_message_that_is_refused_for_good_is_passed(self):
         receivers = {status: self.new_receiver() for status in (400, 409, 413, 415, 422)}
@@ -90,14 +90,14 @@ class Pacing(AlertCase):
         for n in range(6):
             self.rule(name=f"r{n}", notify={"url": self.sink.url, "format": "slack"})
         self.sink.bodies(6)
-        self.assertGreater(self.sink.times[5] - started, 2.9, "three at once, and then one a second")
+        self.assertGreater(self.sink.requests[5].time - started, 2.9, "three at once, and then one a second")
 
     def test_a_rate_spaces_messages(self):
         self.fail_tasks(4)
         started = time.monotonic()
         self.rule(notify={"url": self.sink.url, "rate": "1/s"})
         self.assertEqual([body["task"] for body in self.sink.bodies(4)], [f"job-{n}" for n in range(4)])
-        self.assertGreater(self.sink.times[3] - started, 2.9)
+        self.assertGreater(self.sink.requests[3].time - started, 2.9)
 
     def use_up_rate(self, url):
         self.rule(notify={"url": url, "format": "slack", "rate": "1/h"})
@@ -188,7 +188,7 @@ class Receivers(AlertCase):
         self.assertEqual(warnings(self.rule(notify={"url": "{{ secrets.slack }}", "format": "slack"})), [])
         self.execute(FAIL)
         self.sink.bodies(1)
-        self.assertEqual(self.sink.requests[0][0], "/services/T000/B000/hush?a=b%20c")
+        self.assertEqual(self.sink.requests[0].path, "/services/T000/B000/hush?a=b%20c")
 
     def test_an_unusable_url_in_a_secret_is_never_shown(self):
         self.rule(notify={"url": "{{ secrets.url }}"})
@@ -214,7 +214,7 @@ class Receivers(AlertCase):
         self.sink.status = 404
         self.assertEqual(self.send_test(), {"delivered": False, "error": "receiver answered 404 Not Found"})
         self.assertIn("404 Not Found", self.cli("alert", "test", "a", status=1))
-        self.assertEqual(len({headers["webhook-id"] for _, headers in self.sink.requests}), 4)
+        self.assertEqual(len({request.headers["webhook-id"] for request in self.sink.requests}), 4)
         self.assertEqual(self.get("alerts/a"), rule)
 
     def test_a_test_needs_a_receiver_and_the_permission_to_write(self):
@@ -232,7 +232,7 @@ class Receivers(AlertCase):
         self.execute(FAIL)
         self.rule_with(firing=1, unsent=None, error=None)
         self.assertEqual(self.sink.accepted[0], other.accepted[0])
-        self.assertEqual(other.requests[0][0], "/api/v2/alerts")
+        self.assertEqual(other.requests[0].path, "/api/v2/alerts")
         self.sink.status = other.status = 503
         self.execute(succeed())
         self.error("refused")

@@ -15,7 +15,7 @@ import pytest
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 
-from alert_support import FAILED, AlertCase
+from support.alerts import FAILED, AlertCase
 from support.harness import BINARY, DEADLINE_SECONDS, HOST, free_ports, wait_for
 from support.workflows import FAIL, succeed
 

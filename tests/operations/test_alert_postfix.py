@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from alert_support import AlertCase
+from support.alerts import AlertCase
 from support.harness import HOST, free_ports, wait_for
 from support.programs import require
 

@@ -7,10 +7,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from alert_support import BOTH, FAILED, AlertCase
-from support.case import BINARY, QUEUE, warnings
+from support.alerts import BOTH, FAILED, AlertCase
+from support.case import QUEUE, warnings
 from support.events import on
-from support.harness import HOST, Node, free_ports, wait_for
+from support.harness import BINARY, HOST, Node, free_ports, wait_for
 from support.workflows import FAIL, step, succeed
 
 
@@ -391,7 +391,7 @@ class Notifications(AlertCase):
         self.rule(match={"task": "t"})
         self.fire_and_resolve()
         self.assertCountEqual(tasks.bodies(2), self.sink.bodies(2))
-        types = [headers["campanile-event-type"] for _, headers in tasks.requests]
+        types = [request.headers["campanile-event-type"] for request in tasks.requests]
         self.assertCountEqual(types, ["campanile.alert.firing", "campanile.alert.resolved"])
 
     def test_slack_gets_no_markup_from_an_error(self):
@@ -418,7 +418,7 @@ class Notifications(AlertCase):
         self.fire_and_resolve()
         self.rule_with(unsent=None)
         [firing], *_, [resolved] = self.sink.accepted
-        self.assertEqual({path for path, _ in self.sink.requests}, {"/api/v2/alerts"})
+        self.assertEqual({request.path for request in self.sink.requests}, {"/api/v2/alerts"})
         self.assertEqual(firing["labels"], {"alertname": "a", "namespace": self.namespace, "task": "t"})
         self.assertEqual(resolved, firing | {"endsAt": resolved["endsAt"]})
         self.assertLess(resolved["endsAt"], firing["endsAt"])
@@ -452,8 +452,8 @@ class Notifications(AlertCase):
         self.error("key")
         self.call("PUT", "secrets/key", {"value": "hush&1"})
         self.error("403")
-        path, headers = self.sink.requests[0]
-        self.assertEqual((path, headers["authorization"]), ("/hush%261?k=hush%261", "hush&1"))
+        request = self.sink.requests[0]
+        self.assertEqual((request.path, request.headers["authorization"]), ("/hush%261?k=hush%261", "hush&1"))
         shown = json.dumps(self.get("alerts")) + self.cli("export") + self.node.log.read_text()
         self.assertNotIn("hush", shown)
 
@@ -484,7 +484,7 @@ class Notifications(AlertCase):
         self.assertEqual(self.error("404"), "receiver answered 404 Not Found")
         self.rule()
         self.assert_fires("boom")
-        self.assertEqual(len({headers["webhook-id"] for _, headers in broken.requests + self.sink.requests}), 1)
+        self.assertEqual(len({request.headers["webhook-id"] for request in broken.requests + self.sink.requests}), 1)
 
 
 class Rules(AlertCase):

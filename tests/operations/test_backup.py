@@ -1,119 +1,23 @@
 """Backups to directories and to S3: their content, their retention, and what happens when writing them fails."""
 
-import json
 import os
 import resource
 import signal
 import subprocess
-import threading
-from contextlib import closing, suppress
-from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from unittest import mock
 
 import pytest
 
-from support.case import BINARY, QUEUE, Case
+from support.backups import BUCKET, BackupCase, exchange, files
+from support.case import QUEUE
 from support.harness import (
-    DEADLINE_SECONDS,
+    BINARY,
     DEFAULT,
     HOST,
-    KEY_ARGUMENTS,
+    Receiver,
     environment,
-    free_ports,
-    run,
-    unique,
     wait_for,
 )
-from support.programs import require
-
-BUCKET = "s3://backups/prod"
-
-
-def files(directory):
-    return {path: path.read_bytes() for path in Path(directory).rglob("*") if path.is_file()}
-
-
-def exchange(port, *request):
-    with closing(HTTPConnection(HOST, port, timeout=DEADLINE_SECONDS)) as connection:
-        connection.request(*request)
-        response = connection.getresponse()
-        return response.status, response.read()
-
-
-class BackupCase(Case):
-    maxDiff = None
-
-    def setUp(self):
-        super().setUp()
-        self.location = str(self.directory / "backups")
-        # No test may reach a real bucket, whatever the caller's variables say.
-        variables = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
-        [self.s3_port] = free_ports(1)
-        variables |= {"AWS_ACCESS_KEY_ID": "tester", "AWS_SECRET_ACCESS_KEY": unique()}
-        variables |= {"AWS_ENDPOINT_URL": f"http://{HOST}:{self.s3_port}"}
-        self.enterContext(mock.patch.dict(os.environ, variables, clear=True))
-
-    def use_minio(self):
-        """Starts MinIO, and makes its bucket `self.location`."""
-        require("minio")
-        (self.directory / "minio/backups").mkdir(parents=True)
-        variables = environment() | {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "HOME": str(self.directory)}
-        variables |= {"MINIO_ROOT_USER": "tester", "MINIO_ROOT_PASSWORD": os.environ["AWS_SECRET_ACCESS_KEY"]}
-        command = ["minio", "server", self.directory / "minio", "--address", f"{HOST}:{self.s3_port}"]
-        minio = subprocess.Popen(command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        self.addCleanup(minio.wait)
-        self.addCleanup(minio.kill)
-
-        def is_ready():
-            with suppress(OSError):
-                return exchange(self.s3_port, "GET", "/minio/health/cluster")[0] == 200
-
-        wait_for("MinIO", is_ready)
-        self.location = BUCKET
-
-    def json(self, *arguments):
-        return json.JSONDecoder().raw_decode(self.cli("--json", *arguments))[0]
-
-    def backup(self, *options):
-        return self.json("backup", "create", self.location, *options)
-
-    def verified(self):
-        """The state of each backup in the location, by its id."""
-        return {backup["id"]: backup["state"] for backup in self.json("backup", "verify", self.location)}
-
-    def restore_node(self, source, data, *options, node=1, cluster=f"1={HOST}:7801", status=0):
-        own = ["--data", self.directory / data, "--node", str(node), "--cluster", cluster]
-        return self.cli("restore", source, *own, *options, status=status)
-
-    def restore(self, source, *options, count=1, serve=KEY_ARGUMENTS):
-        """Kills the cluster, and starts one that is restored from `source`. `self.node` is its first node."""
-        for node in self.nodes:
-            node.kill()
-        ports, self.nodes = free_ports(2 * count), []
-        self.cluster = ",".join(f"{n + 1}={HOST}:{ports[2 * n + 1]}" for n in range(count))
-        for n in range(count):
-            data = unique()
-            self.restore_node(source, data, *options, node=n + 1, cluster=self.cluster)
-            own = ["--node", str(n + 1), "--data", data, "--cluster", self.cluster, *serve]
-            self.nodes.append(self.spawn(own, ports[2 * n : 2 * n + 2]))
-        self.node = self.nodes[0]
-        for node in self.nodes:
-            node.wait_until_ready()
-
-    def start_held(self, *arguments):
-        """Starts an empty cluster that is held. Nothing fires in it before a backup, however slow that is."""
-        self.start()
-        empty = str(self.directory / "empty")
-        self.cli("backup", "create", empty)
-        self.restore(empty, "--hold", serve=(*KEY_ARGUMENTS, *arguments))
-
-    def doctor(self):
-        return run(BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", self.token, "doctor"]).stdout
-
-    def names(self):
-        return {task["name"] for task in self.node.items(f"{DEFAULT}/tasks")}
 
 
 class Directory(BackupCase):
@@ -293,27 +197,14 @@ class Scheduled(BackupCase):
 class Bucket(BackupCase):
     def refuse(self, is_refused):
         """Puts a proxy before MinIO, which answers 503 if `is_refused(method, path)`."""
-        port = self.s3_port
 
-        class Handler(BaseHTTPRequestHandler):
-            def forward(self):
-                body, status, answer = self.rfile.read(int(self.headers.get("content-length", 0))), 503, b""
-                if not is_refused(self.command, self.path):
-                    status, answer = exchange(port, self.command, self.path, body, dict(self.headers))
-                self.send_response(status)
-                self.send_header("content-length", str(len(answer)))
-                self.end_headers()
-                self.wfile.write(answer)
+        def forward(request):
+            if is_refused(request.method, request.path):
+                return 503, b"", {}
+            status, body = exchange(self.s3_port, request.method, request.path, request.body, dict(request.headers))
+            return status, body, {}
 
-            do_GET = do_PUT = do_DELETE = forward
-
-            def log_message(self, *_):
-                pass
-
-        server = self.enterContext(ThreadingHTTPServer((HOST, 0), Handler))
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        self.addCleanup(server.shutdown)
-        os.environ["AWS_ENDPOINT_URL"] = f"http://{HOST}:{server.server_port}"
+        os.environ["AWS_ENDPOINT_URL"] = self.enterContext(Receiver(forward)).url
 
     def test_a_busy_server_is_retried_and_then_reported(self):
         self.use_minio()

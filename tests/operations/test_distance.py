@@ -5,7 +5,8 @@ import copy
 import pytest
 
 from support.harness import BINARY, DEFAULT, HOST, run, wait_for
-from support.rough import Link, RoughCase, slow_disk
+from support.proxy import Proxy
+from support.rough import RoughCase, slow_disk
 
 
 class Distance(RoughCase):
@@ -51,7 +52,7 @@ class Distance(RoughCase):
         self.lead(self.nodes[2])
         self.nodes[2].kill()
         first = self.node.trigger(DEFAULT, "t")
-        link = self.enterContext(Link(self.node.port))
+        link = self.enterContext(Proxy(self.node.port))
         distant = copy.copy(self.node)
         distant.port = link.port
         link.lose_an_answer()

@@ -3,8 +3,8 @@
 import json
 import sys
 
-from recipe_support import RETRY, RecipeCase
 from support.harness import DEFAULT, environment, wait_for
+from support.recipes import RETRY, RecipeCase
 
 DOCKER = """
 # A container is a file, which stays if this client is killed. The payload says what the container does.

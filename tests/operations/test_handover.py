@@ -6,9 +6,9 @@ from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
 import campanile
-from scaling_support import block, shell
 from support.case import QUEUE, Case
-from support.harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, ROOT, free_ports, highest_level, wait_for
+from support.harness import DEFAULT, HOST, ROOT, wait_for
+from support.scaling import block, shell
 
 SECOND = timedelta(seconds=1)
 CRON = {"cron": "* * * * * *"}
@@ -18,13 +18,9 @@ CATCH_UP = {"policy": "fire_all"}
 class Handover(Case):
     def setUp(self):
         super().setUp()
-        ports = free_ports(2)
-        own = ["--node", "1", "--data", "new", "--cluster", f"1={HOST}:{ports[1]}", *KEY_ARGUMENTS]
-        self.new = self.spawn(own, ports)
+        [self.new] = self.new_cluster(data="new").start()
         self.start()
         self.old = self.node
-        level = highest_level(BINARY)
-        wait_for("the new cluster", lambda: self.new.get("/v1/cluster")["level"] == level)
         shutil.copy(ROOT / "examples/handover/split.py", self.directory)
 
     def steps(self, *numbers):

@@ -2,53 +2,16 @@
 
 import json
 import shutil
-import tempfile
 from pathlib import Path
 
 import pytest
 import yaml
 
-from test_packages import CHART, output
+from support.deploy import CHART, EVERYTHING, output, pod, render, template
 
 pytestmark = pytest.mark.requires("helm")
 
 LABELS = {"app.kubernetes.io/name": "campanile", "app.kubernetes.io/instance": "jobs"}
-EVERYTHING = {
-    "image": {"repository": "campanile", "pullPolicy": "Always", "pullSecrets": [{"name": "first"}]},
-    "imagePullSecrets": [{"name": "second"}],
-    "restore": {"source": "s3://backups/prod", "hold": True, "catchUp": "skip"},
-    "env": [{"name": "AWS_REGION", "value": "eu-west-1"}],
-    "envFrom": [{"secretRef": {"name": "aws"}}],
-    "serviceAccount": {"create": True, "annotations": {"eks.amazonaws.com/role-arn": "arn:aws:iam::1:role/jobs"}},
-    "clientService": {"type": "NodePort", "annotations": {"team": "ops"}},
-    "topologySpreadConstraints": [{"topologyKey": "rack", "maxSkew": 2, "whenUnsatisfiable": "DoNotSchedule"}],
-    "podLabels": {"team": "ops", "app.kubernetes.io/name": "other"},
-    "podAnnotations": {"team": "ops"},
-    "priorityClassName": "system-cluster-critical",
-    "affinity": {"nodeAffinity": {}},
-    "initContainers": [{"name": "download", "image": "tools"}],
-    "extraContainers": [{"name": "proxy", "image": "tools"}],
-    "extraVolumes": [{"name": "backups", "persistentVolumeClaim": {"claimName": "backups"}}],
-    "extraVolumeMounts": [{"name": "backups", "mountPath": "/backups"}],
-}
-"""Values that use every extension point."""
-
-
-def template(values, *options, chart=CHART):
-    with tempfile.NamedTemporaryFile("w") as file:
-        json.dump({"image": {"repository": "campanile"}, "insecure": "keysSecret" not in values, **values}, file)
-        file.flush()
-        return output("helm", "template", "jobs", chart, "--namespace", "ops", "--values", file.name, *options)
-
-
-def render(values, *options, chart=CHART):
-    """Returns the objects by `KIND/NAME`."""
-    objects = yaml.safe_load_all(template(values, *options, chart=chart))
-    return {f"{found['kind']}/{found['metadata']['name']}": found for found in objects}
-
-
-def pod(objects):
-    return objects["StatefulSet/jobs"]["spec"]["template"]["spec"]
 
 
 def test_every_extension_point_reaches_a_valid_object(tmp_path: Path):

@@ -10,11 +10,9 @@ from contextlib import suppress
 
 import pytest
 
-from support.case import BINARY
-from support.harness import DEADLINE_SECONDS, HOST, Node, environment, free_ports, wait_for
-from test_backup import BackupCase
-from test_helm import pod, render
-from test_packages import output, path_with_binary
+from support.backups import BackupCase
+from support.deploy import output, path_with_binary, pod, render
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, Node, environment, free_ports, wait_for
 
 
 class Pod:

@@ -8,9 +8,9 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from scaling_support import block, shell
 from support.case import Case
 from support.harness import DEADLINE_SECONDS, DEFAULT, HOST, ROOT, environment, free_ports, wait_for
+from support.scaling import block, shell
 
 WORKER = ROOT / "deploy/keda/worker.yaml"
 DEPLOYMENT = yaml.safe_load(WORKER.read_text())

@@ -6,19 +6,17 @@ import subprocess
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from urllib.parse import urlencode
 
 import pytest
 import yaml
 
+from support.case import ONCE
 from support.events import STRUCTURED, event
-from support.harness import HOST, Node, free_ports, unique, wait_for
+from support.harness import HOST, ROOT, Node, free_ports, unique, wait_for
 from support.workflows import FAIL, WorkflowCase, failing, step
 
-ROOT = Path(__file__).resolve().parents[2]
 RULES = ROOT / "deploy/prometheus/rules.yml"
-ONCE = {"max_attempts": 1}
 FALSE = {"exec": {"argv": ["exit 3"], "shell": True}}
 NEEDS_MORE_SETUP = {
     "campanile_certificate_renewal_timestamp_seconds",

@@ -12,62 +12,40 @@ import subprocess
 import sys
 import tempfile
 import tomllib
-from itertools import pairwise
 from pathlib import Path
 from unittest import mock
 
 import pytest
 import yaml
 
-from support.case import BINARY, Case
-from support.harness import DEADLINE_SECONDS, HOST, Node, Unavailable, environment, free_ports, run, wait_for
+from support.case import Case
+from support.deploy import CHART, check_notices, output, path_with_binary
+from support.harness import (
+    BINARY,
+    DEADLINE_SECONDS,
+    HOST,
+    ROOT,
+    Node,
+    Unavailable,
+    environment,
+    free_ports,
+    run,
+    wait_for,
+)
 
-REPOSITORY = Path(__file__).resolve().parents[2]
-CHART = REPOSITORY / "deploy/helm/campanile"
-HEALTHCHECK = REPOSITORY / "deploy/healthcheck.sh"
-
-
-def output(*command, **variables):
-    result = subprocess.run(command, env=environment() | variables, capture_output=True, text=True, check=False)
-    if result.returncode != 0:
-        raise AssertionError(f"{command} failed:\n{result.stdout}{result.stderr}")
-    return result.stdout
-
-
-def check_notices(text):
-    """Checks that each kind of code in the binary is named, and has its own licence text."""
-    sections = text.split("\n" + "=" * 80 + "\n")
-    for name, words in [
-        ("tokio 1.", "Tokio Contributors"),
-        ("openraft 0.", "Apache License"),
-        ("cel 0.", "Permission is hereby granted"),
-        ("RocksDB", "The LevelDB Authors"),
-        ("OpenSSL", "Apache License"),
-        ("librdkafka", "Magnus Edenhill"),
-        ("mimalloc", "Microsoft Corporation"),
-        ("npm packages", "Marijn Haverbeke"),
-    ]:
-        assert any(name in titles and words in body for titles, body in pairwise(sections)), name
-    assert "GENERAL PUBLIC LICENSE" not in text
+HEALTHCHECK = ROOT / "deploy/healthcheck.sh"
 
 
 def test_the_sdks_and_the_chart_have_our_licence():
-    for directory in (CHART, *REPOSITORY.glob("sdk/*/")):
-        assert (directory / "LICENSE").read_text() == (REPOSITORY / "LICENSE").read_text(), directory
+    for directory in (CHART, *ROOT.glob("sdk/*/")):
+        assert (directory / "LICENSE").read_text() == (ROOT / "LICENSE").read_text(), directory
 
 
 def test_no_page_installs_an_sdk_by_its_name():
     by_name = re.compile(r"""(pip3? install|uv add|npm install|go get)( -\S+)* ['"]?campanile(?![-/\w])""")
-    for page in (REPOSITORY / "README.md", *REPOSITORY.glob("docs/**/*.md"), *REPOSITORY.glob("sdk/*/README.md")):
+    for page in (ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("sdk/*/README.md")):
         assert not by_name.search(page.read_text()), page
-    assert "on PyPI is another project" in (REPOSITORY / "docs/guide/python.md").read_text()
-
-
-def path_with_binary(directory):
-    """Returns a PATH in which `campanile` is the binary under test, as in the image."""
-    (directory / "bin").mkdir()
-    (directory / "bin/campanile").symlink_to(BINARY)
-    return f"{directory / 'bin'}{os.pathsep}{os.environ['PATH']}"
+    assert "on PyPI is another project" in (ROOT / "docs/guide/python.md").read_text()
 
 
 class Units(Case):
@@ -75,7 +53,7 @@ class Units(Case):
     def test_systemd_accepts_the_units(self):
         for name in ("campanile.service", "campanile-agent@.service", "campanile-crontab@.service"):
             unit = self.directory / name
-            text = (REPOSITORY / "deploy/systemd" / name).read_text()
+            text = (ROOT / "deploy/systemd" / name).read_text()
             unit.write_text(text.replace("/usr/bin/campanile", str(BINARY)))
             result = run(Path("systemd-analyze"), ["verify", "--man=no", str(unit)])
             # An unknown key is only a warning.
@@ -93,9 +71,9 @@ class Packages(Case):
         # The simulator may not be built yet. sim-tests/tests/usage installs the real one.
         simulator = Path(shutil.copy(shutil.which("true"), cls.packages / "campanile-sim"))
         simulator.with_suffix(".commit").write_text("abc1234\n")
-        output(sys.executable, REPOSITORY / "scripts/manual.py", cls.packages, BINARY)
+        output(sys.executable, ROOT / "scripts/manual.py", cls.packages, BINARY)
         manual = cls.packages / "manual"
-        output(REPOSITORY / "scripts/package.sh", BINARY, simulator, cls.packages, manual, GZIP_LEVEL="1")
+        output(ROOT / "scripts/package.sh", BINARY, simulator, cls.packages, manual, GZIP_LEVEL="1")
 
     def test_tarball(self):
         (tarball,) = self.packages.glob("campanile-*-linux.tar.gz")
@@ -227,7 +205,7 @@ class HealthCheck(Case):
 @pytest.mark.requires("curl")
 class Compose(Containers):
     def check(self, security):
-        text = (REPOSITORY / "deploy/compose.yaml").read_text()
+        text = (ROOT / "deploy/compose.yaml").read_text()
         text = re.sub(r"\$\{SECURITY:-(.*?)\}", lambda default: security or default[1], text)
         services = yaml.safe_load(text)["services"]
         init = services.pop("init")

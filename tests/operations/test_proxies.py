@@ -3,13 +3,9 @@
 import http.client
 import json
 import re
-import select
-import socket
-import socketserver
 import ssl
 import subprocess
 import tempfile
-import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -21,6 +17,7 @@ from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, ROOT, envir
 from support.javascript import typescript_sdk
 from support.pages import blocks
 from support.programs import conda_forge
+from support.proxy import Proxy
 
 GUIDE = (ROOT / "docs/guide/operations.md").read_text()
 QUEUE = {"target": {"queue": {"name": "q"}}}
@@ -117,18 +114,6 @@ class Nginx(ProxyCase):
         self.check_requests()
 
 
-class Tunnel(socketserver.BaseRequestHandler):
-    """Takes every `CONNECT` to the server's `node_port`."""
-
-    def handle(self):
-        with suppress(OSError), socket.create_connection((HOST, self.server.node_port)) as node:
-            self.request.recv(4096)
-            self.request.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
-            others = {self.request: node, node: self.request}
-            while data := (source := select.select(list(others), [], [])[0][0]).recv(65536):
-                others[source].sendall(data)
-
-
 @pytest.mark.long
 @pytest.mark.requires("micromamba")
 class ForwardProxy(ProxyCase):
@@ -137,13 +122,10 @@ class ForwardProxy(ProxyCase):
         node, sdk = conda_forge(f"nodejs={version}") / "bin/node", typescript_sdk()
         self.start_cluster(is_secure=True, size=1)
         [self.port], [closed_port] = self.ports, free_ports(1)
-        proxy = self.enterContext(socketserver.ThreadingTCPServer((HOST, 0), Tunnel))
-        proxy.node_port, proxy.daemon_threads = self.port, True
-        threading.Thread(target=proxy.serve_forever, daemon=True).start()
-        self.addCleanup(proxy.shutdown)
+        proxy = self.enterContext(Proxy(self.port, is_tunnel=True))
 
         [settings] = [block for block in blocks(GUIDE) if "NODE_USE_ENV_PROXY" in block]
-        settings = settings.replace("proxy.example:3128", f"{HOST}:{proxy.server_address[1]}")
+        settings = settings.replace("proxy.example:3128", f"{HOST}:{proxy.port}")
         settings = settings.replace("/etc/campanile", str(self.keys))
         worker = [node, sdk / "test/conformance-worker.mjs", f"https://localhost:{closed_port}", "q", 30, 1]
         self.put_task("job")

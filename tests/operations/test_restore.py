@@ -12,10 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from support.case import BINARY
+from support.backups import BackupCase, files
 from support.events import BATCH, event
-from support.harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, run, unique, wait_for
-from test_backup import BackupCase, files
+from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, free_ports, run, unique, wait_for
 
 TASKS = f"{DEFAULT}/tasks"
 
@@ -85,14 +84,14 @@ class Restore(BackupCase):
         doctor = ["-e", ",".join(f"{HOST}:{node.port}" for node in self.nodes), "--token", self.token, "doctor"]
         wait_for("doctor", lambda: run(BINARY, doctor).returncode == 0)
 
-    def add_node(self, node=4):
-        ports = free_ports(2)
-        own = ["--node", str(node), "--data", "joined", "--cluster", self.cluster, "--join", *KEY_ARGUMENTS]
-        self.nodes.append(self.spawn(own, ports))
+    def add_node(self):
+        [port] = free_ports(1)
+        node = self.cluster.add(port, "--join")
+        node.start(BINARY)
         # The cluster refuses a node that does not answer yet.
-        add = ["-e", f"{HOST}:{self.node.port}", "--token", self.token, "cluster", "add", str(node)]
-        wait_for("the new member", lambda: run(BINARY, [*add, f"{HOST}:{ports[1]}"]).returncode == 0)
-        self.nodes[-1].wait_until_ready()
+        add = ["cluster", "add", str(node.number), f"{HOST}:{port}"]
+        wait_for("the new member", lambda: self.try_cli(*add).returncode == 0)
+        node.wait_until_ready()
         self.expect_equal_digests()
         self.expect_healthy()
 
@@ -199,20 +198,20 @@ class Restore(BackupCase):
     def test_a_node_does_not_form_an_empty_cluster_inside_a_restored_directory(self):
         self.start()
         self.backup()
-        ports = free_ports(2)
-        cluster = f"1={HOST}:{ports[1]}"
-        self.restore_node(self.location, "volume", cluster=cluster)
-        node = self.spawn(["--node", "1", "--data", "volume/data", "--cluster", cluster, *KEY_ARGUMENTS], ports)
+        cluster = self.new_cluster(data="volume/data")
+        [node] = cluster.nodes
+        self.restore_node(self.location, "volume", cluster=cluster.members)
+        node.start(BINARY)
         self.assertNotEqual(node.process.wait(DEADLINE_SECONDS), 0)
-        self.assertIn("volume/data", node.log.read_text())
-        self.assertFalse((self.directory / "volume/data").exists())
+        self.assertIn("volume/data1", node.log.read_text())
+        self.assertFalse(node.data.exists())
 
     @pytest.mark.long
     def test_the_ids_of_the_old_nodes_can_be_added_once(self):
         self.start(count=3)
         self.backup()
         self.restore(self.location)
-        self.add_node(2)
+        self.add_node()
         peer = self.nodes[1].arguments[-1]
         self.cli("cluster", "remove", "2")
         self.assertIn("was a member before", self.cli("cluster", "add", "2", peer, status=1))

@@ -5,14 +5,13 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from support.backups import BackupCase
 from support.events import BATCH, event, on
-from support.harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, create_keys, unique, wait_for
+from support.harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, Receiver, create_keys, unique, wait_for
 from support.workflows import FAIL, fence, step, succeed, workflow
-from test_backup import BackupCase
 
 TASKS = f"{DEFAULT}/tasks"
 TIME = "2026-01-01T00:00:00Z"
@@ -28,30 +27,17 @@ class WorkCase(BackupCase):
 
     def setUp(self):
         super().setUp()
-        self.seen = seen = []
-        self.may_answer = may_answer = threading.Event()
-        may_answer.set()
+        self.seen = []
+        self.may_answer = threading.Event()
+        self.may_answer.set()
+        self.url = self.enterContext(Receiver(self.answer)).url
+        self.addCleanup(self.may_answer.set)
 
-        class Handler(BaseHTTPRequestHandler):
-            def do_POST(self):
-                self.rfile.read(int(self.headers.get("content-length", 0)))
-                details = [self.headers[f"campanile-{name}"] for name in ("item", "part-index", "event-source")]
-                seen.append((" ".join(filter(None, [self.path[1:], *details])), self.headers["webhook-id"]))
-                may_answer.wait()
-                self.send_response(204)
-                self.end_headers()
-
-            def log_message(self, *_):
-                pass
-
-        class Server(ThreadingHTTPServer):
-            request_queue_size = 128
-
-        server = self.enterContext(Server((HOST, 0), Handler))
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        self.addCleanup(server.shutdown)
-        self.addCleanup(may_answer.set)
-        self.url = f"http://{HOST}:{server.server_port}"
+    def answer(self, request):
+        details = [request.headers[f"campanile-{name}"] for name in ("item", "part-index", "event-source")]
+        self.seen.append((" ".join(filter(None, [request.path[1:], *details])), request.headers["webhook-id"]))
+        self.may_answer.wait()
+        return 204, b"", {}
 
     def start(self, *arguments):
         super().start(*arguments)

@@ -3,13 +3,11 @@
 import operator
 import shutil
 import signal
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from site_support import USER, Site
-from support.harness import BINARY, HOST, wait_for
+from support.harness import BINARY, HOST, Receiver, wait_for
+from support.machines import USER, Site
 
 
 class Runbooks(Site):
@@ -109,14 +107,7 @@ class Runbooks(Site):
         self.expect_failover()
 
     def test_a_silent_name_server_stops_neither_a_failover_nor_a_webhook(self):
-        class Receiver(BaseHTTPRequestHandler):
-            def do_POST(self):
-                self.send_response(204)
-                self.end_headers()
-
-        receiver = self.enterContext(ThreadingHTTPServer((HOST, 0), Receiver))
-        threading.Thread(target=receiver.serve_forever, args=(0.05,), daemon=True).start()
-        self.addCleanup(receiver.shutdown)
+        receiver = self.enterContext(Receiver())
         self.found(1, 2, 3)
         url = f"http://receiver.test:{receiver.server_port}/"
         # The first attempt may go to the dead leader.

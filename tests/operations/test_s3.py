@@ -6,15 +6,14 @@ import json
 import os
 import ssl
 import subprocess
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import pytest
 
-from support.harness import BINARY, DEADLINE_SECONDS, HOST, environment
-from test_backup import BUCKET, BackupCase
+from support.backups import BUCKET, BackupCase
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, Receiver, environment
+from support.proxy import Proxy
 
 ROLES = "/latest/meta-data/iam/security-credentials/"
 ENCRYPTION = "x-amz-server-side-encryption"
@@ -24,35 +23,30 @@ def error(status, code, message, **headers):
     return status, f"<Error><Code>{code}</Code><Message>{message}</Message></Error>".encode(), headers
 
 
-class Aws(BaseHTTPRequestHandler):
+class Aws(Receiver):
     """The bucket `backups`, which needs checksums as under Object Lock, and the services that give out keys.
 
     Signatures are not checked: the tests with MinIO do that.
     """
 
-    def answer(self):
-        url, body = urlsplit(self.path), self.rfile.read(int(self.headers.get("content-length", 0)))
-        request = SimpleNamespace(method=self.command, path=unquote(url.path), headers=self.headers, body=body)
+    def __init__(self, tls):
+        super().__init__(self.route, tls)
+        self.objects = {}
+        self.signed = []
+        self.unsigned = []
+        self.refuse = lambda _: None
+        self.expiration = "2100-01-01T00:00:00Z"
+
+    def route(self, sent):
+        url = urlsplit(sent.path)
+        request = SimpleNamespace(method=sent.method, path=unquote(url.path), headers=sent.headers, body=sent.body)
         request.query = dict(parse_qsl(url.query))
         is_signed = "X-Amz-Signature" in request.query
-        (self.server.signed if is_signed else self.server.unsigned).append(request)
-        status, content, headers = self.server.refuse(request) or (self.bucket if is_signed else self.keys)(request)
-        self.send_response(status)
-        for name, value in {**headers, "content-length": str(len(content))}.items():
-            self.send_header(name, value)
-        self.end_headers()
-        self.wfile.write(content)
-
-    do_GET = do_PUT = do_POST = do_DELETE = answer
-
-    def do_CONNECT(self):
-        """Acts as a proxy that leads every host to this server."""
-        self.send_response(200)
-        self.end_headers()
-        self.close_connection = False
+        (self.signed if is_signed else self.unsigned).append(request)
+        return self.refuse(request) or (self.bucket if is_signed else self.keys)(request)
 
     def bucket(self, request):
-        objects, key = self.server.objects, request.path.removeprefix("/backups").removeprefix("/")
+        objects, key = self.objects, request.path.removeprefix("/backups").removeprefix("/")
         if request.method == "PUT":
             if request.headers["content-md5"] != base64.b64encode(hashlib.md5(request.body).digest()).decode():
                 return error(400, "InvalidRequest", "Content-MD5 is required")
@@ -69,16 +63,13 @@ class Aws(BaseHTTPRequestHandler):
         return 200, b"", {}
 
     def keys(self, request):
-        keys = {"AccessKeyId": f"key-{len(self.server.unsigned)}", "SecretAccessKey": "hush"}
-        keys["Expiration"] = self.server.expiration
+        keys = {"AccessKeyId": f"key-{len(self.unsigned)}", "SecretAccessKey": "hush"}
+        keys["Expiration"] = self.expiration
         if request.path == "/sts":
             text = "".join(f"<{name}>{value}</{name}>" for name, value in (keys | {"SessionToken": "session"}).items())
         else:
             text = {"/latest/api/token": "ticket", ROLES: "role\n"}.get(request.path)
         return 200, (text or json.dumps(keys | {"Token": "session"})).encode(), {}
-
-    def log_message(self, *_):
-        pass
 
 
 class AwsCase(BackupCase):
@@ -89,14 +80,8 @@ class AwsCase(BackupCase):
         self.serve()
 
     def serve(self, tls=None):
-        self.aws = aws = self.enterContext(ThreadingHTTPServer((HOST, 0), Aws))
-        aws.objects, aws.signed, aws.unsigned = {}, [], []
-        aws.refuse, aws.expiration = lambda _: None, "2100-01-01T00:00:00Z"
-        if tls:
-            aws.socket = tls.wrap_socket(aws.socket, server_side=True)
-        threading.Thread(target=aws.serve_forever, args=(0.05,), daemon=True).start()
-        self.addCleanup(aws.shutdown)
-        self.url = f"{'https' if tls else 'http'}://{HOST}:{aws.server_port}"
+        self.aws = self.enterContext(Aws(tls))
+        self.url = self.aws.url
         os.environ.update(AWS_ENDPOINT_URL=self.url, AWS_ENDPOINT_URL_STS=f"{self.url}/sts")
 
     def list(self, status=0, **variables):
@@ -250,8 +235,12 @@ class Requests(AwsCase):
                 self.assertEqual(set(request.query["X-Amz-SignedHeaders"].split(";")), {"host", *sent})
 
     def test_a_custom_endpoint_can_have_virtual_hosts(self):
-        # The mock is also the proxy, so the name is never resolved.
-        variables = {"AWS_ENDPOINT_URL": f"http://localhost:{self.aws.server_port}", "HTTP_PROXY": self.url}
+        # With a proxy, the name is never resolved.
+        proxy = self.enterContext(Proxy(self.aws.server_port, is_tunnel=True))
+        variables = {
+            "AWS_ENDPOINT_URL": f"http://localhost:{self.aws.server_port}",
+            "HTTP_PROXY": f"http://{HOST}:{proxy.port}",
+        }
         self.list(**variables)
         self.list(**variables, AWS_VIRTUAL_HOSTED_STYLE_REQUEST="true")
         asked = [(request.headers["host"].split(":")[0], request.path) for request in self.aws.signed]

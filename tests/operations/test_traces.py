@@ -2,8 +2,6 @@
 
 import os
 import socket
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 from unittest import mock
 
@@ -11,7 +9,7 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from support.case import QUEUE, Case
-from support.harness import DEADLINE_SECONDS, DEFAULT, HOST, unique, wait_for
+from support.harness import DEADLINE_SECONDS, DEFAULT, HOST, Receiver, unique, wait_for
 from support.workflows import fence, step, workflow
 
 
@@ -49,25 +47,16 @@ def new_caller(flags="01"):
 class Traces(Case):
     def setUp(self):
         super().setUp()
-        self.spans, self.requests = spans, requests = [], []
-
-        class Collector(BaseHTTPRequestHandler):
-            def do_POST(self):
-                requests.append((self.path, self.headers))
-                spans.extend(spans_of(self.rfile.read(int(self.headers["content-length"]))))
-                self.send_response(200)
-                self.send_header("content-length", "0")
-                self.end_headers()
-
-            def log_message(self, *_):
-                pass
-
-        server = self.enterContext(ThreadingHTTPServer((HOST, 0), Collector))
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        self.addCleanup(server.shutdown)
-        self.endpoint = f"http://{HOST}:{server.server_port}"
+        self.spans = []
+        collector = self.enterContext(Receiver(self.collect))
+        self.requests = collector.requests
+        self.endpoint = collector.url
         others = {name: value for name, value in os.environ.items() if not name.startswith("OTEL_")}
         self.enterContext(mock.patch.dict(os.environ, others, clear=True))
+
+    def collect(self, request):
+        self.spans.extend(spans_of(request.body))
+        return 200, b"", {}
 
     def start_tracing(self, *arguments, count=1, **variables):
         """Starts nodes that export to the collector. `variables` are without their prefix `OTEL_`."""
@@ -230,10 +219,11 @@ class Traces(Case):
         self.start_tracing(BSP_SCHEDULE_DELAY="600000", **variables)
         self.put("a")
         self.node.stop()
-        (span,), ((path, headers),) = self.spans, self.requests
+        [span] = self.spans
+        [request] = self.requests
         expected = {"service.name": "jobs", "service.instance.id": "1", "zone": "a"}
         self.assertEqual({key: span.resource.get(key) for key in expected}, expected)
-        self.assertEqual((path, headers["x-key"]), ("/v1/traces", "a b"))
+        self.assertEqual((request.path, request.headers["x-key"]), ("/v1/traces", "a b"))
 
     def test_without_a_collector_the_callers_context_passes_unchanged(self):
         self.start()

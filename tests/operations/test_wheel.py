@@ -16,8 +16,8 @@ from zipfile import ZipFile
 import pytest
 
 from sdk_support import guide_example
+from support.deploy import check_notices, output
 from support.harness import BINARY, DEADLINE_SECONDS, HOST, ROOT, environment, free_ports, wait_for
-from test_packages import check_notices, output
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("strip", "readelf")]
 

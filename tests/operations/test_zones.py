@@ -4,25 +4,23 @@ import http.client
 
 import pytest
 
-from support.case import BINARY, Case
-from support.harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, run, wait_for
+from support.case import Case
+from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, free_ports, run, wait_for
 
 
 class Zones(Case):
     def start_in(self, *zones, flags=(), joining=0):
         """Starts a node in each zone. The last `joining` nodes are added as learners."""
-        ports, voters = free_ports(2 * len(zones)), len(zones) - joining
-        peers = [f"{HOST}:{port}" for port in ports[1::2]]
-        cluster = ",".join(f"{n + 1}={peer}" for n, peer in enumerate(peers[:voters]))
-        self.nodes = []
-        for n, zone in enumerate(zones):
-            own = ["--node", str(n + 1), "--data", f"data{n + 1}", "--cluster", cluster, *KEY_ARGUMENTS, *flags]
-            own += (["--zone", zone] if zone else []) + (["--join"] if n >= voters else [])
-            self.nodes.append(self.spawn(own, ports[2 * n : 2 * n + 2]))
+        cluster = self.new_cluster(*flags, count=len(zones) - joining)
+        learners = {port: cluster.add(port, "--join") for port in free_ports(joining)}
+        self.nodes = cluster.nodes
+        for node, zone in zip(self.nodes, zones, strict=True):
+            node.arguments += ["--zone", zone] if zone else []
+            node.start(BINARY)
         self.node = self.nodes[0]
         self.node.wait_until_ready()
-        for n in range(voters, len(zones)):
-            self.cli("cluster", "add", "--learner", str(n + 1), peers[n])
+        for port, node in learners.items():
+            self.cli("cluster", "add", "--learner", str(node.number), f"{HOST}:{port}")
         wait_for("the zones", lambda: tuple(node.get("zone") for node in self.cluster()["nodes"]) == zones)
 
     def cluster(self):
@@ -30,10 +28,6 @@ class Zones(Case):
 
     def wait_for_leader(self, *among):
         wait_for(f"a leader among {among}", lambda: self.cluster().get("leader") in among)
-
-    def doctor(self):
-        """Returns what `doctor` prints. Its status also depends on checks that are not about zones."""
-        return run(BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", self.token, "doctor"]).stdout
 
     def test_doctor_warns_when_one_zone_has_the_majority(self):
         self.start_in("east", "east", "west", "west", joining=1)

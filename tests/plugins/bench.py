@@ -16,7 +16,8 @@ from pathlib import Path
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from support.harness import DEFAULT, HOST, Node, expect, free_ports, highest_level, unique, wait_for  # noqa: E402
+from support.harness import DEFAULT, expect, unique, wait_for  # noqa: E402
+from support.nodes import Cluster  # noqa: E402
 
 # (module (memory (export "memory") 1) (func (export "_start")))
 EMPTY = b"\0asm\1\0\0\0\1\4\1\x60\0\0\3\2\1\0\5\3\1\0\1\7\x13\2\6memory\2\0\6_start\0\0\x0a\4\1\2\0\x0b"
@@ -50,23 +51,14 @@ def main():
     options = parser.parse_args()
     if options.runs < 1:
         parser.error("--runs must be at least 1")
-    binary, ports = options.binary.resolve(), free_ports(2)
     wasm = base64.b64encode(options.module.read_bytes() if options.module else EMPTY).decode()
-    with tempfile.TemporaryDirectory() as directory:
-        arguments = ["--node", "1", "--data", "data", "--cluster", f"1={HOST}:{ports[1]}"]
-        node = Node(Path(directory), arguments, ports, "", Path(directory, "node.log"))
-        node.start(binary)
-        try:
-            node.wait_until_ready()
-            level = highest_level(binary)
-            wait_for("the newest level", lambda: node.get("/v1/cluster")["level"] == level)
-            hooks = [{"event": {"type": "bench.call"}}]
-            node.call("PUT", f"{DEFAULT}/plugins/bench", {"version": "1", "module": wasm, "hooks": hooks})
-            # The first call compiles the module.
-            call(node, 1)
-            seconds = call(node, options.runs)
-        finally:
-            node.kill()
+    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), "", keys=()) as cluster:
+        [node] = cluster.start(options.binary.resolve())
+        hooks = [{"event": {"type": "bench.call"}}]
+        node.call("PUT", f"{DEFAULT}/plugins/bench", {"version": "1", "module": wasm, "hooks": hooks})
+        # The first call compiles the module.
+        call(node, 1)
+        seconds = call(node, options.runs)
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     print(f"{options.runs} calls in {seconds:.2f} s: {seconds / options.runs * 1000:.3f} ms a call")
     used = usage.ru_utime + usage.ru_stime

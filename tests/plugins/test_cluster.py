@@ -1,7 +1,7 @@
 """Every node of a cluster calls the current version, also after it was down."""
 
-from plugin_support import SLEEP, PluginCase, module, plugin
-from support.case import BINARY
+from support.harness import BINARY
+from support.plugins import SLEEP, PluginCase, module, plugin
 
 
 class Cluster(PluginCase):

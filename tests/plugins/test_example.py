@@ -7,12 +7,10 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from support.case import BINARY
-from support.harness import DEADLINE_SECONDS, HOST, environment, wait_for
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, ROOT, environment, wait_for
 from support.programs import require
 from support.workflows import WorkflowCase
 
-ROOT = Path(__file__).resolve().parents[2]
 EXAMPLE = "examples/plugins/word-count"
 
 

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from plugin_support import LOOP, ONCE, PRINT, SLEEP, PluginCase, assemble, module, plugin, wasi
+from support.case import ONCE
 from support.harness import wait_for
+from support.plugins import LOOP, PRINT, SLEEP, PluginCase, assemble, module, plugin, wasi
 
 BAD_DESCRIPTOR = 8
 CALLS_AT_ONCE = 16
@@ -186,7 +187,7 @@ class StoppedCalls(WithGoodPlugin):
         run = self.running("loops")
         wait_for("the call to fill its memory", lambda: self.resident_mib() > threshold)
         self.assertEqual(self.output("good"), "fine")
-        self.command("run", "cancel", run)
+        self.cli("run", "cancel", run)
         self.finished(run, "cancelled")
         wait_for("the call to free its memory", lambda: self.output("good") and self.resident_mib() < threshold)
 
@@ -195,11 +196,11 @@ class StoppedCalls(WithGoodPlugin):
         first, *others = [self.running("sleeps") for _ in range(CALLS_AT_ONCE)]
         waiting = self.trigger("good")
         self.assertEqual(self.get(f"runs/{waiting}")["state"], "pending")
-        self.command("run", "cancel", first, "--grace", "10m")
+        self.cli("run", "cancel", first, "--grace", "10m")
         self.finished(first, "cancelled")
         self.finished(waiting, "succeeded")
         self.assertEqual({self.get(f"runs/{run}")["state"] for run in others}, {"running"})
-        self.command("task", "delete", "sleeps", "--cancel-runs")
+        self.cli("task", "delete", "sleeps", "--cancel-runs")
 
     def test_the_timeout_of_the_task_stops_a_call(self):
         self.install("sleeps", module(SLEEP), limits={"timeout": "10m"})

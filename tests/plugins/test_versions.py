@@ -2,16 +2,16 @@
 
 from pathlib import Path
 
-from plugin_support import ONCE, PluginCase, module, plugin
-from support.case import BINARY, warnings
-from support.harness import HOST, run, unique, wait_for
+from support.case import ONCE, warnings
+from support.harness import BINARY, HOST, run, unique, wait_for
+from support.plugins import PluginCase, module, plugin
 
 
 class Versions(PluginCase):
     def test_replacing_pinning_and_rolling_back(self):
         self.install_version("1.0.0")
-        self.command("task", "create", "current", "--plugin", "p")
-        self.command("task", "create", "pinned", "--plugin", "p@1.0.0")
+        self.cli("task", "create", "current", "--plugin", "p")
+        self.cli("task", "create", "pinned", "--plugin", "p@1.0.0")
         self.assertEqual(self.output("current"), "1.0.0")
         self.install_version("2.0.0")
         self.assertEqual((self.output("current"), self.output("pinned")), ("2.0.0", "1.0.0"))
@@ -60,7 +60,7 @@ class Versions(PluginCase):
         run_id = self.trigger("t")
         self.node.wait_for_run(self.path, run_id, "retrying")
         self.install_version("1.0.1")
-        self.command("run", "retry-now", run_id)
+        self.cli("run", "retry-now", run_id)
         self.assertEqual(self.finished(run_id, "succeeded")["output"], "1.0.1")
 
     def test_a_task_works_only_while_its_plugin_is_installed(self):
@@ -68,7 +68,7 @@ class Versions(PluginCase):
         self.assertEqual(self.error("t"), "plug-in p is not installed")
         self.install_version("1.0.0")
         self.assertEqual(self.output("t"), "1.0.0")
-        self.command("plugin", "delete", "p")
+        self.cli("plugin", "delete", "p")
         self.assertEqual(self.error("t"), "plug-in p is not installed")
         self.refused(404, "plugin_not_found", "GET", "plugins/p")
         self.install("p", module(text="another module"), "1.0.0")
@@ -93,7 +93,7 @@ class Manifests(PluginCase):
     def test_a_version_that_looks_like_a_number_keeps_its_digits(self):
         path = Path(self.manifest("p", module()))
         path.write_text("name: p\nversion: 1.10\nmodule: module.wasm\n")
-        self.command("plugin", "install", str(path.parent))
+        self.cli("plugin", "install", str(path.parent))
         self.assertEqual(self.versions(), ["1.10"])
 
     def test_an_error_names_its_field(self):
@@ -134,7 +134,7 @@ class Hooks(PluginCase):
         self.refused(404, "task_not_found", "GET", "tasks/plugin:p")
         self.install_version("v1", hooks=["order.placed"])
         self.assertEqual((self.send("order.placed"), self.outputs(1)), (1, ["v1"]))
-        self.command("plugin", "delete", "p")
+        self.cli("plugin", "delete", "p")
         self.refused(404, "task_not_found", "GET", "tasks/plugin:p")
 
     def test_another_task_with_the_name_is_left_alone(self):
@@ -142,7 +142,7 @@ class Hooks(PluginCase):
         self.assertIn("a task with another target has it", self.install_version("v1", hooks=["a.b"], status=1))
         self.refused(404, "plugin_not_found", "GET", "plugins/p")
         self.install_version("v1")
-        self.command("plugin", "delete", "p")
+        self.cli("plugin", "delete", "p")
         self.assertIn("queue", self.get("tasks/plugin:p")["target"])
 
 

@@ -6,8 +6,6 @@ from pathlib import Path
 from support.case import Case
 from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, environment, unique, wait_for
 
-ONCE = {"max_attempts": 1}
-
 
 def is_alive(pid):
     try:
@@ -41,12 +39,6 @@ class AgentCase(Case):
 
     def run_of(self, run):
         return self.node.get(f"{DEFAULT}/runs/{run}")
-
-    def job(self, payload=None, state="succeeded", task="job"):
-        """Submits a job, and returns its run once that has ended in this state."""
-        run = self.node.trigger(DEFAULT, task, payload)
-        self.node.wait_for_run(DEFAULT, run, state)
-        return self.run_of(run)
 
     def log_of(self, run, query="", node=None):
         """Returns the text of a run's log, or None if it has none."""

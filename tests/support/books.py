@@ -3,67 +3,47 @@
 import json
 import threading
 from contextlib import suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+from support.case import ONCE
 from support.events import EventCase
-from support.harness import HOST
+from support.harness import Receiver
 
-ONCE = {"max_attempts": 1}
 LOST = ("closed", "silent", "large", "error", 502, 504)
 """The faults that commit the effect and lose the answer. Any other fault is a status, and has no effect."""
 
 
-class Handler(BaseHTTPRequestHandler):
-    def do_POST(self):
-        length = int(self.headers.get("content-length", 0))
-        body = self.rfile.read(length)
-        if len(body) < length:
-            return
-        fault, effect = self.server.record(self.path[1:], json.loads(body or "null"), self.headers)
-        with suppress(OSError):
-            if fault == "silent":
-                self.rfile.read()
-            elif fault != "closed":
-                answer = json.dumps("x" * 70_000 if fault == "large" else effect).encode()
-                self.send_response(fault if isinstance(fault, int) else 500 if fault == "error" else 200)
-                self.send_header("content-type", "application/json")
-                self.send_header("content-length", str(len(answer)))
-                self.end_headers()
-                self.wfile.write(answer)
-
-    def log_message(self, *_):
-        pass
-
-
-class Books(ThreadingHTTPServer):
+class Books(Receiver):
     """Makes one effect for each `webhook-id`, and answers with the effect's `id`, `name` and `input`."""
 
-    request_queue_size = 128
-
     def __init__(self):
-        super().__init__((HOST, 0), Handler)
+        super().__init__(self.book)
         self.lock = threading.Lock()
         self.calls = []
         self.effects = {}
         self.faults = {}
-        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
-
-    def __exit__(self, *_):
-        self.shutdown()
-        self.server_close()
 
     def target(self, name):
-        return {"http": {"url": f"http://{HOST}:{self.server_port}/{name}", "capture": True}}
+        return {"http": {"url": f"{self.url}/{name}", "capture": True}}
 
     def fault_of(self, call, headers):
         return self.faults.get(call["name"])
 
-    def record(self, name, given, headers):
-        call = {"id": headers["webhook-id"], "name": name, "input": given}
+    def book(self, request):
+        headers = request.headers
+        call = {"id": headers["webhook-id"], "name": request.path[1:], "input": json.loads(request.body or "null")}
         with self.lock:
             fault = self.fault_of(call, headers)
             self.calls.append(call)
-            return fault, self.effects.setdefault(call["id"], call) if fault in (None, *LOST) else None
+            effect = self.effects.setdefault(call["id"], call) if fault in (None, *LOST) else None
+        if fault == "silent":
+            # This waits until the sender closes the connection.
+            with suppress(OSError):
+                request.connection.recv(1)
+        if fault in ("silent", "closed"):
+            return None
+        status = fault if isinstance(fault, int) else 500 if fault == "error" else 200
+        body = json.dumps("x" * 70_000 if fault == "large" else effect).encode()
+        return status, body, {"content-type": "application/json"}
 
     def ids(self, name):
         """Returns the id of each call, with repeats."""

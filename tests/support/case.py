@@ -1,27 +1,26 @@
 """A test case with real nodes, the command line and a webhook receiver, all on loopback."""
 
+import json
 import queue
 import tempfile
-import threading
 import unittest
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 from support.harness import (
     BINARY,
     DEFAULT,
     HOST,
-    KEY_ARGUMENTS,
     Node,
+    Receiver,
     create_keys,
-    free_ports,
-    highest_level,
     run,
     unique,
     wait_for,
 )
+from support.nodes import Cluster, running_cluster
 
 QUEUE = {"queue": {"name": "q"}}
+ONCE = {"max_attempts": 1}
 
 
 class Case(unittest.TestCase):
@@ -29,40 +28,49 @@ class Case(unittest.TestCase):
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.token = create_keys(BINARY, self.directory)
 
-    def start(self, *arguments, count=1):
+    def new_cluster(self, *arguments, **options):
+        """Returns a `Cluster` in the test's directory, which is not started."""
+        return self.enterContext(Cluster(self.directory, self.token, *arguments, **options))
+
+    def start(self, *arguments, **options):
         """Starts a cluster at the newest level. `self.node` is its first node."""
-        ports = free_ports(2 * count)
-        cluster = ",".join(f"{n + 1}={HOST}:{ports[2 * n + 1]}" for n in range(count))
-        self.nodes = []
-        for n in range(count):
-            own = ["--node", str(n + 1), "--data", f"data{n + 1}", "--cluster", cluster, *KEY_ARGUMENTS, *arguments]
-            self.nodes.append(self.spawn(own, ports[2 * n : 2 * n + 2]))
+        self.nodes = self.new_cluster(*arguments, **options).start()
         self.node = self.nodes[0]
-        for node in self.nodes:
-            node.wait_until_ready()
-        level = highest_level(BINARY)
-        wait_for("the newest level", lambda: self.node.get("/v1/cluster")["level"] == level)
 
     def spawn(self, arguments, ports):
+        """Starts a node with exactly these arguments, and does not wait for it."""
         node = Node(self.directory, arguments, ports, self.token, self.directory / f"{ports[0]}.log")
         self.addCleanup(node.kill)
         node.start(BINARY)
         return node
 
+    def try_cli(self, *arguments, stdin=""):
+        return run(BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", self.node.token, *arguments], stdin)
+
+    def doctor(self):
+        """Returns what `doctor` prints. Its status also depends on the machine."""
+        return self.try_cli("doctor").stdout
+
     def cli(self, *arguments, stdin="", status=0):
         """Runs the command line against `self.node`, and returns all that it printed."""
-        result = run(BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", self.node.token, *arguments], stdin)
+        result = self.try_cli(*arguments, stdin=stdin)
         self.assertEqual(result.returncode, status, result.stdout + result.stderr)
         return result.stdout + result.stderr
 
     def put(self, name, target=QUEUE, **fields):
         return self.node.call("PUT", f"{DEFAULT}/tasks/{name}", {"target": target, **fields})
 
-    def ended(self, task, state):
-        """Triggers a task, and returns its run once that has ended in this state."""
-        run_id = self.node.trigger(DEFAULT, task)
+    def put_secret(self, name, value, **fields):
+        self.node.call("PUT", f"{DEFAULT}/secrets/{name}", {"value": value, **fields})
+
+    def job(self, payload=None, state="succeeded", task="job"):
+        """Submits a job, and returns its run once that has ended in this state."""
+        run_id = self.node.trigger(DEFAULT, task, payload)
         self.node.wait_for_run(DEFAULT, run_id, state)
         return self.node.get(f"{DEFAULT}/runs/{run_id}")
+
+    def ended(self, task, state):
+        return self.job(None, state, task)
 
     def fail_next(self):
         """Claims the next run of the queue and fails it."""
@@ -79,23 +87,11 @@ class Case(unittest.TestCase):
         """Returns a webhook target, and a queue of the headers of its requests. `reply` makes each response's body."""
         received = queue.Queue()
 
-        class Handler(BaseHTTPRequestHandler):
-            def do_POST(self):
-                body = self.rfile.read(int(self.headers.get("content-length", 0)))
-                received.put(self.headers)
-                self.send_response(status)
-                self.end_headers()
-                self.wfile.write(reply(self.headers, body))
+        def answer(request):
+            received.put(request.headers)
+            return status, lambda: reply(request.headers, request.body), {}
 
-            def log_message(self, *_):
-                pass
-
-        server = self.enterContext(ThreadingHTTPServer((HOST, 0), Handler))
-        if tls:
-            server.socket = tls.wrap_socket(server.socket, server_side=True)
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        self.addCleanup(server.shutdown)
-        return {"url": f"{'https' if tls else 'http'}://{HOST}:{server.server_port}/"}, received
+        return {"url": f"{self.enterContext(Receiver(answer, tls)).url}/"}, received
 
 
 class SharedCase(Case):
@@ -106,11 +102,11 @@ class SharedCase(Case):
 
     @classmethod
     def setUpClass(cls):
-        owner = Case()
-        cls.addClassCleanup(owner.doCleanups)
-        owner.setUp()
-        owner.start(*cls.node_arguments, count=cls.node_count)
-        cls.directory, cls.token, cls.nodes, cls.node = owner.directory, owner.token, owner.nodes, owner.node
+        cluster = cls.enterClassContext(running_cluster(*cls.node_arguments, count=cls.node_count))
+        cls.directory = cluster.directory
+        cls.token = cluster.token
+        cls.nodes = cluster.nodes
+        cls.node = cluster.nodes[0]
 
     def setUp(self):
         self.namespace = f"n{unique()}"
@@ -123,6 +119,9 @@ class SharedCase(Case):
         self.start()
         self.setUp()
 
+    def cli(self, *arguments, **options):
+        return super().cli("--namespace", self.namespace, *arguments, **options)
+
     def call(self, method, path, body=None):
         return self.node.call(method, f"{self.path}/{path}", body)
 
@@ -134,6 +133,13 @@ class SharedCase(Case):
 
     def runs(self, task):
         return self.node.items(f"{self.path}/tasks/{task}/runs")
+
+    def send_batch(self, path, lines, headers=None):
+        """Sends lines, given as objects or as text. Returns the status, and the answer's lines."""
+        body = "\n".join(line if isinstance(line, str) else json.dumps(line) for line in lines)
+        headers = {"content-type": "application/x-ndjson", **(headers or {})}
+        status, answer = self.node.send("POST", f"{self.path}/{path}:batch", body.encode(), headers)
+        return status, [json.loads(line) for line in answer.splitlines()] if isinstance(answer, str) else [answer]
 
 
 def warnings(answer):

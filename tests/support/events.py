@@ -4,7 +4,7 @@ import http.client
 import json
 
 from support.case import QUEUE
-from support.harness import BINARY, DEADLINE_SECONDS, HOST, run, unique, wait_for
+from support.harness import DEADLINE_SECONDS, HOST, unique, wait_for
 from support.workflows import WorkflowCase
 
 STRUCTURED = {"content-type": "application/cloudevents+json"}
@@ -67,13 +67,9 @@ class EventCase(WorkflowCase):
         return self.node.items(f"{self.path}/tasks/{task}/matches")
 
     def diagnosis(self):
-        """Returns the lines of `doctor` about the namespace. Its status also depends on the machine."""
-        printed = run(BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", self.token, "doctor"]).stdout
-        return "\n".join(line for line in printed.splitlines() if self.namespace in line)
+        """Returns the lines of `doctor` about the namespace."""
+        return "\n".join(line for line in self.doctor().splitlines() if self.namespace in line)
 
     def alerts(self, rule):
         """Waits until a rule fires, and returns its alerts."""
         return wait_for(f"rule {rule} to fire", lambda: self.get(f"alerts/{rule}")["alerts"])
-
-    def cli(self, *arguments, **options):
-        return super().cli("--namespace", self.namespace, *arguments, **options)

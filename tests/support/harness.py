@@ -7,15 +7,17 @@ import os
 import random
 import signal
 import socket
+import ssl
 import subprocess
 import tempfile
 import threading
 import time
 import tomllib
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, TypeAlias, TypeVar
@@ -89,10 +91,10 @@ def free_ports(count: int, offsets: Sequence[int] = (0,)) -> list[int]:
     """
     ports: list[int] = []
     for port in random.sample(range(20000, 32000), 1000):
-        if all(reserve_port(port + offset) for offset in offsets):
-            ports.append(port)
         if len(ports) == count:
             return ports
+        if all(reserve_port(port + offset) for offset in offsets):
+            ports.append(port)
     raise Failure("no free ports")
 
 
@@ -181,6 +183,11 @@ class Node:
             return self.send("GET", "/readyz")[0] == 200
 
         wait_for("/readyz", is_ready)
+
+    def wait_for_newest_level(self, binary: Path = BINARY) -> None:
+        self.wait_until_ready()
+        level = highest_level(binary)
+        wait_for("the newest level", lambda: self.get("/v1/cluster")["level"] == level)
 
     def stop(self) -> None:
         """Stops the node cleanly."""
@@ -282,8 +289,20 @@ def unique() -> str:
 
 
 @dataclass(frozen=True)
+class Request:
+    """One request that a receiver got. `time` is on the monotonic clock."""
+
+    method: str
+    path: str
+    headers: Message
+    body: bytes
+    time: float
+    connection: socket.socket
+
+
+@dataclass(frozen=True)
 class Delivery:
-    """One request that the receiver got."""
+    """What the headers of a webhook say."""
 
     task: str
     occurrence: str
@@ -292,43 +311,80 @@ class Delivery:
     authorization: str
 
 
-@dataclass(frozen=True)
-class Receiver:
-    """Answers a POST to `{url}/NNN` with the status NNN."""
-
-    url: str
-    deliveries: list[Delivery]
+Answer: TypeAlias = tuple[int, bytes | Callable[[], bytes], Mapping[str, str]]
+"""A status, a body and headers. A function gives the body after the headers are sent, and without a length."""
 
 
-@contextmanager
-def webhook_receiver() -> Iterator[Receiver]:
-    deliveries: list[Delivery] = []
+class _Handler(BaseHTTPRequestHandler):
+    server: "Receiver"
 
-    class Handler(BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            self.rfile.read(int(self.headers.get("content-length", 0)))
-            deliveries.append(
-                Delivery(
-                    task=self.headers.get("campanile-task", ""),
-                    occurrence=self.headers["webhook-id"],
-                    run=self.headers["campanile-run-id"],
-                    attempt=int(self.headers["campanile-attempt"]),
-                    authorization=self.headers.get("authorization", ""),
-                )
+    def respond(self) -> None:
+        length = int(self.headers.get("content-length", 0))
+        body = self.rfile.read(length)
+        if len(body) < length:
+            return
+        request = Request(self.command, self.path, self.headers, body, time.monotonic(), self.connection)
+        self.server.requests.append(request)
+        if answer := self.server.answer(request):
+            # The sender may have given up.
+            with suppress(OSError):
+                self.send_answer(*answer)
+
+    do_GET = do_PUT = do_POST = do_DELETE = respond
+
+    def send_answer(self, status: int, body: bytes | Callable[[], bytes], headers: Mapping[str, str]) -> None:
+        self.send_response(status)
+        if not callable(body):
+            self.send_header("content-length", str(len(body)))
+        for name, value in headers.items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(body() if callable(body) else body)
+
+    def log_message(self, format: str, *args: object) -> None:
+        pass
+
+
+class Receiver(ThreadingHTTPServer):
+    """An HTTP server that keeps its `requests`, and serves until its `with` block ends.
+
+    If `answer` returns `None`, the connection is closed without a response.
+    """
+
+    request_queue_size = 128
+
+    def __init__(
+        self,
+        answer: Callable[[Request], Answer | None] = lambda _: (200, b"", {}),
+        tls: ssl.SSLContext | None = None,
+        port: int = 0,
+    ) -> None:
+        super().__init__((HOST, port), _Handler)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        self.answer = answer
+        self.url = f"{'https' if tls else 'http'}://{HOST}:{self.server_port}"
+        self.requests: list[Request] = []
+        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
+
+    def __exit__(self, *_: object) -> None:
+        self.shutdown()
+        self.server_close()
+
+    @property
+    def deliveries(self) -> list[Delivery]:
+        return [
+            Delivery(
+                task=request.headers.get("campanile-task", ""),
+                occurrence=request.headers["webhook-id"],
+                run=request.headers["campanile-run-id"],
+                attempt=int(request.headers["campanile-attempt"]),
+                authorization=request.headers.get("authorization", ""),
             )
-            self.send_response(int(self.path.removeprefix("/")))
-            self.send_header("content-length", "0")
-            self.end_headers()
+            for request in self.requests
+        ]
 
-        def log_message(self, format: str, *args: object) -> None:
-            pass
 
-    class Server(ThreadingHTTPServer):
-        request_queue_size = 128
-
-    with Server((HOST, 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield Receiver(f"http://{HOST}:{server.server_port}", deliveries)
-        finally:
-            server.shutdown()
+def webhook_receiver() -> Receiver:
+    """Answers a request to `{url}/NNN` with the status NNN."""
+    return Receiver(lambda request: (int(request.path.removeprefix("/")), b"", {}))

@@ -1,17 +1,15 @@
-"""An HTTP server on loopback that keeps what it is sent. It also serves as a proxy that forwards nothing."""
+"""A receiver that keeps the JSON that it is sent. It also serves as a proxy that forwards nothing."""
 
 import json
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from support.harness import HOST, Json
+from support.harness import Answer, Json, Receiver, Request
 
 
 @dataclass(frozen=True)
-class Request:
+class JsonRequest:
     headers: dict[str, str]
     body: Json
 
@@ -19,30 +17,18 @@ class Request:
 @dataclass(frozen=True)
 class Inbox:
     url: str
-    requests: list[Request]
+    requests: list[JsonRequest]
 
 
 @contextmanager
 def inbox(proxy_status: int = 200) -> Iterator[Inbox]:
     """Answers a POST with its body: to `{url}/NNN` with the status NNN, and as a proxy with `proxy_status`."""
-    requests: list[Request] = []
+    requests: list[JsonRequest] = []
 
-    class Handler(BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            body = self.rfile.read(int(self.headers.get("content-length", 0)))
-            headers = {name.lower(): value for name, value in self.headers.items()}
-            requests.append(Request(headers, json.loads(body or "null")))
-            self.send_response(int(self.path[1:]) if self.path.startswith("/") else proxy_status)
-            self.send_header("content-length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
+    def answer(request: Request) -> Answer:
+        headers = {name.lower(): value for name, value in request.headers.items()}
+        requests.append(JsonRequest(headers, json.loads(request.body or "null")))
+        return int(request.path[1:]) if request.path.startswith("/") else proxy_status, request.body, {}
 
-        def log_message(self, format: str, *args: object) -> None:
-            pass
-
-    with ThreadingHTTPServer((HOST, 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        try:
-            yield Inbox(f"http://{HOST}:{server.server_port}", requests)
-        finally:
-            server.shutdown()
+    with Receiver(answer) as receiver:
+        yield Inbox(receiver.url, requests)

@@ -3,55 +3,18 @@
 import json
 import re
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 import pytest
 
-from support.case import BINARY, QUEUE, Case
-from support.harness import DEFAULT, HOST, free_ports, run, wait_for
+from support.definitions import FilesCase, calendar, cron, task
+from support.harness import BINARY, DEFAULT, HOST, ROOT, free_ports, run, wait_for
 
-ROOT = Path(__file__).resolve().parents[2]
 NDJSON = {"content-type": "application/x-ndjson"}
 TARGET = "target: {queue: {name: q}}\n"
 
 
-def task(name, **fields):
-    return {"name": name, "target": QUEUE, **fields}
-
-
-def calendar(name, **fields):
-    return {"kind": "calendar", "name": name, **fields}
-
-
-def cron(expression, **fields):
-    return [{"cron": expression, **fields}]
-
-
 def webhook(token):
     return {"http": {"url": f"http://{HOST}:9/", "headers": {"authorization": token}}}
-
-
-class FilesCase(Case):
-    def setUp(self):
-        super().setUp()
-        self.files = self.directory / "definitions"
-        self.files.mkdir()
-
-    def write(self, name, content):
-        """Writes bytes or text as they are, and anything else as JSON."""
-        path = self.files / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        text = content if isinstance(content, str | bytes) else json.dumps(content)
-        path.write_bytes(text if isinstance(text, bytes) else text.encode())
-
-    def apply(self, *arguments, status=0):
-        return self.cli("apply", "-f", str(self.files), *arguments, status=status)
-
-    def diff(self, *arguments, status=1):
-        return self.cli("diff", "-f", str(self.files), *arguments, status=status)
-
-    def tasks(self):
-        return {item["name"]: item for item in self.node.items(f"{DEFAULT}/tasks")}
 
 
 class Validate(FilesCase):

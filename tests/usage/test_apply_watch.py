@@ -3,9 +3,8 @@
 import shutil
 import subprocess
 
-from support.case import BINARY
-from support.harness import DEFAULT, HOST, environment, wait_for
-from test_apply import FilesCase, calendar, task
+from support.definitions import FilesCase, calendar, task
+from support.harness import BINARY, DEFAULT, HOST, environment, wait_for
 
 
 class Watch(FilesCase):

@@ -9,12 +9,7 @@ from support.harness import wait_for
 from support.workflows import FAIL, SIGNAL, WorkflowCase, step, workflow
 
 
-class ApprovalCase(WorkflowCase):
-    def workflow_command(self, *arguments, status=0):
-        return self.cli("--namespace", self.namespace, "workflow", *arguments, status=status)
-
-
-class Approvals(ApprovalCase):
+class Approvals(WorkflowCase):
     def waiting(self, query="limit=100"):
         pages = [self.get(f"approvals?{query}")]
         while token := pages[-1].get("next_page_token"):
@@ -71,13 +66,13 @@ class Approvals(ApprovalCase):
 
     def test_the_command_line_lists_and_comments(self):
         run = self.begin({"ask": step(signal={"prompt": "Pay\x1b[2J?"})}, {"sum": 7})
-        table = self.workflow_command("approvals")
+        table = self.cli("workflow", "approvals")
         self.assertRegex(table, rf'{run} +w +ask .*Pay.*\{{"sum":7\}}')
         self.assertNotIn("\x1b", table)
-        self.workflow_command("signal", run, "ask", "--comment", "checked")
-        self.assertIn("comment: checked", self.workflow_command("show", run))
-        self.assertEqual(json.loads(self.workflow_command("approvals", "--json")), [])
-        self.assertIn("task_not_found", self.workflow_command("approvals", "--task", "typo", status=1))
+        self.cli("workflow", "signal", run, "ask", "--comment", "checked")
+        self.assertIn("comment: checked", self.cli("workflow", "show", run))
+        self.assertEqual(json.loads(self.cli("workflow", "approvals", "--json")), [])
+        self.assertIn("task_not_found", self.cli("workflow", "approvals", "--task", "typo", status=1))
 
     def test_a_prompt_has_a_limit(self):
         body = {"target": workflow({"ask": step(signal={"prompt": "x" * 4097})})}
@@ -85,7 +80,7 @@ class Approvals(ApprovalCase):
         self.assertEqual(problem["field"], "target.workflow.steps.ask.signal.prompt")
 
 
-class Rejections(ApprovalCase):
+class Rejections(WorkflowCase):
     def reject(self, run, name="approve"):
         self.call("POST", f"runs/{run}/steps/{name}/reject", {"reason": "fraud"})
 
@@ -95,7 +90,7 @@ class Rejections(ApprovalCase):
         run = self.begin(steps, last={"tell": step()})
         self.complete(self.take("a"))
         for _ in range(2):
-            self.workflow_command("reject", run, "approve", "--reason", "too much")
+            self.cli("workflow", "reject", run, "approve", "--reason", "too much")
         self.refused(409, "signal_refused", "POST", f"runs/{run}/steps/approve/signal")
         self.assertEqual(self.work(run, "failed"), ["undo a", "tell"])
         self.assertRegex(self.steps(run)["approve"]["why"], "rejected by .*: too much")
@@ -154,7 +149,7 @@ class Rejections(ApprovalCase):
             self.finished(run, "failed")
             retry = self.retry(run, start)["run"]
             self.assertRegex(self.next_approval()["rejected_before"], "in run r.*rejected by .*: fraud")
-            self.assertIn("was rejected before", self.workflow_command("approvals"))
+            self.assertIn("was rejected before", self.cli("workflow", "approvals"))
             self.call("POST", f"runs/{retry}/cancel")
             self.finished(retry, "cancelled")
 

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from support.case import BINARY, warnings
-from support.harness import wait_for
+from support.case import warnings
+from support.harness import BINARY, wait_for
 from support.workflows import FAIL, WorkflowCase, step, workflow
 
 NIGHTLY = [{"cron": "30 0 * * *", "time_zone": "Europe/Berlin"}]
@@ -16,7 +16,7 @@ TIMES = ["2025-03-28T23:30:00.000Z", "2025-03-29T23:30:00.000Z", "2025-03-30T22:
 
 class Backfill(WorkflowCase):
     def backfill(self, *arguments, status=0):
-        return self.cli("-n", self.namespace, "task", "backfill", "a", *arguments, status=status)
+        return self.cli("task", "backfill", "a", *arguments, status=status)
 
     def preview(self, *arguments):
         options = {argument.removeprefix("--"): True for argument in arguments}
@@ -50,7 +50,7 @@ class Backfill(WorkflowCase):
         self.assertEqual(len({received.get_nowait()["webhook-id"] for _ in range(6)}), 6)
         self.assertRegex(self.backfill("--list"), r"\n1 +finished .* 3/3 .* file:admin +new report")
         for command in ("runs", "ledger"):
-            self.assertEqual(self.cli("-n", self.namespace, "task", command, "a").count("backfill"), 6)
+            self.assertEqual(self.cli("task", command, "a").count("backfill"), 6)
 
     def test_waiting_fails_if_a_run_fails(self):
         self.put("a", {"http": self.receiver(status=500)[0]}, schedules=NIGHTLY, retry={"max_attempts": 1})
@@ -70,7 +70,7 @@ class Backfill(WorkflowCase):
         self.assertEqual(self.times(), sorted(TIMES + TIMES[1:]))
         self.assertEqual(self.preview("--failed")["items"], TIMES[2:])
         failed = [run for run in self.runs("a") if run["scheduled_at"] == TIMES[2]]
-        self.cli("-n", self.namespace, "run", "retry", failed[0]["id"])
+        self.cli("run", "retry", failed[0]["id"])
         self.complete(self.take("a"))
         self.assertEqual(self.preview("--failed")["items"], [])
         self.assertIn("3 left out", self.backfill(*DAYS, "--wait"))

@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 
-from support.case import BINARY, Case, warnings
-from support.harness import DEFAULT, run, wait_for
+from support.case import Case, warnings
+from support.harness import BINARY, DEFAULT, run, wait_for
 from support.workflows import WorkflowCase
 
 DAY = timedelta(days=1)
@@ -133,12 +133,7 @@ class Calendars(Case):
         self.assertEqual(self.node.items(f"{DEFAULT}/calendars"), [])
 
 
-class CalendarCase(WorkflowCase):
-    def cli(self, *arguments, **options):
-        return super().cli("-n", self.namespace, *arguments, **options)
-
-
-class Shifts(CalendarCase):
+class Shifts(WorkflowCase):
     """The schedules are in a zone where it is about noon, so that no test crosses midnight."""
 
     def setUp(self):
@@ -263,7 +258,7 @@ class Shifts(CalendarCase):
         self.assertEqual(warnings(self.put("b", schedules=[{"repeat": f"R2/{interval}"}])), [])
 
 
-class Feeds(CalendarCase):
+class Feeds(WorkflowCase):
     FEED = ical(
         r"DTSTART:20900101|SUMMARY:New Year\, observed",
         "DTSTART:20900202|SUMMARY:Groundhog Day",

@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from support.case import BINARY
-from support.harness import DEADLINE_SECONDS, environment, free_ports
+from support.harness import BINARY, DEADLINE_SECONDS, environment, free_ports
 
 
 class Dev(unittest.TestCase):

@@ -8,9 +8,9 @@ import subprocess
 
 import pytest
 
-from support.case import BINARY, warnings
+from support.case import warnings
 from support.events import BATCH, BINARY_MODE, STRUCTURED, EventCase, event, on
-from support.harness import DEADLINE_SECONDS, HOST, environment, free_ports, unique, wait_for
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, environment, free_ports, unique, wait_for
 
 
 class Intake(EventCase):

@@ -8,10 +8,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from support.case import BINARY, Case
-from support.harness import DEADLINE_SECONDS, DEFAULT, HOST, environment, run, wait_for
+from support.case import ONCE, Case
+from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, environment, run, wait_for
 
-ONCE = {"max_attempts": 1}
 YEARLY = [{"cron": "0 9 1 1 *", "time_zone": "Asia/Tokyo"}]
 
 

@@ -5,8 +5,8 @@ import socket
 
 import pytest
 
-from support.case import BINARY, QUEUE, Case
-from support.harness import DEFAULT, HOST, free_ports, highest_level, wait_for
+from support.case import QUEUE, Case
+from support.harness import DEFAULT, HOST
 
 TASK = f"{DEFAULT}/tasks/a"
 
@@ -32,11 +32,7 @@ class History(Case):
         self.assertEqual(json.loads(self.cli("task", "history", "a", "--json"))["items"], versions)
 
     def test_without_tokens_the_author_is_user_at_host(self):
-        ports = free_ports(2)
-        self.node = self.spawn(["--node", "1", "--data", "data", "--cluster", f"1={HOST}:{ports[1]}"], ports)
-        self.node.wait_until_ready()
-        level = highest_level(BINARY)
-        wait_for("the newest level", lambda: self.node.get("/v1/cluster")["level"] == level)
+        self.start(keys=())
         self.cli("task", "create", "a", "--queue", "q", "--every", "1h", "--reason", "für \u202eÄrger")
         self.put("a")
         second, first = self.versions()

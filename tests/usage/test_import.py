@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from support.case import BINARY, Case
-from support.harness import DEFAULT, run, wait_for
+from support.case import Case
+from support.harness import BINARY, DEFAULT, run, wait_for
 
 CRONTAB = """\
 CRON_TZ=Europe/Berlin

@@ -11,8 +11,8 @@ import urllib.request
 
 import pytest
 
-from support.case import BINARY, QUEUE, Case, warnings
-from support.harness import DEFAULT, HOST, environment, free_ports, run, wait_for
+from support.case import QUEUE, Case, warnings
+from support.harness import BINARY, DEFAULT, HOST, environment, free_ports, run, wait_for
 
 TRACE = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
@@ -133,14 +133,13 @@ class Files(Case):
         self.certificate("root", 3650, is_ca="TRUE")
         intermediate = self.certificate("intermediate", 1, "root", is_ca="TRUE")
         (self.directory / "chain.pem").write_text(self.certificate("leaf", 365, "intermediate") + intermediate)
-        ports = free_ports(2)
-        own = ["--node", "1", "--data", "data", "--cluster", f"1={HOST}:{ports[1]}"]
-        self.spawn([*own, "--tls-cert", "chain.pem", "--tls-key", "leaf.key"], ports)
+        [node] = self.new_cluster("--tls-cert", "chain.pem", "--tls-key", "leaf.key", keys=()).nodes
+        node.start(BINARY)
         trust = ssl.create_default_context(cafile=self.directory / "root.pem")
-        doctor = ["-e", f"https://{HOST}:{ports[0]}", "--ca", self.directory / "root.pem", "doctor"]
+        doctor = ["-e", f"https://{HOST}:{node.port}", "--ca", self.directory / "root.pem", "doctor"]
         wait_for("doctor", lambda: run(BINARY, doctor).returncode == 0)
         self.assertNotIn("expires", run(BINARY, doctor).stdout)
-        with urllib.request.urlopen(f"https://{HOST}:{ports[0]}/metrics", context=trust) as answer:
+        with urllib.request.urlopen(f"https://{HOST}:{node.port}/metrics", context=trust) as answer:
             gauges = dict(
                 re.findall(r"^campanile_certificate_(\w+)_timestamp\S+ (\d+)", answer.read().decode(), re.MULTILINE)
             )

@@ -4,9 +4,9 @@ import json
 import re
 
 from support.case import QUEUE, warnings
+from support.definitions import calendar, cron, task
 from support.harness import HOST
 from support.workflows import WorkflowCase, step, workflow
-from test_apply import calendar, cron, task
 
 # (module (memory (export "memory") 1) (func (export "_start")))
 PLUGIN = b"\0asm\1\0\0\0\1\4\1\x60\0\0\3\2\1\0\5\3\1\0\1\7\x13\2\6memory\2\0\6_start\0\0\x0a\4\1\2\0\x0b"
@@ -29,9 +29,6 @@ def codes(printed):
 
 class References(WorkflowCase):
     node_arguments = ("--exec-allow", "/bin/*")
-
-    def cli(self, *arguments, **options):
-        return super().cli("-n", self.namespace, *arguments, **options)
 
     def with_file(self, command, definitions, status=0):
         return self.cli(*command.split(), "-f", "-", stdin=json.dumps(definitions), status=status)

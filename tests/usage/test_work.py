@@ -2,8 +2,8 @@
 
 from datetime import UTC, datetime, timedelta
 
-from support.case import BINARY, Case, warnings
-from support.harness import DEFAULT, HOST, free_ports, run, wait_for
+from support.case import Case, warnings
+from support.harness import BINARY, DEFAULT, HOST, free_ports, run, wait_for
 
 
 class Tasks(Case):

@@ -2,8 +2,8 @@
 
 import pytest
 
-from support.books import ONCE, BooksCase
-from support.case import warnings
+from support.books import BooksCase
+from support.case import ONCE, warnings
 from support.harness import unique, wait_for
 from support.workflows import FAIL, SIGNAL, fence, step, succeed, workflow
 

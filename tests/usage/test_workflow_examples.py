@@ -4,16 +4,12 @@ import json
 import re
 import subprocess
 import sys
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 
 import pytest
 
-from support.harness import DEFAULT, HOST, environment
+from support.harness import DEFAULT, HOST, ROOT, Receiver, environment
 from support.workflows import WorkflowCase
 
-ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples/workflows"
 
 
@@ -31,6 +27,7 @@ class WorkflowExamples(WorkflowCase):
         cls.addClassCleanup(worker.kill)
 
     def setUp(self):
+        self.namespace = "default"
         self.path = DEFAULT
 
     def example(self, name, *arguments, status=0):
@@ -72,25 +69,14 @@ class WorkflowExamples(WorkflowCase):
         """Runs poll.yaml against a service that gives these answers in turn. Returns the run and the requests."""
         requests = []
 
-        class Service(BaseHTTPRequestHandler):
-            def answer(self):
-                body = self.rfile.read(int(self.headers.get("content-length", 0)))
-                requests.append((self.command, self.path, json.loads(body) if body else None))
-                self.send_response(200)
-                self.end_headers()
-                self.wfile.write(json.dumps(answers[len(requests) - 1]).encode())
+        def answer(request):
+            requests.append((request.method, request.path, json.loads(request.body or "null")))
+            return 200, lambda: json.dumps(answers[len(requests) - 1]).encode(), {}
 
-            do_GET = do_POST = answer
-
-            def log_message(self, *_):
-                pass
-
-        server = self.enterContext(ThreadingHTTPServer((HOST, 0), Service))
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        self.addCleanup(server.shutdown)
+        url = self.enterContext(Receiver(answer)).url
         definition = (EXAMPLES / "poll.yaml").read_text().replace("every: 5s", "every: 1s")
-        definition = definition.replace("https://reports.example.com", f"http://{HOST}:{server.server_port}")
-        self.assertEqual(definition.count("://"), definition.count(f"://{HOST}:{server.server_port}/"))
+        definition = definition.replace("https://reports.example.com", url)
+        self.assertEqual(definition.count("://"), definition.count(f"{url}/"))
         printed = self.cli("workflow", "run", "-f", "-", "--follow", stdin=definition, status=status)
         return re.search(r"\br\d+\b", printed)[0], requests
 

@@ -4,8 +4,8 @@ from collections import defaultdict
 
 import pytest
 
-from support.case import BINARY, QUEUE
-from support.harness import wait_for
+from support.case import QUEUE
+from support.harness import BINARY, wait_for
 from support.workflows import SIGNAL, WorkflowCase, diamond, echo, failing, label, step, workflow
 
 

@@ -3,8 +3,8 @@
 The books in the server's unit tests cover the rules. These tests show each once, through the API and the command line.
 """
 
-from support.books import ONCE, BooksCase
-from support.case import warnings
+from support.books import BooksCase
+from support.case import ONCE, warnings
 from support.workflows import step, workflow
 
 

@@ -5,11 +5,10 @@ import re
 
 import pytest
 
-from support.case import QUEUE
+from support.case import ONCE, QUEUE
 from support.harness import HOST, wait_for
 from support.workflows import FAIL, WorkflowCase, echo, label, step, succeed, workflow
 
-ONCE = {"max_attempts": 1}
 SIGNING_SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 
 

@@ -10,9 +10,8 @@ from xml.etree import ElementTree
 
 import pytest
 
-from sim_support import QUEUE, SIMULATOR, TICK, broken, run, scenario, sim, workflow, write
-
-ROOT = Path(__file__).parents[3]
+from support.harness import ROOT
+from support.simulator import QUEUE, SIMULATOR, TICK, broken, run, scenario, sim, workflow, write
 
 
 def test_a_directory_is_read_as_apply_reads_it():

@@ -10,9 +10,9 @@ import subprocess
 
 import pytest
 
-from sim_support import QUEUE, SIMULATOR, workflow, write
 from support.harness import DEFAULT, ENDED, unique, wait_for
 from support.nodes import running_node
+from support.simulator import QUEUE, SIMULATOR, workflow, write
 
 FIRST_SEED = int(os.environ.get("CAMPANILE_TEST_SEED", "0"))
 # Only what never comes meets this limit, so a slow machine gives the same states. It is long enough to be skipped.

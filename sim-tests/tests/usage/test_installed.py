@@ -2,13 +2,13 @@
 
 import os
 import subprocess
-from pathlib import Path
 
 import pytest
 
+from support.harness import ROOT
+
 pytestmark = pytest.mark.long
 
-ROOT = Path(__file__).parents[3]
 SIMULATOR = os.environ["SIMULATOR"]
 
 

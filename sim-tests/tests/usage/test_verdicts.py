@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from sim_support import HOOK, QUEUE, TICK, broken, run, scenario, sim, workflow, write
+from support.simulator import HOOK, QUEUE, TICK, broken, run, scenario, sim, workflow, write
 
 WORK = {"target": QUEUE}
 HOURLY = [{"cron": "0 * * * *"}]

@@ -1,30 +1,32 @@
 """A test case for alert rules, and a receiver of their notifications on loopback."""
 
 import json
-import threading
-import time
-from contextlib import closing
-from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from support.case import QUEUE
 from support.events import EventCase
-from support.harness import BINARY, DEADLINE_SECONDS, HOST, run, unique, wait_for
+from support.harness import Receiver, unique, wait_for
 from support.workflows import FAIL, fence, succeed
 
 FAILED = {"consecutive_failures": 1}
 BOTH = ["firing", "resolved"]
 
 
-class Receiver(ThreadingHTTPServer):
-    """Records each request, and responds with `status`, `reply` and `reply_headers`."""
-
-    status, reply, request_queue_size = 200, b"", 128
+class Sink(Receiver):
+    """Responds with `status`, `reply` and `reply_headers`. `accepted` has the bodies that got the status 200."""
 
     def __init__(self, port):
-        super().__init__((HOST, port), Handler)
-        self.url, self.requests, self.accepted = f"http://{HOST}:{self.server_port}", [], []
-        self.reply_headers, self.times = {}, []
+        self.status = 200
+        self.reply = b""
+        self.reply_headers = {}
+        self.accepted = []
+        super().__init__(self.accept, port=port)
+
+    def accept(self, request):
+        answer = (self.status, self.reply, self.reply_headers)
+        if answer[0] == 200:
+            is_form = request.headers["content-type"] == "application/x-www-form-urlencoded"
+            self.accepted.append(request.body.decode() if is_form else json.loads(request.body or "null"))
+        return answer
 
     def bodies(self, count):
         """Waits for this many accepted requests, and returns the bodies of all."""
@@ -33,26 +35,6 @@ class Receiver(ThreadingHTTPServer):
 
     def statuses(self, count):
         return [body["status"] for body in self.bodies(count)]
-
-
-class Handler(BaseHTTPRequestHandler):
-    def do_POST(self):
-        body = self.rfile.read(int(self.headers["content-length"])).decode()
-        if self.headers["content-type"] != "application/x-www-form-urlencoded":
-            body = json.loads(body or "null")
-        status, reply = self.server.status, self.server.reply
-        self.server.times.append(time.monotonic())
-        self.server.requests.append((self.path, self.headers))
-        if status == 200:
-            self.server.accepted.append(body)
-        self.send_response(status)
-        for name, value in self.server.reply_headers.items():
-            self.send_header(name, value)
-        self.end_headers()
-        self.wfile.write(reply)
-
-    def log_message(self, *_):
-        pass
 
 
 class AlertCase(EventCase):
@@ -67,10 +49,7 @@ class AlertCase(EventCase):
             self.call("DELETE", f"alerts/{rule['name']}")
 
     def new_receiver(self, port=0):
-        receiver = self.enterContext(Receiver(port))
-        threading.Thread(target=receiver.serve_forever, args=(0.05,), daemon=True).start()
-        self.addCleanup(receiver.shutdown)
-        return receiver
+        return self.enterContext(Sink(port))
 
     def rule(self, when=FAILED, name="a", **fields):
         return self.call("PUT", f"alerts/{name}", {"when": when, "notify": {"url": self.sink.url}, **fields})
@@ -102,19 +81,11 @@ class AlertCase(EventCase):
     def firing(self, name="a"):
         return [alert["task"] for alert in self.get(f"alerts/{name}")["alerts"]]
 
-    def doctor(self):
-        """Returns what `doctor` prints. Its status also depends on the machine."""
-        return run(BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", self.token, "doctor"]).stdout
-
     def send_test(self, name="a"):
         return self.call("POST", f"alerts/{name}/test")
 
     def batch(self, path, lines):
-        body = "\n".join(json.dumps(line) for line in lines)
-        headers = {"authorization": f"Bearer {self.token}", "content-type": "application/x-ndjson"}
-        with closing(HTTPConnection(HOST, self.node.port, timeout=DEADLINE_SECONDS)) as connection:
-            connection.request("POST", f"{self.path}/{path}:batch", body, headers)
-            results = [json.loads(line) for line in connection.getresponse()]
+        _, results = self.send_batch(path, lines)
         self.assertEqual([result["status"] // 100 for result in results], [2] * len(lines), results[0])
 
     def fail_tasks(self, count, prefix="job-"):

@@ -7,10 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from support.case import ONCE
 from support.harness import DEADLINE_SECONDS
 from support.workflows import WorkflowCase
-
-ONCE = {"max_attempts": 1}
 
 # Addresses below 1024 are for the arguments and results of calls. `text` is at 1024.
 TEMPLATE = """(module
@@ -61,9 +60,6 @@ def plugin(name, **fields):
 class PluginCase(WorkflowCase):
     """The tests of a class share nodes, and each test has a namespace."""
 
-    def command(self, *arguments, status=0):
-        return self.cli("--namespace", self.namespace, *arguments, status=status)
-
     def manifest(self, name, wasm, version="1.0.0", **fields):
         """Writes a module and its manifest into a new directory, and returns the manifest's path."""
         directory = Path(tempfile.mkdtemp(dir=self.directory))
@@ -73,7 +69,7 @@ class PluginCase(WorkflowCase):
         return str(directory / "plugin.yaml")
 
     def install(self, name, wasm, version="1.0.0", status=0, **fields):
-        return self.command("plugin", "install", self.manifest(name, wasm, version, **fields), status=status)
+        return self.cli("plugin", "install", self.manifest(name, wasm, version, **fields), status=status)
 
     def install_version(self, version, **fields):
         """Installs a version of the plug-in `p` that prints its version."""
@@ -86,7 +82,7 @@ class PluginCase(WorkflowCase):
         self.put(name, plugin(name), retry=ONCE)
 
     def versions(self, name="p"):
-        return [one["version"] for one in json.loads(self.command("--json", "plugin", "get", name))["versions"]]
+        return [one["version"] for one in json.loads(self.cli("--json", "plugin", "get", name))["versions"]]
 
     def output(self, task, payload=None):
         return self.finished(self.trigger(task, payload), "succeeded").get("output")

@@ -1,7 +1,5 @@
 """A gRPC client made of the generated stubs, and test cases that connect it to real nodes."""
 
-import atexit
-import functools
 import importlib
 import json
 import queue
@@ -9,12 +7,12 @@ import tempfile
 from pathlib import Path
 
 import grpc
+import pytest
 from campanile.v1 import progress_pb2, runs_pb2
 
-from support.case import BINARY, QUEUE, Case
-from support.harness import DEADLINE_SECONDS, HOST, Unavailable, free_ports, run, unique, wait_for
+from support.case import QUEUE, Case
+from support.harness import BINARY, DEADLINE_SECONDS, HOST, ROOT, Unavailable, run, unique, wait_for
 
-ROOT = Path(__file__).resolve().parents[2]
 GUIDE = ROOT / "docs/reference/grpc.md"
 STUBS = Path(runs_pb2.__file__).parents[2]
 FILES = [
@@ -147,10 +145,8 @@ class GrpcCase(Case):
 
     def start_alone(self, *arguments):
         """Starts one node without the usual keys, and waits for it without the HTTP API."""
-        ports = free_ports(2)
-        self.node = self.spawn(
-            ["--node", "1", "--data", "data", "--cluster", f"1={HOST}:{ports[1]}", *arguments], ports
-        )
+        [self.node] = self.new_cluster(*arguments, keys=()).nodes
+        self.node.start(BINARY)
         self.client = self.connect()
         self.call("Runs.List")
 
@@ -233,20 +229,14 @@ class GrpcCase(Case):
         return self.call("Workers.Complete", worker="w", runs=[completion]).results[0]
 
 
-@functools.cache
-def shared_node():
-    owner = Case()
-    atexit.register(owner.doCleanups)
-    owner.setUp()
-    owner.start()
-    return owner.node
-
-
 class SharedNodeCase(GrpcCase):
-    """A test in a namespace of its own, on a node that all such tests share."""
+    """A test in a namespace of its own, on the node of its module."""
+
+    @pytest.fixture(autouse=True)
+    def use_node(self, node):
+        self.node = node
 
     def setUp(self):
-        self.node = shared_node()
         self.namespace = self.new_namespace()
         self.client = self.connect()
 

@@ -1,10 +1,7 @@
 """A test case for jobs: a namespace with a queue task `mail`, and a worker that the test drives."""
 
-import http.client
-import json
-
 from support.case import SharedCase
-from support.harness import DEADLINE_SECONDS, HOST, unique, wait_for
+from support.harness import unique, wait_for
 
 SUCCEED = {"result": "succeed"}
 GIVE_UP = {"result": "fail", "error": "boom", "retry": "never"}
@@ -16,22 +13,12 @@ class JobCase(SharedCase):
         self.trigger_path = f"{self.path}/tasks/mail/trigger"
         self.put("mail")
 
-    def cli(self, *arguments, **options):
-        return super().cli("--namespace", self.namespace, *arguments, **options)
-
     def submit(self, payload=None, headers=None, **fields):
         body = fields if payload is None else {"payload": payload, **fields}
         return self.node.call("POST", self.trigger_path, body, headers)
 
     def batch(self, lines, headers=None, task="mail"):
-        """Submits lines, given as objects or as text. Returns the status, and the answer's lines."""
-        body = "\n".join(line if isinstance(line, str) else json.dumps(line) for line in lines)
-        sent = {"authorization": f"Bearer {self.token}", "content-type": "application/x-ndjson", **(headers or {})}
-        connection = http.client.HTTPConnection(HOST, self.node.port, timeout=DEADLINE_SECONDS)
-        self.addCleanup(connection.close)
-        connection.request("POST", f"{self.path}/tasks/{task}/trigger:batch", body.encode(), sent)
-        response = connection.getresponse()
-        return response.status, [json.loads(line) for line in response.read().splitlines()]
+        return self.send_batch(f"tasks/{task}/trigger", lines, headers)
 
     def submit_all(self, lines):
         _, answers = self.batch(lines)
