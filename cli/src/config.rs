@@ -140,8 +140,7 @@ pub struct Settings {
     pub exec_shell: Option<bool>,
 
     /// Maximum commands that this node runs at once
-    #[arg(long, alias = "exec-at-once", env = "CAMPANILE_EXEC_CONCURRENCY", value_name = "COUNT")]
-    #[serde(alias = "exec_at_once")]
+    #[arg(long, env = "CAMPANILE_EXEC_CONCURRENCY", value_name = "COUNT")]
     pub exec_concurrency: Option<usize>,
 
     /// Start no command while the machine, or a cgroup around the node, uses more than this share of its processor time
@@ -201,8 +200,7 @@ pub struct Settings {
 
     /// TOML file with TLS settings for webhooks, by host name: the CAs to trust and the client certificates to present.
     /// Reloaded when it changes
-    #[arg(long, alias = "receivers", env = "CAMPANILE_WEBHOOK_TLS", value_name = "FILE")]
-    #[serde(alias = "receivers")]
+    #[arg(long, env = "CAMPANILE_WEBHOOK_TLS", value_name = "FILE")]
     pub webhook_tls: Option<PathBuf>,
 
     /// How long to keep the audit log. The leader's setting applies
@@ -304,21 +302,6 @@ impl Settings {
             election_max: Some(Millis(400)),
             ..Self::default()
         }
-    }
-
-    /// Fills unset settings from the former names of their variables, because clap reads only one variable per flag.
-    pub fn with_former_variables(mut self) -> Result<Self, ConfigError> {
-        if self.exec_concurrency.is_none()
-            && let Some(value) = std::env::var_os("CAMPANILE_EXEC_AT_ONCE")
-        {
-            let why = format!("must be a whole number, but CAMPANILE_EXEC_AT_ONCE is {value:?}");
-            let count = value.to_string_lossy().parse::<usize>();
-            self.exec_concurrency = Some(count.map_err(|_| ConfigError::invalid("exec_concurrency", why))?);
-        }
-        if self.webhook_tls.is_none() {
-            self.webhook_tls = std::env::var_os("CAMPANILE_RECEIVERS").map(PathBuf::from);
-        }
-        Ok(self)
     }
 
     /// Reads a TOML file. An unknown key is an error that names it.

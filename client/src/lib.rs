@@ -70,8 +70,6 @@ mod workflows;
 
 /// The API's data types: tasks, schedules, ids, and request and response bodies.
 pub use campanile_model as model;
-/// The hash of a node's replicated state, returned by [`Client::digest`].
-pub use campanile_model::api::DigestView as Digest;
 
 pub use access::AuditQuery;
 pub use activity::{ForecastQuery, RunFilter};

@@ -52,12 +52,6 @@ impl Client {
         self.heartbeat_within(request, Duration::MAX).await
     }
 
-    /// The former name of [`Client::heartbeat`].
-    #[doc(hidden)]
-    pub async fn beat(&self, request: &BeatRequest) -> Result<Beaten> {
-        self.heartbeat(request).await
-    }
-
     /// Sends a heartbeat that times out after `limit`, so that the next one can go to another node.
     pub(crate) async fn heartbeat_within(&self, request: &BeatRequest, limit: Duration) -> Result<Beaten> {
         // Older servers have only this path.

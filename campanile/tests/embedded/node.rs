@@ -1,11 +1,8 @@
-//! Tests the examples, and how a host service starts, mounts and stops embedded nodes.
+//! Tests the outbox example, and how a host service starts, mounts and stops embedded nodes.
 
 #[allow(dead_code, reason = "its main function")]
 #[path = "../../examples/outbox.rs"]
 mod outbox;
-#[allow(dead_code, reason = "its main function")]
-#[path = "../../examples/service.rs"]
-mod service;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -95,17 +92,18 @@ async fn outbox_schedules_each_committed_row_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn service_serves_the_api_under_a_prefix() {
+async fn a_service_serves_the_api_under_a_prefix() {
     let data = tempfile::tempdir().unwrap();
-    let node = service::start_node(data.path()).await.unwrap();
+    let builder = || Node::builder().data(data.path()).listen(Listen::Routes("127.0.0.1:8080".into()));
+    let node = builder().start().await.unwrap();
     with_timeout(node.ready()).await.unwrap();
-    let routes = service::routes(&node);
+    let routes = Router::new().nest("/schedule", node.router());
 
-    let (status, task) = send(&routes, "POST", "/remind/ann?in=1h").await;
-    assert_eq!(status, StatusCode::OK, "{task}");
+    let spec = TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("remind")));
+    node.client().put_task("reminder", &spec, Condition::None).await.unwrap();
     let (status, tasks) = send(&routes, "GET", "/schedule/v1/namespaces/default/tasks").await;
     assert_eq!(status, StatusCode::OK);
-    assert!(tasks.contains(task.trim()), "{tasks}");
+    assert!(tasks.contains("reminder"), "{tasks}");
     let (status, problem) = send(&routes, "GET", "/schedule/v1/nothing").await;
     assert_eq!(status, StatusCode::NOT_FOUND, "{problem}");
     assert!(send(&routes, "GET", "/schedule/v1/cluster").await.1.contains("127.0.0.1:8080"));
@@ -114,7 +112,7 @@ async fn service_serves_the_api_under_a_prefix() {
     with_timeout(node.shutdown(DRAIN)).await.unwrap();
     let (status, problem) = send(&routes, "GET", "/schedule/v1/namespaces/default/tasks").await;
     assert!(status == StatusCode::SERVICE_UNAVAILABLE && problem.contains("shutting_down"), "{problem}");
-    let node = service::start_node(data.path()).await.unwrap();
+    let node = builder().start().await.unwrap();
     with_timeout(node.ready()).await.unwrap();
     assert_eq!(node.client().list_tasks(&TaskQuery::default()).await.unwrap().items.len(), 1);
     node.shutdown(DRAIN).await.unwrap();

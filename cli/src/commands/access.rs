@@ -180,10 +180,6 @@ fn permission_name(right: Right) -> &'static str {
 }
 
 fn parse_permission(text: &str) -> Result<Right, String> {
-    // The former name of `allow_denied_networks`.
-    if text == "reach" {
-        return Ok(Right::Reach);
-    }
     let permission = Right::ALL.iter().find(|right| permission_name(**right) == text);
     let all = || Right::ALL.iter().copied().map(permission_name).collect::<Vec<_>>().join(", ");
     permission.copied().ok_or_else(|| format!("unknown permission; use one of {}", all()))

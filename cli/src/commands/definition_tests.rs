@@ -210,11 +210,9 @@ fn every_optional_field_can_be_removed() {
     }
     let follows = definition(&["--follow-redirects"]).update("a", plain.clone()).unwrap();
     assert_eq!(definition(&["--remove", "follow-redirects"]).update("a", follows).unwrap(), plain);
-    for name in ["allow-denied-networks", "reach-denied"] {
-        let allowed = definition(&[&format!("--{name}")]).update("a", plain.clone()).unwrap();
-        assert!(allowed.reaches_denied(), "{name}");
-        assert_eq!(definition(&["--remove", name]).update("a", allowed).unwrap(), plain);
-    }
+    let allowed = definition(&["--allow-denied-networks"]).update("a", plain.clone()).unwrap();
+    assert!(allowed.reaches_denied());
+    assert_eq!(definition(&["--remove", "allow-denied-networks"]).update("a", allowed).unwrap(), plain);
 }
 
 #[test]

@@ -68,9 +68,8 @@ impl Serve {
 /// Returns the flags and variables, with the file's current settings where they have none.
 pub fn read_settings(flags: &Settings, file: Option<&Path>) -> Result<Settings, Failure> {
     let invalid = |error: ConfigError| Failure::config(error.to_string());
-    let settings = flags.clone().with_former_variables().map_err(invalid)?;
     let file = file.map(Settings::from_file).transpose().map_err(invalid)?;
-    Ok(settings.with_fallback(file.unwrap_or_default()))
+    Ok(flags.clone().with_fallback(file.unwrap_or_default()))
 }
 
 /// Exits without running destructors. They are not needed, because everything that the node acknowledged is on disk.

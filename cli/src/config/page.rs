@@ -66,14 +66,8 @@ fn page() -> String {
         let values: Vec<String> =
             setting.get_possible_values().iter().map(|value| format!("`{}`", value.get_name())).collect();
         let values = if values.is_empty() { values.concat() } else { format!(": {}", values.join(" or ")) };
-        let aliases = setting.get_all_aliases().unwrap_or_default();
-        let former = aliases.first().map_or_else(String::new, |alias| {
-            format!(". Its former name, `{alias}`, still works as a flag, a variable and a key")
-        });
         let reload = if RELOADED.contains(&key) { ". Reloaded on SIGHUP" } else { "" };
-        text.push_str(&format!(
-            "| `--{flag}` | `{variable}` | `{key}` | {default} | {help}{values}{former}{reload} |\n"
-        ));
+        text.push_str(&format!("| `--{flag}` | `{variable}` | `{key}` | {default} | {help}{values}{reload} |\n"));
     }
     text + TAIL
 }

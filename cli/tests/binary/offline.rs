@@ -275,33 +275,6 @@ fn flags_override_environment_which_overrides_file() {
 }
 
 #[test]
-fn renamed_settings_accept_both_names() {
-    let dir = tempfile::tempdir().unwrap();
-    let variable = |key: &str| format!("CAMPANILE_{}", key.to_ascii_uppercase());
-    // Each value has an alternative that must lose against it.
-    for (new, old, value, loser) in
-        [("exec_concurrency", "exec_at_once", "7", "8"), ("webhook_tls", "receivers", "/a.toml", "/b.toml")]
-    {
-        let literal = |text: &str| if text.starts_with('/') { format!("{text:?}") } else { text.to_owned() };
-        let check = |args: &[&str], variables: &[(String, &str)]| {
-            let mut serve = command(&["serve", "--print-config"]);
-            let output = serve.args(args).envs(variables.iter().cloned()).output().unwrap();
-            let expected = format!("{new} = {}", literal(value));
-            let is_set = stdout(&output).lines().any(|line| line == expected);
-            assert!(is_set, "{args:?} {variables:?}: {}{}", stdout(&output), stderr(&output));
-        };
-        for (name, other) in [(new, old), (old, new)] {
-            check(&[&format!("--{}={value}", name.replace('_', "-"))], &[(variable(other), loser)]);
-            let file = write(&dir, "loser.toml", &format!("{other} = {}", literal(loser)));
-            check(&["--config", &file], &[(variable(name), value)]);
-            let file = write(&dir, "value.toml", &format!("{name} = {}", literal(value)));
-            check(&["--config", &file], &[]);
-        }
-        check(&[], &[(variable(new), value), (variable(old), loser)]);
-    }
-}
-
-#[test]
 fn documented_serve_flags_are_accepted() {
     let cluster = "1=127.0.0.1:7801,2=127.0.0.1:7802,3=127.0.0.1:7803";
     let args = ["serve", "--node", "1", "--data", "d", "--listen", "127.0.0.1:7701", "--peer", "127.0.0.1:7801"];

@@ -5,7 +5,6 @@
 
 pub mod api;
 mod base;
-mod deprecated;
 mod internal;
 mod spec;
 
@@ -52,7 +51,6 @@ pub use internal::fixtures;
 #[doc(hidden)]
 pub use {
     base::ids::LogPosition,
-    deprecated::*,
     internal::{
         access::*,
         alert::*,

@@ -203,12 +203,6 @@ impl Handlers {
         self.lock().contains_key(name)
     }
 
-    #[doc(hidden)]
-    #[deprecated = "use `contains`"]
-    pub fn knows(&self, name: &str) -> bool {
-        self.contains(name)
-    }
-
     pub(super) fn get(&self, name: &str) -> Option<Handler> {
         self.lock().get(name).cloned()
     }

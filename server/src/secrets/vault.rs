@@ -232,13 +232,6 @@ impl Vault {
         literal_secrets(spec, level).find_map(|text| self.open(text).err())
     }
 
-    /// Returns whether the command has a secret that this vault would seal. Kept because a release exported it.
-    #[doc(hidden)]
-    pub fn seals(&self, command: &mut Command) -> bool {
-        let Command::PutTask(put) = command else { return false };
-        self.has_keys() && literal_secrets(&mut put.spec, Level::NEWEST).next().is_some()
-    }
-
     /// Seals the secrets in a command's definition.
     pub fn seal_command(&self, command: &mut Command, level: Level) {
         let Command::PutTask(put) = command else { return };

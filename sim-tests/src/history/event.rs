@@ -59,7 +59,7 @@ pub struct Header {
     #[serde(default, skip_serializing_if = "World::is_default")]
     pub world: World,
     /// Product bounds that differ from their defaults. Checkers read them through [`Header::bound`].
-    #[serde(default, skip_serializing_if = "Bounds::is_empty", deserialize_with = "crate::plan::aliases::bounds")]
+    #[serde(default, skip_serializing_if = "Bounds::is_empty")]
     pub bounds: Bounds,
     /// The nodes' signing secret for tasks that have none of their own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -399,7 +399,6 @@ pub enum Event {
     },
     /// How often a coverage mark was hit.
     Sometimes {
-        #[serde(deserialize_with = "crate::plan::aliases::mark")]
         mark: String,
         count: u64,
     },

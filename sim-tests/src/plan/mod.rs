@@ -2,7 +2,6 @@
 //! in the history.
 
 pub mod action;
-pub(crate) mod aliases;
 pub mod paging;
 
 use std::collections::BTreeMap;
@@ -20,7 +19,6 @@ pub struct Plan {
     pub faults: Vec<PlannedFault>,
     pub operations: Vec<PlannedOperation>,
     /// The product's limits that differ from their defaults, by name.
-    #[serde(deserialize_with = "aliases::bounds")]
     pub bounds: Bounds,
 }
 
@@ -172,7 +170,6 @@ pub enum Fault {
         node: NodeSelector,
         /// The name of the component. If absent, a random component panics.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[serde(deserialize_with = "aliases::component")]
         part: Option<String>,
     },
     /// The node shuts down gracefully: it drains and transfers leadership.
@@ -259,8 +256,8 @@ pub enum Fault {
     /// The webhook receiver is down.
     ReceiverGone,
     /// The webhook receiver fails, delays or never answers `per_mille` of every thousand requests.
-    // Histories keep the old name, because the trace hash covers it.
-    #[serde(rename = "receiver_moody", alias = "receiver_flaky")]
+    // Stored histories of release 0.6 have the other name.
+    #[serde(alias = "receiver_moody")]
     ReceiverFlaky {
         per_mille: u32,
     },

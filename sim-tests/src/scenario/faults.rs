@@ -164,7 +164,7 @@ pub const COMMON_FIELDS: [&str; 3] = ["fault", "at", "for"];
 pub const OPTIONAL_FIELDS: [&str; 3] = ["back", "level", "part"];
 
 pub fn by_name(name: &str) -> Option<&'static Kind> {
-    KINDS.iter().find(|kind| kind.name == super::aliases::current(name))
+    KINDS.iter().find(|kind| kind.name == name)
 }
 
 /// All fault kinds that can be generated. Their order decides what a seed draws.

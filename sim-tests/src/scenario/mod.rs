@@ -23,7 +23,7 @@ pub mod world;
 pub use nearest::nearest;
 pub use read::{ScenarioError, read, read_str};
 
-use crate::plan::{Bounds, Plan, PlannedFault, PlannedOperation, aliases};
+use crate::plan::{Bounds, Plan, PlannedFault, PlannedOperation};
 
 /// The scenario that is used when none is given.
 pub const DEFAULT: &str = include_str!("../../scenarios/default.toml");
@@ -50,7 +50,6 @@ pub struct Scenario {
     pub warm_up: Option<Millis>,
     /// How long the workload and the faults run, in simulated time.
     pub span: Millis,
-    #[serde(alias = "pace")]
     pub time_scale: TimeScale,
     /// The seed that is used when none is given.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,11 +66,11 @@ pub struct Scenario {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub swarm: Option<Swarm>,
     /// The product's limits that differ from their defaults. With a swarm, the seed may change more of them.
-    #[serde(skip_serializing_if = "Bounds::is_empty", deserialize_with = "aliases::bounds")]
+    #[serde(skip_serializing_if = "Bounds::is_empty")]
     pub bounds: Bounds,
     /// Whether a final phase runs after the cluster has healed. In it, every operation must be served and every task
     /// must fire promptly. Not available with `time_scale = "coarse"`.
-    #[serde(alias = "closing", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub final_phase: bool,
     pub expect: Expect,
 }
@@ -108,10 +107,10 @@ pub struct Workload {
     /// The combined rate of all clients.
     pub operations_per_second: u32,
     /// Enables the workload of queues and workers for every seed. See [`crate::workload::workers`].
-    #[serde(alias = "workshop", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub workers: bool,
     /// Enables authentication and its workload for every seed. See [`crate::workload::auth`].
-    #[serde(alias = "porter", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub auth: bool,
     /// Workflows to create and run, by name. See [`crate::workload::workflows`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -166,7 +165,7 @@ fn non_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, 
     if names.is_empty() {
         return Err(serde::de::Error::custom("`kinds` is empty; name at least one kind, or omit `kinds` to allow all"));
     }
-    Ok(names.iter().map(|name| aliases::current(name).to_owned()).collect())
+    Ok(names)
 }
 
 impl Default for Swarm {
@@ -196,7 +195,7 @@ pub struct Expect {
     /// The runs of the definitions end, or are still making progress when the simulation does.
     pub none_stuck: bool,
     /// Coverage marks that must be hit. The names are those of [`campanile_seam::sim::Mark`].
-    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "aliases::marks")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub marks: Vec<String>,
 }
 

@@ -16,7 +16,7 @@ use super::definitions::{Definitions, fits_a_scenario};
 use super::jobs::{Job, Samples};
 use super::validation::ValidationError;
 use super::workflows::Scripts;
-use super::{Expect, Scenario, Swarm, TimeScale, Workload, aliases, nearest};
+use super::{Expect, Scenario, Swarm, TimeScale, Workload, nearest};
 use crate::plan::{Bounds, PlannedOperation};
 
 #[derive(Debug, thiserror::Error)]
@@ -158,7 +158,7 @@ struct File {
     start: Option<Timestamp>,
     warm_up: Option<Millis>,
     span: Option<Millis>,
-    #[serde(default, alias = "pace")]
+    #[serde(default)]
     time_scale: TimeScale,
     seed: Option<u64>,
     #[serde(default)]
@@ -171,9 +171,9 @@ struct File {
     #[serde(default)]
     faults: Vec<toml::Table>,
     swarm: Option<Swarm>,
-    #[serde(default, deserialize_with = "aliases::bounds")]
+    #[serde(default)]
     bounds: Bounds,
-    #[serde(default, alias = "closing")]
+    #[serde(default)]
     final_phase: bool,
     #[serde(default)]
     expect: Expect,
@@ -191,9 +191,7 @@ struct FileWorkload {
     tasks_dir: Option<PathBuf>,
     clients: u32,
     operations_per_second: u32,
-    #[serde(alias = "workshop")]
     workers: bool,
-    #[serde(alias = "porter")]
     auth: bool,
     workflows: Scripts,
     random_workflows: u32,
@@ -259,7 +257,7 @@ fn position(document: &DeTable<'_>, path: &[String]) -> usize {
         element.map_or(offset, |element| in_value(element.get_ref(), rest, element.span().start))
     }
     fn in_table(table: &DeTable<'_>, step: &str, rest: &[String], offset: usize) -> usize {
-        let entry = table.iter().find(|(key, _)| key.get_ref() == step || aliases::current(key.get_ref()) == step);
+        let entry = table.iter().find(|(key, _)| key.get_ref() == step);
         entry.map_or(offset, |(key, value)| in_value(value.get_ref(), rest, key.span().start))
     }
     path.split_first().map_or(0, |(step, rest)| in_table(document, step, rest, 0))

@@ -17,7 +17,7 @@ fn errors_give_their_position_and_cause() {
     let gone = "[[faults]]\nat = \"10s\"\nfault = \"receiver_gone\"\n";
     for (text, position, expected) in [
         ("nodes = 3\nsapn = \"60s\"\n".into(), "2:1", "did you mean `span`?"),
-        (format!("pace = \"coarse\"\nclosing = true\n{TASK}"), "2:1", "`final_phase` cannot be combined"),
+        (format!("time_scale = \"coarse\"\nfinal_phase = true\n{TASK}"), "2:1", "`final_phase` cannot be combined"),
         (format!("{TASK}[bounds]\nroom_effects = 1\n"), "5:1", "1 is less than 2"),
         ("nodes = [".into(), "1:10", ""),
         (format!("nodes = 8\n{TASK}"), "1:1", "`nodes` is 8; use 1 to 7"),
@@ -108,7 +108,7 @@ fn omitted_keys_get_their_defaults() {
 #[test]
 fn every_section_is_parsed() {
     let text = format!(
-        "name = \"x\"\nnodes = 5\nstart = \"2026-03-29T00:00:00Z\"\nspan = \"2h\"\npace = \"coarse\"\nseed = 7\n{TASK}\
+        "name = \"x\"\nnodes = 5\nstart = \"2026-03-29T00:00:00Z\"\nspan = \"2h\"\ntime_scale = \"coarse\"\nseed = 7\n{TASK}\
          [[faults]]\nat = \"10s\"\nfor = \"5s\"\nfault = \"partition\"\nside = [1, 2]\n\
          [[faults]]\nat = \"1m\"\nfault = \"clock_jump\"\nnode = \"leader\"\nby_ms = -250\n\
          [swarm]\nkinds = [\"kill\"]\n[bounds]\nplans = 3\n[expect]\nmax_lateness = \"2s\"\nno_repeats = true\n"

@@ -50,7 +50,7 @@ pub struct TargetFlags {
     #[arg(long, help_heading = "Webhook")]
     follow_redirects: bool,
     /// Let the webhook call denied networks; needs the permission `allow_denied_networks`
-    #[arg(long, alias = "reach-denied", help_heading = "Webhook")]
+    #[arg(long, help_heading = "Webhook")]
     allow_denied_networks: bool,
     /// Store the webhook's response or the command's standard output as the run's output; for a webhook, needs the
     /// permission `capture`
@@ -307,7 +307,7 @@ pub fn remove(field: &str, target: &mut Target) -> bool {
             None if field == "templates" => std::mem::take(&mut http.templates),
             None if field == "oauth2" => http.oauth2.take().is_some(),
             None if field == "signing-secret" => http.signing_secret.take().is_some(),
-            None if matches!(field, "allow-denied-networks" | "reach-denied") => std::mem::take(&mut http.reach_denied),
+            None if field == "allow-denied-networks" => std::mem::take(&mut http.reach_denied),
             None => field == "follow-redirects" && std::mem::take(&mut http.follow_redirects),
         },
         Target::Queue(queue) => field == "fair-key" && queue.fair_key.take().is_some(),

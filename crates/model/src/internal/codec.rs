@@ -374,11 +374,6 @@ pub fn decode_body<T: Decode<()>>(name: &'static str, body: &[u8]) -> Result<T, 
     Ok(value)
 }
 
-// The names of earlier releases.
-#[doc(hidden)]
-#[deprecated = "use the new name"]
-pub use self::Trailing as Later;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -170,11 +170,6 @@ pub(crate) fn texts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeM
     Ok(texts.into_iter().map(|(name, text)| (name, text.0)).collect())
 }
 
-// The names of earlier releases.
-#[doc(hidden)]
-#[deprecated = "use the new name"]
-pub use self::{has_malformed_reference as misnames_secrets, has_only_references as names_secrets};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -215,11 +215,6 @@ fn check_key(key: String) -> Result<String, String> {
     Ok(key)
 }
 
-// The names of earlier releases.
-#[doc(hidden)]
-#[deprecated = "use the new name"]
-pub use self::check_static_placeholders as check_own_places;
-
 #[cfg(test)]
 mod tests {
     use super::*;

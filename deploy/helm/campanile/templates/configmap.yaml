@@ -29,10 +29,6 @@ metadata:
   name: {{ $name }}
   labels: {{ include "campanile.labels" . }}
 data:
-  {{- /* Pods of the chart's version 0.4 run this script whenever they start, until the upgrade has replaced them. */}}
-  {{- with lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" "restore.pl" "" }}
-  restore.pl: {{ toJson . }}
-  {{- end }}
   {{- range $ordinal, $pod := $pods }}
   {{- $base := dict "cluster" (join "," $members) "listen" "0.0.0.0:7701" "peer" "0.0.0.0:7801" }}
   {{- /* A subdirectory, because the volume's root belongs to root and may contain lost+found. */}}

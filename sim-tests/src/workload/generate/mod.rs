@@ -23,7 +23,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::history::Action;
-use crate::plan::{Bounds, Fault, Plan, PlannedOperation, aliases};
+use crate::plan::{Bounds, Fault, Plan, PlannedOperation};
 use crate::scenario::{NODES_FROM_SEED, Scenario, TimeScale};
 pub use faults::clock_error_ms;
 pub use final_phase::final_phase_operations;
@@ -234,8 +234,7 @@ fn bounds(scenario: &Scenario, seed: u64) -> Bounds {
     if scenario.swarm.is_some() && scenario.time_scale == TimeScale::Normal {
         let share = faults::world_stream(seed, *b"bounds--").random_range(0.05..0.65);
         for bound in Bound::ALL {
-            // Renaming a bound must not change what a seed generates.
-            let name = aliases::original(bound.name());
+            let name = bound.name();
             let mut rng = SmallRng::seed_from_u64(world_seed(seed) ^ xxhash_rust::xxh3::xxh3_64(name.as_bytes()));
             if rng.random_bool(share) {
                 let value = rng.random_range(bound.small()) * world::scale(*bound, &scenario.world);

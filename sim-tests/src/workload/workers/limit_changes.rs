@@ -217,7 +217,7 @@ async fn start_and_release(run: RunId, nodes: &mut Nodes) -> Result<bool, Error>
     // A checkpoint forces the heartbeat into the log, which records that the run has started.
     let item = BeatRun { run, token, progress: None, checkpoint: Some(Json::from_value(&"a hat".into())) };
     let heartbeat = BeatRequest { worker: STARTED_REPLACE_WORKER.into(), runs: vec![item] };
-    let renewed = nodes.call_once(|client| async move { client.beat(&heartbeat).await }).await?;
+    let renewed = nodes.call_once(|client| async move { client.heartbeat(&heartbeat).await }).await?;
     let item = CompleteRun { run, token, result: WorkResult::Release, output: None, error: None, retry: None };
     let release = CompleteRequest { worker: STARTED_REPLACE_WORKER.into(), runs: vec![item] };
     let released = nodes.call_once(|client| async move { client.complete(&release).await }).await?;

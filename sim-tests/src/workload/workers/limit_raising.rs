@@ -216,5 +216,5 @@ async fn abandon(queue: &str, nodes: &mut Nodes) -> Result<(), Error> {
         checkpoint: None,
     });
     let heartbeat = &BeatRequest { worker: WORKER.into(), runs: begun.collect() };
-    nodes.call_once(|client| async move { client.beat(heartbeat).await }).await.map(drop)
+    nodes.call_once(|client| async move { client.heartbeat(heartbeat).await }).await.map(drop)
 }

@@ -307,7 +307,7 @@ impl Worker {
             request.runs[0].progress = Some(INVALID_PROGRESS);
         }
         let outcomes: Vec<HeartbeatOutcome> =
-            match self.nodes.call_once(|client| async move { client.beat(&request).await }).await {
+            match self.nodes.call_once(|client| async move { client.heartbeat(&request).await }).await {
                 Ok(response) => {
                     if let Some((cancellable, ends)) = &mut self.cancellable
                         && let Some(expires_in) =

@@ -192,11 +192,6 @@ impl<'de> Visitor<'de> for JsonVisitor {
     }
 }
 
-// The names of earlier releases.
-#[doc(hidden)]
-#[deprecated = "use the new name"]
-pub use self::{InvalidJson as Unfit, MAX_DEPTH as LEVELS};
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
