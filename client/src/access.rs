@@ -2,8 +2,7 @@
 
 use campanile_model::Timestamp;
 use campanile_model::api::{
-    AuditPage, CreateToken, Page, PutRole, PutSecret, RoleBody, RoleView, SecretBody, SecretView, TokenCreated,
-    TokenView, Whoami,
+    AuditPage, CreateToken, Page, RoleBody, RoleView, SecretBody, SecretView, TokenCreated, TokenView, Whoami,
 };
 use http::Method;
 
@@ -85,12 +84,7 @@ impl Client {
     }
 
     /// Creates or replaces a custom role.
-    pub async fn put_role(&self, name: &str, put: &PutRole) -> Result<RoleView> {
-        self.put_role_with(name, &put.clone().into()).await
-    }
-
-    /// Like [`Client::put_role`], but accepts every setting of a role.
-    pub async fn put_role_with(&self, name: &str, put: &RoleBody) -> Result<RoleView> {
+    pub async fn put_role(&self, name: &str, put: &RoleBody) -> Result<RoleView> {
         let target = PathBuilder::new("/v1/roles").segment(name).finish();
         self.send(Call::new(Method::PUT, target, Idempotency::Idempotent).json(put)?).await?.json()
     }
@@ -123,12 +117,7 @@ impl Client {
     }
 
     /// Sets the value of a secret. Tasks refer to it as `{{ secrets.NAME }}`.
-    pub async fn put_secret(&self, name: &str, put: &PutSecret) -> Result<SecretView> {
-        self.put_secret_with(name, &put.clone().into()).await
-    }
-
-    /// Like [`Client::put_secret`], but accepts every setting of a secret.
-    pub async fn put_secret_with(&self, name: &str, put: &SecretBody) -> Result<SecretView> {
+    pub async fn put_secret(&self, name: &str, put: &SecretBody) -> Result<SecretView> {
         let target = self.namespace_path().literal("/secrets").segment(name).finish();
         self.send(Call::new(Method::PUT, target, Idempotency::Idempotent).json(put)?).await?.json()
     }

@@ -27,12 +27,9 @@ impl Client {
         }
     }
 
-    /// Returns a calendar with the titles of its days, if the cluster knows about titles.
+    /// Returns a calendar with the titles of its days.
     pub async fn get_calendar_with_titles(&self, name: &str) -> Result<CalendarView> {
-        match self.send(Call::get(format!("{}?include=titles", self.calendar_path(name)))).await {
-            Err(error) if is_unknown_field(&error) => self.get_calendar(name).await,
-            response => response?.json(),
-        }
+        self.send(Call::get(format!("{}?include=titles", self.calendar_path(name)))).await?.json()
     }
 
     /// Returns a calendar.
@@ -42,16 +39,7 @@ impl Client {
 
     /// Creates or replaces a calendar. Writing a definition that equals the current one changes nothing.
     pub async fn put_calendar(&self, name: &str, spec: &CalendarSpec) -> Result<CalendarWritten> {
-        let put = |spec| Call::new(Method::PUT, self.calendar_path(name), Idempotency::Idempotent).json(spec);
-        let mut untitled = spec.clone();
-        untitled.titles.clear();
-        match self.send(put(spec)?).await {
-            // A node of an earlier release knows no titles.
-            Err(error) if is_unknown_field(&error) && !spec.titles.is_empty() => {
-                self.send(put(&untitled)?).await?.json()
-            }
-            response => response?.json(),
-        }
+        self.send(Call::new(Method::PUT, self.calendar_path(name), Idempotency::Idempotent).json(spec)?).await?.json()
     }
 
     /// Returns what [`put_calendar`](Self::put_calendar) would answer now, and changes nothing.
@@ -65,8 +53,4 @@ impl Client {
     pub async fn delete_calendar(&self, name: &str) -> Result<()> {
         self.send(Call::new(Method::DELETE, self.calendar_path(name), Idempotency::Idempotent)).await.map(drop)
     }
-}
-
-fn is_unknown_field(error: &crate::Error) -> bool {
-    error.code() == Some(campanile_model::Code::UnknownField.as_str())
 }

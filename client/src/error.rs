@@ -4,7 +4,13 @@
 use std::error::Error as StdError;
 use std::fmt;
 
+use campanile_model::Code;
 use campanile_model::api::Problem;
+
+/// What to do about the error `unknown_field`.
+#[doc(hidden)]
+pub const UPGRADE_ADVICE: &str =
+    "if the field is spelled correctly, upgrade the nodes: a client needs nodes of its own release or later";
 
 /// The result of a client call.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -65,7 +71,13 @@ impl Error {
 
     pub(crate) fn refused(problem: Problem) -> Self {
         let message = format!("{}: {}", problem.code, problem.detail);
-        Self { problem: Some(Box::new(problem)), ..Self::new(ErrorKind::Refused, message) }
+        let error = Self::new(ErrorKind::Refused, message).with_advice_for(&problem.code);
+        Self { problem: Some(Box::new(problem)), ..error }
+    }
+
+    /// Adds what only the client knows about a refusal with this code.
+    pub(crate) fn with_advice_for(self, code: &str) -> Self {
+        if code == Code::UnknownField.as_str() { self.with_note(UPGRADE_ADVICE) } else { self }
     }
 
     pub(crate) fn with_source(mut self, source: impl StdError + Send + Sync + 'static) -> Self {
@@ -78,7 +90,6 @@ impl Error {
         Self::new(ErrorKind::InvalidRequest, message)
     }
 
-    #[cfg(not(madsim))]
     pub(crate) fn with_note(mut self, note: &str) -> Self {
         self.message = format!("{}; {note}", self.message);
         self

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use campanile_model::api::{JobLine, JobRequest, RescheduleRequest, RunSelection, RunView, SelectedRuns, Triggered};
-use campanile_model::{Code, Millis, RunId};
+use campanile_model::{Millis, RunId};
 use http::{HeaderName, Method};
 
 use crate::call::{Call, Idempotency};
@@ -32,6 +32,11 @@ pub struct SubmitOptions {
 }
 
 impl SubmitOptions {
+    /// Creates options that have only an idempotency key.
+    pub fn with_key(key: impl Into<String>) -> Self {
+        Self { idempotency_key: Some(key.into()), ..Self::default() }
+    }
+
     fn call(&self, target: String, jobs: &[JobRequest]) -> Result<Call> {
         let has_keys = jobs.iter().all(|job| job.key.is_some());
         let idempotency = if has_keys { Idempotency::Idempotent } else { Idempotency::NonIdempotent };
@@ -58,16 +63,7 @@ impl Client {
     /// order; some may be rejected while others are accepted.
     pub async fn submit_jobs(&self, task: &str, jobs: &[JobRequest], options: &SubmitOptions) -> Result<Vec<JobLine>> {
         let target = self.task_path(task).literal("/trigger:batch").finish();
-        let call = options.call(target, jobs)?;
-        let lines = self.send(call.clone().json_lines(jobs)?).await?.json_lines()?;
-        let is_too_new = |line: &JobLine| matches!(line, JobLine::Refused { error, .. } if error.code == Code::UnknownField.as_str());
-        if call.idempotency == Idempotency::NonIdempotent || !lines.iter().any(is_too_new) {
-            return Ok(lines);
-        }
-        // The node is of release 0.4.
-        let mut jobs = jobs.to_vec();
-        jobs.iter_mut().for_each(|job| job.content_key = None);
-        self.send(call.json_lines(&jobs)?).await?.json_lines()
+        self.send(options.call(target, jobs)?.json_lines(jobs)?).await?.json_lines()
     }
 
     /// Returns a run once it has ended, or as it is after `wait`, which is at most a minute.

@@ -29,6 +29,8 @@
 //!
 //! # Compatibility
 //!
+//! A client needs nodes of its own release or later, so upgrade the nodes first.
+//!
 //! Later releases add fields to structs and variants to enums. Build values with their constructors or
 //! `..Default::default()`, and end each `match` with a `_` arm.
 //!
@@ -79,7 +81,7 @@ pub use app::{
     Task, TaskBuilder,
 };
 pub use client::Client;
-pub use error::{Error, ErrorKind, Result};
+pub use error::{Error, ErrorKind, Result, UPGRADE_ADVICE};
 pub use events::CloudEventQuery;
 pub use jobs::SubmitOptions;
 pub use options::ClientBuilder;

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use campanile_model::api::{
-    AppendLogsRequest, BeatRequest, Beaten, ClaimRequest, ClaimResponse, Claimed, ClaimedAttempt, CompleteRequest,
-    Completed, DeadAnswer, DeadRequest, LogsAppended, MachineReport, MachineStatus, Page, QueueView, RetryRequest,
-    RunReport, RunView, StepsRequest, StepsResponse, Triggered, WhyView, WorkerView,
+    AppendLogsRequest, BeatRequest, Beaten, ClaimRequest, ClaimResponse, CompleteRequest, Completed, DeadAnswer,
+    DeadRequest, LogsAppended, MachineReport, MachineStatus, Page, QueueView, RetryRequest, RunReport, RunView,
+    StepsRequest, StepsResponse, Triggered, WhyView, WorkerView,
 };
 use campanile_model::{QueueSettings, RunId, WorkerOrder};
 use http::Method;
 
-use crate::call::{Call, Idempotency, Reply};
+use crate::call::{Call, Idempotency};
 use crate::client::Client;
 use crate::error::Result;
 
@@ -25,26 +25,15 @@ impl Client {
     ///
     /// Most programs should use a [`Worker`](crate::Worker), which claims, sends heartbeats and completes runs for
     /// them.
-    pub async fn claim(&self, request: &ClaimRequest) -> Result<Claimed> {
-        self.claim_within(request, Duration::MAX).await?.json()
+    pub async fn claim(&self, request: &ClaimRequest) -> Result<ClaimResponse> {
+        self.claim_within(request, Duration::MAX).await
     }
 
-    /// Like [`claim`](Self::claim), with the results of the request's `completions` and `heartbeats`, and the runs'
-    /// timeouts.
-    pub async fn claim_and_report(&self, request: &ClaimRequest) -> Result<ClaimResponse> {
-        self.claim_within(request, Duration::MAX).await?.json()
-    }
-
-    /// Like [`claim_and_report`](Self::claim_and_report), with all fields of each run, such as `confirmed`.
-    pub async fn claim_attempts(&self, request: &ClaimRequest) -> Result<ClaimResponse<ClaimedAttempt>> {
-        self.claim_within(request, Duration::MAX).await?.json()
-    }
-
-    pub(crate) async fn claim_within(&self, request: &ClaimRequest, limit: Duration) -> Result<Reply> {
+    pub(crate) async fn claim_within(&self, request: &ClaimRequest, limit: Duration) -> Result<ClaimResponse> {
         let idempotency = if request.claim_id.is_some() { Idempotency::Idempotent } else { Idempotency::NonIdempotent };
         let call =
             Call::new(Method::POST, self.namespace_path().literal("/claims").finish(), idempotency).json(request)?;
-        self.send(call.min_timeout(request.wait.to_std() + CLAIM_RESPONSE_MARGIN).max_timeout(limit)).await
+        self.send(call.min_timeout(request.wait.to_std() + CLAIM_RESPONSE_MARGIN).max_timeout(limit)).await?.json()
     }
 
     /// Sends a heartbeat, which renews the worker's leases on the listed runs.
@@ -54,23 +43,17 @@ impl Client {
 
     /// Sends a heartbeat that times out after `limit`, so that the next one can go to another node.
     pub(crate) async fn heartbeat_within(&self, request: &BeatRequest, limit: Duration) -> Result<Beaten> {
-        // Older servers have only this path.
-        let target = self.namespace_path().literal("/beats").finish();
+        let target = self.namespace_path().literal("/heartbeats").finish();
         let call = Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?;
         self.send(call.max_timeout(limit)).await?.json()
     }
 
     /// Reports the results of runs. Safe to repeat: a duplicate gets the same response.
     pub async fn complete(&self, request: &CompleteRequest) -> Result<Completed> {
-        self.report(&request.worker, &request.runs.iter().cloned().map(Into::into).collect::<Vec<_>>()).await
+        self.complete_within(&request.worker, &request.runs, Duration::MAX).await
     }
 
-    /// Like [`complete`](Self::complete), with all fields of a report, such as a failure's stack trace.
-    pub async fn report(&self, worker: &str, runs: &[RunReport]) -> Result<Completed> {
-        self.report_within(worker, runs, Duration::MAX).await
-    }
-
-    pub(crate) async fn report_within(&self, worker: &str, runs: &[RunReport], limit: Duration) -> Result<Completed> {
+    pub(crate) async fn complete_within(&self, worker: &str, runs: &[RunReport], limit: Duration) -> Result<Completed> {
         #[derive(serde::Serialize)]
         struct Request<'a> {
             worker: &'a str,

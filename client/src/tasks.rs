@@ -1,7 +1,7 @@
 //! Client methods for tasks.
 
 use bytes::Bytes;
-use campanile_model::api::{BatchLine, Page, Preview, TaskView, TaskWritten, TriggerRequest, Triggered};
+use campanile_model::api::{BatchLine, Page, Preview, TaskView, TaskWritten, Triggered};
 use campanile_model::{TaskSpec, TaskStatus, Timestamp};
 use http::Method;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
@@ -259,19 +259,6 @@ impl Client {
         let target = self.task_path(name).literal("/trigger").finish();
         let call = Call::new(Method::POST, target, Idempotency::NonIdempotent).idempotency_key(idempotency_key)?;
         self.send(call).await?.json()
-    }
-
-    /// Like [`trigger_task`](Self::trigger_task), with overrides for this run, such as a payload that replaces the
-    /// task's.
-    pub async fn trigger_task_with(
-        &self,
-        name: &str,
-        request: &TriggerRequest,
-        idempotency_key: Option<&str>,
-    ) -> Result<Triggered> {
-        let target = self.task_path(name).literal("/trigger").finish();
-        let call = Call::new(Method::POST, target, Idempotency::NonIdempotent).idempotency_key(idempotency_key)?;
-        self.send(call.json(request)?).await?.json()
     }
 
     /// Returns a task's next `count` occurrences after the time `after`, or from now.

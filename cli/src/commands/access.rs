@@ -3,9 +3,7 @@
 use std::path::PathBuf;
 
 use campanile_client::{AuditQuery, Client};
-use campanile_model::api::{
-    AuditPage, AuditView, CreateToken, PutRole, RoleBody, RoleView, TokenCreated, TokenView, Whoami,
-};
+use campanile_model::api::{AuditPage, AuditView, CreateToken, RoleBody, RoleView, TokenCreated, TokenView, Whoami};
 use campanile_model::{Grant, Millis, Right};
 use clap::{Args, Subcommand};
 
@@ -190,10 +188,10 @@ impl Role {
         match self {
             Self::List => output.print(&client.list_roles().await?, |all| format_roles(all)),
             Self::Set { name, rights, tokens_expire_with_maker } => {
-                let mut put = RoleBody::from(PutRole { rights });
+                let mut put = RoleBody::new(rights);
                 put.tokens_expire_with_maker = tokens_expire_with_maker;
                 let previous = client.list_roles().await?.into_iter().find(|role| role.name == name);
-                let role = client.put_role_with(&name, &put).await?;
+                let role = client.put_role(&name, &put).await?;
                 output.notes(&previous.map(|previous| definition::diff_settings(&previous, &role)).unwrap_or_default());
                 output.print(&role, |role| format_roles(std::slice::from_ref(role)))
             }

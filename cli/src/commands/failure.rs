@@ -162,6 +162,8 @@ impl From<campanile_client::Error> for Failure {
         let is_untrusted = detail.contains("invalid peer certificate");
         let failure = Self::new(exit, code, detail);
         let failure = if is_untrusted { failure.with_hint(UNKNOWN_CA_HINT) } else { failure };
+        let is_unknown_field = failure.has_code(Code::UnknownField);
+        let failure = if is_unknown_field { failure.with_hint(campanile_client::UPGRADE_ADVICE) } else { failure };
         Self { field: error.problem().and_then(|problem| problem.field.clone()), ..failure }
     }
 }

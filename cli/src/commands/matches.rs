@@ -67,17 +67,18 @@ async fn read(client: &Client, task: &str, limit: usize) -> Result<(Vec<MatchVie
     }
 }
 
-/// Counts a task's matches in words, if it has any. A node of an earlier release cannot tell.
-pub async fn summary(client: &Client, task: &TaskView) -> Option<String> {
+/// Counts a task's matches in words, if it has any.
+pub async fn summary(client: &Client, task: &TaskView) -> Result<Option<String>, Failure> {
     if task.spec.triggers.is_empty() && task.tally.events == 0 {
-        return None;
+        return Ok(None);
     }
-    let (matches, has_more) = read(client, &task.id.to_string(), MAX_COUNTED).await.ok()?;
+    let (matches, has_more) = read(client, &task.id.to_string(), MAX_COUNTED).await?;
     let counts = matches.chunk_by(|first, second| first.state == second.state);
     let counts: Vec<_> =
         counts.map(|of_state| format!("{} {}", of_state.len(), json_name(of_state[0].state))).collect();
     let more = if has_more { " and more" } else { "" };
-    (!counts.is_empty()).then(|| format!("{}{more}; see `campanile event pending {}`", counts.join(", "), task.name))
+    Ok((!counts.is_empty())
+        .then(|| format!("{}{more}; see `campanile event pending {}`", counts.join(", "), task.name)))
 }
 
 /// Asks for one page after another, and prints the sum. Fails if some of the selected items are left.

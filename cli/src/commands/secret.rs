@@ -3,7 +3,7 @@
 use campanile_client::Client;
 use campanile_model::Millis;
 use campanile_model::Need;
-use campanile_model::api::{PutSecret, SecretBody, SecretView};
+use campanile_model::api::{SecretBody, SecretView};
 use clap::Subcommand;
 
 use super::apply::references::warn_about_users;
@@ -47,9 +47,10 @@ impl Secret {
                 let value = value.map_err(|error| Failure::usage(format!("standard input: {error}")))?;
                 // Editors and `echo` add a trailing newline, which is not part of the secret.
                 let value = value.strip_suffix('\n').map_or(value.as_str(), |value| value.trim_end_matches('\r'));
-                let mut put = SecretBody::from(PutSecret { value: value.to_owned(), keep_old });
+                let mut put = SecretBody::new(value);
+                put.keep_old = keep_old;
                 put.hosts = (any_host || !host.is_empty()).then_some(host);
-                let secret = client.put_secret_with(&name, &put).await?;
+                let secret = client.put_secret(&name, &put).await?;
                 output.print(&secret, |secret| describe(std::slice::from_ref(secret)))
             }
             Self::Delete { name } => {

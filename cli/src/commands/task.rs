@@ -230,10 +230,10 @@ impl Task {
                 print_written(output, &written)
             }
             Self::Get { name, status } if status || !output.is_json() => {
-                let task = list::get_with_status(client, &name).await?;
+                let task = client.get_task_with_status(&name).await?;
                 output.print(&task, show::task)?;
                 if !output.is_json()
-                    && let Some(matches) = super::matches::summary(client, &task).await
+                    && let Some(matches) = super::matches::summary(client, &task).await?
                 {
                     output.flush()?;
                     output.note(&format!("events without a run: {matches}"));

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use campanile_client::{Client, Condition, NamedTask};
-use campanile_model::api::{RetryFrom, RetryRequest, SignalRequest, StepView, TriggerRequest, Triggered};
+use campanile_client::{Client, Condition, NamedTask, SubmitOptions};
+use campanile_model::api::{JobRequest, RetryFrom, RetryRequest, SignalRequest, StepView, Triggered};
 use campanile_model::{Code, RunId, RunState, Timestamp, limits};
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -303,8 +303,8 @@ impl Runs {
                     Some(file) => write_tasks(client, &file, name.as_deref(), output).await?,
                     None => name.unwrap_or_default(),
                 };
-                let key = idempotency_key.unwrap_or_else(task::random_key);
-                let started = client.trigger_task_with(&name, &TriggerRequest { payload }, Some(&key)).await?;
+                let options = SubmitOptions::with_key(idempotency_key.unwrap_or_else(task::random_key));
+                let started = client.submit_job(&name, &JobRequest::new(payload), &options).await?;
                 follow.report(client, &started, RunState::Succeeded, output).await
             }
             Self::Show { id, step, follow } => {

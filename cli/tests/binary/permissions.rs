@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use campanile_bench::cluster::{ClusterOptions, ProcessCluster};
 use campanile_client::Client;
-use campanile_model::api::{CreateToken, PutRole};
+use campanile_model::api::{CreateToken, RoleBody};
 use campanile_model::{Grant, ROLES, Right, built_in_role};
 
 const CAMPANILE: &str = env!("CARGO_BIN_EXE_campanile");
@@ -217,7 +217,7 @@ async fn discover_permissions(
     for (command, args) in COMMANDS {
         let mut rights = BTreeSet::new();
         loop {
-            admin.put_role(ROLE, &PutRole { rights: rights.iter().copied().collect() }).await.unwrap();
+            admin.put_role(ROLE, &RoleBody::new(rights.iter().copied().collect())).await.unwrap();
             match missing_permission(&run_as(url, ca, token, command, args)) {
                 Some(right) if rights.insert(right) => {}
                 _ => break,
@@ -271,7 +271,7 @@ async fn reference_lists_the_permissions_of_each_command() {
     let options = ClusterOptions { nodes: 1, secure: true, ..ClusterOptions::new(CAMPANILE) };
     let cluster = ProcessCluster::start(options).await.unwrap();
     let (admin, url) = (cluster.client().unwrap(), cluster.urls().remove(0));
-    admin.put_role(ROLE, &PutRole { rights: Vec::new() }).await.unwrap();
+    admin.put_role(ROLE, &RoleBody::new(Vec::new())).await.unwrap();
     let grant = |role: &str| Grant { role: role.into(), ..Grant::default() };
     // The grant on an unused queue gives the caller some access to namespaces. Without any, the error would not name
     // the missing permission.

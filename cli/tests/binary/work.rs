@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use campanile_bench::cluster::{ClusterOptions, ProcessCluster};
-use campanile_model::api::{BeatRequest, BeatRun, ClaimRequest, CompleteRequest, CompleteRun, RetryAsked, WorkResult};
+use campanile_model::api::{BeatRequest, BeatRun, ClaimRequest, CompleteRequest, RetryAsked, RunReport, WorkResult};
 use campanile_model::{Json, Ratio};
 use serde_json::{Value, json};
 
@@ -66,13 +66,9 @@ async fn a_run_waits_in_its_queue_until_a_worker_has_done_it() {
     cli.assert_prints(&["queue", "show", "mail"], &["mail  active  0        1       100/s  -"]);
     cli.assert_prints(&["worker", "list"], &["postman  alive"]);
 
-    let done = CompleteRun {
-        run: lease.run,
-        token: lease.token,
-        result: WorkResult::Succeed,
+    let done = RunReport {
         output: Some(Json::from_value(&json!({"sent": true}))),
-        error: None,
-        retry: None,
+        ..RunReport::new(lease.run, lease.token, WorkResult::Succeed)
     };
     let completed = client.complete(&CompleteRequest { worker: "postman".into(), runs: vec![done] }).await.unwrap();
     assert_eq!(completed.runs[0].status, 200, "{completed:?}");
@@ -93,7 +89,7 @@ async fn a_run_waits_in_its_queue_until_a_worker_has_done_it() {
         (again.clone(), Some(r#"{"to":"b"}"#))
     );
     let (result, error, retry) = (WorkResult::Fail, Some("no such street".into()), Some(RetryAsked::Never));
-    let failed = CompleteRun { run: lease.run, token: lease.token, result, output: None, error, retry };
+    let failed = RunReport { error, retry, ..RunReport::new(lease.run, lease.token, result) };
     client.complete(&CompleteRequest { worker: "postman".into(), runs: vec![failed] }).await.unwrap();
     cli.assert_prints(&["queue", "dead", "mail"], &[&again, "letter", "no such street"]);
     cli.assert_prints(&["queue", "replay", "mail", "--dry-run"], &[&again]);

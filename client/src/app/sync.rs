@@ -239,12 +239,11 @@ impl Syncer<'_> {
                  and rename one of the tasks"
             ));
         }
-        let has_details = warnings.iter().any(|warning| warning.code == "runs_in_old_queue");
         for warning in warnings {
             match warning.code.as_str() {
                 "runs_in_old_queue" if self.options.move_runs && !self.options.dry_run => self.move_runs(&name).await?,
-                // Every deploy with live runs gets this one. It is all that release 0.4 says about an old queue.
-                "runs_keep_old_version" if old_queue.is_none() || has_details => {}
+                // Every deploy with live runs gets this one.
+                "runs_keep_old_version" => {}
                 _ => self.warn(format!("the task {name:?}: {}", warning.message)),
             }
         }

@@ -24,9 +24,8 @@ pub(super) const HEARTBEAT_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Leaves time to repeat a short claim on another node before the runs that it has confirmed are lost.
 const SHORT_CLAIM_TIMEOUT: Duration = Duration::from_secs(3);
 
-type Claimed = ClaimResponse<ClaimedAttempt>;
 /// A finished claim call: when it was sent, the request, and the response.
-pub(super) type ClaimExchange = (Instant, ClaimRequest, Result<Claimed>);
+pub(super) type ClaimExchange = (Instant, ClaimRequest, Result<ClaimResponse>);
 
 /// The result of a claim, and of its first heartbeat if it needed one.
 #[derive(Debug)]
@@ -43,7 +42,7 @@ pub(super) struct ConfirmedClaim {
 
 impl ConfirmedClaim {
     /// Keeps the runs that have a lease. `leases` has an item for each run.
-    pub fn new(claimed: Claimed, leases: Vec<Option<Lease>>) -> Self {
+    pub fn new(claimed: ClaimResponse, leases: Vec<Option<Lease>>) -> Self {
         let mut timeouts = claimed.timeouts.into_iter();
         let runs = claimed.runs.into_iter().zip(leases).filter_map(|(run, lease)| {
             let timeout = timeouts.next();
@@ -82,7 +81,7 @@ pub(super) async fn send_short(client: Client, request: ClaimRequest) -> Option<
 
 async fn send(client: Client, request: ClaimRequest, limit: Duration) -> ClaimExchange {
     let sent_at = Instant::now();
-    let response = client.claim_within(&request, limit).await.and_then(|reply| reply.json::<Claimed>());
+    let response = client.claim_within(&request, limit).await;
     (sent_at, request, response)
 }
 
@@ -90,7 +89,7 @@ async fn send(client: Client, request: ClaimRequest, limit: Duration) -> ClaimEx
 pub(super) async fn confirm(
     client: Client,
     request: ClaimRequest,
-    claimed: Claimed,
+    claimed: ClaimResponse,
     on_error: OnError,
 ) -> Result<ConfirmedClaim> {
     let give_up_at = Instant::now() + request.lease.to_std();

@@ -12,10 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use campanile_model::api::{
-    BeatRequest, BeatRun, Beaten, ClaimedAttempt, CompleteRun, Completed, Held, Holding, RetryAsked, RunReport,
-    WorkResult,
+    BeatRequest, BeatRun, Beaten, ClaimedAttempt, Completed, Held, Holding, RetryAsked, RunReport, WorkResult,
 };
-use campanile_model::{Code, Json, Millis, RunId, Token, limits};
+use campanile_model::{Json, Millis, RunId, Token, limits};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -28,9 +27,7 @@ use super::job::{Job, PendingUpdate};
 use super::job_error::JobError;
 use super::lease::Lease;
 use super::log::{AttemptLog, Outbox};
-use super::report::{
-    decline_completion, log_failure, outcome_completion, release_completion, remove_newest_fields, send_results,
-};
+use super::report::{decline_completion, log_failure, outcome_completion, send_results};
 use super::steps::{StepRequest, Steps, WorkerTransport};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -147,7 +144,7 @@ impl EventLoop {
             room: Ok(worker.capacity()),
             admission_at: worker.admission.as_ref().map(|_| now),
             worker,
-            claims: Claims::new(now),
+            claims: Claims::new(),
             is_healthy: false,
             attempts: BTreeMap::new(),
             hung: BTreeSet::new(),
@@ -299,7 +296,7 @@ impl EventLoop {
             attempt.completion = Some(decline_completion(held));
         } else if self.is_still_running(held) {
             attempt.completion = Some(outcome_completion(held, Err(JobError::release(RETRY_DELAY))));
-        } else if let Some(handler) = self.worker.handler(&run, self.claims.was_durable) {
+        } else if let Some(handler) = self.worker.handler(&run) {
             let span = tracing::info_span!("attempt", task = run.task, run = %run.run, attempt = run.attempt);
             let threads = update.threads.clone();
             let steps = self.steps(&run, &lease_receiver);
@@ -361,7 +358,7 @@ impl EventLoop {
                 Some(outcome_completion(held, Err(JobError { retry: RetryAsked::TimedOut, ..error })))
             }
             // A cancelled handler reports that it has stopped by returning an error.
-            (Ownership::Releasing, _) => Some(release_completion(held).into()),
+            (Ownership::Releasing, _) => Some(RunReport::new(held.run, held.token, WorkResult::Release)),
             // The lease is gone, so the cluster would reject a completion.
             (Ownership::Leased, None) | (Ownership::Lost, _) => None,
         };
@@ -539,21 +536,8 @@ impl EventLoop {
         self.is_healthy = completed.runs.iter().all(|item_result| item_result.status == 200);
         for (report, item_result) in runs.into_iter().zip(completed.runs) {
             log_failure(&report, &item_result);
-            let RunReport { run, token, result, unhandled, .. } = report;
-            // The node is of an earlier release.
-            let is_too_new = item_result.code.as_deref() == Some(Code::UnknownField.as_str());
-            let completion = self.attempts.get_mut(&Held { run, token }).and_then(|it| it.completion.as_mut());
-            if is_too_new && completion.is_some_and(remove_newest_fields) {
-                continue;
-            }
-            if unhandled && is_too_new {
-                let held = Held { run, token };
-                let release = RunReport::from(CompleteRun {
-                    retry: Some(RetryAsked::After(limits::UNHANDLED_DELAY)),
-                    ..release_completion(held)
-                });
-                self.attempts.get_mut(&held).into_iter().for_each(|attempt| attempt.completion = Some(release.clone()));
-            } else if item_result.status == 403 {
+            let RunReport { run, token, result, .. } = report;
+            if item_result.status == 403 {
                 // The permission may take effect in a moment, so resend until the lease expires.
                 self.attempts.entry(Held { run, token }).and_modify(|attempt| attempt.outlasts = false);
                 let now = Instant::now();
@@ -568,7 +552,7 @@ impl EventLoop {
             if let Some(detail) = item_result.detail.filter(|_| !is_release) {
                 let refused =
                     Error::new(ErrorKind::Refused, format!("the completion of run {run} was rejected: {detail}"));
-                (self.worker.on_error)(&refused);
+                (self.worker.on_error)(&refused.with_advice_for(item_result.code.as_deref().unwrap_or_default()));
             }
         }
     }

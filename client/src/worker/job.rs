@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use campanile_model::api::{BeatRun, ClaimedAttempt, ClaimedRun, Held, StepContext};
+use campanile_model::api::{BeatRun, ClaimedAttempt, Held, StepContext};
 use campanile_model::{Json, Labels, OccurrenceId, Part, Ratio, RunId, Timestamp, Token, json, limits};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,7 +27,7 @@ const ENVELOPE_LEVELS: usize = 3;
 /// that it spawns.
 #[derive(Clone, Debug)]
 pub struct Job {
-    run: Arc<ClaimedRun>,
+    run: Arc<ClaimedAttempt>,
     details: Arc<Details>,
     cluster_tag: Option<Arc<str>>,
     lease: watch::Receiver<Lease>,
@@ -37,32 +37,25 @@ pub struct Job {
 
 #[derive(Debug)]
 struct Details {
-    labels: Labels,
-    is_last_attempt: bool,
     has_seen_stop: AtomicBool,
     steps: Option<Steps>,
 }
 
 impl Job {
     pub(super) fn new(
-        mut run: ClaimedAttempt,
+        run: ClaimedAttempt,
         cluster_tag: Option<Arc<str>>,
         lease: watch::Receiver<Lease>,
         update: Arc<PendingUpdate>,
         log: Arc<AttemptLog>,
         steps: Option<Steps>,
     ) -> Self {
-        let details = Details {
-            labels: std::mem::take(&mut run.labels),
-            is_last_attempt: run.last_attempt,
-            has_seen_stop: AtomicBool::new(false),
-            steps,
-        };
-        Self { run: Arc::new(run.into()), details: Arc::new(details), cluster_tag, lease, update, log }
+        let details = Details { has_seen_stop: AtomicBool::new(false), steps };
+        Self { run: Arc::new(run), details: Arc::new(details), cluster_tag, lease, update, log }
     }
 
     /// Returns what the cluster has sent about the run.
-    pub fn claimed(&self) -> &ClaimedRun {
+    pub fn claimed(&self) -> &ClaimedAttempt {
         &self.run
     }
 
@@ -92,9 +85,9 @@ impl Job {
         self.run.attempt
     }
 
-    /// Returns whether the task allows no further attempt if this one fails. Nodes of release 0.4 never say so.
+    /// Returns whether the task allows no further attempt if this one fails.
     pub fn is_last_attempt(&self) -> bool {
-        self.details.steps.as_ref().map_or(self.details.is_last_attempt, Steps::is_last_attempt)
+        self.details.steps.as_ref().map_or(self.run.last_attempt, Steps::is_last_attempt)
     }
 
     /// Returns the steps of a durable function. Panics if the handler was not registered as durable.
@@ -104,7 +97,7 @@ impl Job {
 
     /// Returns the run's own labels.
     pub fn labels(&self) -> &Labels {
-        &self.details.labels
+        &self.run.labels
     }
 
     /// Returns the time at which the run was due.
@@ -119,7 +112,7 @@ impl Job {
     }
 
     /// Returns the first 8 digits of the cluster's id, which a restore keeps. Add them to the idempotency key if another
-    /// cluster's runs change the same system. Nodes of release 0.3 and earlier do not send them.
+    /// cluster's runs change the same system.
     pub fn cluster_tag(&self) -> Option<&str> {
         self.cluster_tag.as_deref()
     }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use campanile_model::api::{AppendLogsRequest, Held, LogLine, RunLines};
-use campanile_model::{Code, limits, text};
+use campanile_model::{limits, text};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -21,8 +21,6 @@ const SEND_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The longest that an attempt's result waits for its last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long lines are dropped after a node of release 0.3, which takes none, was met.
-const OLD_NODE_RECHECK: Duration = Duration::from_secs(300);
 /// Consecutive text of one stream is merged into lines of up to this length.
 const MERGED_BYTES: usize = 4 << 10;
 /// An upper bound on the JSON around a line's text, and around a run's lines.
@@ -233,29 +231,20 @@ impl LogSender {
 
     /// Never returns.
     pub async fn run(mut self, client: Client, worker: String, on_error: OnError) {
-        let mut drops_until = Instant::now();
         loop {
             if self.logs.is_empty() {
                 self.logs.extend(self.new_logs.recv().await);
             }
             let _ = timeout(SEND_INTERVAL, self.outbox.hurry.notified()).await;
             self.logs.extend(std::iter::from_fn(|| self.new_logs.try_recv().ok()));
-            let has_failed = Instant::now() >= drops_until
-                && match self.send(&client, &worker, &on_error).await {
-                    Ok(()) => false,
-                    Err(error) if error.code() == Some(Code::NotFound.as_str()) => {
-                        drops_until = Instant::now() + OLD_NODE_RECHECK;
-                        on_error(&Error::new(ErrorKind::Refused, "this cluster is too old to keep workers' logs"));
-                        false
-                    }
-                    Err(error) => {
-                        if !*self.outbox.has_failed.borrow() {
-                            on_error(&error);
-                        }
-                        true
-                    }
-                };
-            self.forget_finished(Instant::now() < drops_until);
+            let result = self.send(&client, &worker, &on_error).await;
+            let has_failed = result.is_err();
+            if let Err(error) = result
+                && !*self.outbox.has_failed.borrow()
+            {
+                on_error(&error);
+            }
+            self.forget_finished();
             self.outbox.has_failed.send_replace(has_failed);
             if has_failed {
                 sleep(RETRY_DELAY).await;
@@ -293,13 +282,13 @@ impl LogSender {
     }
 
     /// Lets go of the logs that have nothing more to send, or whose lines the cluster would not take.
-    fn forget_finished(&mut self, drops_all: bool) {
+    fn forget_finished(&mut self) {
         self.logs.retain(|log| {
             let mut buffer = log.buffer();
             // The cluster counts from the attempt's result, and an attempt holds its log until that is delivered.
             let is_late = Arc::strong_count(log) == 1
                 && buffer.ended_at.is_some_and(|at| at.elapsed() > limits::LOG_LATE.to_std());
-            if drops_all || is_late || buffer.is_rejected {
+            if is_late || buffer.is_rejected {
                 buffer.forget_before(u64::MAX);
             }
             buffer.is_with_sender = !buffer.unsent.is_empty();

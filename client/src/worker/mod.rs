@@ -169,13 +169,13 @@ impl Worker {
     }
 
     /// Identifies the worker's set of handlers, unless it has one for every run.
-    fn handlers_id(&self, is_durable_claim: bool) -> Option<String> {
+    fn handlers_id(&self) -> Option<String> {
         if let Some((filter, _)) = &self.filter {
             return filter.id.clone();
         }
         let mut hash = DefaultHasher::new();
-        self.by_task.keys().chain(self.by_queue.keys()).chain(&self.app).for_each(|name| name.hash(&mut hash));
-        self.durable.keys().for_each(|task| (task, is_durable_claim).hash(&mut hash));
+        let names = self.by_task.keys().chain(self.by_queue.keys()).chain(&self.app).chain(self.durable.keys());
+        names.for_each(|name| name.hash(&mut hash));
         let may_decline = self.by_queue.len() < self.claim.queues.len() || !self.durable.is_empty();
         may_decline.then(|| format!("{:016x}", hash.finish()))
     }
@@ -192,8 +192,8 @@ impl Worker {
         queues
     }
 
-    fn handler(&self, run: &ClaimedAttempt, is_durable_claim: bool) -> Option<Handler> {
-        let is_unfit = if self.durable.contains_key(&run.task) { !is_durable_claim } else { run.journal.is_some() };
+    fn handler(&self, run: &ClaimedAttempt) -> Option<Handler> {
+        let is_unfit = run.journal.is_some() && !self.durable.contains_key(&run.task);
         let is_filtered = self.filter.as_ref().is_some_and(|(filter, _)| !(filter.takes)(run));
         if is_unfit || is_filtered || (self.app.is_some() && run.app.is_some() && self.app != run.app) {
             return None;

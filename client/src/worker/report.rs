@@ -3,53 +3,34 @@
 use std::time::Duration;
 
 use campanile_model::RunState;
-use campanile_model::api::{CompleteRun, Completed, CompletedRun, Held, RetryAsked, RunReport, WorkResult};
-use campanile_model::{legacy_doubt, limits, text};
+use campanile_model::api::{Completed, CompletedRun, Held, RetryAsked, RunReport, WorkResult};
+use campanile_model::{limits, text};
 
 use super::attempt::Outcome;
 use super::job_error::JobError;
 use crate::client::Client;
 use crate::error::{ProxyRejection, Result};
 
-pub(super) fn release_completion(Held { run, token }: Held) -> CompleteRun {
-    CompleteRun { run, token, result: WorkResult::Release, output: None, error: None, retry: None }
-}
-
-pub(super) fn decline_completion(held: Held) -> RunReport {
-    CompleteRun { result: WorkResult::Decline, ..release_completion(held) }.into()
+pub(super) fn decline_completion(Held { run, token }: Held) -> RunReport {
+    RunReport::new(run, token, WorkResult::Decline)
 }
 
 pub(super) fn outcome_completion(held: Held, outcome: Outcome) -> RunReport {
-    let failure = outcome.as_ref().err().filter(|error| !error.is_release).map(JobError::failure);
-    let mut report = RunReport::from(match outcome {
-        Ok(output) => CompleteRun { result: WorkResult::Succeed, output, ..release_completion(held) },
-        Err(JobError { retry: RetryAsked::Auto, is_release: true, .. }) => return decline_completion(held),
-        Err(JobError { retry, is_release: true, .. }) => CompleteRun { retry: Some(retry), ..release_completion(held) },
-        Err(JobError { mut message, retry, .. }) => {
-            message = text::shorten(message, limits::ERROR_BYTES);
-            CompleteRun {
-                result: WorkResult::Fail,
-                error: Some(message),
-                retry: Some(retry),
-                ..release_completion(held)
-            }
+    let report = |result| RunReport::new(held.run, held.token, result);
+    match outcome {
+        Ok(output) => RunReport { output, ..report(WorkResult::Succeed) },
+        Err(JobError { retry: RetryAsked::Auto, is_release: true, .. }) => decline_completion(held),
+        Err(JobError { retry, is_release: true, .. }) => {
+            RunReport { retry: Some(retry), ..report(WorkResult::Release) }
         }
-    });
-    report.unreadable = report.retry == Some(RetryAsked::Unreadable);
-    report.failure =
-        failure.filter(|kind| legacy_doubt::is_misread(*kind, report.error.as_deref().unwrap_or_default()));
-    report
-}
-
-/// Removes the newest fields that a report has, after a node has refused one of them. Returns false if it has none.
-pub(super) fn remove_newest_fields(report: &mut RunReport) -> bool {
-    if let Some(kind) = report.failure.take() {
-        let error = report.error.as_deref().unwrap_or_default();
-        report.retry = report.retry.map(|retry| legacy_doubt::retry_for_level_18(kind, error, retry));
-        return true;
+        Err(error) => RunReport {
+            failure: Some(error.failure()),
+            unreadable: error.retry == RetryAsked::Unreadable,
+            retry: Some(error.retry),
+            error: Some(text::shorten(error.message, limits::ERROR_BYTES)),
+            ..report(WorkResult::Fail)
+        },
     }
-    let was_unreadable = std::mem::take(&mut report.unreadable);
-    report.output_tail.take().is_some() || was_unreadable
 }
 
 /// Logs a failed attempt once the cluster has said what follows from it. Only a run that is dead is an error.
@@ -74,7 +55,7 @@ pub(super) async fn send_results(
     runs: &[RunReport],
     limit: Duration,
 ) -> Result<Completed> {
-    let send = |runs| client.report_within(worker, runs, limit);
+    let send = |runs| client.complete_within(worker, runs, limit);
     let error = match send(runs).await {
         Err(error) if error.proxy_rejection.is_some() => error,
         answer => return answer,

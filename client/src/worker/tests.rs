@@ -186,19 +186,6 @@ async fn a_failed_combined_claim_is_repeated_in_separate_calls() {
 }
 
 #[tokio::test]
-async fn an_older_node_gets_completions_in_claims_without_confirm() {
-    let mut node = Node::with_healthy_worker().await;
-    next(&mut node.claims).await.refuse(400, "unknown_field");
-    next(&mut node.claims).await.grant(&[claimed(FIRST, None)]);
-    node.confirm_and_finish(FIRST).await;
-    node.complete(FIRST, "succeed").await;
-    next(&mut node.claims).await.grant(&[claimed(SECOND, None)]);
-    node.confirm_and_finish(SECOND).await;
-    let call = next(&mut node.claims).await;
-    assert_eq!((call.reported(), call.body.get("confirm")), (vec![SECOND], None));
-}
-
-#[tokio::test]
 async fn a_drain_awaits_a_combined_claim_and_declines_its_runs() {
     let mut node = Node::with_healthy_worker().await;
     let call = node.combined_claim().await;

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use campanile_client::Client;
 use campanile_client::model::api::{
-    BeatRequest, Beaten, BeatenRun, ClaimRequest, Claimed, ClaimedRun, CompleteRequest, CompleteRun, Completed,
-    CompletedRun, Holding, RefusedQueue, WorkResult,
+    BeatRequest, Beaten, BeatenRun, ClaimRequest, ClaimResponse, ClaimedAttempt, CompleteRequest, Completed,
+    CompletedRun, Holding, RefusedQueue, RunReport, WorkResult,
 };
 use campanile_client::model::{
-    Code, Json, Millis, OccurrenceId, Origin, RunId, RunState, TaskId, Timestamp, Token, WorkerOrder,
+    Code, Json, Labels, Millis, OccurrenceId, Origin, RunId, RunState, TaskId, Timestamp, Token, WorkerOrder,
 };
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -31,10 +31,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub struct State {
     pub lease: Millis,
-    pub waiting: VecDeque<ClaimedRun>,
-    pub leased: BTreeMap<RunId, ClaimedRun>,
+    pub waiting: VecDeque<ClaimedAttempt>,
+    pub leased: BTreeMap<RunId, ClaimedAttempt>,
     /// The accepted completions, in order.
-    pub completions: Vec<CompleteRun>,
+    pub completions: Vec<RunReport>,
     /// Each claim, with the number of runs that were leased when it arrived.
     pub claims: Vec<(ClaimRequest, usize)>,
     pub cancelled: BTreeSet<RunId>,
@@ -93,7 +93,7 @@ impl Queue {
             state.tokens += 1;
             id = RunId(state.tokens << 16);
             let scheduled_at = Timestamp::from_millis(0);
-            state.waiting.push_back(ClaimedRun {
+            state.waiting.push_back(ClaimedAttempt {
                 traceparent: Some(TRACE.into()),
                 tracestate: None,
                 part: None,
@@ -109,6 +109,13 @@ impl Queue {
                 expires_in: state.lease,
                 workflow: None,
                 event: None,
+                labels: Labels::new(),
+                last_attempt: false,
+                times_out_in: None,
+                app: None,
+                may_outlast: false,
+                confirmed: false,
+                journal: None,
             });
         });
         id
@@ -133,7 +140,7 @@ async fn respond(
     }
     match path.as_str() {
         "/v1/namespaces/default/claims" => claim(state, serde_json::from_slice(&body).unwrap()).await,
-        "/v1/namespaces/default/beats" => heartbeat(state, serde_json::from_slice(&body).unwrap()).await,
+        "/v1/namespaces/default/heartbeats" => heartbeat(state, serde_json::from_slice(&body).unwrap()).await,
         "/v1/namespaces/default/completions" => Ok(json(&complete(&state, serde_json::from_slice(&body).unwrap()))),
         other => panic!("unexpected request for {other}"),
     }
@@ -161,6 +168,8 @@ async fn claim(state: watch::Sender<State>, request: ClaimRequest) -> Result<Res
         detail: "as scripted".into(),
     });
     let refused = refused.collect();
+    let completed =
+        complete(&state, CompleteRequest { worker: request.worker.clone(), runs: request.completions.clone() });
     state.send_modify(|state| state.claims.push((request.clone(), state.leased.len())));
     let mut waiting = state.subscribe();
     let can_respond = |state: &State| {
@@ -174,10 +183,10 @@ async fn claim(state: watch::Sender<State>, request: ClaimRequest) -> Result<Res
             order = state.order;
             let is_to_work = order == WorkerOrder::Work;
             let count = state.waiting.len().min(request.max as usize * usize::from(is_to_work));
-            let taken: Vec<ClaimedRun> = state.waiting.drain(..count).collect();
-            let grant_lease = |run: ClaimedRun| {
+            let taken: Vec<ClaimedAttempt> = state.waiting.drain(..count).collect();
+            let grant_lease = |run: ClaimedAttempt| {
                 state.tokens += 1;
-                let run = ClaimedRun { token: Token(state.tokens), attempt: run.attempt + 1, ..run };
+                let run = ClaimedAttempt { token: Token(state.tokens), attempt: run.attempt + 1, ..run };
                 let id = run.run;
                 state.leased.insert(id, run);
                 id
@@ -191,7 +200,10 @@ async fn claim(state: watch::Sender<State>, request: ClaimRequest) -> Result<Res
             state.responses_to_lose -= usize::from(is_lost);
         }
     });
-    let claimed = Claimed { runs, beat_within: Millis::from_secs(5), cancelled: Vec::new(), order, refused };
+    let mut claimed = ClaimResponse::new(runs, Millis::from_secs(5));
+    claimed.order = order;
+    claimed.refused = refused;
+    claimed.completions = completed.runs;
     if is_lost { Err("lost by the script") } else { Ok(json(&claimed)) }
 }
 
@@ -233,7 +245,7 @@ fn complete(state: &watch::Sender<State>, request: CompleteRequest) -> Completed
                 WorkResult::Succeed => RunState::Succeeded,
                 WorkResult::Fail | WorkResult::Release | WorkResult::Decline => {
                     let attempt = run.attempt - u32::from(completion.result != WorkResult::Fail);
-                    state.waiting.push_back(ClaimedRun { attempt, ..run });
+                    state.waiting.push_back(ClaimedAttempt { attempt, ..run });
                     RunState::Pending
                 }
             };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::api::{ClaimedRun, FailureKind, RetryAsked, StepContext};
+use campanile_model::api::{ClaimedAttempt, FailureKind, RetryAsked, StepContext};
 use campanile_model::{CloudEvent, Completion, ExecTarget, Json, Millis, json, limits};
 
 use crate::program::{ATTEMPT_VAR, End};
@@ -11,7 +11,7 @@ use crate::program::{ATTEMPT_VAR, End};
 const KILLED_NOTE: &str = "killed because still running";
 
 /// Returns the environment variables that describe a run.
-pub fn variables(run: &ClaimedRun, cluster_tag: Option<&str>) -> BTreeMap<String, String> {
+pub fn variables(run: &ClaimedAttempt, cluster_tag: Option<&str>) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::from([
         ("CAMPANILE_TASK".to_owned(), run.task.clone()),
         ("CAMPANILE_RUN_ID".to_owned(), run.run.to_string()),

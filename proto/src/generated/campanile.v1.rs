@@ -3442,9 +3442,12 @@ pub struct Completion {
     /// With `DECLINE`: the worker has no handler for the run, which then waits for a worker with other `handlers`.
     #[prost(bool, tag = "9")]
     pub unhandled: bool,
-    /// With `FAIL`: the work may have had its effect, for example because its process died. It is then in doubt.
+    /// The same as `failure: FAILURE_KIND_UNKNOWN`, if `failure` is not set.
     #[prost(bool, tag = "10")]
     pub outcome_unknown: bool,
+    /// With `FAIL`: what is known of the work. Always set it.
+    #[prost(enumeration = "FailureKind", tag = "11")]
+    pub failure: i32,
     /// Default: the task's retry policy.
     #[prost(oneof = "completion::Retry", tags = "6, 7")]
     pub retry: ::core::option::Option<completion::Retry>,
@@ -3586,6 +3589,41 @@ impl WorkResult {
             "WORK_RESULT_FAIL" => Some(Self::Fail),
             "WORK_RESULT_RELEASE" => Some(Self::Release),
             "WORK_RESULT_DECLINE" => Some(Self::Decline),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FailureKind {
+    Unspecified = 0,
+    /// The work's own code has reported an error.
+    Error = 1,
+    /// The work certainly had no effect: it never began, or it was refused.
+    Refused = 2,
+    /// The work may have had its effect, for example because its process died. It is then in doubt.
+    Unknown = 3,
+}
+impl FailureKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FAILURE_KIND_UNSPECIFIED",
+            Self::Error => "FAILURE_KIND_ERROR",
+            Self::Refused => "FAILURE_KIND_REFUSED",
+            Self::Unknown => "FAILURE_KIND_UNKNOWN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FAILURE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "FAILURE_KIND_ERROR" => Some(Self::Error),
+            "FAILURE_KIND_REFUSED" => Some(Self::Refused),
+            "FAILURE_KIND_UNKNOWN" => Some(Self::Unknown),
             _ => None,
         }
     }

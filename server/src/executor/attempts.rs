@@ -415,7 +415,7 @@ fn program(service: &Service, claimed: &LocalRun, exec: &ExecTarget) -> Program 
 
 fn variables(service: &Service, LocalRun { run, task, lease_duration, .. }: &LocalRun) -> BTreeMap<String, String> {
     let cluster_tag = service.replica.cluster_id().map(|id| id.tag());
-    runner::variables(&described_run(run, task, *lease_duration).into(), cluster_tag.as_deref())
+    runner::variables(&described_run(run, task, *lease_duration), cluster_tag.as_deref())
 }
 
 #[cfg(all(test, not(madsim)))]

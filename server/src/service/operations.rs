@@ -27,7 +27,7 @@ pub struct Operation {
     pub name: &'static str,
     pub method: &'static str,
     pub route: &'static str,
-    /// A second route with the same meaning.
+    /// A second route with the same meaning, which the last release's workers call.
     pub alias: Option<&'static str>,
     pub requirement: Requirement,
     pub class: RequestClass,
@@ -194,8 +194,8 @@ operations! {
     RESUME_RUN = new("resume_run", "POST", "/v1/namespaces/{ns}/runs/{id}/resume", Permission(Run));
 
     CLAIM = new("claim", "POST", "/v1/namespaces/{ns}/claims", Permission(Work));
-    BEAT = new("beat", "POST", "/v1/namespaces/{ns}/beats", Permission(Work))
-        .class(WorkerReport).alias("/v1/namespaces/{ns}/heartbeats");
+    BEAT = new("beat", "POST", "/v1/namespaces/{ns}/heartbeats", Permission(Work))
+        .class(WorkerReport).alias("/v1/namespaces/{ns}/beats");
     COMPLETE = new("complete", "POST", "/v1/namespaces/{ns}/completions", Permission(Work)).class(WorkerReport);
     STORE_STEPS = new("store_steps", "POST", "/v1/namespaces/{ns}/steps", Permission(Work)).class(WorkerReport);
     APPEND_LOGS = new("append_logs", "POST", "/v1/namespaces/{ns}/logs", Permission(Work));

@@ -244,7 +244,7 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
     for (name, state) in [("w", "ok"), ("w", "ok"), ("x", "lost")] {
         let lease = json!({"run": claimed["run"], "token": claimed["token"]});
         let heartbeat = json!({"worker": name, "runs": [lease]});
-        let renewed = call(follower, &worker, "POST", "/v1/namespaces/billing/beats", heartbeat).await.json();
+        let renewed = call(follower, &worker, "POST", "/v1/namespaces/billing/heartbeats", heartbeat).await.json();
         assert_eq!(renewed["runs"][0]["state"], state, "heartbeat of {name} on the follower: {renewed}");
     }
     // A forbidden item does not fail the allowed ones.
@@ -255,7 +255,7 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
     let others = call(leader, &admin, "POST", claims, others).await.json()["runs"][0].clone();
     let runs = [&others, &claimed].map(|run| json!({"run": run["run"], "token": run["token"]}));
     let heartbeat = json!({"worker": "w", "runs": runs});
-    let renewed = call(leader, &worker, "POST", "/v1/namespaces/billing/beats", heartbeat).await.json();
+    let renewed = call(leader, &worker, "POST", "/v1/namespaces/billing/heartbeats", heartbeat).await.json();
     let states = [0, 1].map(|index: usize| renewed["runs"][index]["state"].clone());
     assert_eq!(
         (states, &renewed["runs"][0]["code"]),

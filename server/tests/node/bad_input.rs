@@ -330,7 +330,7 @@ fn request_cases() -> Vec<Case> {
         case(
             "heartbeat in a missing namespace",
             "POST",
-            "/v1/namespaces/nope/beats",
+            "/v1/namespaces/nope/heartbeats",
             vec![],
             r#"{"worker": "w", "runs": []}"#,
             404,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use campanile_client::{Client, Job, JobError, Worker};
-use campanile_model::api::{CompleteRequest, CompleteRun, RetryAsked, WorkResult};
+use campanile_model::api::{CompleteRequest, RetryAsked, RunReport, WorkResult};
 use campanile_model::{RunId, Token};
 use clap::Args;
 use rustix::time::{ClockId, clock_gettime};
@@ -100,13 +100,10 @@ impl Shared {
 
     /// Reports a lost run as failed, and logs whether the cluster accepted the report.
     async fn complete_late(self: Arc<Self>, run: RunId, token: Token) {
-        let failed = CompleteRun {
-            run,
-            token,
-            result: WorkResult::Fail,
-            output: None,
+        let failed = RunReport {
             error: Some("it was lost half way".into()),
             retry: Some(RetryAsked::Auto),
+            ..RunReport::new(run, token, WorkResult::Fail)
         };
         let request = CompleteRequest { worker: self.worker.clone(), runs: vec![failed] };
         let sent_at = monotonic();

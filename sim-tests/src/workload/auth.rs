@@ -16,7 +16,7 @@ use std::time::Duration;
 use campanile_client::{
     AuditQuery, Client, Condition, DeleteTask, Error, ErrorKind, EventQuery, NamedTask, RunQuery, RunsOnDelete,
 };
-use campanile_model::api::{CreateToken, NamespaceView, PutNamespace, PutSecret, Triggered};
+use campanile_model::api::{CreateToken, NamespaceView, PutNamespace, SecretBody, Triggered};
 use campanile_model::{
     AttemptResult, Dedup, DedupMode, Grant, HttpTarget, Json, Level, Millis, NetworkRules, QueueSettings, QueueTarget,
     Quota, Retry, RunState, Target, TaskSpec,
@@ -144,7 +144,8 @@ async fn run_round(
         }
         // Whether or not the put succeeds, the value must never be revealed.
         let value = format!("{SECRET_PREFIX}{:x}", rng.random::<u64>());
-        let secret = PutSecret { value, keep_old: Some(Millis::from_secs(5)) };
+        let mut secret = SecretBody::new(value);
+        secret.keep_old = Some(Millis::from_secs(5));
         let put = |client: Client| async move { client.put_secret(QUEUE, &secret).await };
         if let Ok(client) = connect(&nodes[0], NAMESPACE) {
             let _ = put(client).await;

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use campanile_client::{Client, Condition, Error};
 use campanile_model::api::{
-    BeatRequest, BeatRun, ClaimRequest, ClaimedRun, CompleteRun, Holding, MachineReport, RunReport, RunView, WorkResult,
+    BeatRequest, BeatRun, ClaimRequest, ClaimedAttempt, CompleteRequest, Holding, MachineReport, RunReport, RunView,
+    WorkResult,
 };
 use campanile_model::{Millis, NodeId, QueueSettings, Rule, RunId, RunState, TaskSpec};
 use rand::RngExt;
@@ -132,21 +133,21 @@ impl Driver {
         self.nodes.call_with_retry(|client| async move { client.get_run(run).await }).await
     }
 
-    async fn claim(&mut self, worker: &str, queue: &str, max: u32) -> Result<Vec<ClaimedRun>, Error> {
+    async fn claim(&mut self, worker: &str, queue: &str, max: u32) -> Result<Vec<ClaimedAttempt>, Error> {
         let claim = &ClaimRequest { max, lease: Millis::from_secs(3), ..ClaimRequest::new(worker, vec![queue.into()]) };
         Ok(self.nodes.call_with_retry(|client| async move { client.claim(claim).await }).await?.runs)
     }
 
-    async fn complete(&mut self, worker: &str, claimed: &ClaimedRun, result: WorkResult) -> Result<(), Error> {
-        let ClaimedRun { run, token, .. } = *claimed;
-        let mut report = RunReport::from(CompleteRun { run, token, result, output: None, error: None, retry: None });
+    async fn complete(&mut self, worker: &str, claimed: &ClaimedAttempt, result: WorkResult) -> Result<(), Error> {
+        let ClaimedAttempt { run, token, .. } = *claimed;
+        let mut report = RunReport::new(run, token, result);
         report.outlasts = claimed.task == ONCE;
-        let reports = &[report];
-        self.nodes.call_with_retry(|client| async move { client.report(worker, reports).await }).await.map(drop)
+        let request = &CompleteRequest { worker: worker.to_owned(), runs: vec![report] };
+        self.nodes.call_with_retry(|client| async move { client.complete(request).await }).await.map(drop)
     }
 
     /// Does all runs that wait for a worker, and returns them.
-    async fn work(&mut self, worker: &str, queue: &str) -> Result<Vec<ClaimedRun>, Error> {
+    async fn work(&mut self, worker: &str, queue: &str) -> Result<Vec<ClaimedAttempt>, Error> {
         let runs = self.claim(worker, queue, 10).await?;
         for claimed in &runs {
             self.complete(worker, claimed, WorkResult::Succeed).await?;
@@ -179,7 +180,7 @@ impl Driver {
     async fn report_late(&mut self) -> Result<(), Error> {
         self.trigger(ONCE).await?;
         let Some(claimed) = self.claim(REMOTE, ONCE, 1).await?.pop() else { return Ok(()) };
-        let ClaimedRun { run, token, .. } = claimed;
+        let ClaimedAttempt { run, token, .. } = claimed;
         let runs = vec![BeatRun { run, token, progress: None, checkpoint: None }];
         let beat = &BeatRequest { worker: REMOTE.into(), runs };
         let answer = self.nodes.call_with_retry(|client| async move { client.heartbeat(beat).await }).await?;

@@ -2,7 +2,7 @@
 
 use campanile_client::Client;
 use campanile_model::Millis;
-use campanile_model::api::{ClaimRequest, ClaimedRun, CompleteRequest, CompleteRun, RetryAsked, WorkResult};
+use campanile_model::api::{ClaimRequest, ClaimedAttempt, CompleteRequest, RetryAsked, RunReport, WorkResult};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use tokio::time::sleep;
@@ -32,8 +32,8 @@ pub async fn work(mut nodes: Nodes, mut rng: SmallRng) {
     }
 }
 
-fn completion(claimed: &ClaimedRun, rng: &mut SmallRng) -> CompleteRun {
+fn completion(claimed: &ClaimedAttempt, rng: &mut SmallRng) -> RunReport {
     let retry = rng.random_bool(0.15).then(|| RetryAsked::After(Millis(rng.random_range(1..2000))));
     let result = if retry.is_some() { WorkResult::Release } else { WorkResult::Succeed };
-    CompleteRun { run: claimed.run, token: claimed.token, result, output: None, error: None, retry }
+    RunReport { retry, ..RunReport::new(claimed.run, claimed.token, result) }
 }

@@ -89,7 +89,7 @@ impl Ramp {
             let lateness = match self.step(batch, origin).await {
                 Ok(lateness) => lateness,
                 Err(error) if rows.is_empty() => {
-                    return Err(error.context("the first jobs failed (the nodes must be of release 0.4 or later)"));
+                    return Err(error.context("the first jobs failed"));
                 }
                 Err(error) => {
                     reason = format!("at {rate} jobs a second, {error:#}");

@@ -11,7 +11,7 @@ use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::Response;
 use campanile_model::api::{
-    BeatRequest, BeatRun, CompleteRequest, CompleteRun, FailureKind, RetryAsked, RunReport, StepContext, WorkResult,
+    BeatRequest, BeatRun, CompleteRequest, FailureKind, RetryAsked, RunReport, StepContext, WorkResult,
 };
 use campanile_model::{Json, Millis};
 use tokio::sync::Barrier;
@@ -35,7 +35,7 @@ fn lease_of(item: &Object) -> Lease {
 
 pub fn failure((run, token): Lease, why: &str, retry: RetryAsked) -> RunReport {
     let error = Some(format!("chaos: {why}"));
-    CompleteRun { run, token, result: WorkResult::Fail, output: None, error, retry: Some(retry) }.into()
+    RunReport { error, retry: Some(retry), ..RunReport::new(run, token, WorkResult::Fail) }
 }
 
 /// Returns what the cluster is told in place of a result.
@@ -51,20 +51,13 @@ pub async fn fail(proxy: &Proxy, worker: &str, failure: RunReport) -> Result<(),
     let RunReport { run, token, .. } = failure;
     let runs = vec![BeatRun { run, token, progress: None, checkpoint: None }];
     proxy.client.heartbeat(&BeatRequest { worker: worker.into(), runs }).await?;
-    proxy.client.report(worker, &[failure]).await?;
+    proxy.client.complete(&CompleteRequest { worker: worker.into(), runs: vec![failure] }).await?;
     proxy.state().to_hurry.insert(run);
     Ok(())
 }
 
 async fn decline(proxy: &Proxy, worker: &str, leases: &[Lease]) -> Result<(), Error> {
-    let item = |&(run, token): &Lease| CompleteRun {
-        run,
-        token,
-        result: WorkResult::Decline,
-        output: None,
-        error: None,
-        retry: None,
-    };
+    let item = |&(run, token): &Lease| RunReport::new(run, token, WorkResult::Decline);
     if !leases.is_empty() {
         proxy
             .client

@@ -60,9 +60,6 @@ enum Outcome {
 /// The warning of a dry run for a task with secrets. Most environment variables of commands count as secrets.
 const HIDDEN_VALUES_WARNING: &str = "hidden values are not compared: only a real import detects whether they changed";
 
-const NO_COALESCE_WARNING: &str = "the cluster is below feature level 18, so runs pile up while their agent is away; \
-                                   after the upgrade, run `campanile task update NAME --coalesce` for each new task";
-
 /// Tasks by name.
 type Tasks = BTreeMap<String, TaskView>;
 
@@ -209,14 +206,8 @@ impl Crontab {
         // Commands need an extra permission. Write them first, so that a caller who lacks it fails before any change.
         steps.sort_by_key(|step| matches!(step.line.entry.job, Job::Webhook { .. }));
         let mut results: Vec<LineResult> = Vec::new();
-        let mut lacks_coalesce = false;
         for step in &steps {
-            let mut written = self.write(client, step, lacks_coalesce, now).await;
-            let is_too_new = |error: &Failure| error.has_code(Code::UnknownField) || error.has_code(Code::LevelTooLow);
-            if step.line.spec.coalesce && written.as_ref().is_err_and(is_too_new) {
-                lacks_coalesce = true;
-                written = self.write(client, step, lacks_coalesce, now).await;
-            }
+            let written = self.write(client, step, now).await;
             let result = written
                 .unwrap_or_else(|error| LineResult { error: Some(error), ..line_result(step.line, Outcome::Failed) });
             let is_first = results.iter().all(|earlier| earlier.result == Outcome::Unchanged);
@@ -233,13 +224,7 @@ impl Crontab {
         Ok(results)
     }
 
-    async fn write(
-        &self,
-        client: &Client,
-        step: &Step<'_>,
-        lacks_coalesce: bool,
-        now: Timestamp,
-    ) -> Result<LineResult, Failure> {
+    async fn write(&self, client: &Client, step: &Step<'_>, now: Timestamp) -> Result<LineResult, Failure> {
         let Step { line, current } = *step;
         let updated = if self.dry_run { Outcome::WouldUpdate } else { Outcome::Updated };
         let same_task = if line.program_changes.is_empty() { Outcome::Unchanged } else { updated };
@@ -253,16 +238,15 @@ impl Crontab {
             let outcome = if current.is_some() { updated } else { Outcome::WouldCreate };
             return Ok(LineResult { id: current.map(|task| task.id), ..preview(client, line, outcome, now) });
         }
-        let mut spec = line.spec.clone();
-        spec.coalesce &= !lacks_coalesce;
         let written = match current {
-            Some(task) => client.put_task(&line.name, &spec, Condition::Version(task.version)).await?,
+            Some(task) => client.put_task(&line.name, &line.spec, Condition::Version(task.version)).await?,
             None if line.is_paused => {
                 let state = Some(TaskStatus::Paused);
-                let task = NamedTask { name: Some(line.name.clone()), state, decided_until: None, spec: spec.clone() };
+                let task =
+                    NamedTask { name: Some(line.name.clone()), state, decided_until: None, spec: line.spec.clone() };
                 client.create_task(&task, Some(&random_key())).await?
             }
-            None => client.put_task(&line.name, &spec, Condition::Absent).await?,
+            None => client.put_task(&line.name, &line.spec, Condition::Absent).await?,
         };
         let outcome = match written.change {
             Change::Created => Outcome::Created,
@@ -271,7 +255,6 @@ impl Crontab {
         };
         let next = written.next.map(|next| next.scheduled_at);
         let mut result = LineResult { id: Some(written.id), next, ..line_result(line, outcome) };
-        result.warnings.extend((spec.coalesce != line.spec.coalesce).then(|| NO_COALESCE_WARNING.to_owned()));
         // The line has its own warnings about its schedule.
         let about_target = written.warnings.into_iter().filter(|warning| warning.field.as_deref() == Some("target"));
         result.warnings.extend(about_target.map(|warning| warning.message));

@@ -1,9 +1,9 @@
 //! The commands `task list` and `task get`, which show tasks with the results of their latest runs.
 //!
-//! JSON output has those results only on request, because it doubles as an export that older releases must accept.
+//! JSON output has those results only on request, because it doubles as an export.
 
-use campanile_client::{Client, Error, TaskFilter, TaskQuery};
-use campanile_model::api::{Page, TaskView};
+use campanile_client::{Client, TaskFilter, TaskQuery};
+use campanile_model::api::TaskView;
 use campanile_model::{TaskStatus, limits};
 use clap::Args;
 
@@ -70,7 +70,7 @@ impl List {
         let wanted = self.paging.limit.unwrap_or(limits::PAGE_ITEMS_DEFAULT);
 
         let is_wanted = |task: &TaskView| self.queue.is_none() || task.spec.target.queue() == self.queue;
-        let mut page = find(client, &query, &mut filter).await?;
+        let mut page = client.find_tasks(&query, &filter).await?;
         page.items.retain(is_wanted);
         while page.next_page_token.is_some() && (self.paging.all || (is_search && page.items.len() < wanted)) {
             if !self.paging.all {
@@ -80,7 +80,7 @@ impl List {
                 query.limit = self.paging.limit.or(Some(limits::PAGE_ITEMS));
             }
             query.page_token = page.next_page_token.take();
-            let next = find(client, &query, &mut filter).await?;
+            let next = client.find_tasks(&query, &filter).await?;
             page.items.extend(next.items.into_iter().filter(is_wanted));
             page.next_page_token = next.next_page_token;
         }
@@ -90,30 +90,6 @@ impl List {
                 ["NAME", "STATE", "SCHEDULE", "NEXT", "TARGET", "VERSION", "LAST RESULT", "LAST SUCCESS", "FAILURES"];
             table(&header, page.items.iter().map(row))
         })
-    }
-}
-
-/// Returns whether a node refused a parameter because it is of an older release.
-fn is_unsupported(error: &Error) -> bool {
-    error.code() == Some("unknown_field")
-}
-
-/// Reads a page. Stops asking for results if the node cannot report them.
-async fn find(client: &Client, query: &TaskQuery, filter: &mut TaskFilter) -> Result<Page<TaskView>, Error> {
-    match client.find_tasks(query, filter).await {
-        Err(error) if filter.with_status && is_unsupported(&error) => {
-            filter.with_status = false;
-            client.find_tasks(query, filter).await
-        }
-        result => result,
-    }
-}
-
-/// Reads a task, with its results if the node can report them.
-pub async fn get_with_status(client: &Client, name: &str) -> Result<TaskView, Error> {
-    match client.get_task_with_status(name).await {
-        Err(error) if is_unsupported(&error) => client.get_task(name).await,
-        result => result,
     }
 }
 

@@ -9,7 +9,6 @@ use campanile_model::{Code, EXEC_QUEUE, HANDLER_QUEUE, Millis, RunId, RunState};
 use super::super::failure::Failure;
 use super::super::output::Output;
 use super::super::times::Clock;
-use super::list::get_with_status;
 
 /// How often `--follow` polls for a run's next attempt.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -18,7 +17,7 @@ pub const LONG_POLL_WAIT: Millis = Millis::from_secs(2);
 
 /// Prints the log of a task's latest run, if it has one, and otherwise its output or error.
 pub async fn print_latest(client: &Client, name: &str, following: bool, output: &mut Output) -> Result<(), Failure> {
-    let task = get_with_status(client, name).await?;
+    let task = client.get_task_with_status(name).await?;
     let runs = client.list_runs(name, &RunQuery::default()).await?.items;
     let Some(newest) = runs.iter().map(|run| run.id).max() else {
         let why = if task.tally.fired == 0 { "has not run yet" } else { "has no run that retention still keeps" };

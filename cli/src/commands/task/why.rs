@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_client::{Client, ErrorKind, LedgerQuery, RunQuery};
+use campanile_client::{Client, LedgerQuery, RunQuery};
 use campanile_model::api::{LedgerLineView, OriginView, Outage, PauseView, TaskView, VersionInfo};
 use campanile_model::{Millis, Reason, RunId, RunState, TaskStatus, Timestamp, limits};
 use clap::Args;
@@ -16,7 +16,6 @@ use super::super::steps::{describe_left_out, waited};
 use super::super::terminal::sanitize;
 use super::super::times::{Clock, When, rounded};
 use super::super::words::plural;
-use super::list::get_with_status;
 
 /// Beyond this many changes, pauses and outages, the oldest changes are only counted.
 const MAX_EVENTS: usize = 20;
@@ -37,7 +36,7 @@ pub struct Why {
 
 impl Why {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
-        let task = get_with_status(client, &self.name).await?;
+        let task = client.get_task_with_status(&self.name).await?;
         let clock = Clock::of(&task.spec);
         let (since, until) = (clock.past(self.since), self.until.map(|until| clock.past(clock.end_of(until))));
         if since > until.unwrap_or(clock.now) {
@@ -46,7 +45,7 @@ impl Why {
         let mut report = Report { client, task: &task, clock, since, until, sentences: Vec::new() };
         report.add_state();
         report.add_occurrences().await?;
-        let matches = super::super::matches::summary(client, &task).await;
+        let matches = super::super::matches::summary(client, &task).await?;
         report.sentences.extend(matches.map(|text| format!("Events without a run: {text}.")));
         report.add_events().await?;
         report.add_outlook();
@@ -289,19 +288,9 @@ impl Report<'_> {
     /// Adds the task's changes and pauses and the cluster's outages, oldest first.
     async fn add_events(&mut self) -> Result<(), Failure> {
         let (client, id) = (self.client, self.task.id.to_string());
-        let read = async {
-            let (versions, pauses) = (client.list_versions(&id).await?, client.list_pauses(&id).await?);
-            Ok::<_, campanile_client::Error>((versions, pauses, client.list_outages().await?))
-        };
-        let (versions, pauses, outages) = match read.await {
-            Ok(all) => all,
-            // A node of an older release has no such records.
-            Err(error) if error.kind() == ErrorKind::Refused => {
-                self.sentences.push(format!("Changes, pauses and outages cannot be read: {}.", error.message()));
-                return Ok(());
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let versions = client.list_versions(&id).await?;
+        let pauses = client.list_pauses(&id).await?;
+        let outages = client.list_outages().await?;
         let mut events: Vec<_> = versions.iter().filter_map(|version| self.describe_version(version)).collect();
         if self.task.created_at >= self.since && versions.iter().all(|version| version.version != 1) {
             events

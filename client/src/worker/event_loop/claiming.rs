@@ -9,7 +9,7 @@ use std::mem::take;
 use std::time::Duration;
 
 use campanile_model::api::{ClaimRequest, Completed, RefusedQueue, WorkResult};
-use campanile_model::{Code, Millis, WorkerOrder, limits, text};
+use campanile_model::{Millis, WorkerOrder, limits, text};
 use tokio::time::Instant;
 
 use super::{EventLoop, RETRY_DELAY};
@@ -23,8 +23,6 @@ const CLAIM_WAIT: Millis = Millis::from_secs(20);
 const SHORT_CLAIM_WAIT: Millis = Millis::from_secs(1);
 /// The same for a claim with `confirm` and completions, whose answers come only with its response.
 const COMBINED_CLAIM_WAIT: Millis = Millis(50);
-/// How long a worker leaves out the fields that an older node has rejected.
-const OLD_NODE_RECHECK: Duration = Duration::from_secs(300);
 /// How long calls wait for handlers that have just started, so that their results can share the next claim.
 const GATHER_TIME: Duration = Duration::from_millis(1);
 
@@ -40,31 +38,16 @@ pub(super) struct Claims {
     may_be_confirmed: bool,
     /// The queues that the cluster rejected in the last claim.
     refused_queues: Vec<RefusedQueue>,
-    /// Whether the last runs came with a cluster tag. Nodes that send none take no completions in a claim.
-    takes_completions: bool,
-    /// When claims may have the newer fields again, after a node of release 0.3 has rejected one.
-    new_fields_at: Instant,
-    /// The same for `confirm`, which nodes of release 0.4 reject too.
-    confirm_at: Instant,
-    /// The same for `durable`, which nodes of release 0.5 reject too.
-    durable_at: Instant,
-    /// Whether the last claim that was answered had `durable`.
-    pub was_durable: bool,
 }
 
 impl Claims {
-    pub fn new(now: Instant) -> Self {
+    pub fn new() -> Self {
         Self {
             process: RandomState::new().hash_one(()),
             number: 0,
             is_sent: false,
             may_be_confirmed: false,
             refused_queues: Vec::new(),
-            takes_completions: false,
-            new_fields_at: now,
-            confirm_at: now,
-            durable_at: now,
-            was_durable: false,
         }
     }
 }
@@ -75,13 +58,13 @@ impl EventLoop {
     }
 
     /// Returns whether the next claim may have completions. A repeat may not: it could miss the runs of the original.
-    fn may_combine(&self, now: Instant) -> bool {
-        self.is_healthy && self.claims.takes_completions && !self.claims.is_sent && now >= self.claims.new_fields_at
+    fn may_combine(&self) -> bool {
+        self.is_healthy && !self.claims.is_sent
     }
 
     /// Returns until when claims and completions wait for handlers that have just started, if they do.
     pub(super) fn gather_until(&self, now: Instant) -> Option<Instant> {
-        if !self.may_combine(now) {
+        if !self.may_combine() {
             return None;
         }
         let running = self.attempts.values().filter(|attempt| attempt.completion.is_none());
@@ -97,7 +80,7 @@ impl EventLoop {
         if is_draining {
             if take(&mut self.claims.may_be_confirmed) {
                 // Learn which runs the unanswered claim got, to decline them.
-                let request = self.claim_request(now, 1);
+                let request = self.claim_request(1);
                 self.claim_call = Some(Box::pin(claim::send_short(self.worker.client.clone(), request)));
             }
             return;
@@ -105,12 +88,10 @@ impl EventLoop {
         if now < self.claim_at {
             return;
         }
-        let may_combine = self.may_combine(now) && self.room.is_ok();
-        // Other reports may have fields for which an older node would reject the whole claim.
+        let may_combine = self.may_combine() && self.room.is_ok();
         let completions = self.next_completions(|it| may_combine && it.result == WorkResult::Succeed && !it.outlasts);
         let occupied = (self.attempts.len() - completions.len()) as u32;
-        let is_current = now >= self.claims.new_fields_at;
-        let free = self.room.as_ref().map_or(u32::from(is_current), |room| room.saturating_sub(occupied));
+        let free = self.room.as_ref().map_or(1, |room| room.saturating_sub(occupied));
         if free == 0 {
             return;
         }
@@ -124,11 +105,11 @@ impl EventLoop {
             *filter = filters.borrow_and_update().clone();
         }
         // A worker whose room can vanish might be unable to repeat the claim in time.
-        let confirm = may_combine && now >= self.claims.confirm_at && self.worker.admission.is_none();
+        let confirm = may_combine && self.worker.admission.is_none();
         self.claims.is_sent = true;
         self.claims.may_be_confirmed |= confirm;
         self.set_reporting(&completions, true);
-        let mut request = ClaimRequest { confirm, completions, ..self.claim_request(now, free) };
+        let mut request = ClaimRequest { confirm, completions, ..self.claim_request(free) };
         let client = self.worker.client.clone();
         if request.completions.is_empty() {
             self.claim_at = now + RETRY_DELAY;
@@ -142,16 +123,13 @@ impl EventLoop {
     }
 
     /// Builds a claim with the current id that does not wait.
-    fn claim_request(&self, now: Instant, max: u32) -> ClaimRequest {
-        let is_current = now >= self.claims.new_fields_at;
-        let durable = !self.worker.durable.is_empty() && now >= self.claims.durable_at;
+    fn claim_request(&self, max: u32) -> ClaimRequest {
         ClaimRequest {
             claim_id: Some(format!("{:016x}-{}", self.claims.process, self.claims.number)),
-            handlers: self.worker.handlers_id(durable).filter(|_| is_current),
-            grace: self.worker.claim.grace.filter(|_| is_current),
+            handlers: self.worker.handlers_id(),
             busy: self.room.clone().err().map(|reason| text::shorten(reason, limits::LABEL_BYTES)),
             max,
-            durable,
+            durable: !self.worker.durable.is_empty(),
             queues: self.worker.queues_in_turn(self.claims.number),
             ..self.worker.claim.clone()
         }
@@ -163,7 +141,6 @@ impl EventLoop {
             Ok(claimed) => claimed,
             Err(error) => return self.on_claim_error(&request, &error),
         };
-        self.claims.was_durable = request.durable;
         if !request.completions.is_empty() {
             let completed = Completed { runs: take(&mut claimed.completions) };
             self.on_completion_response(take(&mut request.completions), Ok(completed));
@@ -193,14 +170,7 @@ impl EventLoop {
         self.set_reporting(&request.completions, false);
         self.is_healthy = false;
         self.claim_at = now;
-        let is_too_new = error.code() == Some(Code::UnknownField.as_str());
-        if is_too_new && request.durable {
-            self.claims.durable_at = now + OLD_NODE_RECHECK;
-        } else if is_too_new && request.confirm {
-            self.claims.confirm_at = now + OLD_NODE_RECHECK;
-        } else if is_too_new && now >= self.claims.new_fields_at {
-            self.claims.new_fields_at = now + OLD_NODE_RECHECK;
-        } else if request.completions.is_empty() {
+        if request.completions.is_empty() {
             // The parts of a combined claim are instead repeated at once, in calls that report their own errors.
             self.claim_at = now + RETRY_DELAY;
             (self.worker.on_error)(error);
@@ -235,7 +205,6 @@ impl EventLoop {
         let is_cancelled = cancelled.iter().any(|held| self.attempts.contains_key(held));
         if !runs.is_empty() {
             self.claim_at = now;
-            self.claims.takes_completions = cluster_tag.is_some();
         }
         for (run, lease, timeout) in runs {
             self.start_attempt(

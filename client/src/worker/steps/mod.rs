@@ -171,7 +171,7 @@ impl Steps {
         self.0.journal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps the first reason to stop. Its note tells a cluster at level 18 what its kind tells a later one.
+    /// Keeps the first reason to stop.
     fn note_stop(&self, stop: JobError) -> JobError {
         let noted = |note: &str, failure| JobError { message: format!("{note}: {}", stop.message), failure, ..stop };
         let stop = if self.0.has_unstored.load(Ordering::Relaxed) {

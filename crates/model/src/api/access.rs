@@ -49,13 +49,6 @@ impl TokenView {
     }
 }
 
-/// The permissions of a role: a [`RoleBody`] that leaves the other settings unchanged.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PutRole {
-    pub rights: Vec<Right>,
-}
-
 /// The body of `PUT /v1/roles/{name}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = PutRole))]
@@ -71,8 +64,9 @@ pub struct RoleBody {
     pub tokens_expire_with_maker: Option<bool>,
 }
 
-impl From<PutRole> for RoleBody {
-    fn from(PutRole { rights }: PutRole) -> Self {
+impl RoleBody {
+    /// Creates a body that leaves the role's other settings unchanged.
+    pub fn new(rights: Vec<Right>) -> Self {
         Self { rights, more_rights: Vec::new(), tokens_expire_with_maker: None }
     }
 }
@@ -119,20 +113,11 @@ pub struct SecretBody {
     pub hosts: Option<Vec<String>>,
 }
 
-impl From<PutSecret> for SecretBody {
-    fn from(PutSecret { value, keep_old }: PutSecret) -> Self {
-        Self { value, keep_old, hosts: None }
+impl SecretBody {
+    /// Creates a body that leaves the secret's hosts unchanged.
+    pub fn new(value: impl Into<String>) -> Self {
+        Self { value: value.into(), keep_old: None, hosts: None }
     }
-}
-
-/// The value of a secret: a [`SecretBody`] that leaves the other settings unchanged.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PutSecret {
-    pub value: String,
-    /// How long webhooks are also signed with the old value, so that receivers have time to switch to the new one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub keep_old: Option<Millis>,
 }
 
 /// A secret, without its value.

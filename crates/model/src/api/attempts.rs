@@ -8,7 +8,6 @@ use crate::{CloudEvent, Json, Labels, Millis, OccurrenceId, Part, RunId, Timesta
 /// A run that is now leased to the worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ClaimedRun))]
-#[doc(hidden)]
 pub struct ClaimedAttempt {
     pub run: RunId,
     /// The fencing token. Send it with every call about the run, and to any system that the run changes.
@@ -62,51 +61,4 @@ pub struct ClaimedAttempt {
     /// Present if the claim and the task are `durable`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal: Option<super::functions::ClaimedJournal>,
-}
-
-/// A run that is now leased to the worker. Released programs write all its fields out, so it gets no new ones.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClaimedRun {
-    pub run: RunId,
-    pub token: Token,
-    pub task: String,
-    pub queue: String,
-    pub attempt: u32,
-    pub scheduled_at: Timestamp,
-    pub occurrence: OccurrenceId,
-    pub payload: Option<Json>,
-    pub checkpoint: Option<Json>,
-    pub expires_in: Millis,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub traceparent: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tracestate: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub part: Option<Part>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub workflow: Option<StepContext>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub event: Option<CloudEvent>,
-}
-
-impl From<ClaimedAttempt> for ClaimedRun {
-    fn from(attempt: ClaimedAttempt) -> Self {
-        Self {
-            run: attempt.run,
-            token: attempt.token,
-            task: attempt.task,
-            queue: attempt.queue,
-            attempt: attempt.attempt,
-            scheduled_at: attempt.scheduled_at,
-            occurrence: attempt.occurrence,
-            payload: attempt.payload,
-            checkpoint: attempt.checkpoint,
-            expires_in: attempt.expires_in,
-            traceparent: attempt.traceparent,
-            tracestate: attempt.tracestate,
-            part: attempt.part,
-            workflow: attempt.workflow,
-            event: attempt.event,
-        }
-    }
 }

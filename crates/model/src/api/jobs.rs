@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Problem, TriggerRequest, Triggered};
+use super::{Problem, Triggered};
 use crate::{Code, Due, Json, Labels, Millis, Rejection, RunId, RunState, Timestamp, limits};
 
 /// The body of `POST …/tasks/{name}/trigger`, and a line of `…/trigger:batch`.
@@ -41,12 +41,6 @@ pub struct JobRequest {
 impl JobRequest {
     pub fn new(payload: Option<Json>) -> Self {
         Self { payload, ..Self::default() }
-    }
-}
-
-impl From<TriggerRequest> for JobRequest {
-    fn from(request: TriggerRequest) -> Self {
-        Self::new(request.payload)
     }
 }
 

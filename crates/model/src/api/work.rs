@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::attempts::ClaimedRun;
+use super::attempts::ClaimedAttempt;
 use crate::{AboutWorker, Code, Json, Labels, Millis, Ratio, RunId, RunState, Timestamp, Token, WorkerOrder};
 
 /// The body of `POST …/claims`: a worker's request for runs.
@@ -107,27 +107,8 @@ impl ClaimRequest {
     }
 }
 
-/// The fields that a [`ClaimResponse`] has had from the start. Released programs write them all out.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claimed {
-    pub runs: Vec<ClaimedRun>,
-    pub beat_within: Millis,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub cancelled: Vec<Held>,
-    #[serde(default, skip_serializing_if = "is_default_order")]
-    pub order: WorkerOrder,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub refused: Vec<RefusedQueue>,
-}
-
-impl From<Claimed> for ClaimResponse {
-    fn from(Claimed { runs, beat_within, cancelled, order, refused }: Claimed) -> Self {
-        Self { cancelled, order, refused, ..Self::new(runs, beat_within) }
-    }
-}
-
-impl<R> ClaimResponse<R> {
-    pub fn new(runs: Vec<R>, beat_within: Millis) -> Self {
+impl ClaimResponse {
+    pub fn new(runs: Vec<ClaimedAttempt>, beat_within: Millis) -> Self {
         Self {
             runs,
             beat_within,
@@ -144,11 +125,10 @@ impl<R> ClaimResponse<R> {
 
 /// The response to a claim. `runs` is empty if none became available in time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Claimed, bound = ""))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Claimed))]
 #[non_exhaustive]
-pub struct ClaimResponse<R = ClaimedRun> {
-    #[cfg_attr(feature = "openapi", schema(value_type = Vec<super::attempts::ClaimedAttempt>))]
-    pub runs: Vec<R>,
+pub struct ClaimResponse {
+    pub runs: Vec<ClaimedAttempt>,
     /// The first heartbeat must arrive within this time. It confirms that the worker received this response; without it
     /// the runs return to their queues.
     pub beat_within: Millis,
@@ -198,7 +178,7 @@ pub struct Held {
     pub token: Token,
 }
 
-/// The body of `POST …/beats`: one heartbeat for all runs that the worker holds.
+/// The body of `POST …/heartbeats`: one heartbeat for all runs that the worker holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -297,49 +277,13 @@ pub enum Holding {
 #[serde(deny_unknown_fields)]
 pub struct CompleteRequest {
     pub worker: String,
-    #[cfg_attr(feature = "openapi", schema(value_type = Vec<RunReport>))]
-    pub runs: Vec<CompleteRun>,
-}
-
-/// The fields that a [`RunReport`] has had from the start. Released programs write them all out.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct CompleteRun {
-    pub run: RunId,
-    pub token: Token,
-    pub result: WorkResult,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub output: Option<Json>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-    #[serde(default, alias = "delay", skip_serializing_if = "Option::is_none")]
-    pub retry: Option<RetryAsked>,
-}
-
-impl From<CompleteRun> for RunReport {
-    fn from(CompleteRun { run, token, result, output, error, retry }: CompleteRun) -> Self {
-        Self {
-            run,
-            token,
-            result,
-            output,
-            error,
-            retry,
-            stack: None,
-            output_tail: None,
-            unhandled: false,
-            unreadable: false,
-            outlasts: false,
-            failure: None,
-        }
-    }
+    pub runs: Vec<RunReport>,
 }
 
 /// What a worker reports about a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = CompleteRun))]
 #[serde(deny_unknown_fields, expecting = "struct CompleteRun")]
-#[non_exhaustive]
 pub struct RunReport {
     pub run: RunId,
     pub token: Token,
@@ -374,6 +318,25 @@ pub struct RunReport {
     /// With `fail`: what is known of the work. Without it, a node goes by the errors of earlier SDKs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<FailureKind>,
+}
+
+impl RunReport {
+    pub fn new(run: RunId, token: Token, result: WorkResult) -> Self {
+        Self {
+            run,
+            token,
+            result,
+            output: None,
+            error: None,
+            retry: None,
+            stack: None,
+            output_tail: None,
+            unhandled: false,
+            unreadable: false,
+            outlasts: false,
+            failure: None,
+        }
+    }
 }
 
 /// What is known of the work of an attempt that has failed.
@@ -508,15 +471,6 @@ pub struct RetryRequest {
     /// in doubt that has an undo again, and then undoes it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub resend: bool,
-}
-
-/// A [`super::JobRequest`] that has only a payload.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct TriggerRequest {
-    /// Overrides the task's payload.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub payload: Option<Json>,
 }
 
 /// The body of `POST …/runs/{id}/priority`.

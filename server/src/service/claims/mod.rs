@@ -47,7 +47,6 @@ const GATHER_RUNS: u32 = 8;
 /// Claimed runs read at a time: few enough for their payloads to fit in memory beside the response.
 const READ_BATCH: usize = 32;
 
-type Claimed = ClaimResponse<ClaimedAttempt>;
 type Definitions = BTreeMap<DefinitionKey, Definition>;
 
 /// What a claim needs of a task's version.
@@ -84,7 +83,12 @@ impl Service {
     ///
     /// A claim that carries completions or heartbeats waits only with `confirm`. Its three parts are proposed at the same
     /// time, so that they can share a log entry, and each is carried out even if another fails.
-    pub async fn claim(&self, by: &Principal, namespace: String, mut request: ClaimRequest) -> ServiceResult<Claimed> {
+    pub async fn claim(
+        &self,
+        by: &Principal,
+        namespace: String,
+        mut request: ClaimRequest,
+    ) -> ServiceResult<ClaimResponse> {
         self.authorize(&op::CLAIM, by, Some(&namespace)).await?;
         check_claim(&request)?;
         let (completions, heartbeats) = (take(&mut request.completions), take(&mut request.heartbeats));
@@ -140,7 +144,7 @@ impl Service {
         namespace: String,
         mut request: ClaimRequest,
         effort: Effort,
-    ) -> ServiceResult<Claimed> {
+    ) -> ServiceResult<ClaimResponse> {
         let is_current = self.replica.levels().current().has(Rule::WorkerDetails);
         let grace = request.grace.filter(|_| is_current);
         let handlers = request.handlers.take().filter(|_| is_current);
@@ -171,7 +175,7 @@ impl Service {
         request: ClaimRequest,
         started: Instant,
         effort: Effort,
-    ) -> ServiceResult<Claimed> {
+    ) -> ServiceResult<ClaimResponse> {
         let deadline = started + wait_timeout(request.wait, self.clock.now());
         if !self.waiters.has_capacity(&namespace) {
             return Err(ServiceError::new(
@@ -233,7 +237,7 @@ impl Service {
                         self.load_claimed_runs(by, &worker, &handle, reply, &request, waited).await?;
                     // This node has applied the claim by now.
                     self.probation.record_claim(&worker, first.0, first.1, self.clock.instant());
-                    let mut response = Claimed::new(runs, beat_within);
+                    let mut response = ClaimResponse::new(runs, beat_within);
                     response.cancelled = handle.take_cancelled();
                     return Ok(response);
                 }
@@ -295,12 +299,12 @@ impl Service {
     }
 
     /// Builds the response to a claim that got no runs. Fails if there is no leader.
-    fn empty_response(&self, cancelled: Vec<Held>, mode: WorkerOrder) -> ServiceResult<Claimed> {
+    fn empty_response(&self, cancelled: Vec<Held>, mode: WorkerOrder) -> ServiceResult<ClaimResponse> {
         // A removed node may still remember a leader, but will never see another run.
         if self.replica.leadership().borrow().leader.is_none() || self.replica.is_removed() {
             return Err(ServiceError::new(Code::NoLeader, "this node knows of no leader"));
         }
-        let mut response = Claimed::new(Vec::new(), knob!(ConfirmWithin, limits::CONFIRM_WITHIN));
+        let mut response = ClaimResponse::new(Vec::new(), knob!(ConfirmWithin, limits::CONFIRM_WITHIN));
         (response.cancelled, response.order) = (cancelled, mode);
         Ok(response)
     }

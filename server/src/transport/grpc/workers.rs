@@ -1,8 +1,8 @@
 //! The service `Workers`.
 
 use campanile_model::api::{
-    BeatRun, BeatenRun, ClaimRequest, ClaimedAttempt, CompleteRun, CompletedRun, FailureKind, Holding, RetryAsked,
-    RunReport, WorkResult,
+    BeatRun, BeatenRun, ClaimRequest, ClaimedAttempt, CompletedRun, FailureKind, Holding, RetryAsked, RunReport,
+    WorkResult,
 };
 use campanile_model::{Code, Ratio, RunId, Token, WorkerOrder, limits};
 use campanile_proto::v1::{self as pb, completion::Retry, workers_server::Workers};
@@ -116,12 +116,21 @@ fn read_completion(run: RunId, item: &pb::Completion) -> ServiceResult<RunReport
         Some(Retry::NeverRetry(true)) => Some(RetryAsked::Never),
         Some(Retry::RetryAfter(after)) => read_duration("retry_after", Some(after))?.map(RetryAsked::After),
     };
-    let output = read_json("output_json", &item.output_json, LEVELS_AROUND)?;
-    let (token, error) = (Token(item.fencing_token), optional(item.error.clone()));
-    let mut report = RunReport::from(CompleteRun { run, token, result, output, error, retry });
-    (report.stack, report.unhandled) = (optional(item.stack.clone()), item.unhandled);
-    report.failure = item.outcome_unknown.then_some(FailureKind::Unknown);
-    Ok(report)
+    let failure = match read_enum("failure", item.failure)? {
+        pb::FailureKind::Unspecified => item.outcome_unknown.then_some(FailureKind::Unknown),
+        pb::FailureKind::Error => Some(FailureKind::Error),
+        pb::FailureKind::Refused => Some(FailureKind::Refused),
+        pb::FailureKind::Unknown => Some(FailureKind::Unknown),
+    };
+    Ok(RunReport {
+        output: read_json("output_json", &item.output_json, LEVELS_AROUND)?,
+        error: optional(item.error.clone()),
+        retry,
+        stack: optional(item.stack.clone()),
+        unhandled: item.unhandled,
+        failure,
+        ..RunReport::new(run, Token(item.fencing_token), result)
+    })
 }
 
 fn claimed_run(run: ClaimedAttempt) -> pb::ClaimedRun {

@@ -5,10 +5,9 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::{Extension, Json};
 use campanile_model::api::{
-    AppendLogsRequest, BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimResponse, ClaimedAttempt, CompleteRequest,
-    Completed, DeadAnswer, DeadRequest, LogsAppended, MachineReport, MachineStatus, Page, Problem,
-    QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunReport, RunSteps, RunView, StepsRequest, StepsResponse,
-    Triggered, WhyView, WorkerView,
+    AppendLogsRequest, BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimResponse, CompleteRequest, Completed,
+    DeadAnswer, DeadRequest, LogsAppended, MachineReport, MachineStatus, Page, Problem, QUEUE_READ_ONLY_FIELDS,
+    QueueView, RetryRequest, RunReport, RunSteps, RunView, StepsRequest, StepsResponse, Triggered, WhyView, WorkerView,
 };
 use campanile_model::{Code, QueueSettings, WorkerName, WorkerOrder, limits};
 use campanile_store::WorkerQuery;
@@ -47,7 +46,7 @@ pub async fn claim(
     Segments(ns): Segments<String>,
     Params(Empty {}): Params<Empty>,
     request: Body,
-) -> ServiceResult<PartialResponse<ClaimResponse<ClaimedAttempt>>> {
+) -> ServiceResult<PartialResponse<ClaimResponse>> {
     let claimed = api.service.claim(&caller, ns, json(request, &[]).await?).await?;
     let completions = claimed.completions.iter().filter_map(|run| run.code.as_deref());
     let heartbeats = claimed.heartbeats.iter().filter_map(|run| run.code.as_deref());

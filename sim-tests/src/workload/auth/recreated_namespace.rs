@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
 
 use campanile_model::Grant;
-use campanile_model::api::PutSecret;
+use campanile_model::api::SecretBody;
 use futures::future::join_all;
 
 use super::{QUEUE, SECRET_PREFIX, call_with_retry, connect, put_queue, restricted_roles};
@@ -42,7 +42,7 @@ async fn probe_old_token_and_secret(
     let grant = Grant { role: "operator".into(), namespace: Some(RECREATED_NAMESPACE.into()), queues: Vec::new() };
     let Some(key) = restricted_roles::create_token(nodes, stop, name.clone(), grant).await else { return };
     // No retry: a second request might apply after the old namespace is deleted.
-    let secret = PutSecret { value: format!("{SECRET_PREFIX}{name}"), keep_old: None };
+    let secret = SecretBody::new(format!("{SECRET_PREFIX}{name}"));
     let has_secret = async { connect(&nodes[0], RECREATED_NAMESPACE)?.put_secret(QUEUE, &secret).await }.await.is_ok();
     if call_with_retry(nodes, stop, |client| async move { client.delete_namespace(RECREATED_NAMESPACE, true).await })
         .await

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
 
 use campanile_client::{AuditQuery, Condition, DeleteTask, RunsOnDelete};
-use campanile_model::api::{ClaimRequest, CreateToken, PutRole};
+use campanile_model::api::{ClaimRequest, CreateToken, RoleBody};
 use campanile_model::{
     ExecTarget, Grant, HttpTarget, Json, QueueSettings, QueueTarget, Right, RunId, Target, TaskSpec,
 };
@@ -62,8 +62,8 @@ async fn create_backlog(nodes: &mut VecDeque<String>, stop: &AtomicBool) -> Opti
         let spec = spec.clone();
         async move {
             client.put_queue(EMPTY_QUEUE, &QueueSettings::default()).await?;
-            client.put_role(WRITE_ROLE, &PutRole { rights: vec![Right::Write, Right::Exec] }).await?;
-            client.put_role(RUN_ROLE, &PutRole { rights: vec![Right::Run] }).await?;
+            client.put_role(WRITE_ROLE, &RoleBody::new(vec![Right::Write, Right::Exec])).await?;
+            client.put_role(RUN_ROLE, &RoleBody::new(vec![Right::Run])).await?;
             client.put_task(BACKLOG, &spec, Condition::None).await?;
             for _ in 1..BACKLOG_RUNS {
                 client.trigger_task(BACKLOG, None).await?;
@@ -163,7 +163,7 @@ async fn probe_role_in_use(nodes: &mut VecDeque<String>, stop: &AtomicBool, roun
     let create =
         &CreateToken { name: second_role.clone(), grants: vec![grant(RUN_ROLE), grant(second_role)], expires_in: None };
     let created = call_with_retry(nodes, stop, |client| async move {
-        client.put_role(second_role, &PutRole { rights: vec![Right::Run] }).await?;
+        client.put_role(second_role, &RoleBody::new(vec![Right::Run])).await?;
         client.create_token(create).await
     });
     if created.await.is_some() {

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_client::{Client, Error, RunFilter, SubmitOptions};
-use campanile_model::api::{JobRequest, PutSecret, RetryRequest, RunView, StepView};
+use campanile_model::api::{JobRequest, RetryRequest, RunView, SecretBody, StepView};
 use campanile_model::{Json, Millis, NodeId, Rule, RunId, RunState, StepState, TaskStatus, Timestamp, limits};
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -108,7 +108,7 @@ impl Driver {
     async fn create(&mut self) -> Result<(), Error> {
         let setup = self.stand_ins.setup.clone();
         self.nodes.call_with_retry(|client| async move { client.create_namespace(NAMESPACE).await }).await?;
-        let secret = &PutSecret { value: SECRET.to_owned(), keep_old: None };
+        let secret = &SecretBody::new(SECRET.to_owned());
         for name in &setup.secrets {
             self.ask(|| format!("secret {name:?}"), |client| async move { client.put_secret(name, secret).await })
                 .await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use campanile_client::Client;
 use campanile_model::api::{
-    BeatRequest, BeatRun, ClaimRequest, ClaimedRun, CompleteRequest, CompleteRun, Holding, RetryAsked, WorkResult,
+    BeatRequest, BeatRun, ClaimRequest, ClaimedAttempt, CompleteRequest, Holding, RetryAsked, RunReport, WorkResult,
 };
 use campanile_model::{Json, Labels, Millis, RunId, TaskId};
 use http::{Request, Response};
@@ -216,8 +216,8 @@ impl StandIns {
     }
 
     /// Executes one attempt. As a real worker must, it starts only after its first heartbeat is accepted.
-    async fn execute(self, mut nodes: Nodes, worker: String, claimed: ClaimedRun) {
-        let ClaimedRun { run, token, task, occurrence, workflow, .. } = claimed;
+    async fn execute(self, mut nodes: Nodes, worker: String, claimed: ClaimedAttempt) {
+        let ClaimedAttempt { run, token, task, occurrence, workflow, .. } = claimed;
         let runs = vec![BeatRun { run, token, progress: None, checkpoint: None }];
         let heartbeat = &BeatRequest { worker: worker.clone(), runs };
         if !holds_lease(&mut nodes, heartbeat).await {
@@ -235,10 +235,9 @@ impl StandIns {
         if attempt.is_lost {
             return;
         }
-        let done =
-            CompleteRun { run, token, result: WorkResult::Succeed, output: attempt.output, error: None, retry: None };
+        let done = RunReport { output: attempt.output, ..RunReport::new(run, token, WorkResult::Succeed) };
         let (error, retry) = (Some(FAILURE.to_owned()), Some(RetryAsked::Never));
-        let failed = CompleteRun { run, token, result: WorkResult::Fail, output: None, error, retry };
+        let failed = RunReport { error, retry, ..RunReport::new(run, token, WorkResult::Fail) };
         let completion = &CompleteRequest { worker, runs: vec![if is_done { done } else { failed }] };
         nodes.call_with_retry(|client: Client| async move { client.complete(completion).await }).await.ok();
     }

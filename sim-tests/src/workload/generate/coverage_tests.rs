@@ -93,7 +93,7 @@ const UNPLANNED_ROUTES: [(&str, &str); 127] = [
     ("delete /v1/cluster/nodes/{id}", "nemesis: remove_node"),
     ("post /v1/cluster/leader", "nemesis: transfer_leader"),
     ("post /v1/namespaces/{ns}/claims", "worker workload"),
-    ("post /v1/namespaces/{ns}/beats", "worker workload"),
+    ("post /v1/namespaces/{ns}/heartbeats", "worker workload"),
     ("post /v1/namespaces/{ns}/completions", "worker workload"),
     ("post /v1/namespaces/{ns}/logs", "logs are not replicated; tested with real processes"),
     ("put /v1/namespaces/{ns}/queues/{name}", "worker workload"),

@@ -11,9 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_client::{Client, Condition, Error, SubmitOptions};
-use campanile_model::api::{
-    JobLine, JobRequest, PutNamespace, RescheduleRequest, RunSelection, RunView, TriggerRequest,
-};
+use campanile_model::api::{JobLine, JobRequest, PutNamespace, RescheduleRequest, RunSelection, RunView};
 use campanile_model::{Json, Millis, NodeId, QueueSettings, Quota, Rule, RunId, TaskSpec, TaskStatus, limits};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -129,8 +127,9 @@ impl Driver {
                 return Ok(false);
             }
             let job = self.next_job(EARLY_TASK, false);
-            let request = &TriggerRequest { payload: Json::of(&job).ok() };
-            let trigger = |client: Client| async move { client.trigger_task_with(EARLY_TASK, request, None).await };
+            let request = &JobRequest::new(Json::of(&job).ok());
+            let trigger =
+                |client: Client| async move { client.submit_job(EARLY_TASK, request, &SubmitOptions::default()).await };
             match self.nodes.call_once(trigger).await {
                 Ok(started) => self.record(JobEvent::Accepted { job: job.number, run: Some(started.run) }),
                 Err(error) if is_transient(&error) => {}

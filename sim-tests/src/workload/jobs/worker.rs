@@ -2,7 +2,7 @@
 //! reports travel in a claim.
 
 use campanile_model::Millis;
-use campanile_model::api::{ClaimRequest, ClaimedRun, CompleteRun, RunReport, WorkResult};
+use campanile_model::api::{ClaimRequest, ClaimedAttempt, CompleteRequest, RunReport, WorkResult};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use tokio::time::sleep;
@@ -51,13 +51,14 @@ impl Worker {
             let reports = &combined.completions;
             let mut answer = None;
             if self.rng.random_bool(0.5) {
-                answer = nodes.call_once(|client| async move { client.claim_and_report(combined).await }).await.ok();
+                answer = nodes.call_once(|client| async move { client.claim(combined).await }).await.ok();
             }
             let results = if let Some(answer) = answer {
                 runs = answer.runs;
                 answer.completions
             } else {
-                let answer = nodes.call_with_retry(|client| async move { client.report(name, reports).await }).await;
+                let request = &CompleteRequest { worker: name.to_string(), runs: reports.to_vec() };
+                let answer = nodes.call_with_retry(|client| async move { client.complete(request).await }).await;
                 answer.map(|answer| answer.runs).unwrap_or_default()
             };
             for ((job, report), result) in jobs.into_iter().zip(reports).zip(results) {
@@ -69,7 +70,7 @@ impl Worker {
     }
 
     /// Returns the job's number and the report, unless the worker loses the run.
-    fn work(&mut self, claimed: &ClaimedRun) -> Option<(u64, RunReport)> {
+    fn work(&mut self, claimed: &ClaimedAttempt) -> Option<(u64, RunReport)> {
         let job: Job = serde_json::from_str(claimed.payload.as_ref()?.as_str()).ok()?;
         let (run, token) = (claimed.run, claimed.token);
         self.recorder.record(Event::Job(JobEvent::Claimed { job: job.clone(), run, token }));
@@ -88,7 +89,7 @@ impl Worker {
             self.recorder.record(Event::Job(JobEvent::Done { job: job.number }));
             WorkResult::Succeed
         };
-        let mut report = RunReport::from(CompleteRun { run, token, result, output: None, error: None, retry: None });
+        let mut report = RunReport::new(run, token, result);
         report.unhandled = is_unhandled;
         report.unreadable = is_unreadable;
         report.stack = (result == WorkResult::Fail).then(|| "in the handler".to_owned());

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use campanile_model::api::{
-    BeatRequest, BeatRun, ClaimRequest, ClaimedRun, CompleteRun, FailureKind, RetryAsked, RunReport, WorkResult,
+    BeatRequest, BeatRun, ClaimRequest, ClaimedAttempt, CompleteRequest, FailureKind, RetryAsked, RunReport, WorkResult,
 };
 use campanile_model::{Json, Millis, OccurrenceId, Rule, RunId};
 use rand::RngExt;
@@ -98,7 +98,8 @@ impl Receiver {
             // Below that level, an error counts as proof that nothing happened.
             may_fail_late = may_fail_late || nodes.has(Rule::TypedFailures).await.unwrap_or(false);
             // Work begins only once the cluster knows that it may have.
-            let beat = |run: &ClaimedRun| BeatRun { run: run.run, token: run.token, progress: None, checkpoint: None };
+            let beat =
+                |run: &ClaimedAttempt| BeatRun { run: run.run, token: run.token, progress: None, checkpoint: None };
             let beat = &BeatRequest { worker: NAME.to_owned(), runs: claimed.runs.iter().map(beat).collect() };
             let accepted_at = Instant::now();
             let Ok(held) = nodes.call_once(|client| async move { client.heartbeat(beat).await }).await else {
@@ -110,7 +111,8 @@ impl Receiver {
                 continue;
             }
             sleep(Duration::from_millis(self.rng.random_range(0..100))).await;
-            let answer = nodes.call_with_retry(|client| async move { client.report(NAME, reports).await }).await;
+            let request = &CompleteRequest { worker: NAME.to_owned(), runs: reports.to_vec() };
+            let answer = nodes.call_with_retry(|client| async move { client.complete(request).await }).await;
             for (report, result) in reports.iter().zip(answer.into_iter().flat_map(|answer| answer.runs)) {
                 if report.result == WorkResult::Succeed && result.code.is_none() {
                     self.recorder.record(Event::Order(OrderEvent::Confirmed { run: report.run }));
@@ -119,7 +121,7 @@ impl Receiver {
         }
     }
 
-    fn work(&mut self, claimed: &ClaimedRun, accepted_at: Instant, may_fail_late: bool) -> Option<RunReport> {
+    fn work(&mut self, claimed: &ClaimedAttempt, accepted_at: Instant, may_fail_late: bool) -> Option<RunReport> {
         let (id, run, token, input) = (claimed.occurrence, claimed.run, claimed.token, claimed.payload.as_ref()?);
         let Work { order, mut pieces, needs_approval, ignores_id } = serde_json::from_str(input.as_str()).ok()?;
         if let Some(part) = claimed.part {
@@ -155,7 +157,7 @@ impl Receiver {
         let is_unanswered = self.unanswered.contains(&run);
         let output = books.outputs.get(&id).filter(|_| !is_unanswered).cloned();
         let result = if output.is_some() { WorkResult::Succeed } else { WorkResult::Fail };
-        let mut report = RunReport::from(CompleteRun { run, token, result, output, error: None, retry: None });
+        let mut report = RunReport { output, ..RunReport::new(run, token, result) };
         match (is_unanswered, self.rng.random_range(0..4)) {
             (true, 0 | 1) if may_fail_late && may_err => report.failure = Some(FailureKind::Error),
             (true, 2) if may_fail_late => report.failure = Some(FailureKind::Unknown),

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use campanile_client::{Client, RunQuery};
-use campanile_model::api::{CompleteRequest, CompleteRun, DeadRequest, RetryRequest, WorkResult};
+use campanile_model::api::{CompleteRequest, DeadRequest, RetryRequest, RunReport, WorkResult};
 use campanile_model::{Json, RunId, RunState, WorkerOrder};
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -103,7 +103,7 @@ async fn release_foreign_runs(nodes: &mut Nodes) {
         let list = |client: Client| async move { client.list_runs(task, &running).await };
         let Some(run) = nodes.call_once(list).await.ok().and_then(|mut page| page.items.pop()) else { continue };
         let (run, token, result) = (run.id, run.fencing_token, WorkResult::Release);
-        let runs = vec![CompleteRun { run, token, result, output: None, error: None, retry: None }];
+        let runs = vec![RunReport::new(run, token, result)];
         let request = CompleteRequest { worker: "meddler".into(), runs };
         let _ = nodes.call_once(|client| async move { client.complete(&request).await }).await;
     }

@@ -6,9 +6,9 @@
 //! - restore tasks from an export, whose decided occurrences must not fire again;
 //! - trigger tasks with each dedup mode, and repeat a trigger with the same idempotency key.
 
-use campanile_client::{Client, Condition, Error, NamedTask};
+use campanile_client::{Client, Condition, Error, NamedTask, SubmitOptions};
 use campanile_model::api::{
-    BeatRequest, BeatRun, ClaimRequest, CompleteRequest, CompleteRun, Holding, RunView, TriggerRequest, WorkResult,
+    BeatRequest, BeatRun, ClaimRequest, CompleteRequest, Holding, JobRequest, RunReport, RunView, WorkResult,
 };
 use campanile_model::{
     Concurrency, Dedup, DedupMode, Json, Millis, RateLimit, RunId, Schedule, TaskSpec, TaskStatus, Timestamp, limits,
@@ -179,8 +179,8 @@ async fn trigger_deduplicated(is_extended: bool, nodes: &mut Nodes, window: &Act
 async fn trigger_replace_twice(round: u32, nodes: &mut Nodes, window: &ActiveWindow, recorder: &Recorder) {
     let (key, payload) = (format!("seat-{round}"), Some(Json::from_value(&round.into())));
     let trigger = |client: Client| {
-        let (key, request) = (key.clone(), TriggerRequest { payload: payload.clone() });
-        async move { client.trigger_task_with(DEDUP_REPLACE_TASK, &request, Some(&key)).await }
+        let (key, request) = (key.clone(), JobRequest::new(payload.clone()));
+        async move { client.submit_job(DEDUP_REPLACE_TASK, &request, &SubmitOptions::with_key(key)).await }
     };
     let Some(first) = retry_while_producing(nodes, window, trigger).await else { return };
     if let Some(again) = retry_while_producing(nodes, window, trigger).await {
@@ -218,7 +218,7 @@ async fn start_and_release(run: RunId, nodes: &mut Nodes) -> Result<bool, Error>
     let item = BeatRun { run, token, progress: None, checkpoint: Some(Json::from_value(&"a hat".into())) };
     let heartbeat = BeatRequest { worker: STARTED_REPLACE_WORKER.into(), runs: vec![item] };
     let renewed = nodes.call_once(|client| async move { client.heartbeat(&heartbeat).await }).await?;
-    let item = CompleteRun { run, token, result: WorkResult::Release, output: None, error: None, retry: None };
+    let item = RunReport::new(run, token, WorkResult::Release);
     let release = CompleteRequest { worker: STARTED_REPLACE_WORKER.into(), runs: vec![item] };
     let released = nodes.call_once(|client| async move { client.complete(&release).await }).await?;
     let has_begun = renewed.runs.iter().all(|item| item.state == Holding::Ok);

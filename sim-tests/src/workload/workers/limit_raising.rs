@@ -6,8 +6,8 @@
 //!
 //! Each round takes one step and does not retry, so faults can fall between any two steps.
 
-use campanile_client::{Condition, DeleteTask, Error, RunsOnDelete};
-use campanile_model::api::{BeatRequest, BeatRun, ClaimRequest, TriggerRequest};
+use campanile_client::{Condition, DeleteTask, Error, RunsOnDelete, SubmitOptions};
+use campanile_model::api::{BeatRequest, BeatRun, ClaimRequest, JobRequest};
 use campanile_model::{Concurrency, Json, Labels, QueueTarget, RateLimit, Target, TaskSpec, limits};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -94,10 +94,11 @@ impl LimitRaiser {
         let (limited, changes) = versions(&name, &mut self.rng);
         let (task, limited) = (name.as_str(), &limited);
         nodes.call_once(|client| async move { client.put_task(task, limited, Condition::Absent).await }).await?;
-        let (request, mut runs) = (&TriggerRequest { payload: Some(Json::from_value(&"north".into())) }, 0);
+        let (request, mut runs) = (&JobRequest::new(Some(Json::from_value(&"north".into()))), 0);
         for _ in 0..RUNS_PER_TRIAL {
-            let triggered =
-                nodes.call_once(|client| async move { client.trigger_task_with(task, request, None).await }).await;
+            let triggered = nodes
+                .call_once(|client| async move { client.submit_job(task, request, &SubmitOptions::default()).await })
+                .await;
             runs += u64::from(triggered.is_ok());
         }
         if self.rng.random_bool(0.3) {

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use campanile_client::{Client, Condition, Error, NamedTask, TaskQuery};
-use campanile_model::api::{DeadRequest, DeadRun, Page, RunView, TaskView, TriggerRequest};
+use campanile_client::{Client, Condition, Error, NamedTask, SubmitOptions, TaskQuery};
+use campanile_model::api::{DeadRequest, DeadRun, JobRequest, Page, RunView, TaskView};
 use campanile_model::{
     Broadcast, CatchUp, Dedup, DedupMode, ExecTarget, HTTP_QUEUE, HandlerTarget, HttpMethod, HttpTarget, Json, Labels,
     Millis, NodeId, QueueTarget, RateLimit, Ratio, Retry, RunId, RunState, Schedule, Target, TaskId, TaskSpec, limits,
@@ -537,14 +537,14 @@ async fn trigger(
     rng: &mut SmallRng,
     recorder: &Recorder,
 ) -> Option<RunId> {
-    let (key, request) = (format!("{:016x}", rng.random::<u64>()), TriggerRequest { payload });
+    let (key, request) = (format!("{:016x}", rng.random::<u64>()), JobRequest::new(payload));
     // Successors, callbacks and child runs of a traced run must keep its trace.
     let trace = &rng.random_bool(0.5).then(|| format!("00-{key}{key}-{key}-01"));
     let run = super::retry_while_producing(nodes, window, |client| {
         let (key, request) = (key.clone(), request.clone());
         async move {
             let client = if let Some(trace) = trace { client.with_trace(trace)? } else { client };
-            client.trigger_task_with(task, &request, Some(&key)).await
+            client.submit_job(task, &request, &SubmitOptions::with_key(key)).await
         }
     });
     let run = run.await?.run;

@@ -1,7 +1,7 @@
 //! Probes that act as a worker. They claim as much as a rate-limited queue allows, complete one child run of a fan-out
 //! twice, and ask why a run waits in a rate-limited or paused queue.
 
-use campanile_model::api::{ClaimRequest, ClaimedRun, CompleteRequest, CompleteRun, RetryRequest, WorkResult};
+use campanile_model::api::{ClaimRequest, ClaimedAttempt, CompleteRequest, RetryRequest, RunReport, WorkResult};
 use campanile_model::{Millis, RunId, TaskSpec};
 
 use super::{ActiveWindow, Nodes, queue_task, retry_while_producing};
@@ -93,7 +93,7 @@ pub(super) async fn complete_child_twice(nodes: &mut Nodes, window: &ActiveWindo
 }
 
 /// Claims runs from a queue. Returns none if the request fails.
-async fn claim(nodes: &mut Nodes, queue: &str) -> Vec<ClaimedRun> {
+async fn claim(nodes: &mut Nodes, queue: &str) -> Vec<ClaimedAttempt> {
     // Child runs are created a moment after their parent.
     let (max, wait) = (MAX_CLAIMED, Millis(500));
     let request = ClaimRequest { max, wait, ..ClaimRequest::new(WORKER, vec![queue.to_owned()]) };
@@ -101,9 +101,9 @@ async fn claim(nodes: &mut Nodes, queue: &str) -> Vec<ClaimedRun> {
     claimed.map(|claimed| claimed.runs).unwrap_or_default()
 }
 
-async fn complete(nodes: &mut Nodes, child: &ClaimedRun) {
+async fn complete(nodes: &mut Nodes, child: &ClaimedAttempt) {
     let (run, token, result) = (child.run, child.token, WorkResult::Succeed);
-    let runs = vec![CompleteRun { run, token, result, output: None, error: None, retry: None }];
+    let runs = vec![RunReport::new(run, token, result)];
     let request = CompleteRequest { worker: WORKER.into(), runs };
     let _ = nodes.call_once(|client| async move { client.complete(&request).await }).await;
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use campanile_client::{Error, ErrorKind};
 use campanile_model::api::{
-    BeatRequest, BeatRun, ClaimRequest, ClaimedAttempt, CompleteRequest, CompleteRun, EndedRun, Held, Holding,
-    RetryAsked, WorkResult,
+    BeatRequest, BeatRun, ClaimRequest, ClaimedAttempt, CompleteRequest, EndedRun, Held, Holding, RetryAsked,
+    RunReport, WorkResult,
 };
 use campanile_model::{Json, LEASE_CLOCK_MARGIN, Level, Millis, Ratio, RunId, limits};
 use rand::rngs::SmallRng;
@@ -243,7 +243,7 @@ impl Worker {
             ..ClaimRequest::new(&self.name, queues)
         };
         let sent_at = self.recorder.now();
-        let response = self.nodes.call_once(|client| async move { client.claim_attempts(&request).await }).await;
+        let response = self.nodes.call_once(|client| async move { client.claim(&request).await }).await;
         let response = response.inspect_err(|error| self.record_rejection(error)).ok()?;
         self.is_confirmed = response.runs.iter().all(|run| run.confirmed);
         let lasts = |run: &ClaimedAttempt| {
@@ -356,16 +356,14 @@ impl Worker {
         };
         let retry = (result == WorkResult::Fail).then_some(retry);
         let output = (result == WorkResult::Succeed).then_some(output);
-        let item = |held: &Held| CompleteRun {
-            run: held.run,
-            token: held.token,
-            result,
+        let item = |held: &Held| RunReport {
             output: output.and_then(|output| {
                 let exponent = if self.recorder.now().is_multiple_of(2) { ZERO_EXPONENT } else { "" };
                 format!("{output}{exponent}").parse().ok()
             }),
             error: retry.map(|_| "no luck".to_owned()),
             retry,
+            ..RunReport::new(held.run, held.token, result)
         };
         let first_sent_at = self.recorder.now();
         for _ in 0..COMPLETION_TRIES {

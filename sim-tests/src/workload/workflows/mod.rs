@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use campanile_client::{Client, Condition, DeleteTask, Error, RunQuery, RunsOnDelete};
-use campanile_model::api::{RunView, SignalRequest, StepView, TriggerRequest};
+use campanile_client::{Client, Condition, DeleteTask, Error, RunQuery, RunsOnDelete, SubmitOptions};
+use campanile_model::api::{JobRequest, RunView, SignalRequest, StepView};
 use campanile_model::{NodeId, QueueSettings, Rule, RunId, Workflow};
 use futures::future::try_join_all;
 use rand::SeedableRng;
@@ -123,8 +123,8 @@ impl Driver {
     async fn follow(mut self, name: &str, script: &Script, start: Instant) -> Result<(), Error> {
         let Some(at) = script.at else { return Ok(()) };
         sleep_until(start + at.to_std()).await;
-        let request = &TriggerRequest { payload: script.payload.clone() };
-        let trigger = |client: Client| async move { client.trigger_task_with(name, request, None).await };
+        let request = &JobRequest::new(script.payload.clone());
+        let trigger = |client: Client| async move { client.submit_job(name, request, &SubmitOptions::default()).await };
         let (run, triggered) = (self.nodes.call_with_retry(trigger).await?.run, Instant::now());
         for timed in &script.actions {
             sleep_until(triggered + timed.after.to_std()).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use campanile_client::Client;
 use campanile_model::api::{
-    BeatRequest, BeatRun, ClaimRequest, ClaimedRun, CompleteRequest, CompleteRun, StepContext, WorkResult,
+    BeatRequest, BeatRun, ClaimRequest, ClaimedAttempt, CompleteRequest, RunReport, StepContext, WorkResult,
 };
 use campanile_model::{HttpTarget, Json, Millis, QueueTarget, RunId, Target, Workflow};
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -106,8 +106,8 @@ impl Targets {
     }
 
     /// Executes one attempt. If a request fails, the lease expires and the cluster decides what happens to the run.
-    async fn execute(self, mut nodes: Nodes, claimed: ClaimedRun) {
-        let ClaimedRun { run, token, attempt, payload, workflow, .. } = claimed;
+    async fn execute(self, mut nodes: Nodes, claimed: ClaimedAttempt) {
+        let ClaimedAttempt { run, token, attempt, payload, workflow, .. } = claimed;
         let Some(Attempt { takes, output }) = workflow.and_then(|step| self.receive(run, &step, attempt, payload))
         else {
             return;
@@ -119,7 +119,7 @@ impl Targets {
             sleep_until(end.min(Instant::now() + HEARTBEAT_INTERVAL)).await;
         }
         let result = if output.is_some() { WorkResult::Succeed } else { WorkResult::Fail };
-        let runs = vec![CompleteRun { run, token, result, output, error: None, retry: None }];
+        let runs = vec![RunReport { output, ..RunReport::new(run, token, result) }];
         let completion = &CompleteRequest { worker: WORKER.to_owned(), runs };
         nodes.call_with_retry(|client: Client| async move { client.complete(completion).await }).await.ok();
     }

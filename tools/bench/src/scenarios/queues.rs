@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use campanile_client::Client;
-use campanile_model::api::ClaimedRun;
+use campanile_model::api::ClaimedAttempt;
 use campanile_model::{Millis, QueueSettings};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -326,7 +326,7 @@ async fn serve_small(cluster: &ProcessCluster) -> Result<Duration> {
 }
 
 /// Returns whether a run belongs to a small key. Each payload contains its key.
-fn is_small(run: &ClaimedRun) -> bool {
+fn is_small(run: &ClaimedAttempt) -> bool {
     run.payload.as_ref().is_some_and(|payload| payload.as_str().contains("small"))
 }
 

@@ -5,18 +5,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use campanile_model::Millis;
 use campanile_model::api::{
-    BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimResponse, Claimed, ClaimedRun, CompleteRequest, CompleteRun,
-    Completed, CompletedRun, Held, RetryAsked, WorkResult,
+    BeatRun, ClaimRequest, ClaimResponse, ClaimedAttempt, CompleteRequest, Completed, CompletedRun, Held, RetryAsked,
+    RunReport, WorkResult,
 };
-use campanile_model::{Millis, RunId, Token};
 use http::StatusCode;
 
 use crate::load::{Connection, Endpoint};
 
 pub(super) const QUEUE: &str = "work";
 const CLAIMS: &str = "/v1/namespaces/default/claims";
-const HEARTBEATS: &str = "/v1/namespaces/default/beats";
 const COMPLETIONS: &str = "/v1/namespaces/default/completions";
 
 /// A minimal worker that completes its runs without doing any work, so one connection is enough.
@@ -43,30 +42,21 @@ impl BenchWorker {
         serde_json::from_slice(&response).context("parsing the response to a worker request")
     }
 
-    pub async fn claim(&mut self, max: u32, wait: Millis) -> Result<Vec<ClaimedRun>> {
+    pub async fn claim(&mut self, max: u32, wait: Millis) -> Result<Vec<ClaimedAttempt>> {
         let request = ClaimRequest { max, wait, ..ClaimRequest::new(self.name.clone(), vec![QUEUE.into()]) };
-        let claimed: Claimed = self.post(CLAIMS, &request).await?;
+        let claimed: ClaimResponse = self.post(CLAIMS, &request).await?;
         Ok(claimed.runs)
     }
 
     /// Does runs one at a time, and counts them in `done`. It names its claims and confirms each run, as the SDKs do.
-    /// While there are runs, one call completes a run, confirms the next and claims a third, if the node can do that.
+    /// While there are runs, one call completes a run, confirms the next and claims a third.
     pub async fn work_singly(mut self, done: Arc<AtomicU64>) -> Result<()> {
         let (mut finished, mut claimed): (Vec<Held>, Vec<Held>) = Default::default();
-        let can_combine = self.post::<Claimed>(CLAIMS, &self.probe()).await.is_ok();
         for number in 0_u64.. {
             let mut request = ClaimRequest::new(self.name.clone(), vec![QUEUE.into()]);
             (request.claim_id, request.wait) = (Some(number.to_string()), Millis::from_secs(10));
-            let (worker, heartbeats) = (self.name.clone(), claimed.iter().map(heartbeat).collect::<Vec<_>>());
-            if can_combine {
-                request.completions = finished.iter().map(|held| success(held).into()).collect();
-                request.heartbeats = heartbeats;
-            } else if !claimed.is_empty() {
-                self.post::<Beaten>(HEARTBEATS, &BeatRequest { worker: worker.clone(), runs: heartbeats }).await?;
-                let runs = std::mem::take(&mut claimed).iter().map(success).collect();
-                check_completions(&self.post::<Completed>(COMPLETIONS, &CompleteRequest { worker, runs }).await?.runs)?;
-                done.fetch_add(1, Ordering::Relaxed);
-            }
+            request.completions = finished.iter().map(success).collect();
+            request.heartbeats = claimed.iter().map(heartbeat).collect();
             let response: ClaimResponse = self.post(CLAIMS, &request).await?;
             check_completions(&response.completions)?;
             done.fetch_add(response.completions.len() as u64, Ordering::Relaxed);
@@ -76,23 +66,13 @@ impl BenchWorker {
         Ok(())
     }
 
-    /// Returns a claim for no queue with a heartbeat for no run, which a node refuses if it cannot combine the two.
-    fn probe(&self) -> ClaimRequest {
-        let heartbeats = vec![heartbeat(&Held { run: RunId(0), token: Token(0) })];
-        ClaimRequest { heartbeats, ..ClaimRequest::new(self.name.clone(), Vec::new()) }
-    }
-
-    pub async fn complete(&mut self, runs: &[ClaimedRun]) -> Result<()> {
+    pub async fn complete(&mut self, runs: &[ClaimedAttempt]) -> Result<()> {
         let fails_one_in = self.fails_one_in;
-        let done = |(index, run): (usize, &ClaimedRun)| {
+        let done = |(index, run): (usize, &ClaimedAttempt)| {
             let fails = fails_one_in.is_some_and(|one_in| index.is_multiple_of(one_in));
-            CompleteRun {
-                run: run.run,
-                token: run.token,
-                result: if fails { WorkResult::Fail } else { WorkResult::Succeed },
-                output: None,
-                error: None,
+            RunReport {
                 retry: fails.then_some(RetryAsked::Never),
+                ..RunReport::new(run.run, run.token, if fails { WorkResult::Fail } else { WorkResult::Succeed })
             }
         };
         let request = CompleteRequest { worker: self.name.clone(), runs: runs.iter().enumerate().map(done).collect() };
@@ -104,8 +84,8 @@ fn heartbeat(&Held { run, token }: &Held) -> BeatRun {
     BeatRun { run, token, progress: None, checkpoint: None }
 }
 
-fn success(&Held { run, token }: &Held) -> CompleteRun {
-    CompleteRun { run, token, result: WorkResult::Succeed, output: None, error: None, retry: None }
+fn success(&Held { run, token }: &Held) -> RunReport {
+    RunReport::new(run, token, WorkResult::Succeed)
 }
 
 fn check_completions(runs: &[CompletedRun]) -> Result<()> {

@@ -168,7 +168,7 @@ impl Machine {
 /// Returns whether an error may pass, and would keep a claim from working too.
 fn is_worth_waiting(error: &Error) -> bool {
     let is = |code: Code| error.code() == Some(code.as_str());
-    if is(Code::LevelTooLow) || is(Code::QuotaExceeded) || is(Code::DiskFull) {
+    if is(Code::QuotaExceeded) || is(Code::DiskFull) {
         return false;
     }
     error.is_retryable() || is(Code::NamespaceNotFound) || error.problem().is_some_and(|problem| problem.status == 401)

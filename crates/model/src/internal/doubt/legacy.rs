@@ -1,5 +1,5 @@
-//! Failures without a [`FailureKind`]: those stored below level 19, and those of released workers. Only their wording
-//! tells what they were. Nodes and SDKs still use these texts, for clusters at level 18, so none may change.
+//! Failures without a [`FailureKind`]: those stored below level 19, and those of workers that send none, as the
+//! Rust worker of release 0.6 does. Only their wording tells what they were, so no text here may change.
 
 use crate::api::{FailureKind, RetryAsked};
 use crate::{Level, Rule};
@@ -57,12 +57,6 @@ pub fn failure_of(status: Option<i32>, error: &str, level: Level) -> FailureKind
     }
 }
 
-/// Returns whether a worker must send the kind of a failure. Without one, the report is that of a released worker, which
-/// every node accepts.
-pub fn is_misread(kind: FailureKind, error: &str) -> bool {
-    [Level::V18, Level::V19].into_iter().any(|level| failure_of(None, error, level) != kind)
-}
-
 /// Returns the `retry` with which level 18 sees a failure's doubt: it takes any timeout for one.
 pub fn retry_for_level_18(kind: FailureKind, error: &str, retry: RetryAsked) -> RetryAsked {
     let is_unseen = kind == FailureKind::Unknown && failure_of(None, error, Level::V18) != kind;
@@ -79,14 +73,6 @@ mod tests {
             assert_eq!(failure_of(None, error, Level::V18), FailureKind::Error);
             assert_eq!(failure_of(None, error, Level::V19), FailureKind::Unknown);
         }
-    }
-
-    #[test]
-    fn a_kind_is_sent_unless_every_level_reads_it_from_the_text() {
-        assert!(!is_misread(FailureKind::Error, "no such user"));
-        assert!(is_misread(FailureKind::Error, "the output is still missing"));
-        assert!(is_misread(FailureKind::Error, "ended by signal from the user"));
-        assert!(is_misread(FailureKind::Unknown, "ended by signal 9"));
     }
 
     #[test]
