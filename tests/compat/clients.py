@@ -10,6 +10,8 @@ from pathlib import Path
 from support.harness import DEADLINE_SECONDS, HOST, Node, environment, expect
 
 COMPAT = Path(__file__).resolve().parent
+RELEASE = COMPAT / "b0a176d"
+"""The last release. Only its packages and programs are kept."""
 PROGRAM_SECONDS = 300
 
 
@@ -51,13 +53,8 @@ def unpack(archive: Path, directory: Path) -> None:
         files.extractall(directory)
 
 
-def wheel(release: Path) -> Path:
-    [path] = release.glob("python/*.whl")
-    return path
-
-
-def npm_tarball(release: Path) -> Path:
-    [path] = release.glob("typescript/*.tgz")
+def released_package(pattern: str) -> Path:
+    [path] = RELEASE.glob(pattern)
     return path
 
 

@@ -11,7 +11,6 @@ from clients import COMPAT, agent, execute, install_npm_package, variables_for
 from support.harness import Json
 from unfinished import Namespace, expect_equal
 
-RELEASE = COMPAT / "2f2ea2f"
 IMPORTS = (
     "import crontab nodes.cron --exec",
     "import crontab system.cron --exec --system --source system --tz UTC",
@@ -42,7 +41,7 @@ class Imported(Deployed):
 
     def start(self, binary: Path) -> None:
         self.node.call("PUT", self.path)
-        shutil.copytree(RELEASE / "imports", self.directory)
+        shutil.copytree(COMPAT / "2f2ea2f/imports", self.directory)
         self.cli(binary, *IMPORTS, "task update report --priority 7")
         # A crontab cannot name a year, so these would come due.
         for task in self.node.items(f"{self.path}/tasks"):
@@ -121,13 +120,13 @@ class DjangoProject(Deployed):
 
 
 def python_shop(package: Path, command: str, **variables: str) -> str:
-    return execute(sys.executable, RELEASE / "python/shop.py", command, PYTHONPATH=str(package), **variables)
+    return execute(sys.executable, COMPAT / "2f2ea2f/python/shop.py", command, PYTHONPATH=str(package), **variables)
 
 
 def typescript_shop(package: Path, command: str, **variables: str) -> str:
     with tempfile.TemporaryDirectory() as project:
         install_npm_package(package, Path(project))
-        return execute("node", shutil.copy(RELEASE / "typescript/shop.mjs", project), command, **variables)
+        return execute("node", shutil.copy(COMPAT / "2f2ea2f/typescript/shop.mjs", project), command, **variables)
 
 
 class Synced(Deployed):

@@ -7,9 +7,10 @@ cluster removes or changes with time lives in namespaces of its own, of which li
 from urllib.parse import urlsplit
 
 from support.harness import DEFAULT, Json, Node, expect, wait_for
-from unfinished import CENTURY, Delayed, Namespace, Waiting, event, queue, step
+from unfinished import CENTURY, Delayed, Waiting, event, queue, step
 from unfinished_17 import DelayedJobs, DerivedIds, Jobs, ShortLived, Workflows
 from unfinished_18 import DelayedFunctions, FailedPart, Functions, Machines, Recovery, ShortLivedMachines, Worker
+from unfinished_19 import Failures, Messages
 
 BILLING = "/v1/namespaces/billing"
 EXPIRING = "/v1/namespaces/expiring"
@@ -72,6 +73,7 @@ class Filler:
         self.alerts()
         self.options_of_level_17()
         self.options_of_level_18()
+        self.options_of_level_19()
         self.unfinished("flushed")
         DerivedIds(self.node, "ids").start()
 
@@ -85,6 +87,8 @@ class Filler:
         FailedPart(self.node, f"{name}-parts").start()
         Machines(self.node, f"{name}-machines").start()
         ShortLivedMachines(self.node, f"{name}-short-lived-machines").start()
+        Messages(self.node, f"{name}-messages").start()
+        Failures(self.node, f"{name}-failures").start()
 
     def tenants(self) -> None:
         call = self.node.call
@@ -362,6 +366,11 @@ class Filler:
             rule = {"match": {"labels": {"team": "none"}}, "when": {name: "1h"}, "notify": notify}
             call("PUT", f"{BILLING}/alerts/{name}", rule)
 
+    def options_of_level_19(self) -> None:
+        """The task records an offset for each zone. The failed webhooks above have each kind of failure."""
+        schedules = [{"cron": "0 9 1 7 *", "time_zone": zone} for zone in ("America/New_York", "Asia/Kolkata")]
+        self.put(DEFAULT, "zones", queue("idle"), schedules=schedules, start_at=FUTURE)
+
     def wait_for_alert(self, path: str, unsent: int) -> None:
         def is_firing() -> bool:
             rule = self.node.get(path)
@@ -430,7 +439,7 @@ class Filler:
 
     def overdue(self) -> None:
         """Work that goes on by itself as soon as the data is opened."""
-        expiring = Namespace(self.node, "expiring")
+        expiring = Worker(self.node, "expiring")
         self.put(EXPIRING, "broken", self.webhook(400))
         self.run(EXPIRING, "broken", "failed")
         rule = {"match": {"task": "broken"}, "when": {"consecutive_failures": 1}}
@@ -440,7 +449,7 @@ class Filler:
         expiring.call("POST", "alerts/silenced/silence", {"for": "1h"})
         expiring.launch("abandoned", {"work": step("abandoned", 1, timeout=DELAY)}, output="steps.work.output")
         expiring.call("PUT", "queues/abandoned", {"lost_after": "10m"})
-        expiring.claim("abandoned")
+        expiring.abandon("abandoned")
         Delayed(self.node, "delayed").start(DELAY)
         DelayedJobs(self.node, "delayed-jobs").start(DELAY)
         DelayedFunctions(self.node, "delayed-functions").start(DELAY)

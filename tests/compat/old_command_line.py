@@ -1,4 +1,4 @@
-"""Uses the command line of a release on an upgraded cluster, for `mixed.py`."""
+"""Uses the command line of the last release on an upgraded cluster, for `mixed.py`."""
 
 import json
 import shlex
@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from clients import COMPAT, agent, execute, variables_for
+from clients import RELEASE, agent, execute, variables_for
 from deployed import Imported, ImportedMachines
 from support.harness import DEFAULT, HOST, Node, expect, run, wait_for
 from support.inbox import inbox
@@ -31,35 +31,11 @@ target:
       hold: {target: {queue: {name: refund}}, undo: {target: {queue: {name: refund}}}}
       approve: {needs: [hold], signal: {prompt: "Refund this?"}}
 """
-AGENT_FLAGS = (
-    "--queue urgent --queue programs --concurrency 2 --name agent-1 --label zone=eu --lease 1m --grace 5s "
-    "--drain-timeout 1m --capture -- cat"
-)
-
-
-def use_agent(binary: Path, namespace: Namespace) -> None:
-    """Runs an agent with the file and all flags of 2f2ea2f."""
-    outputs = {"list": None, "fields": "first 7 env vars 0027 100 agent fields programs", "text": "1234e5", "other": 7}
-    runs = {}
-    for task in (*outputs, "final"):
-        namespace.put(task, queue("programs", labels={"zone": "eu"}))
-        runs[task] = namespace.submit(task, 7)
-    arguments = ["--programs", str(COMPAT / "2f2ea2f/agent/programs.yaml"), *AGENT_FLAGS.split()]
-    with agent(binary, *arguments, **variables_for(namespace.node, namespace.name)):
-        for task, output in outputs.items():
-            namespace.expect_end(runs[task], output)
-        namespace.expect_end(runs["final"], None, "failed")
-    expect_equal(namespace.get(f"runs/{runs['final']}")["attempt"], 1, "the attempts after a final exit code")
-
-    # On a busy machine, this agent would claim nothing.
-    arguments = shlex.split("--queue programs --name careful --max-cpu 80 --max-memory 85 -- cat")
-    with agent(binary, *arguments, **variables_for(namespace.node, namespace.name)):
-        wait_for("the agent to be listed", lambda: "careful" in str(namespace.get("workers")))
 
 
 def use_machine(binary: Path, namespace: Namespace) -> None:
-    """Runs an agent with the keys and flags that e1d1429 added."""
-    programs = COMPAT / "e1d1429/agent/programs.yaml"
+    """Runs an agent with the released file of programs."""
+    programs = RELEASE / "agent/programs.yaml"
     execute(binary, "validate", "--strict", "-f", programs)
     outputs = {"inherit": "inherit kept unset", "daemon": None}
     runs = {}
@@ -86,6 +62,7 @@ class OldCommandLine:
     ) -> None:
         self.binary = binary
         self.node = nodes[0]
+        self.default = Recovery(self.node, "default")
         self.receiver_url = receiver_url
         self.check = check
         endpoints = ",".join(f"http://{HOST}:{node.port}" for node in nodes)
@@ -109,9 +86,28 @@ class OldCommandLine:
         self.node.wait_for_run(DEFAULT, run_id, state)
         return run_id
 
-    def use_level_15(self) -> None:
-        """The commands of a1c7896 and later releases."""
-        cli, node = self.cli, self.node
+    def topics(self) -> dict[str, Callable[[], None]]:
+        """Later topics use what earlier ones have created. `chaos`, `data` and `restore` need no running cluster."""
+        return {
+            "tasks": self.use_tasks,
+            "queues": self.use_queues,
+            "administration": self.use_administration,
+            "history": self.use_history,
+            "plug-ins": self.use_plugins,
+            "workflows": self.use_workflows,
+            "hooks and brokers": self.use_hooks_and_brokers,
+            "jobs": self.use_jobs,
+            "approvals": self.use_approvals,
+            "matches and sources": self.use_matches_and_sources,
+            "options": self.use_options,
+            "recovery": self.use_recovery,
+            "functions": self.use_functions,
+            "operations": self.use_operations,
+            "agents and imports": self.use_agents_and_imports,
+        }
+
+    def use_tasks(self) -> None:
+        cli = self.cli
         cli(f"task create report --cron '0 3 1 1 *' --tz Europe/Berlin --url {self.receiver_url}/200", "report")
         cli("task create report --queue mail", "task_exists", status=1)
         cli("task update report --label team=billing", "updated")
@@ -145,13 +141,15 @@ class OldCommandLine:
         cli("task trigger sweep")
         cli(f"run parts {self.newest_run('sweep', 'succeeded')}", "succeeded")
 
+    def use_queues(self) -> None:
+        cli = self.cli
         cli(
             "task create welcome --queue mail --concurrency mail=5 --rate-limit mail=100/s --on-success echo", "welcome"
         )
         cli("queue set mail --rate 100/s --concurrency 7", "100/s")
         cli("task trigger welcome --payload 1")
-        leases = wait_for("a run in the queue", lambda: node.claim(DEFAULT, "mail", "mailer"))
-        node.complete(DEFAULT, "mailer", leases, {"result": "fail", "error": "no such mailbox", "retry": "never"})
+        leases = wait_for("a run in the queue", lambda: self.node.claim(DEFAULT, "mail", "mailer"))
+        self.node.complete(DEFAULT, "mailer", leases, {"result": "fail", "error": "no such mailbox", "retry": "never"})
         cli("queue dead mail", leases[0]["run"], "no such mailbox")
         cli("queue replay mail", leases[0]["run"])
         waiting = self.newest_run("welcome", "pending")
@@ -161,14 +159,18 @@ class OldCommandLine:
         cli("queue list", "mail", "jobs")
         cli("queue show mail", "100/s")
         cli("queue runs mail", waiting)
+        cli("run list --queue mail", waiting)
+        cli("task list --queue mail", "welcome")
         cli(f"run prioritize {waiting} 50", waiting)
         cli(f"run cancel {waiting}", "cancelled")
-        cli(f"run cancel {webhook}", "run_finished", status=1)
+        cli(f"run cancel {self.newest_run('echo', 'succeeded')}", "run_finished", status=1)
         cli("queue purge mail")
         cli("worker list", "mailer")
         for order in ("pause", "drain", "resume"):
             cli(f"worker {order} mailer", "mailer")
 
+    def use_administration(self) -> None:
+        cli = self.cli
         cli("namespace create billing", "billing")
         cli("namespace quota billing --tasks 123", "123")
         cli("namespace networks billing --deny 192.168.0.0/16", "192.168.0.0/16")
@@ -193,8 +195,7 @@ class OldCommandLine:
         cli("cluster transfer-leader 2", "leader")
         cli("doctor")
 
-    def use_level_16(self) -> None:
-        """The commands that 330acc1 added."""
+    def use_history(self) -> None:
         cli = self.cli
         cli("calendar put workdays --weekdays mon-fri --except-dates 12-25", "workdays")
         cli("calendar get workdays", "12-25")
@@ -211,6 +212,8 @@ class OldCommandLine:
         cli("run list --state failed", "welcome")
         cli("run counts")
 
+    def use_plugins(self) -> None:
+        cli = self.cli
         with tempfile.TemporaryDirectory() as name:
             directory = Path(name)
             (directory / "echo.wasm").write_bytes(Path(__file__).with_name("echo.wasm").read_bytes())
@@ -226,6 +229,8 @@ class OldCommandLine:
         cli("event list", "doc.saved")
         cli("task ledger plugin:echo", "fired")
 
+    def use_workflows(self) -> None:
+        cli = self.cli
         cli("apply -f -", "release", stdin=WORKFLOW)
         cli("diff -f -", stdin=WORKFLOW)
         cli("export", "release", "workdays")
@@ -255,6 +260,8 @@ class OldCommandLine:
         self.newest_run("release", "cancelled")
         cli("plugin delete echo")
 
+    def use_hooks_and_brokers(self) -> None:
+        cli = self.cli
         cli("hook put github --type github.push --scheme github --secret key", "github")
         cli("hook get github", "github.push")
         cli("hook list", "github")
@@ -269,20 +276,9 @@ class OldCommandLine:
         cli("source delete orders")
         cli("broker delete bus")
 
-    def use_level_17(self) -> None:
-        """The commands and flags that 2f2ea2f added."""
-        default = Namespace(self.node, "default")
-        self.use_jobs(default)
-        self.use_approvals(default)
-        self.use_matches_and_sources(default)
-        self.use_options()
-        use_agent(self.binary, default)
-        imported = Imported(self.node, "imported")
-        imported.start(self.binary)
-        imported.finish(self.binary)
-
-    def use_jobs(self, default: Namespace) -> None:
+    def use_jobs(self) -> None:
         cli = self.cli
+        default = self.default
         cli("task create receipt --queue receipts --description Thanks --concurrency receipts=ordered", "receipt")
         trigger = "task trigger receipt --payload 1 --delay 1h --priority 5 --run-label order=1"
         cli(f"{trigger} --idempotency-key order-1 --idempotency-ttl 1d")
@@ -304,8 +300,9 @@ class OldCommandLine:
         cli(f"task trigger greet --payload '{json.dumps({'to': 'ann'})}' --wait 1m")
         cli("task logs greet", "to ann")
 
-    def use_approvals(self, default: Namespace) -> None:
+    def use_approvals(self) -> None:
         cli = self.cli
+        default = self.default
         cli("apply --strict -f -", "refund", stdin=REFUND)
         first = default.submit("refund", 1)
         default.work("refund", 1)
@@ -323,8 +320,9 @@ class OldCommandLine:
         cli(f"workflow signal {last} approve --output true --comment checked", "approve")
         default.expect_end(last, None)
 
-    def use_matches_and_sources(self, default: Namespace) -> None:
+    def use_matches_and_sources(self) -> None:
         cli = self.cli
+        default = self.default
         cli("task create pack --on order.placed --queue pack", "pack")
         cli("task pause pack", "paused")
         for order in (1, 2):
@@ -363,21 +361,9 @@ class OldCommandLine:
         with tempfile.TemporaryDirectory() as name:
             cli(f"backup create {shlex.quote(name)}/backups --keep 2 --keep-for 30d")
 
-    def use_level_18(self) -> None:
-        """The commands and flags that e1d1429 added. `chaos`, `data` and `restore` use no running cluster."""
-        default = Recovery(self.node, "default")
-        self.use_recovery(default)
-        self.use_function(default)
-        self.use_operations(default)
-        use_machine(self.binary, default)
-        self.cli("worker list", "web-1")
-        self.cli("worker forget web-1", "web-1")
-        machines = ImportedMachines(self.node, "machines")
-        machines.start(self.binary)
-        machines.finish(self.binary)
-
-    def use_recovery(self, default: Recovery) -> None:
+    def use_recovery(self) -> None:
         cli = self.cli
+        default = self.default
         default.put("charge", queue("sale"), delivery="at_most_once", retry=ONCE)
         steps = {
             "label": step("sale", "payload"),
@@ -400,8 +386,9 @@ class OldCommandLine:
         default.work("sale", "ship")
         self.newest_run("sale", "succeeded")
 
-    def use_function(self, default: Recovery) -> None:
+    def use_functions(self) -> None:
         cli = self.cli
+        default = self.default
         default.put("fulfil", queue("fulfil"), durable={}, retry=ONCE)
         first = default.submit("fulfil", None)
         attempt = Attempt(default, "fulfil")
@@ -409,7 +396,9 @@ class OldCommandLine:
         attempt.end("release")
         cli("workflow approvals --task fulfil", first, "Ship it?")
         cli(f"workflow signal {first} approve", "approve")
+        cli(f"workflow signal {first} message --output 7 --key first", "message")
         attempt = Attempt(default, "fulfil")
+        expect_equal(attempt.store("read", signal={"name": "message"})["output"], 7, "the message")
         attempt.store("charge", doubt="connection reset")
         attempt.end("fail", error="connection reset")
         cli(f"workflow show {first}", "approve", "charge")
@@ -418,8 +407,9 @@ class OldCommandLine:
         Attempt(default, "fulfil").end("succeed")
         self.newest_run("fulfil", "succeeded")
 
-    def use_operations(self, default: Namespace) -> None:
+    def use_operations(self) -> None:
         cli = self.cli
+        default = self.default
         cli("task create sync --cron '0 3 29 2 *' --queue former --coalesce", "sync")
         cli("task create flush --queue caches --broadcast --absent-workers wait", "flush")
         cli("queue set former --strict-priority true", "former")
@@ -439,3 +429,11 @@ class OldCommandLine:
             rule = f"--when {condition}=1h --match team=none {mail} {login} --mail-ehlo shop.example.org"
             cli(f"alert put {condition} {rule}", condition)
             cli(f"alert delete {condition}")
+
+    def use_agents_and_imports(self) -> None:
+        use_machine(self.binary, self.default)
+        self.cli("worker list", "web-1")
+        self.cli("worker forget web-1", "web-1")
+        for imported in (Imported(self.node, "imported"), ImportedMachines(self.node, "machines")):
+            imported.start(self.binary)
+            imported.finish(self.binary)

@@ -9,14 +9,16 @@ import sys
 import tarfile
 import tempfile
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
-from clients import npm_tarball, wheel
+from clients import unpack
+from cluster import recorded_cluster
 from deployed import DjangoProject, Imported, ImportedMachines, Synced, python_shop, typescript_shop
-from filler import BILLING, EXPIRING, FUTURE, Filler
-from released_sdks import LANGUAGES, Orders, Program, orders_program
+from filler import BILLING, DELAY, ELSEWHERE, EXPIRING, FUTURE, Filler
+from released_sdks import LANGUAGES, RELEASED, Orders, Program, npm_package, orders_program, python_package
 from support.harness import (
     DEFAULT,
     HOST,
@@ -34,8 +36,10 @@ from support.harness import (
 from support.inbox import inbox
 from support.programs import require
 from support.servers import KafkaMock, Nats
-from unfinished import CENTURY
+from unfinished import CENTURY, expect_equal
 from unfinished_17 import DerivedIds
+from unfinished_19 import Deletion
+from unfinished_cluster import Acknowledged, Overdue
 from unfinished_source import KafkaSource, Source
 
 SERVE = [
@@ -63,6 +67,8 @@ STABLE = (
     "flushed-workflows",
     "flushed-functions",
     "flushed-recovery",
+    "flushed-messages",
+    "flushed-failures",
     "source",
     "python",
     "typescript",
@@ -162,6 +168,8 @@ def record_answers(node: Node) -> list[Json]:
         record(f"/v1/namespaces/flushed-machines/tasks/{task['name']}/runs")
     record("/v1/namespaces/machines/tasks")
     record("/v1/namespaces/kafka/sources")
+    for state in ("pending", "succeeded", "failed"):
+        record(f"{DEFAULT}/runs?state={state}")
 
     record("/v1/namespaces/delayed/tasks", "tally")
     record(f"{EXPIRING}/tasks/deleted", status=404)
@@ -184,7 +192,7 @@ def save_archive(directory: Path, out: Path) -> None:
         return entry
 
     with (
-        gzip.GzipFile(out, "wb", mtime=0) as compressed,
+        gzip.GzipFile(out, "xb", mtime=0) as compressed,
         tarfile.open(fileobj=compressed, mode="w", format=tarfile.USTAR_FORMAT) as archive,
     ):
         for path in sorted(directory.iterdir()):
@@ -242,10 +250,10 @@ def stop_flushed(node: Node, binary: Path) -> None:
 def fill_with_programs(binary: Path, node: Node, out: Path, orders: Mapping[str, Program]) -> None:
     """Lets the release's command line and SDKs write their tasks, and sources read from brokers."""
     Imported(node, "imported").start(binary)
-    Synced(node, "python").start(python_shop, wheel(out))
-    Synced(node, "typescript").start(typescript_shop, npm_tarball(out))
+    Synced(node, "python").start(python_shop, python_package(RELEASED))
+    Synced(node, "typescript").start(typescript_shop, npm_package(RELEASED))
     ImportedMachines(node, "machines").start(binary)
-    DjangoProject(node, "django").start(wheel(out))
+    DjangoProject(node, "django").start(python_package(RELEASED))
     for language, program in orders.items():
         Orders(node, f"orders-{language}").start(program)
     with KafkaMock() as mock:
@@ -257,10 +265,11 @@ def fill_with_programs(binary: Path, node: Node, out: Path, orders: Mapping[str,
         save_archive(server.directory / "data", out / "nats.tar.gz")
 
 
-def record_release(binary: Path, out: Path, scratch: Path) -> None:
+def record_node(binary: Path, out: Path, scratch: Path) -> None:
+    """Records one node with some of everything: stopped, killed and as a backup."""
     directory = scratch / "node"
     node, header = new_node(binary, directory)
-    orders = {one: orders_program(one, out.name, Path(tempfile.mkdtemp(dir=scratch))) for one in LANGUAGES}
+    orders = {one: orders_program(one, RELEASED, Path(tempfile.mkdtemp(dir=scratch))) for one in LANGUAGES}
     try:
         with inbox(proxy_status=503) as receiver:
             node.arguments += ["--webhook-proxy", receiver.url]
@@ -270,12 +279,12 @@ def record_release(binary: Path, out: Path, scratch: Path) -> None:
             filler.before_restart()
             stop_flushed(node, binary)
             start(node, binary)
-            flushed = node.metric("campanile_snapshot_index")
+            flushed = wait_for("the index of the snapshot", lambda: node.metric("campanile_snapshot_index"))
             filler.after_restart()
             # The audit log has the backup, so the answers come after it.
             save_backup(binary, node, scratch / "backup", out / "backup.tar.gz")
             answers = record_answers(node)
-            expect(node.metric("campanile_snapshot_index") == flushed, "a snapshot left nothing to replay")
+            expect_equal(node.metric("campanile_snapshot_index"), flushed, "the index after which the log is replayed")
             node.kill()
             save_archive(directory, out / "killed.tar.gz")
 
@@ -295,14 +304,83 @@ def record_release(binary: Path, out: Path, scratch: Path) -> None:
         node.kill()
 
 
+def record_deletion(binary: Path, out: Path, scratch: Path) -> None:
+    """Records a node that was killed while it deleted a task with many runs."""
+    node, header = new_node(binary, scratch / "node")
+    deletion = Deletion(node, "deletion")
+    try:
+        start(node, binary)
+        deletion.start()
+        with ThreadPoolExecutor() as pool:
+            request = pool.submit(deletion.delete)
+            wait_for("the deletion to begin", deletion.is_recorded)
+            node.kill()
+        expect(request.exception(), "the deletion ended before the kill")
+    finally:
+        node.kill()
+    save_archive(node.directory, out / "deletion.tar.gz")
+    save_answers(header, [], out / "deletion.json")
+
+
+def record_cluster(binary: Path, out: Path, scratch: Path) -> None:
+    """Records three killed nodes. Node 3 lacks acknowledged writes, and only node 1 has the last write."""
+    token = create_keys(binary, scratch)
+    with inbox() as proxy, recorded_cluster(scratch, token, proxy.url) as cluster, ThreadPoolExecutor() as pool:
+        leader = cluster.nodes[1]
+        acknowledged = Acknowledged(leader, "acknowledged")
+        cluster.start(binary)
+        cluster.wait_for_level(highest_level(binary))
+        cluster.lead(1)
+        acknowledged.start_with_all()
+        cluster.compare_digests()
+        cluster.nodes[3].kill()
+        acknowledged.start_with_majority()
+        Overdue(leader, "overdue").start(DELAY, ELSEWHERE)
+        answers = [
+            {"path": path, "status": 200, "body": without(leader.get(path), VOLATILE)} for path in acknowledged.paths()
+        ]
+        cluster.compare_digests()
+        applied = leader.get("/v1/cluster")["applied"]
+        cluster.nodes[2].kill()
+        pool.submit(leader.send, "PUT", "/v1/namespaces/unacknowledged")
+        wait_for("an entry that only the leader has", lambda: leader.metric("campanile_last_log_index") > applied)
+        leader.kill()
+        expect(not proxy.requests, "the delayed job came due during the recording")
+    for node in cluster.nodes.values():
+        node.log.unlink()
+    save_archive(scratch, out / "cluster.tar.gz")
+    save_answers({"token": token}, answers, out / "cluster.json")
+
+
+def record_upgraded(binary: Path, out: Path, scratch: Path) -> None:
+    """Records the stopped node of the earlier release in `out`, after the binary has raised its level."""
+    directory = scratch / "node"
+    unpack(out / "stopped.tar.gz", directory)
+    recorded = json.loads((out / "answers.json").read_text())
+    with inbox() as proxy:
+        arguments = [*recorded["serve"], "--webhook-proxy", proxy.url]
+        node = Node(directory, arguments, free_ports(2), recorded["token"], scratch / "node.log")
+        try:
+            start(node, binary)
+            wait_for("the notification to be sent", lambda: not node.get(f"{EXPIRING}/alerts/unsent").get("unsent"))
+            stop_flushed(node, binary)
+        finally:
+            node.kill()
+    save_archive(directory, out / "upgraded.tar.gz")
+
+
+RECORDINGS = {"node": record_node, "deletion": record_deletion, "cluster": record_cluster, "upgraded": record_upgraded}
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("recording", choices=RECORDINGS)
     parser.add_argument("binary", type=Path, help="the released campanile binary")
-    parser.add_argument("out", type=Path, help="the release's directory, which has its packages already")
+    parser.add_argument("out", type=Path, help="the release's directory")
     arguments = parser.parse_args()
     try:
         with tempfile.TemporaryDirectory() as scratch:
-            record_release(arguments.binary.resolve(), arguments.out.resolve(), Path(scratch))
+            RECORDINGS[arguments.recording](arguments.binary.resolve(), arguments.out.resolve(), Path(scratch))
     except Failure as failure:
         print(f"error: {failure}", file=sys.stderr)
         return 1

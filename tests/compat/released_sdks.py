@@ -1,4 +1,4 @@
-"""Finds the SDKs of a release or of this build, and leaves durable functions of one for another to finish."""
+"""Finds the SDKs of the last release or of this build, and leaves durable functions of one for another to finish."""
 
 import shutil
 import subprocess
@@ -10,13 +10,13 @@ from pathlib import Path
 
 from clients import (
     COMPAT,
+    RELEASE,
     execute,
     install_npm_package,
     install_python_package,
-    npm_tarball,
+    released_package,
     unpack,
     variables_for,
-    wheel,
 )
 from support.harness import DEADLINE_SECONDS, ROOT, environment, expect
 from support.javascript import typescript_sdk
@@ -25,26 +25,26 @@ from unfinished import expect_equal
 from unfinished_18 import Worker
 
 CURRENT = "current"
-"""Stands for this build wherever a release is named."""
+RELEASED = "released"
+"""The two clients: the SDKs of this build, and those of the last release."""
 LANGUAGES = ("python", "typescript", "go")
 
 
 def python_package(client: str) -> Path:
-    return ROOT / "sdk/python/src" if client == CURRENT else wheel(COMPAT / client)
+    return ROOT / "sdk/python/src" if client == CURRENT else released_package("python/*.whl")
 
 
 def npm_package(client: str) -> Path:
-    return typescript_sdk() if client == CURRENT else npm_tarball(COMPAT / client)
+    return typescript_sdk() if client == CURRENT else released_package("typescript/*.tgz")
 
 
-def create_go_project(release: str, client: str, project: Path) -> None:
-    """Copies the Go programs of `release` to `project`, with the SDK of `client`."""
-    shutil.copytree(COMPAT / release / "go", project, dirs_exist_ok=True)
+def create_go_project(client: str, project: Path) -> None:
+    """Copies the released Go program to `project`, with the SDK of `client`."""
+    shutil.copytree(RELEASE / "go", project, dirs_exist_ok=True)
     if client == CURRENT:
         (project / "campanile").symlink_to(ROOT / "sdk/go")
     else:
-        [source] = (COMPAT / client).glob("go/*.tar.gz")
-        unpack(source, project)
+        unpack(released_package("go/*.tar.gz"), project)
 
 
 @dataclass(frozen=True)
@@ -64,7 +64,8 @@ def orders_program(language: str, client: str, project: Path) -> Program:
     if language == "typescript":
         install_npm_package(npm_package(client), project)
         return Program(["node", shutil.copy(release / "typescript/orders.mjs", project)], {})
-    create_go_project(release.name, client, project)
+    create_go_project(client, project)
+    shutil.copytree(release / "go/orders", project / "orders")
     execute("go", "build", "-o", "program", "./orders", cwd=project, **go_environment())
     return Program([project / "program"], {})
 

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from clients import COMPAT, unpack
+from cluster import FLOOR, Cluster, recorded_cluster
 from deployed import DjangoProject, Imported, ImportedMachines, Synced, python_shop, typescript_shop
-from released_sdks import CURRENT, Orders, npm_package, orders_program, python_package
+from released_sdks import CURRENT, RELEASED, Orders, npm_package, orders_program, python_package
 from support.harness import (
     BINARY,
     DEADLINE_SECONDS,
@@ -33,6 +34,8 @@ from support.shifted_clock import shifted_clock
 from unfinished import Delayed, Namespace, Waiting
 from unfinished_17 import DelayedJobs, DerivedIds, Jobs, ShortLived, Workflows
 from unfinished_18 import DelayedFunctions, FailedPart, Functions, Machines, Recovery, ShortLivedMachines
+from unfinished_19 import Deletion, Failures, Messages
+from unfinished_cluster import Acknowledged, Overdue
 from unfinished_source import Source
 
 
@@ -43,6 +46,13 @@ def restricted(answer: Json, recorded: Json) -> Json:
     if isinstance(answer, list) and isinstance(recorded, list) and len(answer) == len(recorded):
         return [restricted(*pair) for pair in zip(answer, recorded, strict=True)]
     return answer
+
+
+def compare(node: Node, answers: Sequence[Json]) -> None:
+    assert answers
+    for expected in answers:
+        status, body = node.send("GET", expected["path"])
+        assert {"path": expected["path"], "status": status, "body": restricted(body, expected["body"])} == expected
 
 
 class Recording:
@@ -60,6 +70,8 @@ class Recording:
         self.recorded = json.loads((COMPAT / f"{answers}.json").read_text())
         # Both have the same work. They are stored differently only after a kill.
         self.copies = ("flushed", "logged") if archive.endswith("killed") else ("flushed",)
+        # The release that upgraded an archive has sent its notification.
+        self.unsent = [] if archive.endswith("upgraded") else [("unsent", "firing")]
         # The first release had no keys or tokens.
         self.token = self.recorded.get("token") or create_keys(BINARY, self.directory)
         self.arguments = self.recorded.get("serve", ["--node", "1", "--data", "data", *KEY_ARGUMENTS, *self.cluster])
@@ -105,17 +117,11 @@ class Recording:
     def open(self, *, has_logs: bool = True) -> Node:
         """Upgrades the data, and compares the node's responses with the recorded ones."""
         node = self.upgrade()
-        self.compare(node, [one for one in self.recorded["answers"] if has_logs or not one["path"].endswith("/logs")])
+        compare(node, [one for one in self.recorded["answers"] if has_logs or not one["path"].endswith("/logs")])
         printed = node.trigger(DEFAULT, "print-secret")
         node.wait_for_run(DEFAULT, printed, "succeeded")
         assert "***" in str(node.get(f"{DEFAULT}/runs/{printed}/logs"))
         return node
-
-    def compare(self, node: Node, answers: Sequence[Json]) -> None:
-        assert answers
-        for expected in answers:
-            status, body = node.send("GET", expected["path"])
-            assert {"path": expected["path"], "status": status, "body": restricted(body, expected["body"])} == expected
 
 
 @contextmanager
@@ -153,7 +159,7 @@ def finish_level_16(recording: Recording, node: Node) -> None:
     assert expiring.work("abandoned", 1)["attempt"] == 2
     expiring.expect_end(expiring.only_run("abandoned"), 1)
     wait_for("the notification to be sent", lambda: not expiring.get("alerts/unsent").get("unsent"))
-    assert [(one.body["alert"], one.body["status"]) for one in recording.proxy.requests] == [("unsent", "firing")]
+    assert [(one.body["alert"], one.body["status"]) for one in recording.proxy.requests] == recording.unsent
 
 
 class Level17:
@@ -249,8 +255,8 @@ def finish_orders(recording: Recording, language: str, client: str, project: Pat
     assert orders.finish(orders_program(language, client, project)) == recording.recorded["step_keys"][language]
 
 
-class TestE1d1429(Level17):
-    release = "e1d1429"
+class Level18(Level17):
+    """The tests of every release from level 18 on."""
 
     def finish(self, recording: Recording, node: Node) -> None:
         for name in recording.copies:
@@ -286,11 +292,76 @@ class TestE1d1429(Level17):
 
     @each_language
     def test_the_released_sdk_finishes_its_functions(self, restored: Recording, language: str, tmp_path: Path) -> None:
-        finish_orders(restored, language, self.release, tmp_path)
+        finish_orders(restored, language, RELEASED, tmp_path)
+
+
+class TestB0a176d(Level18):
+    release = "b0a176d"
+
+    def finish(self, recording: Recording, node: Node) -> None:
+        for name in recording.copies:
+            Messages(node, f"{name}-messages").finish()
+            Failures(node, f"{name}-failures").finish()
+        super().finish(recording, node)
+
+    def test_an_interrupted_deletion_ends(self, recording: Recording) -> None:
+        recording.unpack("b0a176d/deletion", "b0a176d/deletion")
+        Deletion(recording.upgrade(), "deletion").finish()
+
+
+class TestE1d1429(Level18):
+    release = "e1d1429"
+
+
+class TestKilledCluster:
+    """Three nodes of e1d1429. Node 3 lacks acknowledged writes, and only the leader, node 1, has the last write."""
+
+    def recorded(self, field: str) -> Json:
+        return json.loads((COMPAT / "e1d1429/cluster.json").read_text())[field]
+
+    @pytest.fixture
+    def proxy(self) -> Iterator[Inbox]:
+        with inbox() as proxy:
+            yield proxy
+
+    @pytest.fixture
+    def cluster(self, proxy: Inbox, tmp_path: Path) -> Iterator[Cluster]:
+        unpack(COMPAT / "e1d1429/cluster.tar.gz", tmp_path)
+        with recorded_cluster(tmp_path, self.recorded("token"), proxy.url) as cluster:
+            yield cluster
+
+    def finish(self, cluster: Cluster) -> None:
+        for node in cluster.running().values():
+            compare(node, self.recorded("answers"))
+        Acknowledged(cluster.nodes[3], "acknowledged").finish()
+        Overdue(cluster.nodes[3], "overdue").finish()
+        cluster.compare_digests()
+
+    def test_all_nodes_start(self, cluster: Cluster, proxy: Inbox) -> None:
+        cluster.start(BINARY)
+        cluster.wait_for_level(highest_level(BINARY))
+        self.finish(cluster)
+        assert [request.body for request in proxy.requests] == ["overdue"]
+
+    def test_a_majority_starts_without_the_old_leader(self, cluster: Cluster, proxy: Inbox) -> None:
+        cluster.start(BINARY, [2, 3])
+        self.finish(cluster)
+        cluster.expect_level(FLOOR)
+
+        cluster.start(BINARY, [1])
+        cluster.wait_for_level(highest_level(BINARY))
+        cluster.compare_digests()
+        assert cluster.nodes[1].send("GET", "/v1/namespaces/unacknowledged")[0] == 404
+        assert [request.body for request in proxy.requests] == ["overdue"]
 
 
 class Test2f2ea2f(Level17):
     release = "2f2ea2f"
+
+    def test_the_work_ends_after_two_upgrades(self, recording: Recording) -> None:
+        """b0a176d has opened this directory, and raised its level. The live runs began at level 17."""
+        self.unpack(recording, "upgraded")
+        self.finish(recording, recording.open())
 
 
 @pytest.mark.short
@@ -352,7 +423,7 @@ class Test60dc9e7:
 
         recording.restore("data", "--hold")
         node = recording.serve()
-        recording.compare(node, recording.recorded["answers"])
+        compare(node, recording.recorded["answers"])
         assert node.get(f"{DEFAULT}/tasks/versions/versions/3")["payload"] == {"version": 3}
 
         # Its receiver no longer exists.
@@ -374,6 +445,6 @@ class Test60dc9e7:
         recording.unpack("60dc9e7/idempotent", "60dc9e7/idempotent")
         recording.restore("data")
         node = recording.serve()
-        request, answer = recording.recorded["request"], recording.recorded["answer"]
-        assert restricted(node.call(**request), answer) == answer
+        answer = recording.recorded["answer"]
+        assert restricted(node.call(**recording.recorded["request"]), answer) == answer
         assert len(node.items(f"{DEFAULT}/tasks")) == 1

@@ -9,6 +9,8 @@ from unfinished_17 import undoable
 
 TIMED_OUT = {"result": "fail", "error": "no answer", "retry": "timed_out"}
 ONCE = {"max_attempts": 1}
+SHORT_LEASE = "30s"
+"""For a worker that never returns. Within an hour after a timeout, a new leader waits one lease for the result."""
 
 
 def work_id(run: Json) -> str:
@@ -26,6 +28,11 @@ class Worker(Namespace):
             f"a run in {name}", lambda: self.call("POST", "claims", {**claim, "claim_id": unique()})["runs"]
         )
         return runs[0]
+
+    def abandon(self, name: str) -> None:
+        """Begins the next run of a queue, and never reports its result."""
+        claimed = self.claim_as("gone", name, confirm=True, lease=SHORT_LEASE)
+        expect(claimed["confirmed"], "the claim has not confirmed its run")
 
     def complete(self, worker: str, claimed: Json, **result: Json) -> None:
         self.node.complete(self.path, worker, [{"run": claimed["run"], "token": claimed["token"]}], result)
@@ -375,7 +382,7 @@ class DelayedFunctions(Worker):
 
         self.put("confirmed", queue("confirmed"), timeout=delay, retry={"initial": "100ms"})
         self.submit("confirmed", 1)
-        expect(self.claim_as("gone", "confirmed", confirm=True)["confirmed"], "the claim has not confirmed its run")
+        self.abandon("confirmed")
 
     def finish(self) -> None:
         attempt = Attempt(self, "nap")

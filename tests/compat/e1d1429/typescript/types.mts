@@ -1,9 +1,0 @@
-// Compiles only while the SDK exports every type that release 0.5 added.
-import type { Schemas as S } from 'campanile';
-
-export type Released = [
-  S.Absence, S.AbsentWorker, S.AbsentWorkers, S.AttemptStart, S.CalledBy, S.ClaimedJournal, S.Durable, S.GivenUp,
-  S.LeftOut, S.MachineReport, S.MachineRun, S.MachineStatus, S.MachineView, S.PageTaskStorage, S.PlannedStep,
-  S.PurgedRuns, S.RetryPlan, S.RunSteps, S.RunStepsResult, S.SettleRequest, S.SignalWait, S.StaleResult, S.StepReport,
-  S.StepsRequest, S.StepsResponse, S.TaskStorage, S.UnsettledWork,
-];
