@@ -17,7 +17,7 @@ pub struct ClusterId(pub u128);
 const FORMED_AT_16: u32 = 0x7a66_ed16;
 
 impl ClusterId {
-    /// Generates an id. `level` is the highest feature level that all initial nodes support: older builds send no tag.
+    /// Generates an id. `level` is the highest feature level that all initial nodes support.
     pub fn generate(level: Level) -> Self {
         let random: u128 = seam::rng().random();
         let above_16 = level.0.checked_sub(Level::V16.0);

@@ -32,7 +32,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use campanile_model::codec::Trailing;
-use campanile_model::{Level, NodeId, Timestamp};
+use campanile_model::{NodeId, Timestamp};
 use campanile_seam::{Clock, granted, planted};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
@@ -134,7 +134,7 @@ pub struct Deps {
 
 impl Heartbeats {
     pub fn new(deps: Deps) -> Self {
-        let is_behind = catch_up::may_be_far_behind(deps.applied_until, deps.clock.now());
+        let is_behind = !deps.levels.is_served() || catch_up::may_be_far_behind(deps.applied_until, deps.clock.now());
         let inner = Inner {
             origin: deps.clock.instant(),
             cluster_clock: deps.clock.correctable(),
@@ -512,7 +512,7 @@ impl Inner {
         let number = self.heartbeats_sent.fetch_add(1, Ordering::Relaxed) + 1;
         let draining = *self.draining.borrow() || *self.is_behind.borrow();
         let (max_level, capacity) = (self.levels.newest(), *self.capacity.borrow());
-        let sends_capacity = capacity != Capacity::default() && self.levels.current() >= Level::BASELINE;
+        let sends_capacity = capacity != Capacity::default();
         let capacity = Trailing(sends_capacity.then(|| Box::new(capacity)));
         let message = HeartbeatRequest {
             node: self.node,

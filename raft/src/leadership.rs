@@ -10,6 +10,7 @@ use openraft::vote::RaftLeaderId;
 use tokio::sync::watch;
 
 use crate::config::Timing;
+use crate::levels::Levels;
 use crate::state_machine::{Position, Raft};
 use crate::types::term_of;
 
@@ -24,6 +25,8 @@ pub struct Leadership {
     /// This node leads.
     pub is_leader: bool,
     /// This node leads and has applied its term's first entry, hence everything committed before its term.
+    pub has_caught_up: bool,
+    /// It has caught up, and the cluster is at a level that this build serves.
     pub ready: bool,
 }
 
@@ -38,7 +41,12 @@ pub fn address_of(raft: &Raft, node: NodeId) -> Option<String> {
 ///
 /// Also switches openraft's ticker, which drives elections and heartbeats about eighty times a second. A leader that is
 /// the only member needs neither, so the ticker is off until another member is in its log or it stops leading.
-pub async fn run(raft: Raft, mut position: watch::Receiver<Position>, leadership: watch::Sender<Leadership>) {
+pub async fn run(
+    raft: Raft,
+    mut position: watch::Receiver<Position>,
+    levels: Levels,
+    leadership: watch::Sender<Leadership>,
+) {
     let mut metrics = raft.server_metrics();
     loop {
         let now = {
@@ -48,11 +56,13 @@ pub async fn run(raft: Raft, mut position: watch::Receiver<Position>, leadership
             let is_leader = metrics.state == ServerState::Leader;
             let is_only_member = metrics.membership_config.nodes().all(|(id, _)| *id == metrics.id);
             raft.runtime_config().tick(!(is_leader && is_only_member));
+            let has_caught_up = is_leader && position.applied.as_ref().is_some_and(|applied| term_of(applied) == term);
             Leadership {
                 leader: metrics.current_leader.map(NodeId),
                 term,
                 is_leader,
-                ready: is_leader && position.applied.as_ref().is_some_and(|applied| term_of(applied) == term),
+                has_caught_up,
+                ready: has_caught_up && levels.is_served(),
             }
         };
         leadership.send_if_modified(|current| std::mem::replace(current, now) != now);

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use campanile_model::Level;
+use campanile_model::{Command, Level};
 
 /// The level that this node writes at, and the newest that it supports. Clones share the state.
 #[derive(Clone, Debug)]
@@ -35,6 +35,24 @@ impl Levels {
         Level(self.current.load(Ordering::Acquire))
     }
 
+    /// Returns whether this build serves at the current level. Until it does, it only votes and applies entries.
+    pub fn is_served(&self) -> bool {
+        self.current() >= Level::OLDEST_SERVED
+    }
+
+    /// Tells an operator what a node with the data of an old release waits for.
+    pub fn why_data_waits(&self) -> Option<String> {
+        let level = self.current();
+        let oldest = Level::OLDEST_SERVED;
+        // An empty state has the first level.
+        (level > Level::FIRST && level < oldest).then(|| {
+            format!(
+                "the data has feature level {level}, and this build serves from level {oldest} on; it refuses nodes \
+                 that support less, so stop all nodes and start this build on each, which raises the level for good"
+            )
+        })
+    }
+
     pub fn newest(&self) -> Level {
         self.newest
     }
@@ -45,9 +63,15 @@ impl Levels {
         if cluster > self.newest { Err(TooNew { cluster, newest: self.newest }) } else { Ok(()) }
     }
 
+    /// Returns the levels to offer to peers. Builds that cannot reach a served level have none of them.
     pub fn range(&self) -> LevelRange {
-        LevelRange { from: self.current(), to: self.newest }
+        LevelRange { from: self.current().max(Level::OLDEST_SERVED), to: self.newest }
     }
+}
+
+/// Returns the commands that take a cluster from one level to another.
+pub fn raises(from: Level, to: Level) -> Vec<Command> {
+    (from.next().0..=to.0).map(|to| Command::RaiseLevel { to: Level(to) }).collect()
 }
 
 /// The levels that a node can use with its peers. Text form, sent with every call: `1-2`.
@@ -92,6 +116,15 @@ mod tests {
         assert!(!range("1-1").overlaps(range("2-2")));
         assert_eq!(range("1-2").to_string(), "1-2");
         assert!("2".parse::<LevelRange>().is_err());
+    }
+
+    #[test]
+    fn old_data_shares_a_level_only_with_builds_that_can_raise_it() {
+        let levels = Levels::new(Level::NEWEST);
+        levels.update(Level::V17).unwrap();
+        assert!(!levels.is_served());
+        assert!(!levels.range().overlaps(LevelRange { from: Level::V17, to: Level::V18 }));
+        assert!(levels.range().overlaps(LevelRange { from: Level::V17, to: Level::OLDEST_SERVED }));
     }
 
     #[test]

@@ -59,7 +59,7 @@ pub use config::{Limits, ReplicaConfig, SnapshotPolicy, Timing};
 pub use effects::{Cursor, EffectEvent, EffectStream};
 pub use error::{Damage, MembershipError, ProposeError, ReadError, StartError};
 pub use leadership::Leadership;
-pub use levels::Levels;
+pub use levels::{Levels, raises};
 pub use liveness::PeerStatus;
 pub use network::client::Transfer;
 #[cfg(madsim)]

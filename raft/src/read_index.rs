@@ -16,6 +16,7 @@ use crate::encoding::StoredLogId;
 use crate::error::ReadError;
 use crate::leaderless::LeaderlessTimer;
 use crate::leadership::{Leadership, address_of};
+use crate::levels::Levels;
 use crate::metrics::Metrics;
 use crate::network::client::{Peers, Traffic};
 use crate::network::wire::{self, ReadIndexResponse};
@@ -46,6 +47,7 @@ pub struct Deps {
     pub peers: Peers,
     pub leadership: watch::Receiver<Leadership>,
     pub position: watch::Receiver<Position>,
+    pub levels: Levels,
     pub clock: Clock,
     pub leaderless: LeaderlessTimer,
     pub metrics: Arc<Metrics>,
@@ -60,11 +62,11 @@ impl Reads {
         Self { inner, waiting }
     }
 
-    /// Waits until this node's state is current.
+    /// Waits until this node's state is current, and at a level that this build serves.
     pub async fn barrier(&self) -> Result<(), ReadError> {
         let at = self.round().await?;
         let mut position = self.inner.position.clone();
-        let applied = position.wait_for(|position| position.applied.is_some() && position.index() >= at.index);
+        let applied = position.wait_for(|position| position.index() >= at.index && self.inner.levels.is_served());
         match seam::timeout(APPLY_TIMEOUT, applied).await {
             Some(Ok(_)) => {
                 self.inner.metrics.reads.add(1);

@@ -132,6 +132,10 @@ impl Replica {
         // A failed start ends the components that are already running. That is not their failure.
         let identity = identity.inspect_err(|_| supervisor.begin_shutdown())?;
 
+        if let Some(why) = levels.why_data_waits() {
+            tracing::warn!("{why}");
+        }
+
         let publisher = Publisher::new(metrics.clone());
         let machine =
             StateMachine::start(store.clone(), levels.clone(), publisher.clone(), metrics.clone(), supervisor.clone());
@@ -145,11 +149,13 @@ impl Replica {
         let (stop, stopping) = watch::channel(false);
         let (running_sender, running) = watch::channel(());
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
-        supervisor.start("leadership", leadership::run(raft.clone(), position.clone(), leadership_sender));
+        supervisor
+            .start("leadership", leadership::run(raft.clone(), position.clone(), levels.clone(), leadership_sender));
         let remeasure = config.timing.beat * heartbeat::REMEASURE_INTERVALS;
         let clock_guard = ClockGuard::new(clock.clone(), config.max_clock_skew, remeasure);
         let leaderless = LeaderlessTimer::new(clock.clone(), config.timing.election_max);
         let deps = proposer::Deps {
+            identity: identity.clone(),
             raft: raft.clone(),
             store: store.clone(),
             prepare,
@@ -171,6 +177,7 @@ impl Replica {
             peers: peers.clone(),
             leadership: leadership.clone(),
             position: position.clone(),
+            levels: levels.clone(),
             clock: clock.clone(),
             leaderless: leaderless.clone(),
             metrics: metrics.clone(),

@@ -17,6 +17,7 @@ use crate::cluster_id::ClusterId;
 use crate::encoding::{AppliedMeta, StoredMembers};
 use crate::error::StartError;
 use crate::identity;
+use crate::levels::raises;
 use crate::log_store::offline::{self, StoppedLog};
 use crate::types::{PeerNode, log_id};
 
@@ -133,7 +134,6 @@ fn open_state(disk: Arc<dyn Disk>) -> Result<Store, RestoreError> {
 /// A restored cluster.
 pub struct Begun {
     pub cluster: ClusterId,
-    pub level: Level,
     pub tasks: u64,
     /// Describes the tasks that write backups.
     pub backup_tasks: Vec<String>,
@@ -149,14 +149,13 @@ pub fn begin_cluster(
 ) -> Result<Begun, RestoreError> {
     let store = open_state(disk.clone())?;
     let Options { members, hold, catch_up, .. } = options.clone();
+    let source_level = store.level();
     let hold = hold || source.loss.is_some();
     let (repaired, clock) = repair(&store, source, options)?;
-    let level =
-        store.level().max(if hold || catch_up.is_some() { Rule::RestoreEntry.since() } else { Level::BASELINE });
-    let restore = (level.has(Rule::RestoreEntry))
-        .then(|| Command::ClusterStep(Box::new(ClusterStep::Restore { hold, catch_up })));
-    let entry = Entry { time: store.view().time(), commands: raises(&store, level).chain(restore).collect() };
-
+    let level = store.level().max(Level::OLDEST_SERVED);
+    let mut commands = raises(store.level(), level);
+    commands.push(Command::ClusterStep(Box::new(ClusterStep::Restore { hold, catch_up })));
+    let entry = Entry { time: store.view().time(), commands };
     let last = log_id(1, repaired + 1);
     let voters = vec![members.keys().map(|id| id.0).collect::<BTreeSet<_>>()];
     // Each node reports its API address when it starts.
@@ -170,7 +169,7 @@ pub fn begin_cluster(
 
     let mut seed = Vec::new();
     codec::encode_body(&(source.index, entry.time, &options.members, hold, catch_up), &mut seed);
-    if clock.is_some() || source.loss.is_some() {
+    if clock.is_some() || source.loss.is_some() || source_level < level {
         // These also depend on the build, and on where the source is damaged.
         seed.extend(store.view().digest()?.to_string().bytes());
     }
@@ -181,18 +180,12 @@ pub fn begin_cluster(
     let view = store.view();
     let describe = |task: TaskState| format!("task {:?} of namespace {}", task.display_name(), task.namespace);
     let mut backup_tasks: Vec<String> = view.backup_tasks()?.into_iter().map(describe).collect();
-    // Below level 17 such tasks are not listed, but their namespaces have the queue.
-    for (namespace, queue, _) in view.first_queues(usize::MAX)? {
-        backup_tasks.extend(
-            (queue == BACKUP_QUEUE && !level.has(Rule::BackupTasks))
-                .then(|| format!("a task of namespace {namespace}")),
-        );
+    // Old data does not list such tasks, but their namespaces have the queue.
+    if !source_level.has(Rule::BackupTasks) {
+        let queues = view.first_queues(usize::MAX)?.into_iter().filter(|(_, queue, _)| queue == BACKUP_QUEUE);
+        backup_tasks.extend(queues.map(|(namespace, ..)| format!("a task of namespace {namespace}")));
     }
-    Ok(Begun { cluster, level, tasks: view.counts()?.tasks, backup_tasks, clock })
-}
-
-fn raises(store: &Store, level: Level) -> impl Iterator<Item = Command> {
-    (store.level().0 + 1..=level.0).map(|to| Command::RaiseLevel { to: Level(to) })
+    Ok(Begun { cluster, tasks: view.counts()?.tasks, backup_tasks, clock })
 }
 
 /// Sets log time back and finishes a salvage, as far as they were asked for. Returns the last log index that is used.
@@ -208,7 +201,7 @@ fn repair(
             return Err(RestoreError::NotAhead(time));
         }
         let mut applier = store.applier();
-        applier.apply(index, &Entry { time, commands: raises(store, Rule::ClockRepair.since()).collect() })?;
+        applier.apply(index, &Entry { time, commands: raises(store.level(), Level::OLDEST_SERVED) })?;
         applier.commit(index, &[])?;
     }
     let mut repair = Repair::new(store, index);

@@ -8,7 +8,7 @@
 //! 4. Which members are reachable while there is no leader.
 //!
 //! All members are asked at the start, before this node serves any call. Later the leader is asked periodically, or all
-//! members while no leader responds. An older build refuses the call, and gives no information.
+//! members while no leader responds.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

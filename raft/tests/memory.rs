@@ -51,7 +51,7 @@ async fn the_log_tail_is_cached_encoded_and_freed_when_idle() {
     let replica = Replica::start(config, disk, Arc::new(PrepareManual), Clock::system()).await.unwrap();
     let mut leadership = replica.leadership();
     leadership.wait_for(|now| now.ready).await.unwrap();
-    common::raise_level(&replica).await;
+    common::wait_leadership(&replica, |now| now.ready).await;
     // Trigger lazy allocations before counting begins.
     replica.propose(Lane::Api, vec![put("first")]).await.unwrap();
 

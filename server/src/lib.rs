@@ -98,7 +98,7 @@ pub fn read_definition(
 
 /// Redacts a definition's secrets, as API responses do.
 pub fn hide_secrets(spec: &mut campanile_model::TaskSpec) {
-    redact::redact(spec, campanile_model::Level::NEWEST);
+    redact::redact(spec);
 }
 
 /// Returns the seed for a task's jitter and for `~` in its cron expressions. It depends only on the task's name.

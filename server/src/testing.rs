@@ -75,33 +75,23 @@ pub struct OneNode {
 impl OneNode {
     /// Starts a leader at the newest feature level that owns all shards.
     pub async fn start() -> Self {
-        Self::start_at(Level::NEWEST).await
-    }
-
-    /// Like [`Self::start`], but at the given feature level.
-    pub async fn start_at(level: Level) -> Self {
-        let node = Self::at_level(level).await;
+        let node = Self::unregistered().await;
         node.write(Command::NodeUp { node: NodeId(1), incarnation: 1, shards: Vec::new() }).await;
         node
     }
 
     /// Starts a leader that is not registered yet, so no shard has an owner.
     pub async fn unregistered() -> Self {
-        Self::at_level(Level::NEWEST).await
-    }
-
-    /// Like [`Self::unregistered`], but at the given feature level.
-    pub async fn at_level(level: Level) -> Self {
         // Allow any clock skew, so that shifts are never distrusted.
-        Self::with(level, Clock::fixed(at(0)), Duration::from_secs(1 << 40)).await
+        Self::with(Clock::fixed(at(0)), Duration::from_secs(1 << 40)).await
     }
 
     /// Like [`Self::unregistered`], but with a running clock, which the node distrusts for a while after a shift.
     pub async fn with_clock_guard() -> Self {
-        Self::with(Level::NEWEST, Clock::system(), Duration::from_millis(500)).await
+        Self::with(Clock::system(), Duration::from_millis(500)).await
     }
 
-    async fn with(level: Level, clock: Clock, max_clock_skew: Duration) -> Self {
+    async fn with(clock: Clock, max_clock_skew: Duration) -> Self {
         let plans = Arc::new(PlanCache::default());
         let peer = "127.0.0.1:0".to_owned();
         let mut config = ReplicaConfig::new(NodeId(1), [(NodeId(1), peer.clone())].into(), peer, String::new());
@@ -112,10 +102,7 @@ impl OneNode {
             Replica::start(config, disk, Arc::new(preparer), clock.clone()).await.expect("the replica starts");
         let mut leadership = replica.leadership();
         leadership.wait_for(|now| now.ready).await.expect("the node becomes leader");
-        let node = Self { replica, clock, plans };
-        let raise = (Level::FIRST.0 + 1..=level.0).map(|to| Command::RaiseLevel { to: Level(to) });
-        node.replica.propose(Lane::Api, raise.collect()).await.expect("the level is raised");
-        node
+        Self { replica, clock, plans }
     }
 
     pub async fn write(&self, command: Command) -> Reply {
@@ -160,5 +147,21 @@ impl OneNode {
 
     pub async fn stop(self) {
         self.replica.shutdown().await;
+    }
+}
+
+/// Asserts that a page has this text between `<!-- MARKER -->` and `<!-- end -->`. With `UPDATE_DOCS`, writes it there.
+pub fn check_generated(path: &str, marker: &str, text: &str) {
+    let path = format!("{}/../{path}", env!("CARGO_MANIFEST_DIR"));
+    let page = std::fs::read_to_string(&path).expect("the page can be read");
+    let begin = format!("<!-- {marker} -->\n");
+    let end = "\n<!-- end -->";
+    let (before, rest) = page.split_once(&begin).expect("the page has the start marker");
+    let (_, after) = rest.split_once(end).expect("the page has the end marker");
+    let expected = format!("{before}{begin}{text}{end}{after}");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(path, &expected).expect("the page can be written");
+    } else {
+        assert_eq!(page, expected, "run with UPDATE_DOCS=1 to regenerate the page");
     }
 }

@@ -9,11 +9,11 @@ impl ServeConfig {
     /// Checks ranges, and settings that contradict each other.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         ensure(self.node.0 > 0, "node", "must be positive")?;
-        let levels = Level::BASELINE..=Level::NEWEST;
+        let oldest = Level::OLDEST_SERVED;
+        let levels = oldest..=Level::NEWEST;
         let supported = format!(
-            "must be between {} and {}; if a cluster is held below that, first restart its nodes of release 0.2 \
-             without --max-level",
-            Level::BASELINE,
+            "must be between {oldest} and {}; this build raises a lower level to {oldest} for good, so stop all nodes \
+             and copy their data directories if you may want to go back",
             Level::NEWEST
         );
         ensure(levels.contains(&self.max_level), "max_level", &supported)?;

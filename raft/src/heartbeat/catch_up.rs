@@ -1,7 +1,7 @@
 //! Catching up after a start.
 //!
 //! A node must apply the entries that it lacks before it can deliver. These may be many if it is new, was down for
-//! long, or stopped while catching up. Until then its heartbeats ask for no shards, because runs due in them would have
+//! long, or stopped while catching up. Old data also waits for its level to rise. Until then its heartbeats ask for no shards, because runs due in them would have
 //! to wait. This is decided only at the start: a node that lags later keeps its shards as long as it receives the log.
 
 use std::sync::atomic::Ordering;

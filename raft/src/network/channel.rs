@@ -435,7 +435,7 @@ mod tests {
 
     /// Returns a channel from node 1 to node 2.
     fn channel(tls: Option<Tls>, address: String) -> Channel {
-        let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::FIRST), tls };
+        let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls };
         let identity =
             Identity::open(MemDisk::new().attach(), NodeId(1), build, DiskContents { log: None, state: false })
                 .unwrap();

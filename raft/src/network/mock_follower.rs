@@ -74,6 +74,6 @@ pub async fn start() -> (String, mpsc::UnboundedReceiver<Call>) {
 
 /// Returns the identity of node 1, the leader.
 pub fn leader() -> Identity {
-    let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::FIRST), tls: None };
+    let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls: None };
     Identity::open(MemDisk::new().attach(), NodeId(1), build, DiskContents { log: None, state: false }).unwrap()
 }

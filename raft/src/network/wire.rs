@@ -17,9 +17,9 @@ pub const HEADER_PARTITION: &str = "campanile-partition";
 pub const HEADER_CLUSTER: &str = "campanile-cluster";
 pub const HEADER_FROM: &str = "campanile-from";
 pub const HEADER_TO: &str = "campanile-to";
-/// Whether the node's API requires authentication. Sent with every successful response, except by older builds.
+/// Whether the node's API requires authentication. Sent with every successful response.
 pub const HEADER_AUTH_ENABLED: &str = "campanile-asks-callers";
-/// The id of the responding node's cluster, if that has replaced the caller's. Older builds ignore it.
+/// The id of the responding node's cluster, if that has replaced the caller's.
 pub const HEADER_REPLACED_BY: &str = "campanile-replaced-by";
 
 /// A kind of call: its path, its size limits, and whether nodes outside the cluster may make and serve it.
@@ -53,23 +53,21 @@ pub const MEMBERS: Call = call("/peer/members", SMALL, SMALL);
 pub const HELLO: Call = Call { outside_cluster: true, ..call("/peer/hello", SMALL, SMALL) };
 pub const BOOTSTRAP: Call = Call { outside_cluster: true, ..call("/peer/found", SMALL, SMALL) };
 
-/// Older builds do not know this call, and refuse it.
 pub const SELF_CHECK: Call = call("/peer/standing", SMALL, SMALL);
-/// Older builds refuse this call too. The retained output of a command fits the response limit, even if it was written
+/// The retained output of a command fits the response limit, even if it was written
 /// byte by byte.
 pub const RUN_QUERY: Call = call("/peer/about-run", SMALL, PROPOSAL);
 
-/// Older builds refuse this call too.
 pub const LOAD: Call = call("/peer/load", SMALL, PROPOSAL);
 
-/// Waits briefly until the node has applied an entry. Made only from level 16.
+/// Waits briefly until the node has applied an entry.
 pub const APPLIED: Call = call("/peer/applied", SMALL, SMALL);
 
 /// Asks for a snapshot that includes an [`AppliedRequest`]'s entry. The response is a stream like the request of
-/// [`SNAPSHOT`]. Older builds refuse this call.
+/// [`SNAPSHOT`].
 pub const FETCH_SNAPSHOT: Call = call("/peer/fetch-snapshot", SMALL, 0);
 
-/// Ends a worker's claim that waits on the called node. Made only from level 19.
+/// Ends a worker's claim that waits on the called node.
 pub const END_CLAIM: Call = call("/peer/end-claim", SMALL, SMALL);
 
 /// The calls whose time is that of the link.
@@ -414,7 +412,7 @@ pub enum RunQuery {
     Output { from: u64, wait: Millis },
     /// What blocks the run's webhook from being sent.
     BlockedBy,
-    /// Like `Output`, for this attempt instead of the last one on that node. Since [`Level::V16`].
+    /// Like `Output`, for this attempt instead of the last one on that node.
     AttemptOutput { attempt: u32, from: u64, wait: Millis },
 }
 

@@ -1,7 +1,7 @@
 //! The single task that timestamps proposals and appends them to the log.
 //!
-//! It appends only while the node leads and has applied its term's first entry, and only under that term. Each
-//! timestamp is at least the previous one and the last applied one, so time never goes back along the log.
+//! It appends only while the node leads and has applied its term's first entry, and only under that term. Below a served
+//! level, it appends only the raise to that level. Each timestamp is at least the previous one and the last applied one, so time never goes back along the log.
 //!
 //! An entry wakes dozens of threads on three nodes, however small it is. So under many small proposals, those that
 //! arrive while an entry is in flight linger briefly and share the next entry, whatever their lanes.
@@ -10,8 +10,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use campanile_model::{Code, Command, Entry, Rejection, Reply, Timestamp, limits};
+use campanile_model::{Code, Command, Entry, Level, Rejection, Reply, Timestamp, limits};
 use campanile_seam::knob;
+use campanile_store::View;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -24,6 +25,7 @@ use super::lanes::{Job, Lane, Lanes, ProposeResponse};
 use super::write_window::{LARGE_ENTRY_WRITES, WriteWindow, applied_by_followers};
 use super::{Deps, Prepared};
 use crate::leadership::{CONFIRMATION_POLL_INTERVAL, awaits_confirmation};
+use crate::levels::raises;
 use crate::types::{Content, TypeConfig};
 
 /// The approximate maximum size of an entry that combines proposals.
@@ -54,6 +56,8 @@ const LOWEST_FIRST_EVERY: u64 = 8;
 /// How often a leader polls until its clock has been compared with others. That takes a few heartbeats after a start of
 /// the whole cluster, and no time otherwise.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a leader tries to raise the level to one that this build serves.
+const RAISE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An entry in flight, with the range of its replies that belongs to each job.
 struct InFlight {
@@ -156,7 +160,7 @@ impl Batcher {
                 self.lanes.take_all().into_iter().for_each(|job| job.refuse(ProposeResponse::NotLeader));
                 return None;
             }
-            if !leadership.ready {
+            if !leadership.has_caught_up {
                 // The term's first entry is in flight. The waiting jobs are taken once it is applied.
                 return None;
             }
@@ -166,6 +170,10 @@ impl Batcher {
             if !self.deps.clock_guard.is_trusted() {
                 self.lanes.take_all().into_iter().for_each(|job| job.refuse(ProposeResponse::ClockSkew));
                 return None;
+            }
+            if !leadership.ready {
+                self.raise_to_served_level(leadership.term).await;
+                return Some(RAISE_INTERVAL);
             }
             let waiting = self.lanes.waiting_bytes(SMALL_QUEUE_BYTES, LARGE_PROPOSAL_BYTES);
             if let Some(pause) = self.linger_time(waiting) {
@@ -180,6 +188,26 @@ impl Batcher {
             }
             self.propose(jobs, leadership.term).await;
         }
+    }
+
+    /// Appends the only entry that this build writes below a served level. It waits for no silent member, because every
+    /// node that has voted for this leader supports that level. A new cluster goes to the level of its founders.
+    async fn raise_to_served_level(&mut self, term: u64) {
+        let is_due = self.entries == 0 || self.deps.clock.instant() >= self.began + RAISE_INTERVAL;
+        if !is_due || !self.in_flight.is_empty() || self.deps.levels.is_served() {
+            return;
+        }
+        let initial = self.deps.identity.cluster().map(|cluster| cluster.initial_level());
+        let level = initial.unwrap_or(Level::FIRST).max(Level::OLDEST_SERVED);
+        tracing::info!(%level, "raising the cluster's feature level to one that this build serves");
+        let draft = Draft { commands: raises(self.deps.levels.current(), level), ..Draft::new() };
+        let time = self.next_timestamp(&self.deps.store.view());
+        self.append(draft, time, term).await;
+    }
+
+    fn next_timestamp(&mut self, view: &View) -> Timestamp {
+        self.last_timestamp = self.last_timestamp.max(view.time()).max(self.deps.clock.now());
+        self.last_timestamp
     }
 
     /// Returns how much longer a queue of `waiting` bytes lingers for more proposals. A single sequential caller never
@@ -211,8 +239,7 @@ impl Batcher {
 
     async fn propose(&mut self, jobs: Vec<Job>, term: u64) {
         let view = self.deps.store.view();
-        let time = self.last_timestamp.max(view.time()).max(self.deps.clock.now());
-        self.last_timestamp = time;
+        let time = self.next_timestamp(&view);
         let mut draft = Draft::new();
         for mut job in jobs {
             let mut prepared = match self.deps.prepare.prepare(&view, time, job.pending()) {
@@ -252,7 +279,7 @@ impl Batcher {
     }
 
     async fn append(&mut self, draft: Draft, time: Timestamp, term: u64) {
-        if draft.jobs.is_empty() {
+        if draft.commands.is_empty() {
             return;
         }
         let lanes = draft.lanes();

@@ -31,6 +31,7 @@ use tokio::sync::{oneshot, watch};
 use crate::clock_guard::ClockGuard;
 use crate::config::Limits;
 use crate::error::ProposeError;
+use crate::identity::Identity;
 use crate::leaderless::LeaderlessTimer;
 use crate::leadership::Leadership;
 use crate::levels::Levels;
@@ -114,6 +115,7 @@ impl Inner {
 /// The arguments of [`Proposer::start`].
 #[derive(Clone)]
 pub struct Deps {
+    pub identity: Identity,
     pub raft: Raft,
     pub store: campanile_store::Store,
     pub prepare: Arc<dyn Prepare>,
@@ -168,8 +170,27 @@ impl Proposer {
     /// rejected individually.
     pub async fn propose(&self, lane: Lane, mut commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
         self.inner.metrics.proposals.add(1);
+        self.wait_until_served().await?;
         let rejected = RejectedItems::extract(&mut commands, |command| self.inner.check_level(command))?;
         Ok(rejected.merge(self.propose_supported(lane, commands).await?))
+    }
+
+    /// Waits until a leader has raised the level to one that this build serves. A leader of the last release would
+    /// append a command that the level, and older members, do not know.
+    async fn wait_until_served(&self) -> Result<(), ProposeError> {
+        let inner = &self.inner;
+        let mut waited = Duration::ZERO;
+        while !inner.levels.is_served() {
+            if *inner.stopping.borrow() {
+                return Err(ProposeError::ShuttingDown);
+            }
+            if waited >= FIND_LEADER_TIMEOUT {
+                return Err(ProposeError::NoLeader);
+            }
+            inner.clock.sleep(RETRY_DELAY).await;
+            waited += RETRY_DELAY;
+        }
+        Ok(())
     }
 
     async fn propose_supported(&self, lane: Lane, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {

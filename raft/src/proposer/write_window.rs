@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use campanile_model::{NodeId, Rule};
+use campanile_model::NodeId;
 use futures::future::{BoxFuture, join_all};
 use openraft::async_runtime::WatchReceiver;
 
@@ -58,11 +58,9 @@ impl WriteWindow {
 pub fn applied_by_followers(deps: &Deps, index: u64) -> BoxFuture<'static, ()> {
     let matched = deps.raft.data_metrics().borrow_watched().replication.clone().unwrap_or_default();
     let leader = deps.leadership.borrow().leader;
-    // Nodes of the last release do not know the call.
-    let is_known = deps.levels.current().has(Rule::AppliedIndexCalls);
     let channels: Vec<_> = matched
         .into_iter()
-        .filter(|(_, matched)| is_known && matched.is_some_and(|id| id.index + MAX_LAG_ENTRIES >= index))
+        .filter(|(_, matched)| matched.is_some_and(|id| id.index + MAX_LAG_ENTRIES >= index))
         .map(|(node, _)| NodeId(node))
         .filter(|node| Some(*node) != leader)
         .filter_map(|node| Some(deps.peers.channel(node, &address_of(&deps.raft, node)?, Traffic::Output)))

@@ -193,7 +193,7 @@ async fn writing_the_identity_file_does_not_block_the_runtime() {
     let started = Replica::start(host.config, Arc::new(disk), Arc::new(PrepareManual), host.clock).await;
     let replica = started.unwrap_or_else(|error| panic!("the replica failed to start: {error}"));
     wait_leadership(&replica, |now| now.ready).await;
-    crate::common::raise_level(&replica).await;
+    crate::common::wait_leadership(&replica, |now| now.ready).await;
     let cluster = replica.cluster_id().unwrap().to_string();
     let writers = || -> Vec<ThreadId> {
         let written = written.lock().unwrap();
@@ -230,7 +230,7 @@ fn the_batcher_does_not_outlive_a_replica_that_is_dropped() {
         let started = Replica::start(host.config, host.disk.attach(), prepare, host.clock).await;
         let replica = started.unwrap_or_else(|error| panic!("the replica failed to start: {error}"));
         wait_leadership(&replica, |now| now.ready).await;
-        crate::common::raise_level(&replica).await;
+        crate::common::wait_leadership(&replica, |now| now.ready).await;
         put_on(&replica, "a").await;
     });
     drop(runtime);
@@ -248,7 +248,7 @@ async fn survives_write_error(kind: io::ErrorKind) {
     let started = Replica::start(host.config, Arc::new(disk), Arc::new(PrepareManual), host.clock).await;
     let replica = started.unwrap_or_else(|error| panic!("the replica failed to start: {error}"));
     wait_leadership(&replica, |now| now.ready).await;
-    crate::common::raise_level(&replica).await;
+    crate::common::wait_leadership(&replica, |now| now.ready).await;
     let cluster = replica.cluster_id().unwrap().to_string();
     let writes = || written.lock().unwrap().iter().filter(|(_, content)| content.contains(&cluster)).count();
     wait_until("the identity file records the cluster and the log", || writes() > 1).await;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use campanile_model::{
-    Command, HttpTarget, Level, NodeId, PreparedPut, PutMode, PutTask, Rejection, Reply, Target, TaskChange, TaskName,
+    Command, HttpTarget, NodeId, PreparedPut, PutMode, PutTask, Rejection, Reply, Target, TaskChange, TaskName,
     TaskSpec, TaskStatus, Timestamp,
 };
 use campanile_raft::{Lane, Leadership, Prepare, Prepared, Replica, ReplicaConfig};
@@ -151,8 +151,7 @@ impl Cluster {
         for host in cluster.hosts.values_mut() {
             host.start().await;
         }
-        raise_level(cluster.replica(cluster.leader().await)).await;
-        let is_raised = |(_, replica): (u64, &Replica)| replica.levels().current() == Level::BASELINE;
+        let is_raised = |(_, replica): (u64, &Replica)| replica.levels().is_served();
         wait_until("every node has applied the level", || cluster.running().all(is_raised)).await;
         cluster
     }
@@ -242,10 +241,4 @@ pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
         }
     };
     tokio::time::timeout(TIMEOUT, reached).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
-}
-
-/// Sets a new cluster's feature level, as the scheduler of a node does.
-pub async fn raise_level(leader: &Replica) {
-    let steps = (Level::FIRST.0 + 1..=Level::BASELINE.0).map(|to| Command::RaiseLevel { to: Level(to) });
-    leader.propose(Lane::Api, steps.collect()).await.unwrap();
 }

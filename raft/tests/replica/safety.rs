@@ -38,7 +38,7 @@ async fn mismatched_calls_are_refused_with_a_reason() {
     let headers = |levels, cluster, to| {
         [
             ("campanile-levels", levels),
-            ("campanile-partition", if levels == "1-19" { "4" } else { "0" }),
+            ("campanile-partition", if levels == "1-99" { "4" } else { "0" }),
             ("campanile-cluster", cluster),
             ("campanile-from", "9"),
             ("campanile-to", to),
@@ -46,23 +46,24 @@ async fn mismatched_calls_are_refused_with_a_reason() {
     };
     for (path, headers, status, word) in [
         ("/peer/vote", headers("90-99", ours.as_str(), "1"), 426, "feature levels"),
+        ("/peer/vote", headers("15-18", ours.as_str(), "1"), 426, "feature levels"),
         ("/peer/vote", headers("", ours.as_str(), "1"), 426, "feature levels"),
-        ("/peer/vote", headers("1-19", ours.as_str(), "1"), 421, "partition"),
-        ("/peer/vote", headers("1-15", other, "1"), 409, "cluster"),
-        ("/peer/append", headers("1-15", other, "1"), 409, "cluster"),
-        ("/peer/propose", headers("1-15", "none", "1"), 409, "cluster"),
-        ("/peer/vote", headers("1-15", ours.as_str(), "2"), 421, "node 1"),
-        ("/peer/nothing", headers("1-15", ours.as_str(), "1"), 404, "no such"),
-        ("/peer/vote", headers("1-15", ours.as_str(), "1"), 400, "vote request"),
-        ("/peer/propose", headers("1-15", ours.as_str(), "1"), 400, "proposal"),
-        ("/peer/snapshot", headers("1-15", ours.as_str(), "1"), 400, "snapshot"),
+        ("/peer/vote", headers("1-99", ours.as_str(), "1"), 421, "partition"),
+        ("/peer/vote", headers("1-98", other, "1"), 409, "cluster"),
+        ("/peer/append", headers("1-98", other, "1"), 409, "cluster"),
+        ("/peer/propose", headers("1-98", "none", "1"), 409, "cluster"),
+        ("/peer/vote", headers("1-98", ours.as_str(), "2"), 421, "node 1"),
+        ("/peer/nothing", headers("1-98", ours.as_str(), "1"), 404, "no such"),
+        ("/peer/vote", headers("1-98", ours.as_str(), "1"), 400, "vote request"),
+        ("/peer/propose", headers("1-98", ours.as_str(), "1"), 400, "proposal"),
+        ("/peer/snapshot", headers("1-98", ours.as_str(), "1"), 400, "snapshot"),
     ] {
         let (got, reason) = call(&address, path, &headers, b"\x07garbage").await;
         assert_eq!(got, status, "{path}: {reason}");
         assert!(reason.contains(word), "{path}: {reason}");
     }
     let large = vec![1; 70 << 10].leak();
-    let (status, _) = call(&address, "/peer/vote", &headers("1-15", &ours, "1"), large).await;
+    let (status, _) = call(&address, "/peer/vote", &headers("1-98", &ours, "1"), large).await;
     assert_eq!(status, 413);
     assert_eq!(put_on(cluster.replica(1), "unharmed").await, TaskChange::Created);
     assert!(cluster.replica(1).metrics().peer_calls_refused.get() >= 10);
@@ -320,5 +321,5 @@ async fn a_raised_level_is_in_the_state_after_a_power_failure() {
     let mut cluster = Cluster::start(1).await;
     cluster.host(1).kill().await;
     let state = campanile_store::Store::open(cluster.host(1).disk.attach(), campanile_model::Partition::FIRST).unwrap();
-    assert_eq!(state.level(), campanile_model::Level::BASELINE, "an older build must stop before it replays the log");
+    assert_eq!(state.level(), campanile_model::Level::NEWEST, "an older build must stop before it replays the log");
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::{AuditRow, Command, Level, Millis, Reply, Timestamp, built_in_role, limits};
+use campanile_model::{AuditRow, Command, Millis, Reply, Timestamp, built_in_role, limits};
 use campanile_raft::{Lane, Replica};
 use campanile_seam::{self as seam, Clock, knob};
 use campanile_store::{StoreError, View};
@@ -43,7 +43,7 @@ impl Auth {
     /// Flushes the remaining audit rows before the node stops.
     pub async fn flush_on_shutdown(&self, replica: &Replica) {
         if let Some(state) = &self.0
-            && replica.levels().current() >= Level::BASELINE
+            && replica.levels().is_served()
         {
             let _ = seam::timeout(replica.stretched(FINAL_FLUSH_TIMEOUT), state.flush_audit(replica, false)).await;
         }
@@ -62,7 +62,7 @@ impl Auth {
         let (mut usage_flushed_at, mut missing) = (clock.instant(), BTreeSet::new());
         loop {
             clock.sleep(AUDIT_FLUSH_INTERVAL).await;
-            if replica.levels().current() < Level::BASELINE {
+            if !replica.levels().is_served() {
                 continue;
             }
             let with_usage = clock.instant() - usage_flushed_at >= USAGE_FLUSH_INTERVAL;

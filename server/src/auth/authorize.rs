@@ -2,7 +2,7 @@
 
 use campanile_model::{
     Authenticated, BACKUP_QUEUE, Code, Command, DeleteTask, EventAction, PauseTask, Rejection, ResumeTask, RetrySteps,
-    Right, Rights, Rule, RunId, RunSource, TaskName, TaskState, Timestamp, TriggerTask, WorkerName, WorkerOrder,
+    Right, Rights, RunId, RunSource, TaskName, TaskState, Timestamp, TriggerTask, WorkerName, WorkerOrder,
     WorkflowAction, WorkflowCommand, parse_node_worker, parse_private_queue,
 };
 use campanile_seam::{planted, sometimes};
@@ -20,8 +20,7 @@ impl Auth {
             return Ok(());
         }
         let Command::By(acting) = command else {
-            // The command comes from a node with authentication off, whose client sees this message. A node of the last
-            // release also sends it before it has seen the baseline level, and then retries with the actor attached.
+            // The command comes from a node with authentication off, whose client sees this message.
             let why = "this node runs without --tokens, but the leader requires authentication: try another node";
             return Err(Rejection::new(Code::LevelTooLow, why));
         };
@@ -60,18 +59,18 @@ impl Auth {
     pub fn spare_backups(&self, view: &View, now: Timestamp, command: &mut Command) {
         let (Some(state), Command::By(acting)) = (&self.0, command) else { return };
         let Authenticated { by, command } = &mut **acting;
-        let is_limited = |rule| {
+        let is_limited = || {
             let check = |rights| principal::check(&rights, Right::Cluster, None);
-            view.level().has(rule) && state.rights(view, now, by).and_then(check).is_err()
+            state.rights(view, now, by).and_then(check).is_err()
         };
         match command {
             Command::OrderWorker { worker, spares_backups, order } => {
-                spares_backups.0 = stops_a_node(worker, *order) && is_limited(Rule::OrdersSpareBackups);
+                spares_backups.0 = stops_a_node(worker, *order) && is_limited();
             }
             Command::PutTask(put) => {
                 let names_tasks = put.spec.references().into_iter().any(|reference| reference.task().is_some());
                 if let Some(prepared) = &mut put.prepared {
-                    prepared.spares_backups = names_tasks && is_limited(Rule::TasksSpareBackups);
+                    prepared.spares_backups = names_tasks && is_limited();
                 }
             }
             _ => {}
@@ -158,10 +157,6 @@ fn concerns_backups(view: &View, command: &Command) -> StoreResult<bool> {
             }
             _ => Ok(false),
         },
-        Command::OrderWorker { worker, order, .. } if !view.level().has(Rule::OrdersSpareBackups) => {
-            Ok(stops_a_node(worker, *order)
-                && view.backup_tasks()?.iter().any(|task| task.namespace == worker.namespace))
-        }
         Command::PutQueue { queue, .. } | Command::DeleteQueue { queue, .. } => Ok(queue == BACKUP_QUEUE),
         Command::PutCalendar { namespace, name, .. } => {
             let tasks = view.backup_tasks()?.into_iter().filter(|task| task.namespace == *namespace);

@@ -1,7 +1,7 @@
 //! Looks at all expressions of a definition, wherever they stand.
 
 use campanile_model::api::Warning;
-use campanile_model::{Json, Level, Rule, TaskSpec, Workflow};
+use campanile_model::{Json, TaskSpec, Workflow};
 
 use crate::expression::Template;
 
@@ -35,17 +35,6 @@ fn templates(spec: &TaskSpec) -> Vec<(String, Template)> {
         }
     }
     found.into_iter().filter_map(|(field, json)| Some((field, Template::parse(&json).ok()?))).collect()
-}
-
-/// Returns the first field whose expression needs a higher feature level than this one, and that level.
-pub fn field_with_extended_expression(spec: &TaskSpec, level: Level) -> Option<(String, Level)> {
-    let needs = |(field, template): (String, Template)| {
-        let references = template.references();
-        let rule =
-            if references.run_fields.contains("first_id") { Rule::WorkRecords } else { Rule::ExtendedExpressions };
-        (references.is_extended && !level.has(rule)).then(|| (field, rule.since()))
-    };
-    if level.has(Rule::WorkRecords) { None } else { templates(spec).into_iter().find_map(needs) }
 }
 
 /// Warns about text that lacks its quotes, and so is read as a number or as arithmetic.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use campanile_model::{
-    CalendarRules, Command, Decision, Entry, Level, Partition, PutMode, PutTask, Retention, Rule, Schedule, TaskStatus,
+    CalendarRules, Command, Decision, Entry, Level, Partition, PutMode, PutTask, Retention, Schedule, TaskStatus,
 };
 use campanile_raft::Prepare;
 use campanile_store::engine::MemDisk;
@@ -88,11 +88,16 @@ impl Cluster {
         let mut commands = preparer.prepare(&self.store.view(), now, commands).unwrap().commands;
         let [Command::PutTask(put)] = &mut commands[..] else { panic!("nothing is due") };
         let prepared = put.prepared.as_mut().unwrap();
-        assert!(prepared.offsets.is_empty() || self.store.level().has(Rule::ZoneOffsets));
+        prepared.offsets.retain(|_| self.records_offsets());
         if is_old {
             prepared.next = self.old_plan.next(now);
         }
         self.apply(now, commands);
+    }
+
+    /// The leaders of level 18 did not.
+    fn records_offsets(&self) -> bool {
+        self.store.level() != Level::V18
     }
 
     fn task(&self) -> TaskState {
@@ -131,7 +136,8 @@ impl Cluster {
         let (view, task) = (self.store.view(), self.task());
         let compiled = PlanCache::default().get(&view, &task).unwrap();
         let plan = if is_old { &self.old_plan } else { &compiled.plan };
-        let lines = decide(&task, &self.spec, plan, now, None, view.level()).lines;
+        let mut lines = decide(&task, &self.spec, plan, now, None).lines;
+        lines.iter_mut().for_each(|item| item.offsets.retain(|_| self.records_offsets()));
         let fired = lines.iter().filter(|item| item.decision == Decision::Fire);
         self.fires.extend(fired.map(|item| item.scheduled_at));
         self.apply(now, vec![Command::Fire { lines }]);
@@ -155,7 +161,7 @@ fn an_upgrade_during_a_tasks_hours_leaves_it_all_runs_of_that_day() {
                 cluster.edit(hour(upgrade), true);
             }
             if raises_level {
-                cluster.apply(hour(upgrade), vec![Command::RaiseLevel { to: Level::NEWEST }]);
+                cluster.apply(hour(upgrade), vec![Command::RaiseLevel { to: Level::V19 }]);
             }
             if edits {
                 cluster.run_until(hour(upgrade + 1), false);
@@ -196,7 +202,7 @@ fn a_purge_changes_no_days_runs() {
         assert_eq!(cluster.fires, [first_day.map(hour), [37, 38, 39, 40].map(hour)].concat());
         assert_eq!(cluster.task().lines, 1, "the day's first entry stays");
 
-        cluster.apply(hour(48), vec![Command::RaiseLevel { to: Level::NEWEST }]);
+        cluster.apply(hour(48), vec![Command::RaiseLevel { to: Level::V19 }]);
         cluster.run_until(hour(61), false);
         cluster.purge(hour(61), false);
         assert_eq!(cluster.task().lines, 0, "the recorded offsets replace it");

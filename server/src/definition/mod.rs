@@ -31,7 +31,6 @@ use crate::auth::check_no_token;
 use crate::secrets::vault::is_sealed;
 pub use alerts::{ANOMALY_MIN_RUNS, alert_placeholder, check_alert};
 pub use brokers::{check_broker, check_source};
-pub use expressions::field_with_extended_expression;
 use json_errors::{invalid_body, invalid_json};
 pub use plugins::{hook_task, read_plugin};
 use policies::check_policies;

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::{Command, OutcomeItem, Reply, Rule};
+use campanile_model::{Command, OutcomeItem, Reply};
 use campanile_raft::{Lane, ProposeError, Replica};
 use campanile_seam::{Clock, knob, probe_fill};
 use tokio::sync::{mpsc, oneshot};
@@ -78,10 +78,7 @@ async fn run(mut inbox: mpsc::Receiver<OutcomeItem>, replica: Replica, clock: Cl
     let _ = permits.acquire_many(IN_FLIGHT as u32).await;
 }
 
-async fn commit(mut items: Vec<OutcomeItem>, replica: &Replica, clock: &Clock, metrics: &Metrics) {
-    if !replica.levels().current().has(Rule::TypedFailures) {
-        items.iter_mut().for_each(|item| item.failure = None);
-    }
+async fn commit(items: Vec<OutcomeItem>, replica: &Replica, clock: &Clock, metrics: &Metrics) {
     let command = Command::Outcomes { lines: items };
     loop {
         match replica.propose(Lane::Outcome, vec![command.clone()]).await {

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use campanile_model::{
-    Candidate, Delay, EVENT_STEP, EventKey, EventMatches, EventStep, Inbox, IndexRow, Json, Match, Millis, Rule,
-    StoredEvent, Trigger, limits, patterns_of, triggers_for,
+    Candidate, Delay, EVENT_STEP, EventKey, EventMatches, EventStep, Inbox, IndexRow, Json, Match, Millis, StoredEvent,
+    Trigger, limits, patterns_of, triggers_for,
 };
 use campanile_seam::knob;
 use campanile_store::{Candidates, StoreResult, View};
@@ -94,9 +94,8 @@ impl Matcher {
             let matched = match (candidate, rows.first()) {
                 // An event for which `match` raises an error is not the one that anything waits for.
                 (Candidate::Listener(_), Some(IndexRow::Listener(matcher))) => {
-                    let is_recorded = self.view.level().has(Rule::KeptMatches);
                     let key = self.key(&mut event, "match", matcher.as_deref());
-                    key.map_or_else(|_| is_recorded.then(|| Match::Error(String::new())), |key| Some(Match::Key(key)))
+                    Some(key.map_or_else(|_| Match::Error(String::new()), Match::Key))
                 }
                 _ => match self.first_match(&mut event, &triggers_for(rows, number, stored)) {
                     Some(Match::Delay(delay)) if stored.late.is_some() => {
@@ -196,10 +195,8 @@ impl Matcher {
         let mut delay = Delay { wait, ..Delay::default() };
         if let Some(debounce) = &trigger.debounce {
             delay.debounce = Some(self.key(event, "debounce.key", debounce.key.as_deref())?);
-            if self.view.level().has(Rule::DebouncePerTrigger) {
-                let own = (!debounce.shared && debounce.key.is_some()).then_some(&trigger.event);
-                delay.scope = xxhash_rust::xxh3::xxh3_64(&serde_json::to_vec(&own).unwrap_or_default()) | 1;
-            }
+            let own = (!debounce.shared && debounce.key.is_some()).then_some(&trigger.event);
+            delay.scope = xxhash_rust::xxh3::xxh3_64(&serde_json::to_vec(&own).unwrap_or_default()) | 1;
             delay.max_wait = debounce.max_wait.map(|max| Millis(max.0 + trigger.delay.unwrap_or_default().0));
         }
         if let Some(unless) = &trigger.unless {

@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use campanile_model::api::{BeatRequest, BeatRun, FailureKind, Holding, RetryAsked};
 use campanile_model::{
     Claim, CompleteItem, Completion, DURABLE_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, Millis, NodeId, PLUGIN_QUEUE,
-    Rule, RunId, Target, Token, limits, private_queue,
+    RunId, Target, Token, limits, private_queue,
 };
 use campanile_raft::{EffectEvent, EffectStream};
 use campanile_runner as runner;
@@ -464,7 +464,6 @@ impl Executor {
     /// Reports the results of finished attempts to the log.
     fn report_results(&mut self) {
         let mut by_namespace: BTreeMap<&str, Vec<CompleteItem>> = BTreeMap::new();
-        let level = self.service.replica.levels().current();
         let mut tails = self.backends.tails();
         tails.retain(|run, _| self.running.contains_key(run));
         for (run, running) in &self.running {
@@ -473,10 +472,9 @@ impl Executor {
             {
                 let items = by_namespace.entry(&running.namespace).or_default();
                 if items.len() < limits::CLAIM_RUNS as usize {
-                    let has_tail = level.has(Rule::WorkerDetails) && ended.has_failed();
-                    let output_tail = if has_tail { tails.get(run).cloned() } else { None };
+                    let output_tail = if ended.has_failed() { tails.get(run).cloned() } else { None };
                     let item = CompleteItem { output_tail, ..CompleteItem::new(*run, running.token, ended.completion) };
-                    items.push(item.with_failure(ended.failure, level));
+                    items.push(item.with_failure(ended.failure));
                 }
             }
         }

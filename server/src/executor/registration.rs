@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use campanile_model::{
-    AboutWorker, DURABLE_LABEL, EXCLUDED_NODES_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, Level, NodeId, Rule,
-    WorkerDetails, WorkerName, excluded_nodes, labels_match, node_labels, node_worker, parse_private_queue,
+    AboutWorker, DURABLE_LABEL, EXCLUDED_NODES_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, NodeId, WorkerDetails,
+    WorkerName, excluded_nodes, labels_match, node_labels, node_worker, parse_private_queue,
 };
 use campanile_store::StoreError;
 
@@ -33,7 +33,6 @@ impl Executor {
     /// Returns whether this node may claim the runs of a queue that have stored steps.
     pub(super) fn runs_functions(&self, queue: &str) -> bool {
         queue.strip_prefix(HANDLER_QUEUE).is_some_and(|name| self.backends.handlers.is_durable(name))
-            && self.service.view().level().has(Rule::Functions)
     }
 
     /// Returns whether this node's claims from a queue get the runs with this selector.
@@ -91,8 +90,8 @@ impl Executor {
     pub(super) fn register(&mut self, now: Instant) {
         self.next_registration = now + REGISTER_INTERVAL;
         let view = self.service.view();
-        if view.level() < Level::BASELINE {
-            // A new cluster reaches this level in a moment.
+        if !self.service.replica.levels().is_served() {
+            // The first leader raises the level in a moment.
             self.next_registration = now + if self.served.is_empty() { REGISTER_INTERVAL } else { RETRY_DELAY };
             return;
         }

@@ -78,17 +78,16 @@ pub(super) fn children(tree: &mut IdedExpr) -> Vec<&mut IdedExpr> {
     }
 }
 
-/// Expands all macros in a tree. Returns whether it had any.
-pub(super) fn expand(tree: &mut IdedExpr, depth_left: usize) -> Result<bool, String> {
+/// Expands all macros in a tree.
+pub(super) fn expand(tree: &mut IdedExpr, depth_left: usize) -> Result<(), String> {
     // The caller rejects a tree that is too deep.
-    let Some(depth_left) = depth_left.checked_sub(1) else { return Ok(false) };
-    let mut has_macros = false;
+    let Some(depth_left) = depth_left.checked_sub(1) else { return Ok(()) };
     while let Expr::Call(call) = &mut tree.expr
         && let Some(expanded) = expand_call(call)?
     {
-        (*tree, has_macros) = (expanded, true);
+        *tree = expanded;
     }
-    children(tree).into_iter().try_fold(has_macros, |found, child| Ok(expand(child, depth_left)? | found))
+    children(tree).into_iter().try_for_each(|child| expand(child, depth_left))
 }
 
 fn expand_call(called: &mut CallExpr) -> Result<Option<IdedExpr>, String> {

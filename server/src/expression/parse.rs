@@ -9,7 +9,7 @@ use cel::parser::PrattParser;
 
 use super::{functions, macros};
 
-/// The names that the result of `type` can be compared with. Level 16 has the first eight.
+/// The names that the result of `type` can be compared with.
 const TYPES: [&str; 13] = [
     "int",
     "uint",
@@ -25,7 +25,6 @@ const TYPES: [&str; 13] = [
     "google.protobuf.Timestamp",
     "google.protobuf.Duration",
 ];
-/// Level 16 has the first three of each.
 const STEP_FIELDS: [&str; 4] = ["output", "state", "error", "items"];
 const RUN_FIELDS: [&str; 7] = ["id", "scheduled_at", "state", "date", "time_zone", "error", "first_id"];
 /// Bytes of an expression, and of a library's message about it, that an error quotes.
@@ -75,8 +74,6 @@ pub struct References {
     pub items: BTreeSet<String>,
     /// The fields of `run` that are read by name.
     pub run_fields: BTreeSet<String>,
-    /// Whether a node of level 16 could not evaluate them.
-    pub is_extended: bool,
 }
 
 /// One step along a path: a name, or an index into a list.
@@ -106,7 +103,6 @@ impl Expression {
         }
         let parser =
             PrattParser::new().max_recursion_depth(limits::EXPRESSION_DEPTH as u16 + 1).error_recovery_limit(1);
-        let has_new_syntax = (text.contains(['`', '?'])) && parser.clone().parse(text).is_err();
         let mut tree =
             parser.enable_optional_syntax(true).enable_ident_escape_syntax(true).parse(text).map_err(|errors| {
                 let problem = match errors.errors.first() {
@@ -116,12 +112,10 @@ impl Expression {
                 };
                 describe(text, &problem)
             })?;
-        let has_new_macros =
-            macros::expand(&mut tree, limits::EXPRESSION_DEPTH).map_err(|problem| describe(text, &problem))?;
+        macros::expand(&mut tree, limits::EXPRESSION_DEPTH).map_err(|problem| describe(text, &problem))?;
         let mut checker = Checker::default();
-        checker.references.is_extended = has_new_syntax || has_new_macros;
         checker.check(&tree, 0).map_err(|problem| describe(text, &problem))?;
-        let path = path_of(&tree.expr).filter(|path| type_of(path).is_none());
+        let path = path_of(&tree.expr).filter(|path| !is_type(path));
         Ok(Self { text: text.to_owned(), tree, path, references: checker.references })
     }
 }
@@ -178,10 +172,10 @@ fn path_of(mut expr: &Expr) -> Option<Vec<Segment>> {
     }
 }
 
-/// Returns the position in [`TYPES`] of the type that a path names.
-fn type_of(path: &[Segment]) -> Option<usize> {
+/// Returns whether a path names one of the [`TYPES`].
+fn is_type(path: &[Segment]) -> bool {
     let names = |name: &&str| name.split('.').map(|part| Segment::Name(part.to_owned())).eq(path.iter().cloned());
-    TYPES.iter().position(names)
+    TYPES.iter().any(names)
 }
 
 /// Returns the full name of a called function, and whether its target is an argument rather than a namespace.
@@ -231,14 +225,8 @@ impl Checker {
             }
             Expr::Call(call) => {
                 let (name, is_method) = function_name(call);
-                if name.starts_with(char::is_alphabetic)
-                    && !name.contains('@')
-                    && !functions::is_in(functions::BASIC, &name)
-                {
-                    self.references.is_extended = true;
-                    if !functions::exists(&name) {
-                        return Err(format!("there is no function {name}; the reference of workflows lists them all"));
-                    }
+                if name.starts_with(char::is_alphabetic) && !name.contains('@') && !functions::exists(&name) {
+                    return Err(format!("there is no function {name}; the reference of workflows lists them all"));
                 }
                 let args: Vec<&IdedExpr> =
                     call.target.as_deref().filter(|_| is_method).into_iter().chain(&call.args).collect();
@@ -250,7 +238,6 @@ impl Checker {
                 args
             }
             Expr::Comprehension(comprehension) => {
-                self.references.is_extended |= !self.loop_variables.is_empty();
                 let (input, body) = if comprehension.iter_var == macros::UNUSED {
                     (&comprehension.accu_init, &comprehension.result)
                 } else {
@@ -269,28 +256,26 @@ impl Checker {
 
     fn check_path(&mut self, path: &[Segment]) -> Result<(), String> {
         let name = |at: usize| if let Some(Segment::Name(name)) = path.get(at) { Some(name.as_str()) } else { None };
-        // Returns whether the field is one of level 17.
         let check_field = |at: usize, owner: &str, fields: &[&str]| match name(at) {
             Some(field) if !fields.contains(&field) => {
                 let hint = if at == 2 { "; write a name with dots as steps['a.b']" } else { "" };
                 Err(format!("{owner} has no field {field:?}, only {}{hint}", fields.join(", ")))
             }
-            field => Ok(field.is_some_and(|field| !fields[..3].contains(&field))),
+            _ => Ok(()),
         };
         let root = name(0).unwrap_or_default();
         if self.loop_variables.iter().any(|variable| variable == root) {
             return Ok(());
         }
-        if let Some(position) = type_of(path) {
-            self.references.is_extended |= position >= 8;
+        if is_type(path) {
             return Ok(());
         }
         if root == "steps" {
             let step = name(1).ok_or("`steps` must be followed by a step's name, as in steps.a or steps['a-b']")?;
             self.references.steps.insert(step.to_owned());
-            if check_field(2, &format!("step {step:?}"), &STEP_FIELDS)? {
+            check_field(2, &format!("step {step:?}"), &STEP_FIELDS)?;
+            if name(2) == Some("items") {
                 self.references.items.insert(step.to_owned());
-                self.references.is_extended = true;
             }
             return Ok(());
         }
@@ -305,9 +290,8 @@ impl Checker {
             ));
         };
         self.references.variables.insert(variable);
-        self.references.is_extended |= matches!(variable, Variable::Index | Variable::First);
         if variable == Variable::Run {
-            self.references.is_extended |= check_field(1, "run", &RUN_FIELDS)?;
+            check_field(1, "run", &RUN_FIELDS)?;
             self.references.run_fields.extend(name(1).map(str::to_owned));
         }
         Ok(())

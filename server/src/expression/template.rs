@@ -53,14 +53,13 @@ impl Template {
     /// Returns what the template's expressions read.
     pub fn references(&self) -> References {
         let mut all = References::default();
-        for References { variables, steps, items, run_fields, is_extended } in
+        for References { variables, steps, items, run_fields } in
             self.expressions().into_iter().map(|expression| expression.references.clone())
         {
             all.variables.extend(variables);
             all.steps.extend(steps);
             all.items.extend(items);
             all.run_fields.extend(run_fields);
-            all.is_extended |= is_extended;
         }
         all
     }

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use campanile_model::api::RetryAsked;
 use campanile_model::{
-    Claim, Code, Command, Complete, CompleteItem, Completion, Covered, FireItem, HttpTarget, Idempotency, Json, Level,
-    Millis, PreparedPut, PutMode, PutTask, Rejection, Restored, RetryRun, Rule, RunContext, RunSource, Schedule,
-    StartRun, Target, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, limits, templates,
+    Claim, Code, Command, Complete, CompleteItem, Completion, FireItem, HttpTarget, Idempotency, Json, Level, Millis,
+    PreparedPut, PutMode, PutTask, Rejection, Restored, RetryRun, RunContext, RunSource, Schedule, StartRun, Target,
+    TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, limits, templates,
 };
 use campanile_raft::{Prepare, Prepared};
 use campanile_seam::{knob, planted};
@@ -46,9 +46,9 @@ impl Preparer {
 
     /// Returns whether two definitions are equal, whichever keys sealed their secrets. It normalizes the stored one
     /// first, because earlier builds stored URLs and time zones as submitted.
-    fn is_equivalent(&self, new: &TaskSpec, stored: &TaskSpec, level: Level) -> bool {
+    fn is_equivalent(&self, new: &TaskSpec, stored: &TaskSpec) -> bool {
         let mut stored = stored.clone();
-        self.vault.renew(&mut stored, level);
+        self.vault.renew(&mut stored);
         unify_urls(&mut stored);
         stored.schedules.iter_mut().for_each(unify_zone);
         *new == stored
@@ -67,20 +67,16 @@ impl Preparer {
             return Ok(());
         }
         let restored_until = restored.map_or(Timestamp::MIN, |restored| restored.since.min(time));
-        if let Some((field, needed)) = crate::definition::field_with_extended_expression(&put.spec, level) {
-            let message = format!("this expression needs feature level {needed}, and the cluster is at {level}");
-            return Err(Rejection::new(Code::LevelTooLow, message).with_field(field));
-        }
         resolve_task_keys(put, level)?;
         let Some(current) = current else {
             redact::restore(&mut put.spec, None)?;
             // Seal again under the active key: the receiving node may not know that key yet.
-            self.vault.renew(&mut put.spec, level);
+            self.vault.renew(&mut put.spec);
             let spread = if put.task.name.is_empty() { self.random() } else { spread_of(&put.task) };
             let (anchors, is_finished) = (Anchors::new(time, spread), put.begins == TaskStatus::Finished);
             let plan = self.plan_of(proposal.view, put, anchors, !is_finished)?;
             let next = plan.first(restored_until).filter(|_| !is_finished);
-            let offsets = zone_data::offsets(&plan, next, level);
+            let offsets = zone_data::offsets(&plan, next);
             put.prepared = Some(PreparedPut { since: time, next, spread, offsets, ..prepared_from(&plan) });
             return Ok(());
         };
@@ -93,12 +89,12 @@ impl Preparer {
         let row = reload_if_has_secrets(proposal.view, &current, &compiled.spec)?;
         let stored = row.as_ref().unwrap_or(&compiled.spec);
         redact::restore(&mut put.spec, Some(stored))?;
-        self.vault.renew(&mut put.spec, level);
+        self.vault.renew(&mut put.spec);
         // The trace context is not part of the definition, so compare without it.
         let trace_of = |spec: &TaskSpec| spec.carried.as_ref().and_then(|carried| carried.trace.clone());
         let trace = trace_of(&put.spec);
         set_trace(&mut put.spec, trace_of(&compiled.spec));
-        let is_same = put.spec == *stored || self.is_equivalent(&put.spec, stored, level);
+        let is_same = put.spec == *stored || self.is_equivalent(&put.spec, stored);
         set_trace(&mut put.spec, trace);
         if is_same {
             let TaskState { since, next, period, spread, .. } = current;
@@ -123,8 +119,7 @@ impl Preparer {
             .unwrap_or(current.decided_until)
             .max(decided_until(&current, &proposal.settled));
         // With new zone data, the last occurrence may come again before the next one.
-        let kept =
-            zone_data::kept_by_update(&current, &compiled.plan, &proposal.settled, level).filter(|_| keeps_times);
+        let kept = zone_data::kept_by_update(&current, &compiled.plan, &proposal.settled).filter(|_| keeps_times);
         let moved = zone_data::moved(&current, &compiled.plan, proposal.view.restored());
         let moved = moved.filter(|_| keeps_times && kept.is_none());
         let decided_until =
@@ -141,18 +136,12 @@ impl Preparer {
         // Unchanged schedules are allowed to have no occurrences left.
         let same_schedules = put.spec.schedules == compiled.spec.schedules;
         let plan = self.plan_of(proposal.view, put, anchors, !same_schedules)?;
-        let covered = if level.has(Rule::CoveredOccurrences) {
-            covered_after_update(&current, &proposal.settled, &compiled.spec, &put.spec)
-        } else {
-            Covered::default()
-        };
+        let covered = covered_after_update(&current, &proposal.settled, &compiled.spec, &put.spec);
         let plan = plan.with_covered(&covered);
-        let is_counted_out = level.has(Rule::RemainingSurvivesUpdates)
-            && current.remaining == Some(0)
-            && compiled.spec.has_same_fires(&put.spec);
+        let is_counted_out = current.remaining == Some(0) && compiled.spec.has_same_fires(&put.spec);
         let is_finished = is_counted_out || stays_finished(&current, &compiled.spec, &put.spec, &proposal.settled);
         let next = kept.as_ref().map(|(next, _)| *next).or_else(|| plan.first(decided_until)).filter(|_| !is_finished);
-        let offsets = kept.map_or_else(|| zone_data::offsets(&plan, next, level), |(_, offsets)| offsets);
+        let offsets = kept.map_or_else(|| zone_data::offsets(&plan, next), |(_, offsets)| offsets);
         put.prepared =
             Some(PreparedPut { expected, since, next, spread, dropped, covered, offsets, ..prepared_from(&plan) });
         Ok(())
@@ -182,12 +171,7 @@ impl Preparer {
             Command::ResumeTask(resume) | Command::ResumeSkipping(resume) => {
                 self.settle_named(proposal, &resume.task, false)
             }
-            Command::DeleteTask(delete) => {
-                if delete.cancel_runs && !proposal.view.level().has(Rule::RecordedDeletions) {
-                    check_ledger_length(proposal, &delete.task)?;
-                }
-                self.settle_named(proposal, &delete.task, true)
-            }
+            Command::DeleteTask(delete) => self.settle_named(proposal, &delete.task, true),
             Command::Complete(complete) => self.prepare_complete(proposal, complete),
             Command::Claim(claim) if claim.confirm && self.job_prepared_at.load(Ordering::Relaxed) == index => Ok(()),
             Command::Claim(claim) => reject_empty_claim(proposal.view, proposal.time, claim),
@@ -400,25 +384,13 @@ fn resolve_task_keys(put: &mut PutTask, level: Level) -> Result<(), Rejection> {
     let trace = put.spec.carried.take().and_then(|carried| carried.trace);
     let keys = match templates::keys(&put.spec, &put.task, None, level) {
         Err(_) if put.spec.payload.is_none() && put.spec.schedules.is_empty() => {
-            templates::check_static_placeholders(&put.spec, &put.task, level)?;
+            templates::check_static_placeholders(&put.spec, &put.task)?;
             RunContext::default()
         }
         keys => keys?,
     };
     put.spec.carried = Some(Box::new(keys));
     set_trace(&mut put.spec, trace);
-    Ok(())
-}
-
-/// Below level 19, rejects a delete that cancels runs while the ledger is far too long, because `apply` scans all of
-/// it. The ledger must be shortened first: see [`crate::service::Service::delete_task`].
-fn check_ledger_length(proposal: &Preparation<'_>, task: &TaskName) -> Result<(), Rejection> {
-    let entries = proposal.view.find_task(task).map_err(storage_error)?.map_or(0, |task| task.lines);
-    if entries > 2 * limits::LEDGER_LINES {
-        let message =
-            format!("the runs of task {:?} are still being cancelled ({entries} left); try again shortly", task.name);
-        return Err(Rejection::new(Code::Overloaded, message));
-    }
     Ok(())
 }
 
@@ -496,8 +468,7 @@ impl Preparation<'_> {
         if !self.is_due(task) {
             return Ok(());
         }
-        let decisions =
-            decide(task, &compiled.spec, &compiled.plan, self.time, self.view.restored(), self.view.level());
+        let decisions = decide(task, &compiled.spec, &compiled.plan, self.time, self.view.restored());
         let limit = knob!(CatchUpPerEntry, limits::CATCH_UP_PER_ENTRY);
         if decisions.more || self.settled.len() + decisions.lines.len() > limit {
             return Err(Rejection::new(

@@ -165,7 +165,7 @@ fn secrets_are_resealed_under_the_active_key() {
     let Target::Http(http) = &mut put.spec.target else { unreachable!("expected a webhook") };
     http.signing_secret = Some("hush".into());
     // Seal like a node that does not know the new key yet.
-    old.seal_command(&mut command, Level::NEWEST);
+    old.seal_command(&mut command);
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), new.clone(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
@@ -251,7 +251,7 @@ fn warnings_about_past_instants_match_the_fires() {
         let view = store.view();
         let task = view.task(reply.id).expect("the read succeeds").expect("the task exists");
         let compiled = preparer.plans.get(&view, &task).expect("the schedules compile");
-        let lines = decide(&task, &compiled.spec, &compiled.plan, time, None, view.level()).lines;
+        let lines = decide(&task, &compiled.spec, &compiled.plan, time, None).lines;
         let fires = lines.iter().filter(|line| line.decision == campanile_model::Decision::Fire).count();
         (warned, fires.min(task.remaining.map_or(usize::MAX, |left| left as usize)))
     };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use campanile_model::{ClusterStep, Command, NodeId, NodeInfo, Rule};
+use campanile_model::{ClusterStep, Command, NodeId, NodeInfo};
 use campanile_raft::{Lane, Replica, Role};
 use campanile_store::StoreResult;
 use tokio::sync::watch;
@@ -45,32 +45,22 @@ async fn run_with(replica: &Replica, info: NodeInfo, beat: Duration) -> StoreRes
     }
 }
 
-/// Keeps the log's record of the node equal to what it reports, as far as the feature level allows.
+/// Keeps the log's record of the node equal to what it reports.
 async fn record(replica: &Replica, info: &NodeInfo, beat: Duration) -> StoreResult<()> {
     let node = replica.node_id();
     loop {
-        let level = replica.levels().current();
         let stored = replica.store().view().named::<NodeInfo>("", &node.to_string())?;
-        let has_health = level.has(Rule::NodeHealth);
         // A node that has just started has not checked yet.
         let problems = info.problems.clone().or_else(|| stored.as_ref()?.problems.clone());
-        let info = NodeInfo {
-            problems: problems.filter(|problems| !problems.is_empty()),
-            commands: info.commands.clone().filter(|_| level.has(Rule::NodeCommands)),
-            disk_full: info.disk_full && has_health,
-            lacks_keys: info.lacks_keys && has_health,
-            writes_backups: info.writes_backups && has_health,
-            labels: info.labels.clone().filter(|_| has_health),
-            ..info.clone()
-        };
+        let info = NodeInfo { problems: problems.filter(|problems| !problems.is_empty()), ..info.clone() };
         let mut is_recorded = stored.as_ref() == Some(&info);
-        if !is_recorded && level.has(Rule::NodeInfo) && replica.status().leader.is_some() && !replica.is_removed() {
+        if !is_recorded && replica.status().leader.is_some() && !replica.is_removed() {
             let step = Box::new(ClusterStep::SetNode { node, info });
             // A full disk must not wait behind the writes that fill it.
             is_recorded = replica.propose(Lane::Outcome, vec![Command::ClusterStep(step)]).await.is_ok();
         }
         // An earlier report may still be on its way to this node's state, so the record is never final.
-        replica.clock().sleep(if is_recorded && has_health { beat * RECHECK_INTERVAL } else { beat }).await;
+        replica.clock().sleep(if is_recorded { beat * RECHECK_INTERVAL } else { beat }).await;
     }
 }
 

@@ -5,8 +5,8 @@
 //! The functions are pure: the time is an argument, and nothing is written.
 
 use campanile_model::{
-    CatchUp, CatchUpPolicy, Covered, CoveredRange, Decision, FireItem, Level, LogPosition, Millis, Next, Reason,
-    Restored, Rule, TaskSpec, TaskState, TaskStatus, Timestamp, limits,
+    CatchUp, CatchUpPolicy, Covered, CoveredRange, Decision, FireItem, LogPosition, Millis, Next, Reason, Restored,
+    TaskSpec, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::{knob, sometimes};
 use campanile_timer::{Plan, following};
@@ -27,16 +27,9 @@ pub struct Decisions {
 
 /// Decides every occurrence of `task` that is due at `now`, up to [`limits::CATCH_UP_PER_ENTRY`]. For a paused task
 /// with a fixed period, all are counted at once, without that limit.
-pub fn decide(
-    task: &TaskState,
-    spec: &TaskSpec,
-    plan: &Plan,
-    now: Timestamp,
-    restored: Option<Restored>,
-    level: Level,
-) -> Decisions {
+pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp, restored: Option<Restored>) -> Decisions {
     let mut occurrences = Vec::new();
-    let mut all = Occurrences::new(task, plan, now, restored, level);
+    let mut all = Occurrences::new(task, plan, now, restored);
     let rearm = all.correction.and_then(|next| rearm_to(task, plan, Some(next))).or_else(|| rearm_item(task, plan));
     let mut next = rearm.as_ref().map_or(task.next, |item| item.next);
     let paused = task.status == TaskStatus::Paused;
@@ -77,14 +70,13 @@ pub fn decide(
         push(&mut decisions.lines, task, *occurrence, reason, after);
     }
     if let Some(last) = decisions.lines.last_mut().filter(|_| !occurrences.is_empty()) {
-        last.offsets = all.offsets(next, level);
+        last.offsets = all.offsets(next);
     }
     let revision = plan.calendar_change().unwrap_or_default().revision;
     let mut covered = task.details.covered.clone();
     for item in &mut decisions.lines {
         item.calendars = revision;
-        if item.decision == Decision::Fire && revision != LogPosition::default() && level.has(Rule::CoveredOccurrences)
-        {
+        if item.decision == Decision::Fire && revision != LogPosition::default() {
             plan.cover(item.scheduled_at, &mut covered);
             item.covered.clone_from(&covered);
         }
@@ -304,7 +296,7 @@ mod tests {
 
     /// Decides in a cluster that was not restored.
     fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) -> Decisions {
-        super::decide(task, spec, plan, now, None, Level::NEWEST)
+        super::decide(task, spec, plan, now, None)
     }
 
     #[test]
@@ -317,7 +309,6 @@ mod tests {
                 &plan,
                 at(125),
                 Some(Restored { hold: true, catch_up, resumed_at, gap: None }),
-                Level::NEWEST,
             ))
         };
         assert_eq!(decisions(Some(CatchUpPolicy::Skip), Some(at(100))), ["PolicySkip@30..90x3", "F@120"]);
@@ -472,9 +463,14 @@ mod tests {
     }
 
     /// Runs a task for four days, and changes the zone of its first schedule to one with another offset after `hours`.
-    /// Its other schedules are in UTC. Returns its fires, and fails if it skips an occurrence.
-    fn fire_across_new_zone_data(expressions: &[&str], hours: i64, new_zone: &str, level: Level) -> Vec<Timestamp> {
-        fire_on_calendars(expressions, &CalendarRules::default(), hours, new_zone, level)
+    /// Its other schedules are in UTC. `had_offsets` says whether the old leader recorded them. Returns its fires, and fails if it skips an occurrence.
+    fn fire_across_new_zone_data(
+        expressions: &[&str],
+        hours: i64,
+        new_zone: &str,
+        had_offsets: bool,
+    ) -> Vec<Timestamp> {
+        fire_on_calendars(expressions, &CalendarRules::default(), hours, new_zone, had_offsets)
     }
 
     /// The same with calendar rules. The calendar `holidays` is written again after each fire.
@@ -483,7 +479,7 @@ mod tests {
         rules: &CalendarRules,
         hours: i64,
         new_zone: &str,
-        level: Level,
+        had_offsets: bool,
     ) -> Vec<Timestamp> {
         let holidays = serde_json::from_value(serde_json::json!({ "dates": ["12-25"] })).unwrap();
         let by_name = [("holidays".into(), Calendar::compile(&holidays).unwrap().into())].into();
@@ -498,20 +494,22 @@ mod tests {
         };
         let (old, new) = (plan_in("Asia/Dubai"), plan_in(new_zone));
         (task.next, task.period) = (old.0.first(CREATED), None);
-        task.details.zone_offsets = ZoneOffsets::new(task.next, &zone_data::offsets(&old.0, task.next, level));
+        task.details.zone_offsets =
+            ZoneOffsets::new(task.next, &zone_data::offsets(&old.0, task.next)).filter(|_| had_offsets);
         let mut fires = Vec::new();
         while let Some(now) = task.next.map(|next| next.due_at).filter(|now| *now < at(4 * 86_400 - 10_800)) {
             let (plan, schedules) = if now < at(hours * 3600) { &old } else { &new };
             calendars.change.at = task.decided_until.max(CREATED).saturating_add(Millis::from_mins(1));
             calendars.change.revision.0 += 1;
             let plan = plan.clone().with_calendars(schedules, &calendars).unwrap().with_covered(&task.details.covered);
-            for item in super::decide(&task, &spec, &plan, now, None, level).lines {
+            for item in super::decide(&task, &spec, &plan, now, None).lines {
                 assert_eq!(Some(item.scheduled_at), task.next.map(|next| next.scheduled_at));
                 assert!(matches!(item.decision, Decision::Fire | Decision::Rearm), "{item:?}");
                 if item.decision == Decision::Fire {
                     assert!(item.scheduled_at > task.decided_until && item.scheduled_at <= now, "{item:?}");
                     task.decided_until = item.scheduled_at;
-                    task.details.zone_offsets = ZoneOffsets::new(item.next, &item.offsets);
+                    task.details.zone_offsets =
+                        ZoneOffsets::new(item.next, &item.offsets).filter(|_| had_offsets || now >= at(hours * 3600));
                     task.details.covered = item.covered;
                     fires.push(item.scheduled_at);
                 }
@@ -524,12 +522,12 @@ mod tests {
     /// Dubai is at +04:00, and these are an hour behind it, and half an hour and an hour ahead of it.
     const NEW_ZONES: [&str; 3] = ["Asia/Riyadh", "Asia/Kabul", "Asia/Tashkent"];
 
-    fn assert_fires_daily(expressions: &[&str], daily: usize, level: Level) {
+    fn assert_fires_daily(expressions: &[&str], daily: usize, had_offsets: bool) {
         for new_zone in NEW_ZONES {
-            let right = fire_across_new_zone_data(expressions, 0, new_zone, level);
+            let right = fire_across_new_zone_data(expressions, 0, new_zone, had_offsets);
             for hours in 0..40 {
-                let fires = fire_across_new_zone_data(expressions, hours, new_zone, level);
-                let case = format!("{expressions:?} in {new_zone} after {hours} hours at {level}: {fires:?}");
+                let fires = fire_across_new_zone_data(expressions, hours, new_zone, had_offsets);
+                let case = format!("{expressions:?} in {new_zone} after {hours} hours, {had_offsets}: {fires:?}");
                 assert_eq!(fires.len(), 4 * daily, "{case}");
                 assert_eq!(fires[3 * daily..], right[3 * daily..], "{case}");
             }
@@ -540,17 +538,17 @@ mod tests {
     fn new_zone_data_neither_repeats_nor_drops_an_occurrence() {
         for (expression, daily) in [("0 9 * * *", 1), ("0 9,10 * * *", 2), ("0 9,10,12 * * *", 3), ("*/20 9 * * *", 3)]
         {
-            assert_fires_daily(&[expression], daily, Level::V18);
-            assert_fires_daily(&[expression], daily, Level::NEWEST);
+            assert_fires_daily(&[expression], daily, false);
+            assert_fires_daily(&[expression], daily, true);
         }
     }
 
     #[test]
     fn recorded_offsets_show_a_move_inside_a_window_and_between_other_schedules() {
-        assert_fires_daily(&["0 9-17 * * *"], 9, Level::NEWEST);
-        assert_fires_daily(&["*/15 9-11 * * *"], 12, Level::NEWEST);
-        assert_fires_daily(&["0 9 * * *", "10,50 3-6 * * *"], 9, Level::NEWEST);
-        assert_fires_daily(&["0 9-12 * * *", "10,50 3-9 * * *"], 18, Level::NEWEST);
+        assert_fires_daily(&["0 9-17 * * *"], 9, true);
+        assert_fires_daily(&["*/15 9-11 * * *"], 12, true);
+        assert_fires_daily(&["0 9 * * *", "10,50 3-6 * * *"], 9, true);
+        assert_fires_daily(&["0 9-12 * * *", "10,50 3-9 * * *"], 18, true);
     }
 
     #[test]
@@ -561,7 +559,7 @@ mod tests {
             for (expressions, daily) in [(&["0 9 * * *"][..], 1), (&["0 9-12 * * *"], 4), (&mixed, 18)] {
                 for (new_zone, hours) in NEW_ZONES.into_iter().flat_map(|zone| (0..30).map(move |hours| (zone, hours)))
                 {
-                    let fires = fire_on_calendars(expressions, &rules, hours, new_zone, Level::NEWEST);
+                    let fires = fire_on_calendars(expressions, &rules, hours, new_zone, true);
                     assert_eq!(fires.len(), 4 * daily, "{expressions:?} {shift:?} {new_zone} {hours}: {fires:?}");
                 }
             }
@@ -570,15 +568,15 @@ mod tests {
 
     #[test]
     fn a_schedule_of_every_hour_goes_on_through_a_move_by_an_hour() {
-        let unmoved = fire_across_new_zone_data(&["*/30 * * * *"], 0, "Asia/Dubai", Level::NEWEST);
+        let unmoved = fire_across_new_zone_data(&["*/30 * * * *"], 0, "Asia/Dubai", true);
         for new_zone in ["Asia/Riyadh", "Asia/Tashkent"] {
-            assert_eq!(fire_across_new_zone_data(&["*/30 * * * *"], 30, new_zone, Level::NEWEST), unmoved);
+            assert_eq!(fire_across_new_zone_data(&["*/30 * * * *"], 30, new_zone, true), unmoved);
         }
     }
 
     #[test]
     fn an_occurrence_that_is_later_now_fires_at_its_new_time() {
-        let fires = fire_across_new_zone_data(&["0 9 * * *"], 0, "Asia/Riyadh", Level::NEWEST);
+        let fires = fire_across_new_zone_data(&["0 9 * * *"], 0, "Asia/Riyadh", true);
         assert_eq!(fires[0].to_string(), "2001-09-09T06:00:00.000Z");
     }
 

@@ -4,12 +4,12 @@
 //! of the stored instant, so a later occurrence first only becomes due later, and gets its new instant in the entry that
 //! decides it.
 
-use campanile_model::{Decision, FireItem, Level, Millis, Next, Restored, Rule, TaskState, Timestamp};
+use campanile_model::{Decision, FireItem, Millis, Next, Restored, TaskState, Timestamp};
 use campanile_timer::{Decided, Moves, Plan};
 
 /// Returns the offsets to record with an occurrence that this node has computed.
-pub fn offsets(plan: &Plan, next: Option<Next>, level: Level) -> Vec<i32> {
-    if level.has(Rule::ZoneOffsets) { plan.offsets(next, &Moves::default()) } else { Vec::new() }
+pub fn offsets(plan: &Plan, next: Option<Next>) -> Vec<i32> {
+    plan.offsets(next, &Moves::default())
 }
 
 /// Returns whether a task has offsets, or a next occurrence, from other zone data.
@@ -19,16 +19,14 @@ pub fn is_moving(task: &TaskState, plan: &Plan, restored: Option<Restored>) -> b
 
 /// Returns a task's next occurrence and its offsets after the `settled` items, if the offsets come from other zone data.
 /// An update that keeps the task's times keeps both.
-pub fn kept_by_update(task: &TaskState, plan: &Plan, settled: &[FireItem], level: Level) -> Option<(Next, Vec<i32>)> {
+pub fn kept_by_update(task: &TaskState, plan: &Plan, settled: &[FireItem]) -> Option<(Next, Vec<i32>)> {
     let decided = settled.iter().rfind(|item| item.task == task.id && item.decision != Decision::Rearm);
-    let is_recorded = level.has(Rule::ZoneOffsets);
     let (next, offsets) = match decided {
-        Some(item) if is_recorded => (item.next?, item.offsets.clone()),
-        Some(item) => (item.next?, plan.known_offsets(item.next?.scheduled_at)?),
+        Some(item) => (item.next?, item.offsets.clone()),
         None => (task.next?, recorded_offsets(task, plan)?),
     };
     let has_moved = !plan.moves(next.scheduled_at, &offsets).is_empty();
-    has_moved.then(|| (next, if is_recorded { offsets } else { Vec::new() }))
+    has_moved.then_some((next, offsets))
 }
 
 fn recorded_offsets(task: &TaskState, plan: &Plan) -> Option<Vec<i32>> {
@@ -95,17 +93,13 @@ pub struct Occurrences<'p> {
 }
 
 impl<'p> Occurrences<'p> {
-    pub fn new(task: &TaskState, plan: &'p Plan, now: Timestamp, restored: Option<Restored>, level: Level) -> Self {
+    pub fn new(task: &TaskState, plan: &'p Plan, now: Timestamp, restored: Option<Restored>) -> Self {
         let (right, moves) = moved_with_rest(task, plan, restored);
         let first_moves = moves.clone();
         let unchanged = Self { plan, correction: None, due_from: Timestamp::MIN, ahead_ms: 0, moves, first_moves };
         let (Some(stored), Some(right)) = (task.next, right) else { return unchanged };
         if right.scheduled_at <= task.decided_until {
             return Self { ahead_ms: right.scheduled_at.millis_from(stored.scheduled_at), ..unchanged };
-        }
-        // An earlier level has no item that corrects an occurrence.
-        if !level.has(Rule::CalendarsAndEvents) {
-            return unchanged;
         }
         if right.due_at <= now {
             let due_from = stored.due_at.min(now);
@@ -131,9 +125,8 @@ impl<'p> Occurrences<'p> {
     }
 
     /// Returns the offsets to record with the last occurrence that was returned.
-    pub fn offsets(&self, next: Option<Next>, level: Level) -> Vec<i32> {
-        let is_recorded = level.has(Rule::ZoneOffsets) && self.ahead_ms == 0;
-        if is_recorded { self.plan.offsets(next, &self.moves) } else { Vec::new() }
+    pub fn offsets(&self, next: Option<Next>) -> Vec<i32> {
+        if self.ahead_ms == 0 { self.plan.offsets(next, &self.moves) } else { Vec::new() }
     }
 
     /// Returns whether calendars exclude an occurrence.

@@ -15,9 +15,9 @@ pub const REDACTED: &str = "whsec_***";
 /// The prefix of a Standard Webhooks secret. Base64 follows.
 const PREFIX: &str = "whsec_";
 
-/// Redacts a definition for a response. Covers only the secrets that a leader at `level` can restore.
-pub fn redact(spec: &mut TaskSpec, level: Level) {
-    for (_, text) in spec.secrets_mut(level).into_iter().filter(|(_, text)| !has_only_references(text)) {
+/// Redacts a definition for a response.
+pub fn redact(spec: &mut TaskSpec) {
+    for (_, text) in spec.secrets_mut(Level::NEWEST).into_iter().filter(|(_, text)| !has_only_references(text)) {
         *text = REDACTED.into();
     }
 }
@@ -136,7 +136,7 @@ mod tests {
         for (target, hidden) in [(Target::Http(http), "target.http.headers"), (Target::Exec(exec), "target.exec.env")] {
             let stored = TaskSpec::new(Vec::new(), target);
             let mut spec = stored.clone();
-            redact(&mut spec, Level::BASELINE);
+            redact(&mut spec);
             let shown = serde_json::to_string(&spec).unwrap();
             assert!(shown.contains(REDACTED) && !shown.contains("hush"), "{shown}");
             assert_eq!(shown.contains("billing"), shown.contains("{{ secrets.key }}"), "{shown}");
@@ -164,7 +164,7 @@ mod tests {
         };
         let round_trip = |stored: &TaskSpec, mut new: TaskSpec| {
             let whole = new.clone();
-            redact(&mut new, Level::NEWEST);
+            redact(&mut new);
             restore(&mut new, Some(stored)).map(|()| assert_eq!(new, whole)).map_err(|refused| refused.field.unwrap())
         };
         for (url, is_same) in [

@@ -17,7 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use campanile_model::secrets::{has_only_references, is_secret_header, is_secret_variable, parts, reference};
 use campanile_model::text::percent_encode;
 use campanile_model::{
-    BrokerSpec, Command, DEFAULT_NAMESPACE, HttpTarget, Level, NodeInfo, OAuth2, Rule, SEALED_PREFIX, Secret, TaskSpec,
+    BrokerSpec, Command, DEFAULT_NAMESPACE, HttpTarget, Level, NodeInfo, OAuth2, SEALED_PREFIX, Secret, TaskSpec,
     Timestamp, split_sealed,
 };
 use campanile_raft::Replica;
@@ -217,9 +217,9 @@ impl Vault {
 
     /// Reseals the secrets of a definition, including unsealed ones, with the active key. Returns pairs of old and new
     /// text.
-    pub fn renew(&self, spec: &mut TaskSpec, level: Level) -> Vec<(String, String)> {
+    pub fn renew(&self, spec: &mut TaskSpec) -> Vec<(String, String)> {
         let mut renewed = Vec::new();
-        for text in literal_secrets(spec, level).filter(|text| self.is_outdated(text)) {
+        for text in literal_secrets(spec).filter(|text| self.is_outdated(text)) {
             if let Ok(new) = self.reseal(text) {
                 renewed.push((std::mem::replace(text, new.clone()), new));
             }
@@ -228,15 +228,15 @@ impl Vault {
     }
 
     /// Returns why a secret of the definition cannot be resealed with the active key, if there is such a secret.
-    pub fn lost(&self, spec: &mut TaskSpec, level: Level) -> Option<String> {
-        literal_secrets(spec, level).find_map(|text| self.open(text).err())
+    pub fn lost(&self, spec: &mut TaskSpec) -> Option<String> {
+        literal_secrets(spec).find_map(|text| self.open(text).err())
     }
 
     /// Seals the secrets in a command's definition.
-    pub fn seal_command(&self, command: &mut Command, level: Level) {
+    pub fn seal_command(&self, command: &mut Command) {
         let Command::PutTask(put) = command else { return };
         // The definition of a rollback is sealed already.
-        literal_secrets(&mut put.spec, level).filter(|text| !is_sealed(text)).for_each(|text| *text = self.seal(text));
+        literal_secrets(&mut put.spec).filter(|text| !is_sealed(text)).for_each(|text| *text = self.seal(text));
     }
 }
 
@@ -250,8 +250,8 @@ fn record_missing(missing: &mut BTreeSet<String>, id: &str) {
 }
 
 /// Returns a definition's literal secrets: neither [`REDACTED`] nor references to named secrets.
-fn literal_secrets(spec: &mut TaskSpec, level: Level) -> impl Iterator<Item = &mut String> {
-    let secrets = spec.secrets_mut(level).into_iter().map(|(_, text)| text);
+fn literal_secrets(spec: &mut TaskSpec) -> impl Iterator<Item = &mut String> {
+    let secrets = spec.secrets_mut(Level::NEWEST).into_iter().map(|(_, text)| text);
     secrets.filter(|text| *text != REDACTED && !has_only_references(text))
 }
 
@@ -280,7 +280,7 @@ impl Secrets {
 
     /// Returns whether this node lacks a key, and another node that is up does not.
     pub fn are_open_only_to_others(&self) -> campanile_store::StoreResult<bool> {
-        if self.vault.missing_ids().is_empty() || !self.replica.levels().current().has(Rule::NodeHealth) {
+        if self.vault.missing_ids().is_empty() {
             return Ok(false);
         }
         let view = self.replica.store().view();
@@ -536,23 +536,17 @@ mod tests {
             .map(|(name, text)| (name.to_owned(), text))
             .into();
         let mut command = TaskSpec::new(Vec::new(), Target::Exec(exec));
-        assert!(
-            vault.renew(&mut spec, Level::BASELINE).is_empty() && vault.renew(&mut command, Level::BASELINE).is_empty()
-        );
+        assert!(vault.renew(&mut spec).is_empty() && vault.renew(&mut command).is_empty());
         vault.replace(keys("b", &[("a", 1), ("b", 2)])).unwrap();
         let before = spec.receivers()[0].unwrap().signing_secret.clone().unwrap();
         let renewed = [(before, vault.seal("hush"))];
-        assert_eq!(vault.renew(&mut spec, Level::BASELINE), renewed);
-        assert_eq!(vault.renew(&mut command, Level::BASELINE), renewed);
+        assert_eq!(vault.renew(&mut spec), renewed);
+        assert_eq!(vault.renew(&mut command), renewed);
         assert_eq!(spec.callback, Some(http("{{ secrets.hook }}")));
-        assert_eq!(vault.lost(&mut spec, Level::BASELINE), None);
+        assert_eq!(vault.lost(&mut spec), None);
         vault.replace(keys("c", &[("c", 3)])).unwrap();
-        assert!(vault.renew(&mut spec, Level::BASELINE).is_empty(), "it does not open");
-        assert!(
-            vault
-                .lost(&mut spec, Level::BASELINE)
-                .is_some_and(|why| why.contains("\"b\", which this node does not have"))
-        );
+        assert!(vault.renew(&mut spec).is_empty(), "it does not open");
+        assert!(vault.lost(&mut spec).is_some_and(|why| why.contains("\"b\", which this node does not have")));
     }
 
     #[test]
@@ -588,7 +582,7 @@ mod tests {
         let mut exec = ExecTarget::new(vec!["/bin/true".into()]);
         exec.env.insert("DB".into(), "pg://app:hush@{{ secrets.host }}/".into());
         let mut spec = TaskSpec::new(Vec::new(), Target::Exec(exec));
-        assert_eq!(vault.renew(&mut spec, Level::BASELINE).len(), 1);
+        assert_eq!(vault.renew(&mut spec).len(), 1);
         let Target::Exec(exec) = &spec.target else { unreachable!("it is a command") };
         assert!(is_sealed(&exec.env["DB"]));
         let secrets = Secrets::new(vault, node.replica.clone());

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BinaryHeap};
 
 use campanile_model::api::{Forecast, ForecastItem, Outage, RunCounts, RunView};
-use campanile_model::{Code, Millis, Next, Rule, TaskState, TaskStatus, Timestamp, limits};
+use campanile_model::{Code, Millis, Next, TaskState, TaskStatus, Timestamp, limits};
 use campanile_store::{RunFilter, TaskQuery, View};
 
 use super::admission::check_page_size;
@@ -53,7 +53,7 @@ impl Service {
         self.barrier(consistency).await?;
         let since = self.clock.now().saturating_sub(Millis::from_days(1)).max(since.unwrap_or(Timestamp::MIN));
         self.read(&namespace.clone(), move |view| {
-            check_has_index(view, &namespace)?;
+            check_namespace(view, &namespace)?;
             Ok(view.run_counts(&namespace, since)?.into_iter().map(RunCounts::from).collect())
         })
         .await
@@ -102,18 +102,7 @@ impl Service {
 
 pub(super) fn check_run_filter(view: &View, filter: &RunFilter) -> ServiceResult<()> {
     check_count("labels", filter.labels.len().max(filter.run_labels.len()), limits::LABELS)?;
-    check_has_index(view, &filter.namespace)
-}
-
-/// Fails instead of reporting that no run has finished.
-fn check_has_index(view: &View, namespace: &str) -> ServiceResult<()> {
-    check_namespace(view, namespace)?;
-    if !view.level().has(Rule::RunIndex) {
-        let message =
-            "runs are indexed from feature level 16 on; finish the upgrade, or list the runs of a single task";
-        return Err(ServiceError::new(Code::LevelTooLow, message));
-    }
-    Ok(())
+    check_namespace(view, &filter.namespace)
 }
 
 #[derive(Default)]

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use campanile_model::api::{Change, TaskWritten, Warning};
 use campanile_model::{
-    AlertRule, DELETED_KEPT, FanOut, Need, Overlap, Rule, RunId, RunPolicy, TaskChange, TaskMatches, TaskName,
-    TaskReply, TaskSpec, TaskState, TaskStatus, limits, templates,
+    AlertRule, DELETED_KEPT, FanOut, Need, Overlap, RunId, RunPolicy, TaskChange, TaskMatches, TaskName, TaskReply,
+    TaskSpec, TaskState, TaskStatus, limits, templates,
 };
 use campanile_seam as seam;
 use campanile_store::{TaskQuery, View};
@@ -131,7 +131,7 @@ fn consequences(
             .extend(old_runs(view, task)?.into_iter().chain(unfired_warning(task)).chain(old_unless(view, task)?)),
         TaskChange::Paused => {
             advice.warnings.extend(still_triggered(view, task)?);
-            if task.has_triggers() && view.level().has(Rule::KeptMatches) {
+            if task.has_triggers() {
                 let message = format!(
                     "events that come during the pause fire nothing, also after a resume; they are kept for {}, and \
                      `campanile event replay {}` fires them",

@@ -1,7 +1,7 @@
 //! Lists the steps of a namespace that wait for a signal.
 
 use campanile_model::api::ApprovalView;
-use campanile_model::{Code, Json, Phase, Rule, RunId, StepKey, WorkflowRun, limits};
+use campanile_model::{Code, Json, Phase, RunId, StepKey, WorkflowRun, limits};
 use campanile_seam::knob;
 use campanile_store::{StoreResult, View, approval_position};
 
@@ -39,10 +39,6 @@ impl Service {
 
 fn page(view: &View, namespace: &str, query: &ApprovalQuery) -> ServiceResult<Listed<ApprovalView>> {
     check_namespace(view, namespace)?;
-    if !view.level().has(Rule::Approvals) {
-        let message = "approvals are listed from feature level 17 on; finish the upgrade, or list the steps of a run";
-        return Err(ServiceError::new(Code::LevelTooLow, message));
-    }
     if view.has_approvals_to_index()? {
         let message = "the approvals from before the upgrade are not all listed yet; try again shortly, or after a \
                        restored cluster is resumed";

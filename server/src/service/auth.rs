@@ -2,8 +2,8 @@
 
 use campanile_model::api::{AuditView, CreateToken, RoleBody, RoleView, Session, TokenCreated, TokenView, Whoami};
 use campanile_model::{
-    AccessToken, Actor, AuditRow, Authenticated, Code, Command, Grant, Millis, ROLES, Right, Rights, Role, Rule,
-    TaskName, Timestamp, built_in_role, limits,
+    AccessToken, Actor, AuditRow, Code, Command, Grant, Millis, ROLES, Right, Rights, Role, TaskName, Timestamp,
+    built_in_role, limits,
 };
 use campanile_raft::Lane;
 use campanile_store::{AuditQuery, View};
@@ -40,7 +40,7 @@ impl Service {
         let expires_at = expires_in.map(|span| created_at.saturating_add(span).min(Timestamp::LAST));
         check_lifetime(&view, by, &grants, &given, expires_at)?;
         let mut makers = Vec::new();
-        if let Some(parent) = token.filter(|_| view.level().has(Rule::TokenMakers)) {
+        if let Some(parent) = token {
             makers = if parent.makers.is_empty() { vec![parent.created_by] } else { parent.makers };
             makers.push(maker.clone());
             makers.drain(..makers.len().saturating_sub(limits::TOKEN_MAKERS));
@@ -226,19 +226,8 @@ impl Service {
         Ok(session)
     }
 
-    /// Authorizes `command` against the latest state without proposing it. For operations that the cluster carries out
-    /// in several steps on the caller's behalf.
-    pub(super) async fn reauthorize(&self, by: &Principal, command: &Command) -> ServiceResult<()> {
-        if !self.auth.is_enabled() {
-            return Ok(());
-        }
-        self.barrier(Consistency::Linearizable).await?;
-        let authenticated = Command::By(Box::new(Authenticated { by: by.actor().clone(), command: command.clone() }));
-        Ok(self.auth.authorize(&self.view(), self.clock.now(), &authenticated)?)
-    }
-
-    /// Builds the audit row for such a multi-step operation, to be proposed with its first step. Returns `None` if
-    /// authentication is off, the caller is the cluster, or the feature level has no audit log.
+    /// Builds the audit row for an operation that the cluster carries out in several steps. Returns `None` if
+    /// authentication is off, or the caller is the cluster.
     pub(super) fn audit_command(&self, by: &Principal, action: &str, task: &TaskName) -> Option<Command> {
         if !self.auth.is_enabled() || by.is_cluster() {
             return None;

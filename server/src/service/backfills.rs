@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use campanile_model::api::{BackfillPreview, BackfillRequest, BackfillView, Warning};
 use campanile_model::{
-    Code, Command, Covered, Idempotency, Millis, Origin, Rate, Reply, Rule, Run, RunState, Schedule, StartBackfill,
-    TaskId, TaskName, TaskState, Timestamp, limits,
+    Code, Command, Covered, Idempotency, Millis, Origin, Rate, Reply, Run, RunState, Schedule, StartBackfill, TaskId,
+    TaskName, TaskState, Timestamp, limits,
 };
 use campanile_store::{LedgerQuery, View};
 use jiff::civil::Date;
@@ -123,7 +123,7 @@ impl Service {
             }
             let ended = view.backfills(task.id)?.into_iter().rfind(|backfill| backfill.ended_at.is_some());
             // A later change of the calendars must not shift these occurrences into the future.
-            let may_shift = compiled.plan.calendar_change().is_some() && view.level().has(Rule::CoveredOccurrences);
+            let may_shift = compiled.plan.calendar_change().is_some();
             let covered = may_shift.then(|| {
                 let (plan, mut covered) =
                     (compiled.plan.clone().reaching_back_to(request.from), task.details.covered.clone());

@@ -2,8 +2,8 @@
 
 use campanile_model::api::{BrokerView, Change, SourceView, Warning, Written};
 use campanile_model::{
-    BrokerKind, BrokerSpec, Code, Command, EventAction, EventStep, Level, LogPosition, Millis, Reply, Rule, SourceRead,
-    SourceRow, SourceSeek, SourceSpec, SourceStart,
+    BrokerKind, BrokerSpec, Code, Command, EventAction, EventStep, LogPosition, Millis, Reply, SourceRead, SourceRow,
+    SourceSeek, SourceSpec, SourceStart,
 };
 use campanile_store::View;
 
@@ -41,10 +41,10 @@ fn moved_warning(view: &View, name: &str, new: &BrokerSpec) -> ServiceResult<Opt
 }
 
 /// Warns about what a new topic or broker means for the messages of a source that has been reading.
-fn position_warning(old: &SourceRow, new: &SourceSpec, kind: BrokerKind, level: Level) -> Option<Warning> {
+fn position_warning(old: &SourceRow, new: &SourceSpec, kind: BrokerKind) -> Option<Warning> {
     let is_same = (&old.spec.broker, &old.spec.topic, &old.spec.stream) == (&new.broker, &new.topic, &new.stream);
     let position = old.position.as_ref().filter(|_| !is_same)?;
-    let message = match (level.has(Rule::SourceProgress) && old.spec.continues_as(new, kind), kind) {
+    let message = match (old.spec.continues_as(new, kind), kind) {
         (true, BrokerKind::Nats) if old.spec.topic == new.topic => {
             "the source keeps its position in the same stream or a mirror of it, and begins by its `start` in any other"
         }
@@ -147,7 +147,7 @@ impl Service {
                 ));
             }
             if let Some(old) = self.view().named::<SourceRow>(&namespace, &name)? {
-                warnings.extend(position_warning(&old, &source, broker.kind, self.view().level()));
+                warnings.extend(position_warning(&old, &source, broker.kind));
                 warnings.extend(kept_warning(&name, &old));
                 let mut resumed = old.spec.clone();
                 resumed.paused = false;

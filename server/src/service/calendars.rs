@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use campanile_model::api::{CalendarView, CalendarWritten, Change, Warning};
-use campanile_model::{CalendarSpec, Code, Command, Reply, Rule, Schedule, TaskId, TaskStatus, Timestamp, limits};
+use campanile_model::{CalendarSpec, Code, Command, Reply, Schedule, TaskId, TaskStatus, Timestamp, limits};
 use campanile_store::View;
 use campanile_timer::Calendar;
 
@@ -62,15 +62,12 @@ impl Service {
         by: &Principal,
         namespace: String,
         name: String,
-        mut spec: CalendarSpec,
+        spec: CalendarSpec,
         is_dry_run: bool,
     ) -> ServiceResult<CalendarWritten> {
         self.authorize(&op::PUT_CALENDAR, by, Some(&namespace)).await?;
         check_calendar(&name, &spec)?;
         self.barrier(Consistency::Linearizable).await?;
-        if !self.replica.levels().current().has(Rule::CalendarTitles) {
-            spec.titles.clear();
-        }
         let mut written = {
             let (plans, now) = (self.plans.clone(), self.clock.now());
             let (own_namespace, name, spec) = (namespace.clone(), name.clone(), spec.clone());

@@ -2,8 +2,8 @@
 
 use campanile_model::api::{DeadAnswer, DeadRequest, DeadRun, RunView};
 use campanile_model::{
-    Code, Command, HTTP_QUEUE, Idempotency, Json, Plan, Rejection, Reply, RetryRun, Rule, Run, RunContext, RunId,
-    RunSource, StartRun, TaskName, WorkState, limits, templates,
+    Code, Command, HTTP_QUEUE, Idempotency, Json, Plan, Rejection, Reply, RetryRun, Run, RunContext, RunId, RunSource,
+    StartRun, TaskName, WorkState, limits, templates,
 };
 use campanile_store::{DeadLetterQuery, Page, RunBlob, View};
 
@@ -305,9 +305,6 @@ fn refuse(letter: &mut DeadRun, rejection: Rejection) {
 
 /// Returns why the plan, or the run's chain, would refuse to replay a run.
 pub(super) fn replay_refusal(view: &View, run: &Run, payload: Option<&Json>) -> ServiceResult<Option<Rejection>> {
-    if !view.level().has(Rule::WorkRecords) {
-        return Ok(None);
-    }
     let mut why = view.chains().objection(run, payload)?;
     if let Some(task) = view.task(run.task)?.filter(|_| why.is_none() && run.work_state() == WorkState::InDoubt)
         && let Some(spec) = view.spec(task.id, task.version)?

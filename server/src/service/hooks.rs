@@ -8,7 +8,7 @@ use bytes::Bytes;
 use campanile_model::api::{EventResult, EventResults, HookView, Written};
 use campanile_model::{
     CloudEvent, Code, Command, EventAction, EventStep, HookCounts, HookSpec, Millis, RejectedMessage, Rejection, Reply,
-    Rule, SignatureScheme, limits, text,
+    SignatureScheme, limits, text,
 };
 use campanile_seam as seam;
 use futures::{Stream, StreamExt};
@@ -179,9 +179,6 @@ impl Service {
         keeps_id: bool,
     ) -> ServiceResult<EventResults> {
         let (by, id) = (Principal::cluster(), event.id.clone());
-        if !self.view().level().has(Rule::HookCounts) {
-            return self.send_event(&by, namespace, event).await;
-        }
         let action = Box::new(EventAction::Receive { hook: hook.to_owned(), event, keeps_id });
         match self.write(&by, Command::EventAction { namespace, action }).await? {
             Reply::Events(results) => {
@@ -217,9 +214,8 @@ impl Service {
             tracing::warn!(namespace, hook, count, error, "a hook has refused requests");
             let step = EventStep::HookRefused { hook, count, latest };
             // The refusals may be due to an outage. A write whose outcome is unknown is not repeated.
-            while self.view().level().has(Rule::HookCounts)
-                && let Err(ServiceError(Rejection { code, .. })) =
-                    self.record_step(namespace.clone(), step.clone()).await
+            while let Err(ServiceError(Rejection { code, .. })) =
+                self.record_step(namespace.clone(), step.clone()).await
                 && code.is_retryable()
                 && code != Code::OutcomeUnknown
                 && !self.events.is_closed()

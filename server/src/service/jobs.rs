@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use campanile_model::api::{EndedRun, JobRequest, RescheduleRequest, RunView, Triggered};
 use campanile_model::{
-    APP_NAME_LABEL, Code, Command, ContentKey, Idempotency, JobOptions, Level, Millis, Rejection, Right, Rule,
-    RunContext, RunId, RunSource, RunState, StartRun, TaskName, TaskState, Timestamp, TriggerTask, limits,
+    APP_NAME_LABEL, Code, Command, ContentKey, Idempotency, JobOptions, Millis, Rejection, Right, RunContext, RunId,
+    RunSource, RunState, StartRun, TaskName, TaskState, Timestamp, TriggerTask, limits,
 };
 use campanile_seam as seam;
 use futures::future::join;
@@ -85,7 +85,7 @@ impl JobContext {
     }
 
     /// Validates a request, and builds its command.
-    fn command(&self, request: &JobRequest, fingerprint: u128, now: Timestamp, level: Level) -> ServiceResult<Command> {
+    fn command(&self, request: &JobRequest, fingerprint: u128, now: Timestamp) -> ServiceResult<Command> {
         let JobRequest { payload, delay, at, priority, labels, key, content_key, .. } = request.clone();
         check_payload(payload.as_ref())?;
         check_labels("labels", &labels)?;
@@ -102,9 +102,7 @@ impl JobContext {
         }
         let task = TaskName { namespace: self.task.namespace.clone(), name: self.task_of(request).to_owned() };
         let hash = |text: &str| xxhash_rust::xxh3::xxh3_128(text.as_bytes());
-        let content_key = content_key
-            .filter(|_| level.has(Rule::ContentKeys))
-            .map(|key| ContentKey { key: hash(&key), task: hash(&task.name) });
+        let content_key = content_key.map(|key| ContentKey { key: hash(&key), task: hash(&task.name) });
         let options = JobOptions {
             due: RescheduleRequest::new(delay, at).due(now)?,
             priority,
@@ -145,20 +143,15 @@ impl Service {
         context.check()?;
         JobContext::check_task(&job.request, false)?;
         self.check_app(&context).await?;
-        let level = self.replica.levels().current();
         wait.map_or(Ok(()), check_wait)?;
-        let submit = async |fingerprint| {
-            self.write(by, context.command(&job.request, fingerprint, self.clock.now(), level)?).await
-        };
-        // A key may have been stored with either fingerprint: before the upgrade, or after it.
-        let mut fingerprints = [context.fingerprint(&job.request), job.released_fingerprint];
-        if !level.has(Rule::Jobs) {
-            fingerprints.reverse();
-        }
+        let submit =
+            async |fingerprint| self.write(by, context.command(&job.request, fingerprint, self.clock.now())?).await;
+        let fingerprint = context.fingerprint(&job.request);
         // In this order, so that the job is queued for the log before a claim is.
-        let (reply, ()) = join(submit(fingerprints[0]), async { self.announce(&context.task, &job.request) }).await;
+        let (reply, ()) = join(submit(fingerprint), async { self.announce(&context.task, &job.request) }).await;
         let reply = match reply {
-            Err(error) if error.0.code == Code::IdempotencyMismatch => submit(fingerprints[1]).await?,
+            // The key may have been stored by release 0.3.
+            Err(error) if error.0.code == Code::IdempotencyMismatch => submit(job.released_fingerprint).await?,
             reply => reply?,
         };
         let mut started = triggered(reply, "a trigger")?;
@@ -285,7 +278,6 @@ impl Service {
             self.check_app(&context).await?;
             BTreeMap::new()
         };
-        let level = self.replica.levels().current();
         if jobs.len() > limits::BATCH_TASKS {
             return Err(batch_too_long());
         }
@@ -301,8 +293,7 @@ impl Service {
                     }
                     bytes += job.payload.as_ref().map_or(0, |payload| payload.len());
                     bytes += job.labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
-                    commands
-                        .push(context.command(&job, context.fingerprint(&job), now, level).map_err(|error| error.0)?);
+                    commands.push(context.command(&job, context.fingerprint(&job), now).map_err(|error| error.0)?);
                     Ok(())
                 }));
             }

@@ -2,7 +2,7 @@
 
 use campanile_model::api::{ApprovalView, ParentRun, RetryPlan, StepView, UnsettledWork, Warning};
 use campanile_model::{
-    Code, Journal, JournalKind, JournalRow, Level, Rule, Run, RunId, RunState, SentSignal, StepState, WorkState, limits,
+    Code, Journal, JournalKind, JournalRow, Run, RunId, RunState, SentSignal, StepState, WorkState, limits,
 };
 use campanile_seam::knob;
 use campanile_store::{StoreResult, View};
@@ -20,9 +20,8 @@ fn journal_of(view: &View, run: &Run) -> ServiceResult<Journal> {
     }
 }
 
-fn describe(row: JournalRow, run: &Run, level: Level) -> StepView {
-    let is_dropped = !level.has(Rule::JournalSignals) && (run.state.is_finished() || row.run < run.id);
-    let is_skipped = row.is_early_signal() && (is_dropped || run.state == RunState::Succeeded);
+fn describe(row: JournalRow, run: &Run) -> StepView {
+    let is_skipped = row.is_early_signal() && run.state == RunState::Succeeded;
     let mut view = row.view(run.id);
     if is_skipped {
         view.state = StepState::Skipped;
@@ -32,20 +31,20 @@ fn describe(row: JournalRow, run: &Run, level: Level) -> StepView {
 
 pub(super) fn step(view: &View, run: &Run, name: &str) -> ServiceResult<StepView> {
     let missing = || ServiceError::new(Code::StepNotFound, format!("run {} has stored no step {name:?}", run.id));
-    Ok(describe(view.chains().find_row(&journal_of(view, run)?, name)?.ok_or_else(missing)?, run, view.level()))
+    Ok(describe(view.chains().find_row(&journal_of(view, run)?, name)?.ok_or_else(missing)?, run))
 }
 
 /// Describes the message or the step that a signal has gone to.
 pub(super) fn signalled(view: &View, run: &Run, signal: SentSignal<'_>) -> ServiceResult<StepView> {
     match view.chains().find_row(&journal_of(view, run)?, &signal.message_name(run.id))? {
-        Some(message) => Ok(describe(message, run, view.level())),
+        Some(message) => Ok(describe(message, run)),
         None => step(view, run, signal.name),
     }
 }
 
 /// Returns whether a rejection would be for the step of a function that has ended, and is no repeat of an earlier one.
 pub(super) fn has_ended_without_answer(view: &View, run: &Run, name: &str) -> StoreResult<bool> {
-    if !run.state.is_finished() || !view.level().has(Rule::JournalSignals) {
+    if !run.state.is_finished() {
         return Ok(false);
     }
     let row = view.chains().journal(run)?.map(|journal| view.chains().find_row(&journal, name)).transpose()?.flatten();
@@ -66,7 +65,7 @@ pub(super) fn page(view: &View, run: &Run, query: &StepQuery) -> ServiceResult<(
         bytes += row.bytes() as usize;
         // The wait that has taken a message shows it.
         if !row.is_message() || row.is_early_signal() {
-            page.push(describe(row, run, view.level()));
+            page.push(describe(row, run));
         }
     }
     Ok((page, None))
@@ -111,7 +110,7 @@ pub(super) fn plan(view: &View, run: &Run, is_forced: bool) -> StoreResult<Retry
             _ if row.is_handled => ("keep", "the function has gone on after its failure"),
             _ if row.is_final() => ("keep", ""),
             _ if row.is_in_doubt => ("resend", "it is in doubt, and keeps its key"),
-            _ if row.is_early_signal() && view.level().has(Rule::JournalSignals) => ("keep", "its signal has come"),
+            _ if row.is_early_signal() => ("keep", "its signal has come"),
             JournalKind::Sleep => ("keep", "it ends at the same time"),
             _ => ("run", ""),
         };

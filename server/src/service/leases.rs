@@ -7,8 +7,8 @@ use campanile_model::api::{
     BeatRequest, BeatRun, Beaten, BeatenRun, Completed, CompletedRun, Holding, RetryAsked, RunReport, WorkResult,
 };
 use campanile_model::{
-    Beat, Code, Command, Complete, CompleteItem, CompleteReply, Completion, HeartbeatItem, HeartbeatReply, Json, Level,
-    Millis, Ratio, Reply, Rule, Run, RunId, RunState, Token, WorkerName, limits, parse_node_worker, text,
+    Beat, Code, Command, Complete, CompleteItem, CompleteReply, Completion, HeartbeatItem, HeartbeatReply, Json,
+    Millis, Ratio, Reply, Run, RunId, RunState, Token, WorkerName, limits, parse_node_worker, text,
 };
 use campanile_seam::planted;
 use campanile_store::View;
@@ -215,7 +215,7 @@ impl Service {
             let error = self.forbidden(by, &namespace, run.run)?.or_else(|| check_completion(&run).err());
             responses.push(error.map(|error| rejected_completion(run.run, error)));
             if matches!(responses.last(), Some(None)) {
-                lines.push(completion_item(run, self.replica.levels().current()));
+                lines.push(completion_item(run));
             }
         }
         let local = self.local_completion_replies((&namespace, &worker), &lines).await?;
@@ -351,36 +351,26 @@ fn completed_run(run: RunId, reply: CompleteReply) -> CompletedRun {
     }
 }
 
-/// Converts a report to what the log can hold at this level.
-fn completion_item(run: RunReport, level: Level) -> CompleteItem {
-    let stack =
-        run.stack.filter(|_| level.has(Rule::WorkerDetails)).map(|stack| text::shorten(stack, limits::STACK_BYTES));
-    let tail = run.output_tail.filter(|_| level.has(Rule::WorkerDetails));
-    let output_tail = tail.map(|tail| text::plain_tail(&tail, limits::OUTPUT_TAIL_BYTES));
+fn completion_item(run: RunReport) -> CompleteItem {
+    let stack = run.stack.map(|stack| text::shorten(stack, limits::STACK_BYTES));
+    let output_tail = run.output_tail.map(|tail| text::plain_tail(&tail, limits::OUTPUT_TAIL_BYTES));
     let result = match run.result {
         WorkResult::Succeed => Completion::Succeeded { output: run.output },
         WorkResult::Fail => Completion::Failed {
             error: run.error.unwrap_or_default(),
-            retry: match run.unreadable {
-                true if level.has(Rule::UnreadablePayloads) => RetryAsked::Unreadable,
-                true => RetryAsked::Never,
-                false => run.retry.unwrap_or_default(),
-            },
+            retry: if run.unreadable { RetryAsked::Unreadable } else { run.retry.unwrap_or_default() },
             prepared: None,
         },
-        WorkResult::Decline if run.unhandled && level.has(Rule::WorkerDetails) => Completion::Unhandled,
-        WorkResult::Decline if run.unhandled && level.has(Rule::PostponedRuns) => {
-            Completion::Postponed(limits::UNHANDLED_DELAY)
-        }
+        WorkResult::Decline if run.unhandled => Completion::Unhandled,
         WorkResult::Decline => Completion::Declined,
         WorkResult::Release => match run.retry {
             Some(RetryAsked::After(delay)) if delay > Millis(0) => Completion::Postponed(delay),
             _ => Completion::Released,
         },
     };
-    let outlasts = run.outlasts && level.has(Rule::Machines);
+    let outlasts = run.outlasts;
     CompleteItem { stack, output_tail, outlasts, ..CompleteItem::new(run.run, run.token, result) }
-        .with_failure(run.failure, level)
+        .with_failure(run.failure)
 }
 
 fn check_blob_size(field: &str, json: Option<&Json>) -> ServiceResult<()> {

@@ -2,7 +2,7 @@
 //! there. For workers' logs, see [`super::worker_logs`].
 
 use campanile_model::api::{LogLine, RunLog};
-use campanile_model::{Code, EXEC_QUEUE, HANDLER_QUEUE, Millis, NodeId, Rule, Run, RunId, limits, text};
+use campanile_model::{Code, EXEC_QUEUE, HANDLER_QUEUE, Millis, NodeId, Run, RunId, limits, text};
 use campanile_raft::RunQuery;
 use campanile_runner::Stream;
 
@@ -94,11 +94,7 @@ impl Service {
         if node == self.node {
             return Ok(read_local_output(node, &self.logs, run, Some(attempt), from, wait).await);
         }
-        let query = if self.view().level().has(Rule::AttemptLogs) {
-            RunQuery::AttemptOutput { attempt, from, wait }
-        } else {
-            RunQuery::Output { from, wait }
-        };
+        let query = RunQuery::AttemptOutput { attempt, from, wait };
         let unreachable = |why: String| {
             ServiceError::new(Code::NotReady, format!("node {node} has the output, but does not respond: {why}"))
         };

@@ -160,12 +160,7 @@ impl Service {
         }
         // Propose each command separately: together they may exceed the size of an entry. The next pass handles
         // whatever changes meanwhile.
-        let writes = stream::iter(commands).map(|command| async move {
-            if let Command::DeleteTask(delete) = &command {
-                self.cancel_runs_in_batches(cluster, delete).await?;
-            }
-            self.write_all(cluster, vec![command]).await
-        });
+        let writes = stream::iter(commands).map(|command| self.write_all(cluster, vec![command]));
         writes.buffer_unordered(DELETE_CONCURRENCY).try_for_each(|_| future::ready(Ok(()))).await
     }
 

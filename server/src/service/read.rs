@@ -20,12 +20,13 @@ pub enum Consistency {
 }
 
 impl Service {
-    /// Waits until [`Service::view`] shows every write acknowledged before this call. Does nothing for a stale read.
+    /// Waits until [`Service::view`] shows every write acknowledged before this call. A stale read waits only for a
+    /// level that this build serves.
     pub async fn barrier(&self, consistency: Consistency) -> ServiceResult<()> {
-        match consistency {
-            Consistency::Stale => Ok(()),
-            Consistency::Linearizable => Ok(self.replica.read_barrier().await?),
+        if consistency == Consistency::Stale && self.replica.levels().is_served() {
+            return Ok(());
         }
+        Ok(self.replica.read_barrier().await?)
     }
 
     /// Runs a scan on the low-priority threads, so that it delays neither requests nor consensus. Namespaces take

@@ -114,9 +114,9 @@ impl Preview<'_> {
 
     fn add_occurrences_of(&mut self, mut task: TaskState, plans: &PlanCache) -> StoreResult<()> {
         let Ok(compiled) = plans.get(self.view, &task) else { return Ok(()) };
-        let (restored, level) = (Some(self.restored), self.view.level());
+        let restored = Some(self.restored);
         loop {
-            let decisions = occurrence::decide(&task, &compiled.spec, &compiled.plan, self.now, restored, level);
+            let decisions = occurrence::decide(&task, &compiled.spec, &compiled.plan, self.now, restored);
             for item in &decisions.lines {
                 let at = item.scheduled_at;
                 match item.decision {

@@ -6,8 +6,8 @@ use campanile_model::api::{
     PlannedStep, RetryFrom, RetryPlan, RetryRequest, RetryVersion, RunView, SettleRequest, Triggered, Warning,
 };
 use campanile_model::{
-    Code, Command, Idempotency, Json, Phase, Plan, Reply, RetryRun, RetrySteps, Rule, Run, RunContext, RunId,
-    RunSource, RunState, StartRun, WorkState, WorkflowAction, WorkflowRun, limits,
+    Code, Command, Idempotency, Json, Phase, Plan, Reply, RetryRun, RetrySteps, Run, RunContext, RunId, RunSource,
+    RunState, StartRun, WorkState, WorkflowAction, WorkflowRun, limits,
 };
 use campanile_store::View;
 
@@ -36,7 +36,7 @@ impl Service {
         let (mut run, mut plan) = (self.view().run(id)?, RetryPlan::default());
         let has_pieces =
             |run: &Run| run.is_workflow() || run.shards().is_some() || run.details.journal.is_some() || request.force;
-        if self.view().level().has(Rule::WorkRecords) && run.as_ref().is_none_or(has_pieces) {
+        if run.as_ref().is_none_or(has_pieces) {
             self.barrier(Consistency::Linearizable).await?;
             run = find_run(&self.view(), &namespace, id).ok().map(|(run, _)| run);
             if let Some(run) = run.clone()
@@ -76,12 +76,6 @@ impl Service {
         self.authorize(&op::PLAN_RETRY, by, Some(&namespace)).await?;
         check_request(&request)?;
         self.barrier(Consistency::Linearizable).await?;
-        if !self.view().level().has(Rule::WorkRecords) {
-            return Err(ServiceError::new(
-                Code::LevelTooLow,
-                "retries have plans from feature level 18 on; finish the upgrade",
-            ));
-        }
         self.read(&namespace.clone(), move |view| {
             let (run, _) = find_run(view, &namespace, id)?;
             let refusal =

@@ -4,7 +4,7 @@
 
 use campanile_model::api::{RunSelection, SelectedRun};
 use campanile_model::{
-    Code, Command, Rejection, Reply, RetrySteps, Rule, Run, RunContext, RunSource, RunState, StartRun, TaskName,
+    Code, Command, Rejection, Reply, RetrySteps, Run, RunContext, RunSource, RunState, StartRun, TaskName,
     WorkflowAction, limits,
 };
 use campanile_store::{RunFilter, View};
@@ -175,7 +175,7 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<(
         };
         if is_selected {
             let mut item = SelectedRun::new(run.id);
-            let has_failed = run.is_workflow() && run.state == RunState::Failed && view.level().has(Rule::WorkRecords);
+            let has_failed = run.is_workflow() && run.state == RunState::Failed;
             let was_cancelled =
                 has_failed && view.workflow_run(run.id)?.is_some_and(|state| state.only_undoes_on_replay());
             match refusal(view, action, &run)? {

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use campanile_model::api::{PurgeRequest, PurgedRuns, TaskStorage};
-use campanile_model::{Code, Command, Reply, Retention, Rule, TaskId, TaskName, TaskState, limits};
+use campanile_model::{Command, Reply, Retention, TaskId, TaskName, TaskState, limits};
 use campanile_raft::Lane;
 use campanile_store::{LedgerExcess, TrimCursor};
 
 use super::tasks::Listed;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
+use super::{Consistency, Principal, Service, ServiceResult, find_task, op};
 
 impl Service {
     /// Counts the bytes of one page of rows, by task.
@@ -35,9 +35,6 @@ impl Service {
     pub async fn purge_runs(&self, by: &Principal, name: TaskName, request: PurgeRequest) -> ServiceResult<PurgedRuns> {
         self.authorize(&op::PURGE_RUNS, by, Some(&name.namespace)).await?;
         self.barrier(Consistency::Linearizable).await?;
-        if !self.view().level().has(Rule::KeptFailures) {
-            return Err(ServiceError::new(Code::LevelTooLow, "a purge needs feature level 17"));
-        }
         let task = find_task(&self.view(), &name)?;
         self.auth.authorize_purge(&self.view(), self.clock.now(), by, &task)?;
         if let Some(audit) = self.audit_command(by, "purge_runs", &name) {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use campanile_model::api::{ClaimedJournal, RunSteps, RunStepsResult, StepReport, StepsResponse};
 use campanile_model::{
-    Code, Command, Json, Level, Millis, Reply, Rule, Run, RunId, StepChange, StepWrite, StepsReply, StoreSteps,
-    WorkState, WorkerName, limits, parse_node_worker, text,
+    Code, Command, Json, Millis, Reply, Run, RunId, StepChange, StepWrite, StepsReply, StoreSteps, WorkState,
+    WorkerName, limits, parse_node_worker, text,
 };
 use campanile_raft::Lane;
 use campanile_seam::knob;
@@ -61,11 +61,7 @@ impl Service {
                 (Ok(_), None) => {
                     let names: Vec<String> = item.steps.iter().map(|report| report.step.clone()).collect();
                     let mut steps = Vec::new();
-                    let invalid = item
-                        .steps
-                        .into_iter()
-                        .try_for_each(|it| checked(it, view.level()).map(|it| steps.push(it)))
-                        .err();
+                    let invalid = item.steps.into_iter().try_for_each(|it| checked(it).map(|it| steps.push(it))).err();
                     commands.push(Command::StoreSteps(Box::new(StoreSteps {
                         worker: worker.clone(),
                         run,
@@ -181,7 +177,7 @@ fn naming(step: Option<&String>, error: ServiceError) -> ServiceError {
     ServiceError::new(error.0.code, format!("step {step:?}: {}", error.detail()))
 }
 
-fn checked(report: StepReport, level: Level) -> ServiceResult<StepWrite> {
+fn checked(report: StepReport) -> ServiceResult<StepWrite> {
     let StepReport { step, key, output, error, doubt, took, sleep, signal, timeout, task, payload, .. } = report;
     let invalid = |field, message: &str| Err(ServiceError::field(Code::InvalidField, field, message));
     let queue = signal.as_ref().and_then(|signal| signal.name.as_ref());
@@ -217,13 +213,7 @@ fn checked(report: StepReport, level: Level) -> ServiceResult<StepWrite> {
             check_bytes("signal.prompt", signal.prompt.as_deref().unwrap_or_default(), limits::APPROVAL_TEXT_BYTES)?;
             match signal.name {
                 None => StepChange::Wait { prompt: signal.prompt, data: payload, timeout },
-                Some(queue) if level.has(Rule::JournalSignals) => {
-                    StepChange::Listen { queue, prompt: signal.prompt, data: payload, timeout }
-                }
-                Some(_) => {
-                    let message = format!("it needs feature level {}, and the cluster is at {level}", Level::V19);
-                    return Err(ServiceError::field(Code::LevelTooLow, "signal.name", message));
-                }
+                Some(queue) => StepChange::Listen { queue, prompt: signal.prompt, data: payload, timeout },
             }
         }
         (None, None, None, None, None, Some(task)) => {

@@ -176,7 +176,7 @@ fn task_view(
 ) -> ServiceResult<TaskView> {
     let missing = || ServiceError::new(Code::Internal, format!("task {} has no version {}", state.id, state.version));
     let mut spec = spec.ok_or_else(missing)?;
-    redact::redact(&mut spec, view.level());
+    redact::redact(&mut spec);
     let next =
         if spec.calendars().is_empty() || state.next.is_none() { state.next } else { next_firing(plans, view, &state) };
     let mut status = extra.map(|_| view.results(&state).map(ResultsView::from)).transpose()?;

@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 use campanile_model::api::{Change, Written};
-use campanile_model::{Authenticated, Code, Command, Due, Level, Millis, Rejection, Reply, Rule, Stored, limits};
+use campanile_model::{Authenticated, Code, Command, Due, Level, Millis, Rejection, Reply, Stored, limits};
 use campanile_raft::{Lane, ReadError, RejectedItems};
 
 use super::Service;
 use crate::auth::{Principal, check_no_token};
 use crate::error::{ServiceError, ServiceResult, unexpected_reply};
 
-/// How long a write waits for a feature level, and how often it polls. A new cluster reaches the newest level once all
-/// its nodes have reported, and callers should not have to retry meanwhile.
+/// How long a write waits for a feature level, and how often it polls. An upgraded cluster reaches the newest level once
+/// all its nodes have reported, and callers should not have to retry meanwhile.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -113,14 +113,11 @@ impl Service {
         by: &Principal,
         mut commands: Vec<Command>,
     ) -> ServiceResult<Vec<Reply>> {
-        self.wait_for_level(commands.iter().map(Command::since).fold(Level::BASELINE, Ord::max)).await;
-        let level = self.replica.levels().current();
-        if level < Level::BASELINE {
-            let message = "this node has not yet heard from a leader that the cluster has formed; try again shortly";
-            return Err(ServiceError::new(Code::NoLeader, message));
+        self.wait_for_level(commands.iter().map(Command::since).fold(Level::OLDEST_SERVED, Ord::max)).await;
+        for command in &mut commands {
+            self.vault.seal_command(command);
+            set_author(command, by);
         }
-        commands.iter_mut().for_each(|command| self.vault.seal_command(command, level));
-        commands.iter_mut().filter(|_| level.has(Rule::TaskHistory)).for_each(|command| set_author(command, by));
         if !self.auth.is_enabled() {
             return Ok(self.replica.propose(lane, commands).await?);
         }

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use campanile_model::api::{PlannedStep, RetryPlan};
 use campanile_model::{
-    Chain, Earlier, EventKey, Join, Json, NumberedStep, Plan, RetryOptions, RetrySource, RetrySteps, Rule, RunId,
-    RunState, StepKey, StepRow, StepSet, StepState, StopReason, WorkFacts, WorkKind, WorkState, WorkflowContext,
-    WorkflowRun, limits, plan,
+    Chain, Earlier, EventKey, Join, Json, NumberedStep, Plan, RetryOptions, RetrySource, RetrySteps, RunId, RunState,
+    StepKey, StepRow, StepSet, StepState, StopReason, WorkFacts, WorkKind, WorkState, WorkflowContext, WorkflowRun,
+    limits, plan,
 };
 use campanile_store::{Recorded, Replaced, StoreResult, View};
 
@@ -315,7 +315,7 @@ impl Planner<'_> {
         outlook: &mut Outlook,
     ) -> StoreResult<bool> {
         let (view, source, key) = (self.view, walk.source, StepKey::whole(earlier));
-        if outlook.result.is_some() || !view.level().has(Rule::GuardedResults) {
+        if outlook.result.is_some() {
             return Ok(false);
         }
         let line = match view.chains().plan_replaced(&walk.run, step.number, source, earlier)? {
@@ -453,7 +453,7 @@ impl Planner<'_> {
             carried.push(Some((key, found)));
         }
         let mut matched = matching::by_value(list, &earlier);
-        if let Some(with) = step.action.with.as_ref().filter(|_| view.level().has(Rule::GuardedResults)) {
+        if let Some(with) = &step.action.with {
             let mut is_known = true;
             let pairs = matching::by_input(&matched, &earlier, usize::MAX, |index, id| {
                 let input = self.evaluate(walk, with, id, Some(&(index, list[index].clone())))?;
@@ -504,7 +504,7 @@ impl Planner<'_> {
         let mut work = facts((!is_dropped).then_some(hash));
         let has_effect = view.chains().has_effect(&step, &row)?;
         let may_be_replaced = matches!(place, Place::Dropped { may_be_replaced: true });
-        work.is_replaced = has_effect && may_be_replaced && view.level().has(Rule::GuardedResults);
+        work.is_replaced = has_effect && may_be_replaced;
         let moved = view.chains().plan_moved(run, (step.number, &step.action), &row)?.filter(|_| !is_dropped);
         let guard = if is_dropped { None } else { self.guard(walk, step, &row)? };
         if guard == Some(Plan::Keep) {
@@ -562,9 +562,6 @@ impl Planner<'_> {
 
     /// Returns the plan for an item whose place other work has taken, or for work in doubt whose host has changed.
     fn guard(&self, walk: &Walk<'_>, step: NumberedStep<'_>, row: &StepRow) -> StoreResult<Option<Plan>> {
-        if !self.view.level().has(Rule::GuardedResults) {
-            return Ok(None);
-        }
         let chains = self.view.chains();
         let replaced = chains.plan_replaced_item(&walk.run, step, walk.source, row)?;
         let is_redirected = chains.is_redirected(&walk.run, &step, false, row)?;

@@ -224,3 +224,20 @@ fn level_gates_name_their_rules() {
         assert_eq!(found, None, "in {name}: write `level.has(Rule::…)`");
     }
 }
+
+/// Only `since!` lets the compiler find a gate that a higher `Level::OLDEST_SERVED` has made needless.
+#[test]
+fn gates_above_apply_use_since() {
+    let gate = regex::Regex::new(r"\.has\([a-z_:]*Rule::").unwrap();
+    // These ask about stored data, and not about the cluster's level.
+    let reads_old_data = ["cluster_id", "restore"];
+    for name in members().into_iter().filter(|name| !["store", "crates/model"].contains(&name.as_str())) {
+        let root = Path::new("..").join(&name).join("src");
+        let mut all = BTreeMap::new();
+        modules(&root, &root, &mut all);
+        all.retain(|module, _| !module.contains("test"));
+        all.retain(|module, _| name != "raft" || !reads_old_data.contains(&module.as_str()));
+        let found = all.iter().find(|(_, text)| gate.is_match(text)).map(|(module, _)| module);
+        assert_eq!(found, None, "in {name}: write `level >= since!(…)`");
+    }
+}

@@ -463,7 +463,7 @@ async fn a_node_without_authentication_is_reported_and_rejects_writes() {
                 let by_leader =
                     [1, 2, 3].map(|id| auth_enabled(&leader_view, id)) == [Some(true), Some(true), Some(false)];
                 let by_itself = [leader, 3].map(|id| auth_enabled(&own_view, id)) == [Some(true), Some(false)];
-                if by_leader && by_itself && leader_view["level"].as_u64() >= Some(Level::BASELINE.0.into()) {
+                if by_leader && by_itself {
                     break;
                 }
             }
@@ -509,14 +509,9 @@ async fn a_metric_names_configured_roles_that_are_missing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_multi_step_request_is_authorized_and_audited_once() {
-    delete_in_steps(Level::NEWEST, &["delete_task"]).await;
-    delete_in_steps(Level::V18, &["delete_task", "cancel_runs"]).await;
-}
-
-async fn delete_in_steps(level: Level, actions: &[&str]) {
     /// More runs than one step cancels.
     const RUNS: usize = 1040;
-    let (nodes, admin) = cluster_of(|config| config.replica.max_level = level).await;
+    let (nodes, admin) = cluster().await;
     let [leader, follower] = [0, 1].map(|node: usize| nodes[node].api_address().unwrap());
     for (role, right) in [("writer", "write"), ("founder", "namespaces")] {
         let put = call(leader, &admin, "PUT", &format!("/v1/roles/{role}"), json!({"rights": [right]})).await;
@@ -543,8 +538,7 @@ async fn delete_in_steps(level: Level, actions: &[&str]) {
     assert_eq!(deleted.status, 200, "deleting a task includes cancelling its runs: {}", deleted.json());
     let namespace = call(follower, &admin, "GET", "/v1/namespaces/billing", Value::Null).await.json();
     assert_eq!(namespace["live_runs"], 0);
-    let expected: Vec<_> = actions.iter().map(|action| (action.to_string(), true)).collect();
-    assert_eq!(audited("writer").await, expected, "all cancellations share one audit row");
+    assert_eq!(audited("writer").await, [("delete_task".to_owned(), true)], "all cancellations share one audit row");
 
     assert_eq!(call(leader, &admin, "PUT", "/v1/namespaces/billing/tasks/other", task).await.status, 201);
     let deleted = call(follower, &founder, "DELETE", "/v1/namespaces/billing?force=true", Value::Null).await;

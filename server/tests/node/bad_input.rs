@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use crate::common;
 use crate::common::http::{self, Response};
-use campanile_model::{Level, limits};
+use campanile_model::limits;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -654,16 +654,6 @@ async fn an_invalid_batch_line_fails_alone() {
             (6, 409, Some("task_exists")),
         ]
     );
-    node.shutdown(common::DRAIN).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_request_above_the_feature_level_is_refused() {
-    let node = common::single_node(|config| config.replica.max_level = Level::BASELINE).await;
-    let (api, task) = (node.api_address().unwrap(), schedule(json!({"every": "1h"})));
-    assert_eq!(http::send(api, "PUT", &format!("{TASKS}/a"), &[], task.as_bytes()).await.status, 201);
-    let response = http::send(api, "POST", &format!("{TASKS}/a/resume?skip=true"), &[], b"").await;
-    assert_eq!((response.status, response.json()["code"].as_str()), (503, Some("level_too_low")));
     node.shutdown(common::DRAIN).await.unwrap();
 }
 

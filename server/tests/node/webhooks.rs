@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use campanile_model::{Level, NodeId};
+use campanile_model::NodeId;
 use campanile_raft::ReplicaConfig;
 use campanile_seam::Clock;
 use campanile_server::{Node, NodeConfig};
@@ -104,12 +103,6 @@ async fn retry_now_skips_the_backoff_of_a_webhook() {
 async fn deadlines_apply_while_a_webhook_waits_for_a_connection() {
     let node = common::single_node(|config| config.http_connections_per_host = 1).await;
     let api = node.api_address().unwrap();
-    common::within("the feature level supports missed webhooks", async {
-        while node.replica().levels().current() < Level::BASELINE {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
     // Accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let receiver = silent.local_addr().unwrap();

@@ -1,8 +1,7 @@
 //! Checks that a command never fails for a missing program while a node that has the program is up.
 //!
 //! For each such failure, the checker looks for a node with the program that had been up throughout a calm period. It
-//! makes no demand during a rolling upgrade, because older feature levels do not track which nodes are left to try, or
-//! when worker registrations expire early.
+//! makes no demand when worker registrations expire early.
 
 use campanile_model::NodeId;
 use campanile_seam::sim::Bound;
@@ -10,7 +9,6 @@ use campanile_seam::sim::Bound;
 use super::index::{Facts, FenceFact};
 use super::report::Report;
 use crate::history::{Event, Source, WorkEvent};
-use crate::plan::Fault;
 use crate::verdict::Finding;
 use crate::workload::workers::has_exec_program;
 
@@ -20,12 +18,8 @@ const REGISTRATION_DELAY: u64 = 5_000_000;
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("programs_found");
     let (header, events) = (&facts.history.header, &facts.history.events);
-    let is_upgraded = events.iter().any(|timed| match &timed.event {
-        Event::FaultBegins { planned, .. } => matches!(planned.fault, Fault::RollingUpgrade { .. }),
-        _ => false,
-    });
     let workers_expire_early = header.bounds.contains_key(Bound::WorkerForgotten.name());
-    let is_checkable = header.source == Source::Simulated && !is_upgraded && !workers_expire_early;
+    let is_checkable = header.source == Source::Simulated && !workers_expire_early;
     for timed in events {
         let Event::Work(WorkEvent::ExternalRun { run, unrunnable_at: unable, .. }) = &timed.event else { continue };
         let node = unable.iter().find_map(|at| capable_node(facts, facts.since_start(*at)));
@@ -56,6 +50,7 @@ mod tests {
 
     use super::super::testing::*;
     use super::*;
+    use crate::plan::Fault;
 
     const NAME: &str = "programs_found";
 

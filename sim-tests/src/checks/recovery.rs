@@ -1,8 +1,8 @@
 //! Checks the recovery of workflows from outside (P20). It knows no rule of workflows, and only counts at the receiver.
 //!
 //! Whenever a run of an order's chain has ended, each piece of its work was done as often as it was undone, or once more.
-//! It is once more after a success, and not after a failure whose undos have all succeeded. Below level 18, an answer
-//! that the cluster never accepted may count or not, as the step's unknown outcome says. The books are counted once more
+//! It is once more after a success, and not after a failure whose undos have all succeeded. Until a run of the order
+//! has ended, an answer that the cluster never accepted may count or not. The books are counted once more
 //! at the end, because a client does not see the end of every run.
 //!
 //! A piece is named for its input, so a result or an undo with the wrong amount counts for another piece. A work id
@@ -33,9 +33,8 @@ pub fn check(facts: &Facts) -> Finding {
     let confirmed =
         events().filter_map(|(_, event)| if let OrderEvent::Confirmed { run } = event { Some(*run) } else { None });
     let confirmed: BTreeSet<_> = confirmed.collect();
-    let exact = events().filter_map(|(_, event)| {
-        if let OrderEvent::Ended { order, is_exact: true, .. } = event { Some(*order) } else { None }
-    });
+    let exact =
+        events().filter_map(|(_, event)| if let OrderEvent::Ended { order, .. } = event { Some(*order) } else { None });
     let exact: BTreeSet<_> = exact.collect();
     // For each order and piece: the least and the most that effects minus undos can be.
     let mut orders: BTreeMap<u64, BTreeMap<&str, (i32, i32)>> = BTreeMap::new();
@@ -92,7 +91,7 @@ pub fn check(facts: &Facts) -> Finding {
                     *most += if is_certain || !*is_undo { change } else { 0 };
                 }
             }
-            OrderEvent::Ended { order, run, done, undone, .. } => {
+            OrderEvent::Ended { order, run, done, undone } => {
                 last_done.insert(*order, done);
                 let pieces = orders.entry(*order).or_default();
                 done.iter().for_each(|piece| _ = pieces.entry(piece).or_default());
@@ -154,7 +153,7 @@ mod tests {
     use crate::checks::testing::{Script, accepts, refuses};
 
     /// Builds the history of one piece. `+` is an effect and `-` an undo, and `?` an effect whose answer was lost. `S`
-    /// is a success, `F` a failure that was undone, and `X` any other end. `E` is one of a chain with records. `a` approves
+    /// is a success, `F` a failure that was undone, and `X` any other end. `a` approves
     /// the piece, `!` is an effect that needs that, and `f` forces a repeat.
     fn history(marks: &str) -> Script {
         let piece = |is_listed: bool| Vec::from_iter(is_listed.then(|| "charge".to_owned()));
@@ -170,7 +169,6 @@ mod tests {
                     order: 1,
                     run,
                     done: piece(mark == 'S'),
-                    is_exact: mark == 'E',
                     undone: piece(mark == 'F'),
                 }));
             }
@@ -187,14 +185,14 @@ mod tests {
 
     #[test]
     fn work_that_is_done_once_passes() {
-        for marks in ["+S", "+-F+S", "+X-F", "?F+S", "+XS", "?ES", "a!S", "+Xf+S"] {
+        for marks in ["+S", "+-F+S", "+X-F", "+XS", "?XS", "a!S", "+Xf+S"] {
             accepts("recovery", history(marks));
         }
     }
 
     #[test]
     fn doubled_lost_and_destroyed_work_is_found() {
-        for marks in ["+S+S", "+F", "+-FS", "+S-S", "+-F-X", "?E+S", "?EF", "!aS", "+Xf++S", "XfS", "+S+", "+S-", "++"]
+        for marks in ["+S+S", "+F", "+-FS", "+S-S", "+-F-X", "?X+S", "?XF", "!aS", "+Xf++S", "XfS", "+S+", "+S-", "++"]
         {
             refuses("recovery", history(marks));
         }

@@ -6,8 +6,7 @@
 //!   status ends the run at once, and 410 also pauses the task.
 //! - An attempt times out only after its timeout has passed, and never lasts much longer.
 //! - An attempt does not wait for a connection beyond its run's deadline or `start_by`. A missed run was never sent.
-//! - An attempt that had no owner does not count, unless a new cluster was slow to reach the feature level that has
-//!   this rule.
+//! - An attempt that had no owner does not count.
 //! - An attempt lost with its node ends the run only if no further attempt is allowed or the deadline has passed.
 
 use campanile_model::{
@@ -25,8 +24,6 @@ use crate::workload::generate::DISPATCHER_BOUNDS;
 const DRIFT_DIVISOR: u64 = 50;
 /// The longest time from a scheduler decision to the timestamp of its entry.
 const PROPOSAL_DELAY: Millis = Millis::from_secs(1);
-/// How long an attempt without an owner waits for the feature level at which such attempts do not count.
-const LEVEL_RAISE_WAIT: Millis = Millis::from_secs(5);
 /// The longest delay that a receiver can request with `Retry-After`.
 const RETRY_AFTER_MAX: Millis = Millis::from_hours(24);
 
@@ -80,8 +77,7 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
     let (old, new) = (before.value, after.value);
     let (t, attempt, id) = (after.t, old.attempt, old.run);
     let stamp = facts.entry_time(new.index);
-    let may_count = stamp.is_some_and(|stamp| may_have_elapsed(facts, LEVEL_RAISE_WAIT, old, stamp));
-    if old.is_unowned() && new.state == RunState::Running && !(may_count && new.attempt > attempt) {
+    if old.is_unowned() && new.state == RunState::Running {
         report.check(new.attempt == attempt && new.last == old.last, t, || {
             format!("entry {} counted attempt {attempt} of run {id}, which had no owner", new.index)
         });
@@ -126,7 +122,7 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
             });
             let spec = facts.spec(old.occurrence.task, old.version);
             let is_late = spec.zip(stamp).is_none_or(|(spec, stamp)| may_be_past_deadline(facts, spec, old, stamp));
-            report.check(!old.is_unowned() || is_late || may_count, t, || {
+            report.check(!old.is_unowned() || is_late, t, || {
                 format!("entry {} abandoned run {id} because of attempt {attempt}, which had no owner", new.index)
             });
             // The `bounded_retries` checker verifies the limit on attempts.
@@ -673,8 +669,6 @@ mod tests {
         refuses(NAME, created(None).row(&given_up));
         refuses(NAME, created(Some(Millis(1000))).row(&given_up));
         accepts(NAME, created(Some(Millis(999))).row(&given_up));
-        let late = created(None).at(16_000).entry(7);
-        accepts(NAME, late.row(&attempt_end(&unowned, 7, 16_000, RunState::Failed, OutcomeUnknown, None)));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Checks when tasks finish, pause and expire, by replaying the log's task and run rows.
 //!
 //! - `remaining` starts at the definition's value and drops by one for each scheduled fire and for nothing else. At 0
-//!   the task is finished. From level 17 on, a version with the same times and the same `remaining` keeps the count.
+//!   the task is finished. A version with the same times and the same `remaining` keeps the count.
 //! - A task finishes only when `remaining` is used up or the schedule oracle finds no further occurrence.
 //! - A task pauses in the entry that records a 410, or the last of `pause_on_failure` consecutive failures. Otherwise
 //!   only a client pauses it.
@@ -10,9 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::{
-    FINISHED_KEPT, Millis, OnFinish, Rule, RunId, RunState, TaskId, TaskSpec, TaskStatus, Timestamp,
-};
+use campanile_model::{FINISHED_KEPT, Millis, OnFinish, RunId, RunState, TaskId, TaskSpec, TaskStatus, Timestamp};
 use campanile_seam::sim::Bound;
 
 use super::index::Facts;
@@ -31,12 +29,10 @@ pub fn check(facts: &Facts) -> Finding {
     let restored = request_windows(facts, |action| {
         matches!(action, Action::Put { initial_state: Some(TaskStatus::Finished), .. })
     });
-    let mut replay =
-        Replay { facts, pauses, restored, tasks: BTreeMap::new(), pending_pauses: Vec::new(), keeps_count: false };
+    let mut replay = Replay { facts, pauses, restored, tasks: BTreeMap::new(), pending_pauses: Vec::new() };
     for timed in &facts.history.events {
         match &timed.event {
             Event::Entry { .. } => replay.finish_entry(&mut report),
-            Event::LevelRaised { level } => replay.keeps_count |= level.has(Rule::RemainingSurvivesUpdates),
             Event::Run(row) => replay.on_run_row(timed.t, row),
             Event::Task(row) => replay.on_task_row(timed.t, row, &mut report),
             _ => {}
@@ -77,7 +73,6 @@ struct Replay<'f, 'h> {
     tasks: BTreeMap<TaskId, TaskState<'h>>,
     /// The tasks that the current entry must pause, each with the time and the reason.
     pending_pauses: Vec<(u64, TaskId, String)>,
-    keeps_count: bool,
 }
 
 /// A task's state after the rows replayed so far.
@@ -169,7 +164,7 @@ impl<'h> Replay<'_, 'h> {
             was_due && specs.is_none_or(|(old, new)| keeps_one_time_schedule(old, new))
         });
         // `None` if a definition is unknown.
-        let keeps_count = before.filter(|_| self.keeps_count).map_or(Some(false), |before| {
+        let keeps_count = before.map_or(Some(false), |before| {
             let specs = self.spec(row.task, before.version).zip(spec);
             specs.map(|(old, new)| keeps_schedule(old, new) && old.remaining == new.remaining)
         });

@@ -353,7 +353,7 @@ pub enum Event {
     Restore(super::RestoreEvent),
     /// An event about the scenario's own tasks.
     Definition(DefinitionEvent),
-    /// The log raised the feature level. Histories of release 0.3 and earlier do not record this.
+    /// The log raised the feature level.
     LevelRaised {
         level: Level,
     },

@@ -49,9 +49,6 @@ pub enum OrderEvent {
         run: RunId,
         done: Vec<String>,
         undone: Vec<String>,
-        /// The chain records its work, so that an effect counts even if its answer was lost.
-        #[serde(default)]
-        is_exact: bool,
     },
     /// The operator has settled a step's work in doubt as the receiver's books say, and has read it again.
     Settled {

@@ -6,7 +6,7 @@ pub mod paging;
 
 use std::collections::BTreeMap;
 
-use campanile_model::{Level, Millis, NodeId};
+use campanile_model::{Millis, NodeId};
 use serde::{Deserialize, Serialize};
 
 use action::Action;
@@ -152,9 +152,6 @@ pub enum Fault {
         every: Millis,
         #[serde(default)]
         back: bool,
-        /// The feature level of the older build. Without it, the seed draws a released one.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        level: Option<Level>,
     },
     /// One node is killed repeatedly.
     RestartStorm {

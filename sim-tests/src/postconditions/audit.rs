@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    Actor, AuditRow, Code, Command, NamespaceChange, Reply, Right, Rule, Stored, TaskChange, TaskId, Timestamp, limits,
+    Actor, AuditRow, Code, Command, NamespaceChange, Reply, Right, Stored, TaskChange, TaskId, Timestamp, limits,
 };
 use campanile_store::schema::{self, NAMES, Subspace};
 
@@ -52,9 +52,7 @@ fn is_repeated_signal(step: &Step, is_unaudited: bool) -> bool {
 /// Returns `row`, followed by a row for each secret that the written task names.
 fn with_secrets_used(step: &Step, row: AuditRow) -> Vec<AuditRow> {
     let mut rows = vec![row.clone()];
-    if let (Command::PutTask(put), Some(_)) = (step.command, row.version)
-        && step.level.has(Rule::SecretUseAudit)
-    {
+    if let (Command::PutTask(put), Some(_)) = (step.command, row.version) {
         let used = |secret| AuditRow { did: "use_secret".into(), to: format!("{secret} ({})", row.to), ..row.clone() };
         rows.extend(put.spec.named_secrets().into_iter().map(used));
     }

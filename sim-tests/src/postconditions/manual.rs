@@ -1,7 +1,7 @@
 //! Postconditions of clients' commands on tasks and runs: each takes effect, and its reply matches what was written.
 
 use campanile_model::{
-    Command, Millis, Origin, PutMode, Reply, Rule, Run, RunContext, RunId, RunSource, RunState, TaskChange, TaskId,
+    Command, Millis, Origin, PutMode, Reply, Run, RunContext, RunId, RunSource, RunState, TaskChange, TaskId,
     TaskReply, TaskStatus, WorkflowAction,
 };
 
@@ -127,9 +127,7 @@ fn check_changed(step: &Step, before: &Run, run: &Run) {
             ("the run is cancelled", is_cancelled)
         }
         Command::CancelRun { .. } => ("the run is cancelled", is_cancelled),
-        Command::StopRun { within, .. }
-            if step.level.has(Rule::FirstGraceStays) && *within > Millis(0) && cancel_deadline(before).is_some() =>
-        {
+        Command::StopRun { within, .. } if *within > Millis(0) && cancel_deadline(before).is_some() => {
             ("a repeated request keeps the grace period", run == before)
         }
         Command::StopRun { within, .. } => {

@@ -42,14 +42,10 @@ use campanile_store::schema::{NAMES, Subspace};
 
 use self::stored::{RawRows, RowView};
 
-/// The lowest feature level that is checked. At lower levels, the current build imitates the different behaviour of
-/// older builds.
-const FIRST_CHECKED_LEVEL: Level = Level::BASELINE;
-
 /// Tracks the rows that the log has written so far, and checks each new entry against them.
 #[derive(Default)]
 pub struct Tracker {
-    /// The feature level, once it has reached `FIRST_CHECKED_LEVEL`.
+    /// The feature level, once it is one that nodes serve.
     level: Option<Level>,
     tasks: BTreeMap<TaskId, TaskState>,
     specs: BTreeMap<(TaskId, u32), TaskSpec>,
@@ -133,7 +129,7 @@ impl Tracker {
                     .check();
             }
             if let Command::RaiseLevel { to } = command
-                && *to >= FIRST_CHECKED_LEVEL
+                && *to >= Level::OLDEST_SERVED
             {
                 self.level = self.level.max(Some(*to));
             }

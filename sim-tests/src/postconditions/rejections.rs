@@ -30,7 +30,7 @@ fn run_cause(step: &Step, code: Code) -> Option<bool> {
         (Code::RunNotFound, _) => {
             let task = live.or(ended.as_ref()).and_then(|run| step.task(run.task));
             let is_hidden = task.is_none_or(|task| task.namespace != namespace || task.status == TaskStatus::Deleted);
-            (!is_delayed && is_hidden) || ended.is_some_and(|run| retention::may_be_listed_without_steps(step, &run))
+            !is_delayed && is_hidden
         }
         (Code::RunLive, Command::RetryNow { .. }) => live.is_some_and(|run| run.state != RunState::Retrying),
         (Code::RunLive, Command::PrioritizeRun { .. }) => {

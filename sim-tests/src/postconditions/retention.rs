@@ -2,7 +2,7 @@
 //! and no earlier.
 
 use campanile_model::{
-    Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, OnFinish, Origin, Part, Reply, Rule, Run, RunId,
+    Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, OnFinish, Origin, Part, Reply, Run, RunId,
     RunSource, RunState, TaskId, TaskState, TaskStatus, Timestamp, WorkState, WorkflowAction, limits,
 };
 use campanile_seam::knob;
@@ -19,10 +19,6 @@ const TRIM_NOTICE_EVERY: u32 = 64;
 pub(super) fn check(step: &Step) {
     check_dead_letters(step);
     match step.command {
-        Command::TrimLedger { task, before, max_lines } => {
-            let done = step.before.tasks.get(task).map_or(0, |task| check_trim(step, task, *before, *max_lines));
-            step.require_all([("the reply counts the removed ledger entries", step.reply_counts(done))]);
-        }
         Command::CompactLedger { task, entries, before } => {
             let done = step.before.tasks.get(task).map_or(0, |task| check_compaction(step, task, entries, *before));
             step.require_all([("the reply counts the removed ledger entries", step.reply_counts(done))]);
@@ -56,7 +52,7 @@ fn check_gc_effects(step: &Step, before: &TaskState, task: &TaskState) {
             || !step.written.stored.removed(LEDGER, &[]).is_empty()
             || !step.written.stored.removed(JOURNALS, &[]).is_empty()
             || step.new_runs().any(|run| run.retry_of.is_some());
-        let may_announce = is_workflow || (step.level.has(Rule::KeptFailures) && has_freed_run);
+        let may_announce = is_workflow || has_freed_run;
         step.require(is_announced == is_due || (is_announced && may_announce), || {
             format!(
                 "task {} retains {retained} of {} ledger entries; trim announced: {is_announced}",
@@ -121,17 +117,16 @@ fn is_needed(step: &Step, task: &TaskState, run: RunId) -> bool {
 }
 
 fn is_retained_dead_letter(step: &Step, task: &TaskState, run: &Run) -> bool {
-    let has_default_age = step.level.has(Rule::KeptFailures) && !matches!(step.command, Command::TrimLedger { .. });
     let retention = step.old_rows().queue(&task.namespace, queue_of(run)).and_then(|row| row.settings.retention);
-    let retention = retention.or(has_default_age.then_some(knob!(DeadLetterAge, limits::DEAD_LETTER_AGE)));
-    let is_young = retention.zip(run.finished_at).is_some_and(|(period, ended)| step.time.since(ended) < period);
+    let retention = retention.unwrap_or(knob!(DeadLetterAge, limits::DEAD_LETTER_AGE));
+    let is_young = run.finished_at.is_some_and(|ended| step.time.since(ended) < retention);
     is_young && task.status != TaskStatus::Deleted && is_dead_letter(step.old_rows(), &task.namespace, run)
 }
 
 /// Returns whether a run may have to stay: until its steps are removed, as failed work, or for the retry of a run above
 /// it. The rows that decide this are not tracked here.
 fn may_be_kept(step: &Step, run: RunId) -> bool {
-    let is_failed_parent = |run: &Run| run.is_parent() && has_failed(step, run) && step.level.has(Rule::KeptFailures);
+    let is_failed_parent = |run: &Run| run.is_parent() && has_failed(run);
     let has_journal = |run: &Run| {
         let of_caller =
             run.details.called_by.as_ref().filter(|_| run.state != RunState::Succeeded).map(|link| link.journal);
@@ -143,25 +138,17 @@ fn may_be_kept(step: &Step, run: RunId) -> bool {
     let has_ids_for_retry = |run: &Run| {
         let has_parent = |part: Part| step.run(part.of).is_some() || step.old_rows().ended_run(part.of).is_some();
         let is_held = run.part().is_some_and(has_parent) || (run.shards().is_some() && run.for_step().is_some());
-        is_held && run.state != RunState::Succeeded && step.level.has(Rule::PartsStayForRetries)
+        is_held && run.state != RunState::Succeeded
     };
     let may_stay =
         |run: Run| run.is_workflow() || is_failed_parent(&run) || has_journal(&run) || has_ids_for_retry(&run);
     step.old_rows().ended_run(run).is_some_and(may_stay)
 }
 
-/// Returns whether a run may still be a dead letter although retention has begun to remove its steps, as in release 0.5.
-pub(super) fn may_be_listed_without_steps(step: &Step, run: &Run) -> bool {
-    let age = knob!(DeadLetterAge, limits::DEAD_LETTER_AGE);
-    let is_old_workflow = run.is_workflow() && run.finished_at.is_some_and(|ended| step.time.since(ended) >= age);
-    !step.level.has(Rule::FailuresExpireWithSteps) && (is_old_workflow || step.old_rows().has_lost_journal(run))
-}
-
 /// Returns whether a run has ended so that a person must deal with it.
-fn has_failed(step: &Step, run: &Run) -> bool {
+fn has_failed(run: &Run) -> bool {
     let is_made_up_for = run.origin == Origin::Schedule && run.details.is_counted;
-    matches!(run.state, RunState::Failed | RunState::TimedOut)
-        || (run.state == RunState::Missed && step.level.has(Rule::KeptFailures) && !is_made_up_for)
+    matches!(run.state, RunState::Failed | RunState::TimedOut) || (run.state == RunState::Missed && !is_made_up_for)
 }
 
 fn ends_before(key: &[u8], row: &LedgerRow, before: Timestamp) -> bool {
@@ -195,13 +182,6 @@ fn check_trim(step: &Step, task: &TaskState, before: Timestamp, max_lines: u32) 
     let is_old = |(key, row): &(&[u8], LedgerRow)| ends_before(key, row, before);
     let runs = || entries.iter().filter_map(|(_, row)| step.old_rows().ended_run(row.run()?));
     let removed = step.written.stored.removed(LEDGER, &[]);
-    // Where level 16's rule applies, too many dead letters evict the oldest, which is not checked here.
-    let may_evict = !step.level.has(Rule::KeptFailures) || matches!(step.command, Command::TrimLedger { .. });
-    if may_evict
-        && runs().filter(|run| is_retained_dead_letter(step, task, run)).nth(limits::DEAD_KEPT as usize).is_some()
-    {
-        return removed.len();
-    }
     let is_removable =
         |(_, (_, row)): &(usize, &(&[u8], LedgerRow))| row.run().is_none_or(|run| !is_needed(step, task, run));
     let removable: Vec<_> = entries.iter().take_while(|entry| is_old(entry)).enumerate().filter(is_removable).collect();
@@ -236,11 +216,11 @@ fn check_dead_letters(step: &Step) {
     // Only a failure evicts, and the default bounds are out of a simulation's reach.
     let may_evict = |name: &str| {
         let has_quota = old_rows.namespace(name).is_some_and(|row| row.quota().dead_letters.is_some());
-        has_quota && ended.iter().any(|run| namespace(run) == name && (has_failed(step, run) || run.retry_of.is_some()))
+        has_quota && ended.iter().any(|run| namespace(run) == name && (has_failed(run) || run.retry_of.is_some()))
     };
     for run in &ended {
         let has_failed =
-            has_failed(step, run) && !run.is_parent() && run.owned_step().is_none() && run.details.called_by.is_none();
+            has_failed(run) && !run.is_parent() && run.owned_step().is_none() && run.details.called_by.is_none();
         let is_listed = is_dead_letter(new_rows, namespace(run), run);
         step.require_of_run(
             run,
@@ -257,7 +237,7 @@ fn check_dead_letters(step: &Step) {
     if let Command::ForgetDead { namespace: purged_namespace, runs } = step.command {
         let own =
             runs.iter().filter_map(|run| old_rows.ended_run(*run)).filter(|run| namespace(run) == purged_namespace);
-        let failed = own.filter(|run| has_failed(step, run) && run.shards().is_none());
+        let failed = own.filter(|run| has_failed(run) && run.shards().is_none());
         resolved = failed.map(|run| run.id).collect();
         step.require_all([("the reply counts the permanently failed runs", step.reply_counts(resolved.len()))]);
     } else if let Reply::Run(reply) = step.reply
@@ -265,8 +245,7 @@ fn check_dead_letters(step: &Step) {
         && let Some(old) = new.retry_of.and_then(|run| old_rows.ended_run(run))
     {
         let was_dead_letter = is_dead_letter(old_rows, namespace(&old), &old);
-        let was_cancelled =
-            (old.state == RunState::Cancelled || old.is_workflow()) && step.level.has(Rule::RetryChains);
+        let was_cancelled = old.state == RunState::Cancelled || old.is_workflow();
         let is_replayed =
             matches!(step.command, Command::StartRun(start) if matches!(start.what, RunSource::Letter(_)));
         let links_to_retry =

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    AbsentWorkers, Command, Decision, FireItem, Millis, Part, Reply, Rule, TaskChange, TaskId, TaskSpec, TaskState,
+    AbsentWorkers, Command, Decision, FireItem, Millis, Part, Reply, TaskChange, TaskId, TaskSpec, TaskState,
     TaskStatus,
 };
 use campanile_store::schema;
@@ -93,8 +93,7 @@ fn check_new_version(step: &Step, before: Option<&TaskState>, task: &TaskState) 
             (task.remaining, task.overlap, task.pause_on_failure, task.retention, task.on_finish, task.grace);
         let grace = spec.catch_up.grace;
         // The `task_ends` checker judges when a version keeps the count.
-        let is_kept =
-            step.level.has(Rule::RemainingSurvivesUpdates) && before.is_some() && task.remaining < spec.remaining;
+        let is_kept = before.is_some() && task.remaining < spec.remaining;
         let remaining = if is_kept && task.remaining.is_some() { task.remaining } else { spec.remaining };
         policies == (remaining, spec.overlap, spec.pause_on_failure, spec.retention, spec.on_finish, grace)
     });

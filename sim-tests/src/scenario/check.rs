@@ -1,7 +1,7 @@
 //! Validates a parsed scenario: faults and nodes must exist, numbers must be in range, and expectations must be
 //! achievable.
 
-use campanile_model::{Code, Level, Millis, NodeId, Target, TaskSpec};
+use campanile_model::{Code, Millis, NodeId, Target, TaskSpec};
 use campanile_seam::sim::{Bound, Mark};
 use campanile_server::check_definition;
 
@@ -296,10 +296,6 @@ fn check_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
     };
     planned.fault.every().map_or(Ok(()), |every| positive("every", every))?;
     match &planned.fault {
-        Kind::RollingUpgrade { level: Some(level), .. } if !(Level::BASELINE..Level::NEWEST).contains(level) => {
-            let (oldest, last) = (Level::BASELINE, Level::NEWEST.0 - 1);
-            return Err(("level", format!("`level` is {level}; use a released level, {oldest} to {last}")));
-        }
         Kind::Partition { side } => check_side(scenario, "side", side)?,
         Kind::OneWay { from, to } => {
             check_side(scenario, "from", from)?;

@@ -50,10 +50,9 @@ pub const KINDS: &[Kind] = &[
     kind(
         "process",
         "rolling_upgrade",
-        &["every", "back", "level"],
-        "the cluster starts on an older build, and the nodes restart on the current build one by one; with \
-         `back = true`, half of them are first upgraded and rolled back. `level` is the older build's feature level; \
-         without it, the seed draws a released one",
+        &["every", "back"],
+        "the cluster starts at the feature level of the last release, and the nodes restart on the current build one by one; with \
+         `back = true`, half of them are first upgraded and rolled back.",
     ),
     kind("process", "restart_storm", &["node", "every"], "one node is killed repeatedly"),
     kind("process", "pause", &["node"], "the process is suspended until the fault ends"),
@@ -161,7 +160,7 @@ pub const COMPONENTS: [&str; 42] = [
 pub const COMMON_FIELDS: [&str; 3] = ["fault", "at", "for"];
 
 /// Fields that may be omitted: `back` defaults to false, and `part` to a random component.
-pub const OPTIONAL_FIELDS: [&str; 3] = ["back", "level", "part"];
+pub const OPTIONAL_FIELDS: [&str; 2] = ["back", "part"];
 
 pub fn by_name(name: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.name == name)
@@ -251,7 +250,7 @@ mod tests {
             Fault::PowerCut { node },
             Fault::PowerCutAll,
             Fault::RollingRestart { every },
-            Fault::RollingUpgrade { every, back: true, level: Some(campanile_model::Level::V16) },
+            Fault::RollingUpgrade { every, back: true },
             Fault::RestartStorm { node, every },
             Fault::Pause { node },
             Fault::Panic { node, part: Some("heartbeats".into()) },

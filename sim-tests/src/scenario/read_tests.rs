@@ -57,7 +57,6 @@ fn errors_give_their_position_and_cause() {
         (fault("at = \"1s\"\nfault = \"loss\"\nper_mille = 1001"), "7:1", "1 to 1000"),
         (fault("at = \"1s\"\nfault = \"delay\"\nmin = \"2s\"\nmax = \"1s\""), "7:1", "more than max"),
         (fault("at = \"1s\"\nfault = \"receiver_answers\"\nstatus = 42"), "7:1", "not a valid response status"),
-        (fault("at = \"1s\"\nfault = \"rolling_upgrade\"\nlevel = 14\nevery = \"1s\""), "7:1", "a released level"),
         (fault("at = \"1s\"\nfault = \"rolling_upgrade\"\nevery = \"0s\""), "7:1", "must not be 0"),
         (fault("at = \"1s\"\nfault = \"receiver_flaky\"\nper_mille = 0"), "7:1", "1 to 1000"),
         (fault("at = \"1s\"\nfor = \"9s\"\nfault = \"lose_node\"\nnode = 1"), "6:1", "never comes back"),

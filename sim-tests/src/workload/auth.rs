@@ -18,8 +18,8 @@ use campanile_client::{
 };
 use campanile_model::api::{CreateToken, NamespaceView, PutNamespace, SecretBody, Triggered};
 use campanile_model::{
-    AttemptResult, Dedup, DedupMode, Grant, HttpTarget, Json, Level, Millis, NetworkRules, QueueSettings, QueueTarget,
-    Quota, Retry, RunState, Target, TaskSpec,
+    AttemptResult, Dedup, DedupMode, Grant, HttpTarget, Json, Millis, NetworkRules, QueueSettings, QueueTarget, Quota,
+    Retry, RunState, Target, TaskSpec,
 };
 use campanile_seam::knob;
 use futures::future::{join, join_all};
@@ -444,19 +444,16 @@ async fn try_replace(nodes: &mut VecDeque<String>, stop: &AtomicBool, quota: u64
         return;
     }
     let outcome = trigger_replace_task(&nodes[0]).await;
-    // Below this level, a run could be replaced by one that the quota then rejected.
-    if let Some((waiting, live, _)) =
-        call_with_retry(nodes, stop, count_runs).await.filter(|(_, _, level)| *level >= Level::BASELINE)
-    {
+    if let Some((waiting, live)) = call_with_retry(nodes, stop, count_runs).await {
         recorder.record(Event::Access(AuthEvent::ReplaceAtQuota { quota, outcome, waiting, live }));
     }
 }
 
-/// Returns the pending runs of `REPLACE_TASK`, the namespace's live runs, and the feature level.
-async fn count_runs(client: Client) -> Result<(u64, u64, Level), Error> {
+/// Returns the pending runs of `REPLACE_TASK`, and the namespace's live runs.
+async fn count_runs(client: Client) -> Result<(u64, u64), Error> {
     let query = RunQuery { state: Some(RunState::Pending), ..RunQuery::default() };
     let waiting = client.list_runs(REPLACE_TASK, &query).await?.items.len() as u64;
-    Ok((waiting, client.get_namespace(NAMESPACE).await?.live_runs, client.cluster().await?.level))
+    Ok((waiting, client.get_namespace(NAMESPACE).await?.live_runs))
 }
 
 async fn trigger_replace_task(node: &str) -> AuthOutcome {

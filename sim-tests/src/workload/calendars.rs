@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use campanile_client::{Client, Condition, DeleteTask, Error, RunsOnDelete};
 use campanile_model::api::BackfillState;
-use campanile_model::{Millis, NodeId, QueueSettings, Rule, TaskId, Timestamp};
+use campanile_model::{Millis, NodeId, QueueSettings, TaskId, Timestamp};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
@@ -59,9 +59,6 @@ struct KnownTask {
 
 impl Driver {
     async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
-        if !self.nodes.wait_for(Rule::CalendarsAndEvents, stop).await? {
-            return Ok(());
-        }
         self.set_up().await?;
         while !stop.load(Ordering::Relaxed) {
             sleep(Duration::from_millis(self.generator.rng.random_range(0..LONGEST_WAIT_MS))).await;

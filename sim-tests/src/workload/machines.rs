@@ -12,7 +12,7 @@ use campanile_model::api::{
     BeatRequest, BeatRun, ClaimRequest, ClaimedAttempt, CompleteRequest, Holding, MachineReport, RunReport, RunView,
     WorkResult,
 };
-use campanile_model::{Millis, NodeId, QueueSettings, Rule, RunId, RunState, TaskSpec};
+use campanile_model::{Millis, NodeId, QueueSettings, RunId, RunState, TaskSpec};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
@@ -53,9 +53,6 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
-        if !self.nodes.wait_for(Rule::Machines, stop).await? {
-            return Ok(());
-        }
         self.set_up().await?;
         while !stop.load(Ordering::Relaxed) {
             sleep(Duration::from_millis(self.rng.random_range(200..1500))).await;

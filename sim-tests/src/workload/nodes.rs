@@ -1,11 +1,9 @@
 //! Sends the requests of a workload to one node after another.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_client::{Client, Error, ErrorKind};
-use campanile_model::{Level, Rule};
 
 use super::clients::connect;
 
@@ -17,13 +15,11 @@ pub const RETRY_DELAY: Duration = Duration::from_millis(400);
 pub struct Nodes {
     addresses: VecDeque<String>,
     namespace: &'static str,
-    /// The feature level that was last read.
-    level: Level,
 }
 
 impl Nodes {
     pub fn new(addresses: Vec<String>, namespace: &'static str) -> Self {
-        Self { addresses: addresses.into(), namespace, level: Level::FIRST }
+        Self { addresses: addresses.into(), namespace }
     }
 
     pub fn rotate(&mut self) {
@@ -43,26 +39,6 @@ impl Nodes {
             self.rotate();
         }
         result
-    }
-
-    /// Returns whether the cluster's feature level has a rule.
-    pub async fn has(&mut self, rule: Rule) -> Result<bool, Error> {
-        if !self.level.has(rule) {
-            self.level = self.call_with_retry(|client| async move { client.cluster().await }).await?.level;
-        }
-        Ok(self.level.has(rule))
-    }
-
-    /// Returns whether the cluster gets a rule before `stop` is set. A lost voter with the old build keeps the level
-    /// down for good.
-    pub async fn wait_for(&mut self, rule: Rule, stop: &AtomicBool) -> Result<bool, Error> {
-        while !self.has(rule).await? {
-            if stop.load(Ordering::Relaxed) {
-                return Ok(false);
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
-        Ok(true)
     }
 
     /// Tries one node after another until the call succeeds or is rejected permanently.

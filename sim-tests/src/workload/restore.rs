@@ -3,14 +3,13 @@
 //!
 //! The receiver tells the pieces of work apart by their URLs and bodies, and records them as [`RestoreEvent`]s.
 
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use campanile_client::{Client, Condition, Error};
 use campanile_model::api::Dump;
-use campanile_model::{DEFAULT_NAMESPACE, Rule, TaskSpec, codec};
+use campanile_model::{DEFAULT_NAMESPACE, TaskSpec, codec};
 use campanile_store::DumpPage;
 use http::HeaderMap;
 use rand::RngExt;
@@ -84,7 +83,6 @@ pub fn arrival(path: &str, headers: &HeaderMap, body: &[u8]) -> RestoreEvent {
 pub async fn run(mut site: impl Site, mut rng: SmallRng, recorder: &Recorder) -> Result<(), String> {
     let (orders, failed) = (rng.random_range(3..10), |error: Error| error.to_string());
     let mut nodes = Nodes::new(vec![site.replace(None)?], DEFAULT_NAMESPACE);
-    nodes.wait_for(Rule::WorkIds, &AtomicBool::new(false)).await.map_err(failed)?;
     for (name, spec) in &definitions() {
         let put = |client: Client| async move { client.put_task(name, spec, Condition::None).await };
         nodes.call_with_retry(put).await.map_err(failed)?;

@@ -24,8 +24,8 @@ use std::time::Duration;
 use campanile_client::{Client, Condition, Error, ErrorKind, RunQuery};
 use campanile_model::api::{Page, RunView};
 use campanile_model::{
-    Delivery, HTTP_QUEUE, Level, Millis, QueueSettings, QueueTarget, Retention, Retry, RunId, RunState, Schedule,
-    Target, TaskId, TaskSpec, limits,
+    Delivery, HTTP_QUEUE, Millis, QueueSettings, QueueTarget, Retention, Retry, RunId, RunState, Schedule, Target,
+    TaskId, TaskSpec, limits,
 };
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -140,7 +140,6 @@ pub async fn run(
         tokio::time::sleep(RETRY_DELAY).await;
     }
     set_up(&mut nodes, locks.as_deref(), &recorder).await;
-    wait_for_level(&mut nodes, &window).await;
     let workers = worker::create_workers(&nodes, confirm, &window, &mut rng, &recorder);
     let names: Vec<String> = workers.iter().map(Worker::name).collect();
     let workers: Vec<_> = workers.into_iter().map(|worker| tokio::spawn(worker.run())).collect();
@@ -186,17 +185,6 @@ pub async fn run(
     }
     // A rejection means that the namespace is already gone.
     let _ = nodes.call_with_retry(|client| async move { client.delete_namespace(NAMESPACE, true).await }).await;
-}
-
-/// Waits until the feature level has the behaviour that this workload's checkers assume.
-async fn wait_for_level(nodes: &mut Nodes, window: &ActiveWindow) {
-    while window.is_producing() {
-        let cluster = nodes.call_once(|client| async move { client.cluster().await }).await;
-        if cluster.is_ok_and(|cluster| cluster.level >= Level::BASELINE) {
-            return;
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
 }
 
 /// Creates the queues, and then the tasks.

@@ -204,7 +204,7 @@ impl Simulation {
         let definition_log = DefinitionLog::new(&scenario, namespace, stand_ins.clone());
         let gauges = observe::start(recorder.clone(), names.clone(), definition_log);
         let shift = scenario.start.as_millis() - wall_ms();
-        let level = generate::first_level(&plan, seed);
+        let level = generate::first_level(&plan);
         let (mut cluster, exits) =
             Cluster::new(scenario.nodes, level, scenario.time_scale, recorder.clone(), names, shift);
         (cluster.webhook_secret, cluster.has_secrets) = (webhook_secret, has_secrets);

@@ -14,7 +14,6 @@ use campanile_model::{
 use campanile_seam::{knob, sometimes};
 
 use super::{RunScope, View};
-use crate::dead_letters;
 use crate::engine::is_empty_range;
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob, RunKind, Subspace};
@@ -410,16 +409,6 @@ impl View {
     pub fn replay_of(&self, run: RunId) -> StoreResult<Option<RunId>> {
         let name = self.run_blob(run, RunBlob::Replay)?;
         Ok(name.and_then(|name| name.as_str().trim_matches('"').parse().ok()))
-    }
-
-    /// Returns whether a run is a dead letter that its queue still retains at `now`, even if the task's retention would
-    /// remove it.
-    pub fn is_retained_dead_letter(&self, task: &TaskState, run: RunId, now: Timestamp) -> StoreResult<bool> {
-        let Some(run) = schema::finished_run(self.read(), run)? else { return Ok(false) };
-        let Some(queue) = dead_letters::queue_of(&run, self.level()) else { return Ok(false) };
-        let key = schema::subspace_key(self.partition(), Subspace::Queue, &task.namespace, queue);
-        let Some(row) = schema::queue(self.read(), &key)? else { return Ok(false) };
-        dead_letters::is_retained(self.read(), &key, &row.settings, &run, now)
     }
 }
 

@@ -9,7 +9,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use campanile_model::{NodeId, Rule};
+use campanile_model::NodeId;
 use campanile_raft::restore::{self as raft, Begun, Options, Source};
 use campanile_store::engine::{Disk, FsDisk};
 use campanile_store::{ClockReport, DumpPage, Loader, Loss};
@@ -137,13 +137,8 @@ fn build(
         Source { cluster, replaces: Vec::new(), index: manifest.index, loss: None }
     };
     let begun = raft::begin_cluster(open_disk(&built)?, &mut source, node, options);
-    let Begun { cluster, tasks, level, backup_tasks, clock } =
+    let Begun { cluster, tasks, backup_tasks, clock } =
         begun.map_err(|error| format!("cannot restore from {name}: {error}"))?;
-    if !level.has(Rule::RestoreGap) {
-        warnings.push(format!(
-            "the source has feature level {level}, so its deadlines and waits count the time until the nodes start"
-        ));
-    }
     warnings.extend(backup_tasks.iter().map(|task| {
         format!("{task} writes backups to a location of the old cluster, which refuses the new one; give it another")
     }));

@@ -31,7 +31,7 @@ pub fn check_fires(spec: &TaskSpec, anchors: Anchors, calendars: &Calendars) -> 
 /// Checks the placeholders in a task's keys. Without a payload and schedules, each run may bring its own payload.
 pub fn check_keys(spec: &TaskSpec, task: &TaskName) -> Result<(), Rejection> {
     if spec.payload.is_none() && spec.schedules.is_empty() {
-        return templates::check_static_placeholders(spec, task, Level::NEWEST);
+        return templates::check_static_placeholders(spec, task);
     }
     templates::keys(spec, task, None, Level::NEWEST).map(drop)
 }

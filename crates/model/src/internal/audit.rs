@@ -282,7 +282,7 @@ impl Versioned for AuditRow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ExecTarget, HttpTarget, Level, PutMode, PutTask, Role, TaskName, TaskSpec, TaskStatus};
+    use crate::{ExecTarget, HttpTarget, PutMode, PutTask, TaskName, TaskSpec, TaskStatus};
 
     use std::collections::BTreeSet;
 
@@ -309,11 +309,6 @@ mod tests {
         assert!(extra_rights(Target::Http(webhook(false)), Some(webhook(false))).is_empty());
         assert_eq!(extra_rights(Target::Http(webhook(true)), None), [Right::Reach]);
         assert_eq!(extra_rights(exec(), Some(webhook(true))), [Right::Exec, Right::Reach]);
-        let put = Command::PutRole {
-            name: "inward".into(),
-            role: Role { tokens_expire_with_maker: false, rights: vec![Right::Reach] },
-        };
-        assert_eq!(put.since(), Level::BASELINE);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Feature levels, which decide what the members of a cluster may write.
 //!
-//! A build supports all levels up to its newest. The cluster's level is replicated, and is raised to the highest that
+//! A build applies the entries of all levels up to its newest, and serves from the last release's level on. The cluster's level is replicated, and is raised to the highest that
 //! every member supports. Until then, commands of the next level are rejected and data is written in the old format, so
 //! that every member can read it and a member can be rolled back to the previous build.
 
@@ -19,7 +19,7 @@ impl Level {
     /// The level of an empty log. A new cluster leaves it with its first entry. Clusters that the release of level 15
     /// formed wrote a few entries at this level, which nodes still replay.
     pub const FIRST: Self = Self(1);
-    /// The oldest level that this build serves requests at. Levels 2 to 14 were never released.
+    /// The level of release 0.2, which encodings and cluster ids count from. Levels 2 to 14 were never released.
     pub const BASELINE: Self = Self(15);
     /// The level of release 0.3. What it writes must not change.
     pub const V16: Self = Self(16);
@@ -31,6 +31,8 @@ impl Level {
     pub const V19: Self = Self(19);
     /// Everything that changed since release 0.6. The changelog lists it.
     pub const V20: Self = Self(20);
+    /// The level of the last release. Below it, a node only votes and applies entries, until the leader has raised it.
+    pub const OLDEST_SERVED: Self = Self::V19;
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::V20;
 

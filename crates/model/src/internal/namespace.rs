@@ -7,7 +7,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{Marked, Trailing, Versioned, decode_extended, encode_extended};
-use crate::{Json, Level, LogPosition, Millis, TaskState, Timestamp};
+use crate::{Json, LogPosition, Millis, TaskState, Timestamp};
 
 /// The namespace that always exists.
 pub const DEFAULT_NAMESPACE: &str = "default";
@@ -186,14 +186,6 @@ impl Quota {
     pub fn window(&self) -> Millis {
         self.event_window.unwrap_or(crate::limits::EVENT_WINDOW)
     }
-
-    /// Returns the lowest feature level at which the quota may be written to the log.
-    pub fn since(&self) -> Level {
-        if self.of_jobs() != [None; 4] {
-            return Level::V17;
-        }
-        if self.of_events() == EventQuota::default() { Level::BASELINE } else { Level::V16 }
-    }
 }
 
 impl Encode for Quota {
@@ -268,7 +260,7 @@ mod tests {
                 let mut row = Namespace { place, ..Namespace::new(Timestamp::from_millis(5), Counts::default()) };
                 row.set_quota(quota);
                 row.set_networks(rules.clone());
-                let read: Namespace = codec::decode(&codec::encode(&row, Level::NEWEST)).unwrap();
+                let read: Namespace = codec::decode(&codec::encode(&row, crate::Level::NEWEST)).unwrap();
                 assert_eq!((&read, read.quota()), (&row, quota));
                 assert_eq!(read.networks.as_deref().cloned().unwrap_or_default(), rules);
             }

@@ -1,6 +1,7 @@
-//! The rules that began at a feature level. Code asks `level.has(rule)`, and compares no levels itself.
+//! The rules that began at a feature level. `apply` asks `level.has(rule)` for ever, because it replays old logs. Code
+//! above it asks `level >= since!(Rule)`, and only until every served level has the rule.
 //!
-//! A released level's list never changes. The level of a command or a field is in its own `since`.
+//! The level of a rule never changes.
 
 use super::level::Level;
 
@@ -26,20 +27,12 @@ macro_rules! rules {
 
 rules! {
     V16 {
-        /// A token records the tokens that made it.
-        TokenMakers,
         /// More header names count as credentials.
         MoreSecretHeaders,
         /// The audit log names the secrets that a task uses.
         SecretUseAudit,
         /// The `webhook-id`s of a cluster that was formed at this level end in its tag.
         TaggedWebhookIds,
-        /// The leader asks followers how far they have applied.
-        AppliedIndexCalls,
-        /// A restore writes an entry, which can hold the cluster.
-        RestoreEntry,
-        /// Nodes record their zones.
-        NodeInfo,
         /// Finished runs are indexed by state and time.
         RunIndex,
         /// Authors, pauses, outages, last results and compaction are recorded.
@@ -48,10 +41,6 @@ rules! {
         CalendarsAndEvents,
         /// Tasks can be workflows, and must not trigger each other in a cycle.
         Workflows,
-        /// A node serves the log of any attempt.
-        AttemptLogs,
-        /// A trace context keeps its `tracestate`.
-        TraceState,
         /// A run that workers decline or never confirm returns after a delay.
         PostponedRuns,
         /// The reply to a task's change counts the buffered runs that it cancelled.
@@ -90,18 +79,10 @@ rules! {
         RestoreGap,
         /// Backup tasks are listed, and a restore cancels their runs.
         BackupTasks,
-        /// Nodes record which commands they may run.
-        NodeCommands,
-        /// A change of calendars repeats no occurrence that was shifted.
-        CoveredOccurrences,
-        /// Calendars keep the titles of their days.
-        CalendarTitles,
         /// A backfill takes no dedup key, waits for live runs, and never pauses its task.
         SeparateBackfills,
         /// Matches without a run are counted, and kept for a replay.
         KeptMatches,
-        /// Each trigger has its own debounce keys, and may have a `max_wait`.
-        DebouncePerTrigger,
         /// Loops of events are found by the tasks that they have passed.
         EventChains,
         /// A run is told that its event's data is base64.
@@ -116,8 +97,6 @@ rules! {
         AlertEvidence,
         /// The audit log names the secrets that an alert rule uses.
         AlertSecretAudit,
-        /// Expressions have more syntax, macros and variables.
-        ExtendedExpressions,
         /// A run and its retries share one record of results, and only the newest is retried.
         RetryChains,
         /// Items and child workflows are undone, and what is left undone is recorded.
@@ -140,14 +119,10 @@ rules! {
     V18 {
         /// An event that comes too late to withdraw a match does not hide one that a source reads after it.
         OverdueMatchesListen,
-        /// A node's worker goes on writing backups if the caller who paused it may not stop them.
-        OrdersSpareBackups,
         /// A task triggers no backup task if its author may not, also one that is created later.
         TasksSpareBackups,
         /// An entry creates fewer parts of a run if their definition and payload are large.
         PartsBoundedByBytes,
-        /// Nodes report their labels, a full disk and their problems.
-        NodeHealth,
         /// At the limit of tokens, expired ones make room.
         ExpiredTokensMakeRoom,
         /// A restore can set log time back, and a delayed job records the start of its `delay` for that.
@@ -164,10 +139,6 @@ rules! {
         ApprovalEvents,
         /// A resume reaches the child workflows below runs that are stopping.
         ResumeWhileStopping,
-        /// A payload that a worker cannot read is left to the others.
-        UnreadablePayloads,
-        /// A batch knows a job by its content as well as by its position.
-        ContentKeys,
         /// A handler can release a run that it has started, and runs that may kill nodes are kept apart.
         HandlersAsWorkers,
         /// A successor that cannot start becomes a dead letter.
@@ -175,16 +146,8 @@ rules! {
         /// Agents report as machines, runs record their starts, and a broadcast names the workers that it leaves out.
         /// A paused worker does not expire.
         Machines,
-        /// A claim can confirm a first attempt that is not the last.
-        ConfirmedClaims,
         /// An alert rule records how far each recipient of its mail is, and counts what it has given up.
         AlertRecipients,
-        /// Mail can log in with an access token, and greet with a name of its own.
-        MailSettings,
-        /// A Kafka source's position has fingerprints of the last records.
-        RecordFingerprints,
-        /// The cookies of single sign-on hold sealed claims, and a refresh token without base64.
-        SealedSessions,
         /// A job can keep a journal of steps.
         Functions,
     }
@@ -212,8 +175,6 @@ rules! {
         ZoneOffsets,
         /// A run with attempts left waits some minutes for a worker that can read its payload, although none is live.
         UnreadablePayloadsWait,
-        /// A repeated claim ends its earlier request on other nodes too.
-        RepeatsEndClaims,
         /// Every event of a source reaches an overdue match or step, also if the source has not fallen behind.
         SourcesReachOverdueWaits,
         /// Retention keeps the parts of a fan-out whose ids a retry may have to send again.
@@ -230,4 +191,22 @@ impl Level {
     pub const fn has(self, rule: Rule) -> bool {
         self.0 >= rule.since().0
     }
+}
+
+/// Returns the first level of a [`Rule`], for a gate above `apply`. Once [`Level::OLDEST_SERVED`] has the rule, the gate
+/// no longer compiles:
+///
+/// ```compile_fail,E0080
+/// let level = campanile_model::since!(RecordedDeletions);
+/// ```
+#[doc(hidden)]
+#[macro_export]
+macro_rules! since {
+    ($rule:ident) => {{
+        const _: () = assert!(
+            !$crate::Level::OLDEST_SERVED.has($crate::Rule::$rule),
+            "every served level has this rule, so delete the gate"
+        );
+        $crate::Rule::$rule.since()
+    }};
 }

@@ -6,7 +6,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{extended_layout, is_default};
-use crate::{Json, Labels, Level, Millis, OAuth2, Rate, Ratio, Timestamp, secrets};
+use crate::{Json, Labels, Millis, OAuth2, Rate, Ratio, Timestamp, secrets};
 
 /// A rule. It has one alert for each task, queue, node, source or hook that meets its condition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,32 +33,6 @@ impl AlertSpec {
     /// Creates a rule for the whole namespace, without a receiver.
     pub fn new(when: AlertCondition) -> Self {
         Self { selector: AlertSelector::default(), when, holds_for: None, notify: None, labels: Labels::new() }
-    }
-
-    /// Returns the feature level that the rule needs.
-    #[doc(hidden)]
-    pub fn since(&self) -> Level {
-        let is_new = |to: &AlertReceiver| {
-            let released = AlertReceiver { headers: to.headers.clone(), ..AlertReceiver::new(&to.url, to.format) };
-            *to != released || secrets::reference(&to.url).is_some()
-        };
-        let is_about_events = matches!(
-            self.when,
-            AlertCondition::UnfiredEvents(_) | AlertCondition::SourceFaults(_) | AlertCondition::HookRefusals(_)
-        );
-        if matches!(self.when, AlertCondition::Unsettled(_) | AlertCondition::ApprovalWaiting(_)) {
-            crate::Rule::WorkRecords.since()
-        } else if matches!(self.when, AlertCondition::WorkerLost(_)) {
-            crate::Rule::Machines.since()
-        } else if matches!(self.when, AlertCondition::Problems(_)) {
-            crate::Rule::NodeHealth.since()
-        } else if self.mail().is_some_and(|mail| mail.oauth2.is_some() || mail.ehlo.is_some()) {
-            crate::Rule::MailSettings.since()
-        } else if is_about_events || self.holds_for.is_some() || self.notify.as_ref().is_some_and(is_new) {
-            Level::V17
-        } else {
-            Level::V16
-        }
     }
 
     fn mail(&self) -> Option<&AlertMail> {

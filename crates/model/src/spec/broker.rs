@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::secrets;
 use crate::internal::codec::extended_layout;
-use crate::{Code, DEFAULT_NAMESPACE, EventFormat, Labels, Level, Rejection, Timestamp};
+use crate::{Code, DEFAULT_NAMESPACE, EventFormat, Labels, Rejection, Timestamp};
 
 /// How the nodes reach a message broker. Credentials are references to secrets: `{"secret": "NAME"}`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
@@ -70,12 +70,6 @@ impl BrokerSpec {
         }
         let message = format!("namespace {namespace:?} may not use broker {name:?}: it is not among its `namespaces`");
         Err(Rejection::new(Code::Forbidden, message))
-    }
-
-    /// Returns the feature level that the definition needs.
-    #[doc(hidden)]
-    pub fn since(&self) -> Level {
-        if self.kind == BrokerKind::Amqp && self.url.contains(',') { Level::V17 } else { Level::V16 }
     }
 
     /// Returns the fields that refer to secrets, each with its path.

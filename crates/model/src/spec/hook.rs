@@ -3,8 +3,8 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
+use crate::Labels;
 use crate::codec::extended_layout;
-use crate::{Labels, Level};
 
 /// Turns signed webhooks into events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,13 +35,6 @@ extended_layout! { HookSpec, [kind, scheme, secret, labels], [id_header, hmac] }
 impl HookSpec {
     pub fn new(kind: impl Into<String>, scheme: SignatureScheme, secret: impl Into<String>) -> Self {
         Self { kind: kind.into(), scheme, secret: secret.into(), labels: Labels::new(), id_header: None, hmac: None }
-    }
-
-    /// Returns the feature level that the definition needs.
-    #[doc(hidden)]
-    pub fn since(&self) -> Level {
-        let is_released = matches!(self.scheme, SignatureScheme::StandardWebhooks | SignatureScheme::Github);
-        if is_released && self.id_header.is_none() && self.hmac.is_none() { Level::V16 } else { Level::V17 }
     }
 }
 

@@ -4,7 +4,6 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::calendar::{CalendarRules, Shift};
-use crate::Level;
 
 use crate::{Millis, Timestamp};
 
@@ -67,16 +66,6 @@ impl Schedule {
 
     pub fn calendars(&self) -> Option<&CalendarRules> {
         if let Self::OnCalendars(_, rules) = self { Some(rules) } else { None }
-    }
-
-    /// Returns the lowest feature level at which every node can compute the schedule.
-    pub(crate) fn since(&self) -> Level {
-        let has_period = |text: &str| text.rsplit('/').next().is_some_and(|last| last.starts_with('P'));
-        match self {
-            Self::OnCalendars(..) => Level::V16,
-            Self::Repeat(text) if !(text.starts_with('R') && has_period(text)) => Level::V16,
-            _ => Level::BASELINE,
-        }
     }
 }
 

@@ -223,47 +223,6 @@ impl TaskSpec {
         }
     }
 
-    /// Returns the lowest feature level that supports everything in this definition.
-    pub fn since(&self) -> Level {
-        if self.durable.is_some() {
-            return crate::Rule::Functions.since();
-        }
-        if self.coalesce || !is_default(&self.absent_workers) {
-            return crate::Rule::Machines.since();
-        }
-        let steps = || self.target.workflow().into_iter().flat_map(Workflow::all_steps);
-        if steps().any(|(_, step)| step.repeatable || step.repeat.iter().any(|it| !it.while_status.is_empty())) {
-            return crate::Rule::WorkRecords.since();
-        }
-        let mut limits = steps().filter_map(|(_, step)| step.concurrency.as_ref()).chain(&self.concurrency);
-        let is_new_webhook = |http: &HttpTarget| {
-            http.templates || http.body != crate::BodyFormat::Json || http.oauth2.is_some() || http.capture_text
-        };
-        let is_new_target = |target: &Target| {
-            target.has_templates()
-                || matches!(target, Target::Backup(backup) if backup.keep_for.is_some())
-                || matches!(target, Target::Exec(exec) if exec.capture_text || !exec.vars.is_empty())
-        };
-        let mut debounces = self.triggers.iter().filter_map(|trigger| trigger.debounce.as_ref());
-        if self.description.is_some()
-            || debounces.any(|debounce| debounce.max_wait.is_some() || debounce.shared)
-            || limits.any(Concurrency::is_ordered)
-            || self.webhooks().any(is_new_webhook)
-            || self.targets().any(is_new_target)
-            || self.target.workflow().is_some_and(Workflow::has_extended_steps)
-        {
-            return Level::V17;
-        }
-        let is_new_target =
-            matches!(self.target, Target::Workflow(_) | Target::Publish(_) | Target::Backup(_) | Target::Plugin(_))
-                || self.target.captures();
-        let sends_events = self.webhooks().any(|http| http.format != crate::EventFormat::Payload);
-        if is_new_target || sends_events || self.keep_versions.is_some() || !self.triggers.is_empty() {
-            return Level::V16;
-        }
-        self.schedules.iter().map(Schedule::since).max().unwrap_or(Level::BASELINE)
-    }
-
     /// Returns the tasks that a durable function may call.
     pub fn calls(&self) -> &[String] {
         self.durable.as_ref().map_or(&[], |durable| &durable.calls)

@@ -44,7 +44,7 @@ pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, _level: Le
 }
 
 /// Rejects placeholders that no payload could fill, such as a label that the task does not have.
-pub fn check_static_placeholders(spec: &TaskSpec, task: &TaskName, _level: Level) -> Result<(), Rejection> {
+pub fn check_static_placeholders(spec: &TaskSpec, task: &TaskName) -> Result<(), Rejection> {
     let values = values(spec, task, None);
     for (field, text) in templates(spec) {
         let static_paths = text.into_iter().flat_map(|text| paths(text)).filter(|path| root(path) != "payload");
@@ -268,7 +268,7 @@ mod tests {
     fn only_payload_placeholders_may_be_unresolved() {
         let task = TaskName { namespace: "default".into(), name: "mail".into() };
         let check = |template: &str| {
-            let rejected = check_static_placeholders(&limited_by(template), &task, Level::NEWEST);
+            let rejected = check_static_placeholders(&limited_by(template), &task);
             rejected.map_err(|rejected| rejected.field.unwrap())
         };
         for template in ["all", "{{ payload.nobody.knows }}-{{ labels.team }}", "{{ host }}/{{ task }}"] {

@@ -70,21 +70,6 @@ impl Workflow {
         self.steps.iter().chain(self.finally.iter())
     }
 
-    /// Returns whether the workflow has a field that needs [`crate::Level::V17`].
-    pub(crate) fn has_extended_steps(&self) -> bool {
-        let is_new = |step: &Step| {
-            let retries_task = |task: &Option<String>, retry: Option<Retry>| task.is_some() && retry.is_some();
-            step.repeat.is_some()
-                || step.sleep_until.is_some()
-                || step.join == Join::First
-                || step.signal.as_ref().is_some_and(|signal| signal.prompt.is_some())
-                || step.for_each.as_ref().is_some_and(|for_each| for_each.max_failures > 0)
-                || retries_task(&step.task, step.retry)
-                || step.undo.as_ref().is_some_and(|undo| undo.per_item || retries_task(&undo.task, undo.retry))
-        };
-        self.cleanup_timeout.is_some() || self.all_steps().any(|(_, step)| is_new(step))
-    }
-
     /// Returns the targets of all steps and undos.
     pub fn targets(&self) -> impl Iterator<Item = &Target> {
         let steps = self.all_steps().map(|(_, step)| step);

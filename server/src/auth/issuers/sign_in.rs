@@ -7,7 +7,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use campanile_model::api::{FinishSignIn, SignInProvider, StartSignIn};
-use campanile_model::{Code, Level, Rule, Timestamp, limits, text};
+use campanile_model::{Code, Timestamp, limits, text};
 use campanile_seam::Clock;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -162,7 +162,6 @@ impl SingleSignOn {
         &self,
         pending: Option<&PendingSignIn>,
         answer: &FinishSignIn,
-        level: Level,
         clock: &Clock,
     ) -> ServiceResult<SignedIn> {
         let Some(pending) = pending.filter(|pending| pending.state == answer.state && clock.now() < pending.until)
@@ -188,13 +187,13 @@ impl SingleSignOn {
             ("redirect_uri", provider.redirect_uri(&pending.return_to)?),
             ("code_verifier", &pending.verifier),
         ];
-        self.exchange(&provider, &grant, Some(&pending.nonce), level, clock).await
+        self.exchange(&provider, &grant, Some(&pending.nonce), clock).await
     }
 
-    pub async fn renew(&self, renewal: &Renewal, level: Level, clock: &Clock) -> ServiceResult<SignedIn> {
+    pub async fn renew(&self, renewal: &Renewal, clock: &Clock) -> ServiceResult<SignedIn> {
         let provider = self.provider(&renewal.provider).await?;
         let grant = [("grant_type", "refresh_token"), ("refresh_token", renewal.token.as_str())];
-        self.exchange(&provider, &grant, None, level, clock).await
+        self.exchange(&provider, &grant, None, clock).await
     }
 
     /// Tells the provider that a refresh token is no longer needed (RFC 7009), if it can. A failure is only logged.
@@ -217,7 +216,6 @@ impl SingleSignOn {
         provider: &Provider<'_>,
         grant: &[(&str, &str)],
         nonce: Option<&str>,
-        level: Level,
         clock: &Clock,
     ) -> ServiceResult<SignedIn> {
         let endpoint = (&provider.metadata, provider.metadata.token_endpoint.as_str());
@@ -227,7 +225,7 @@ impl SingleSignOn {
         if !status.is_success() || (answer["id_token"].is_null() && answer["error"].is_string()) {
             return Err(failure(provider.name, "token", status, answer["error"].as_str()));
         }
-        let session = self.session(provider, &answer, nonce, level, clock).await;
+        let session = self.session(provider, &answer, nonce, clock).await;
         let renewal = |token: &str| Renewal { provider: provider.name.to_owned(), token: token.to_owned() };
         Ok(SignedIn { session, renewal: answer["refresh_token"].as_str().map(renewal) })
     }
@@ -238,7 +236,6 @@ impl SingleSignOn {
         provider: &Provider<'_>,
         tokens: &Value,
         nonce: Option<&str>,
-        level: Level,
         clock: &Clock,
     ) -> ServiceResult<String> {
         let id_token = tokens["id_token"].as_str().ok_or_else(|| refused("the identity provider sent no ID token"))?;
@@ -247,7 +244,7 @@ impl SingleSignOn {
         let used = provider.issuer.used_claims();
         let mut user_info_error = None;
         if used.iter().any(|name| claims::is_missing(&claims, name)) {
-            let info = self.user_info(provider, tokens, claims.get("sub"), level).await;
+            let info = self.user_info(provider, tokens, claims.get("sub")).await;
             match info {
                 Ok(info) => claims::add_user_info(&mut claims, info, &used),
                 Err(error) => user_info_error = Some(error),
@@ -270,29 +267,20 @@ impl SingleSignOn {
         if provider.issuer.distrusts(&claims, &provider.issuer.name) {
             self.issuers.warn_of_unverified_name(&identity.actor.name, &claims, clock.now());
         }
-        self.cookie_value(&Session::new(provider.name, &provider.issuer, &claims, identity), id_token, level)
+        self.cookie_value(&Session::new(provider.name, &provider.issuer, &claims, identity), id_token)
     }
 
-    /// Returns what the cluster lacks to seal sessions, if anything.
-    fn needed_to_seal(&self, level: Level) -> Option<String> {
-        if !self.vault.has_keys() {
-            return Some("--secret-keys on all nodes".to_owned());
-        }
-        let since = Rule::SealedSessions.since();
-        (!level.has(Rule::SealedSessions)).then(|| format!("feature level {since} (see --max-level)"))
-    }
-
-    fn cookie_value(&self, session: &Session, id_token: &str, level: Level) -> ServiceResult<String> {
-        let needed = self.needed_to_seal(level);
-        let sealed = if needed.is_none() { session.seal(&self.vault) } else { None };
+    fn cookie_value(&self, session: &Session, id_token: &str) -> ServiceResult<String> {
+        let sealed = if self.vault.has_keys() { session.seal(&self.vault) } else { None };
         let value = sealed.unwrap_or_else(|| id_token.to_owned());
         if value.len() <= limits::SESSION_TOKEN_BYTES {
             return Ok(value);
         }
         let size = format!("has {} bytes, and a cookie holds {}", value.len(), limits::SESSION_TOKEN_BYTES);
-        let message = match needed {
-            Some(needed) => format!("the identity provider's ID token {size}; a longer one needs {needed}"),
-            None => format!("the session {size}; in --issuers, give grants to fewer groups, or require fewer claims"),
+        let message = if self.vault.has_keys() {
+            format!("the session {size}; in --issuers, give grants to fewer groups, or require fewer claims")
+        } else {
+            format!("the identity provider's ID token {size}; a longer one needs --secret-keys on all nodes")
         };
         Err(ServiceError::new(Code::LimitExceeded, message))
     }
@@ -330,14 +318,13 @@ impl SingleSignOn {
         provider: &Provider<'_>,
         tokens: &Value,
         sub: Option<&Value>,
-        level: Level,
     ) -> ServiceResult<Map<String, Value>> {
         let url = provider.metadata.userinfo_endpoint.as_deref().filter(|url| is_protected(url));
         let (Some(url), Some(token)) = (url, tokens["access_token"].as_str()) else {
             return Err(refused("the identity provider offers no UserInfo over https"));
         };
-        if let Some(needed) = self.needed_to_seal(level) {
-            return Err(refused(format!("claims from UserInfo need {needed}")));
+        if !self.vault.has_keys() {
+            return Err(refused("claims from UserInfo need --secret-keys on all nodes"));
         }
         let answer = self.client.get_with_token(url, token).await;
         let (status, text) = answer.map_err(|why| unreachable(provider.name, &format!("{url}: {why}")))?;

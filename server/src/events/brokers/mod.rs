@@ -56,7 +56,8 @@ pub async fn read_sources(service: Service, connector: Option<Arc<dyn Connector>
     let mut running: BTreeMap<LogPosition, (Duty, oneshot::Sender<()>)> = BTreeMap::new();
     let mut endings: BTreeMap<LogPosition, Signal> = BTreeMap::new();
     loop {
-        let duties = duties(&service)?;
+        // Shards move after the level has risen, so this runs again then.
+        let duties = if service.replica.levels().is_served() { duties(&service)? } else { BTreeMap::new() };
         running.retain(|id, (duty, _)| duties.get(id) == Some(duty));
         endings.retain(|_, ended| ended.clone().now_or_never().is_none());
         for (id, duty) in duties {

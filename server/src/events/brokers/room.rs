@@ -1,6 +1,6 @@
 //! Decides how many messages a source may take from its broker.
 
-use campanile_model::{Rule, SourceRow, limits};
+use campanile_model::{SourceRow, limits};
 use campanile_seam::knob;
 use campanile_store::{StoreResult, View};
 
@@ -16,7 +16,6 @@ pub(super) fn room(view: &View, namespace: &str) -> StoreResult<Room> {
     let (pending, unfired) = (kept.saturating_sub(inbox.pending), kept.saturating_sub(inbox.unfired.count));
     let (matches, name) = match [(runs, "live runs"), (pending, "pending events")].into_iter().min().unwrap_or_default()
     {
-        _ if !view.level().has(Rule::KeptMatches) => (runs, "live runs"),
         _ if unfired == 0 => (0, "pending events, with unfired ones to replay or cancel,"),
         // What is awaited may be behind messages that need room. Their matches then wait here, or are kept unfired.
         (0, _) if has_waiters()? => (unfired, "pending events"),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::{AbandonedSession, DEFAULT_NAMESPACE, EventStep, Rule, SourceRow, limits};
+use campanile_model::{AbandonedSession, DEFAULT_NAMESPACE, EventStep, SourceRow, limits};
 use campanile_seam::broker::Connector;
 
 use super::with_timeout;
@@ -16,8 +16,7 @@ const LONGEST_RETRY: Duration = Duration::from_secs(60);
 pub(super) fn client_id(service: &Service, row: &SourceRow) -> Option<String> {
     let cluster = service.replica.cluster_id()?;
     // A source that has connected below level 17 has a session under the cluster's whole id.
-    let is_older = row.position.is_some() || !service.view().level().has(Rule::MqttSessions);
-    let of_cluster = if is_older { cluster.to_string() } else { cluster.tag() };
+    let of_cluster = if row.position.is_some() { cluster.to_string() } else { cluster.tag() };
     Some(row.details.client_id.clone().unwrap_or_else(|| format!("campanile-{of_cluster}-{}", row.id.0)))
 }
 

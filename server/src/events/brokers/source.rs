@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use campanile_model::{
-    BrokerKind, BrokerSpec, Code, KeptMessage, LogPosition, Millis, RejectStreak, Rule, ShardOwner, SourceGap,
-    SourceRead, SourceRow, SourceSeek, SourceStart, Timestamp, limits,
+    BrokerKind, BrokerSpec, Code, KeptMessage, LogPosition, Millis, RejectStreak, ShardOwner, SourceGap, SourceRead,
+    SourceRow, SourceSeek, SourceStart, Timestamp, limits,
 };
 use campanile_seam::broker::{Connector, Message, Reader, Subscription};
 use campanile_seam::{self as seam};
@@ -41,8 +41,6 @@ const SHORT_WAIT: Duration = Duration::from_secs(2);
 enum Stop {
     /// The source's status is to show this.
     Failed(String),
-    /// The same, and connecting again would only reject more messages.
-    Rejecting(String),
     /// The cluster is unavailable, or the source has changed.
     Interrupted,
 }
@@ -97,13 +95,6 @@ impl Source {
             match self.connect_and_read().await {
                 _ if self.is_stopped() => return,
                 Stop::Failed(error) => self.report(error).await,
-                Stop::Rejecting(error) => {
-                    self.report(error.clone()).await;
-                    // Below level 17, the row does not remember the rejections.
-                    while !self.records_progress() && self.unless_stopped(clock.sleep(MAX_RETRY_DELAY)).await.is_ok() {
-                        self.report(error.clone()).await;
-                    }
-                }
                 Stop::Interrupted => {}
             }
             let has_lasted = clock.instant().saturating_duration_since(started) > MAX_RETRY_DELAY;
@@ -124,10 +115,6 @@ impl Source {
             _ = self.stopped.clone() => Err(Stop::Interrupted),
             result = work => Ok(result),
         }
-    }
-
-    fn records_progress(&self) -> bool {
-        self.service.view().level().has(Rule::SourceProgress)
     }
 
     fn row(&self) -> Result<SourceRow, Stop> {
@@ -221,7 +208,7 @@ impl Source {
         } else {
             return Ok(());
         };
-        Err(Stop::Rejecting(format!(
+        Err(Stop::Failed(format!(
             "the source has stopped, because {why}; correct it and run `campanile source replay {name}`, or discard \
              the rejected messages with `campanile source purge {name}`"
         )))
@@ -249,45 +236,32 @@ impl Source {
     /// Completes the connection's next commit, and returns whether it has anything to record.
     async fn prepare_commit(&self, connection: &mut Connection, is_drained: bool) -> Result<bool, Stop> {
         let Connection { reader, read, term, progress, .. } = connection;
-        let (mut position, clock) = (with_timeout(reader.position()).await?, &self.service.clock);
+        let (position, clock) = (with_timeout(reader.position()).await?, &self.service.clock);
         let (gaps, warning) = (reader.take_gaps(), reader.warning());
         for (messages, detail) in &gaps {
             tracing::warn!(namespace = self.namespace, source = self.name, messages, detail, "a source has a gap");
         }
-        if !self.service.view().level().has(Rule::RecordFingerprints) {
-            position.fingerprints.clear();
-        }
         let before = (read.caught_up_in, read.warning.clone(), read.client_id.is_some());
-        if self.records_progress() {
-            let current_term = self.service.replica.status().term;
-            if term.0 != current_term {
-                (*term, read.caught_up_in) = ((current_term, clock.instant()), None);
-            }
-            let is_at_end = is_drained && position.partitions.iter().all(|partition| partition.lag == 0);
-            // A busy source may never drain its broker. These two tell its lag with every message.
-            let is_current = is_drained || matches!(connection.broker.kind, BrokerKind::Kafka | BrokerKind::Nats);
-            // A new connection does not know its lag yet.
-            let is_new = clock.instant().saturating_duration_since(term.1) < IDLE_WAIT;
-            if is_new || !progress.keeps_up(&position.partitions, clock.instant()) || warning.is_some() {
-                read.caught_up_in = None;
-            } else if is_current {
-                read.caught_up_in = Some(current_term);
-            }
-            read.warning = warning.or_else(|| reader.position_warning());
-            read.gaps =
-                gaps.into_iter().map(|(messages, detail)| SourceGap::new(clock.now(), messages, detail)).collect();
-            read.client_id = Some(connection.client_id.clone());
-            // Below level 17, the time was left out.
-            if (is_at_end && before.0 == Some(current_term)) || read.behind_since == Timestamp::default() {
-                read.behind_since = clock.now();
-            }
-        } else {
-            // A gap cannot be recorded yet, and Kafka's sources have always stopped at one.
-            let counted = gaps.into_iter().find(|(messages, _)| messages.is_some());
-            if let Some((_, detail)) = counted.filter(|_| connection.broker.kind == BrokerKind::Kafka) {
-                return Err(Stop::Failed(detail));
-            }
-            (position.last, read.rejected, read.sent_at, read.behind_since) = Default::default();
+        let current_term = self.service.replica.status().term;
+        if term.0 != current_term {
+            (*term, read.caught_up_in) = ((current_term, clock.instant()), None);
+        }
+        let is_at_end = is_drained && position.partitions.iter().all(|partition| partition.lag == 0);
+        // A busy source may never drain its broker. These two tell its lag with every message.
+        let is_current = is_drained || matches!(connection.broker.kind, BrokerKind::Kafka | BrokerKind::Nats);
+        // A new connection does not know its lag yet.
+        let is_new = clock.instant().saturating_duration_since(term.1) < IDLE_WAIT;
+        if is_new || !progress.keeps_up(&position.partitions, clock.instant()) || warning.is_some() {
+            read.caught_up_in = None;
+        } else if is_current {
+            read.caught_up_in = Some(current_term);
+        }
+        read.warning = warning.or_else(|| reader.position_warning());
+        read.gaps = gaps.into_iter().map(|(messages, detail)| SourceGap::new(clock.now(), messages, detail)).collect();
+        read.client_id = Some(connection.client_id.clone());
+        // A row from below level 17 has no such time.
+        if (is_at_end && before.0 == Some(current_term)) || read.behind_since == Timestamp::default() {
+            read.behind_since = clock.now();
         }
         let is_news = read.position.as_ref() != Ok(&position)
             || before != (read.caught_up_in, read.warning.clone(), read.client_id.is_some());

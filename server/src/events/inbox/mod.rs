@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use campanile_model::{Command, EventStep, Inbox, MatchId, Millis, Reply, Rule, Timestamp, limits};
+use campanile_model::{Command, EventStep, Inbox, MatchId, Millis, Reply, Timestamp, limits};
 use campanile_raft::{EffectEvent, Lane, Replica};
 use campanile_seam::{self as seam, Clock};
 use campanile_store::{Effect, StoreResult, View};
@@ -173,7 +173,7 @@ impl Worker {
         let quota = view.namespace(namespace)?.map(|row| row.quota()).unwrap_or_default();
         let has_room = inbox.sent < quota.events.unwrap_or(limits::EVENTS_KEPT) / 2
             && inbox.unfired.count < quota.pending_events.unwrap_or(limits::EVENTS_PENDING) / 2;
-        if !has_room || !view.level().has(Rule::StepsAwaitSources) {
+        if !has_room {
             return Ok(false);
         }
         let has_jumped = self.now().since(self.replica.retention_time()) > Millis::from_days(1);
@@ -197,7 +197,7 @@ impl Worker {
         let now = self.now();
         let Some(due_at) = inbox.next_due.filter(|at| *at <= now) else { return Ok(None) };
         let wait = wait_for_sources(view, namespace, inbox, self.replica.status().term, now)?;
-        if !view.level().has(Rule::SourceProgress) || wait == Millis(0) {
+        if wait == Millis(0) {
             return Ok(Some(EventStep::FireDelayed));
         }
         let after = Some(now.saturating_sub(wait)).filter(|at| *at >= leads_since).unwrap_or(Timestamp::MIN);

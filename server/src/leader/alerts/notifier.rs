@@ -6,9 +6,7 @@ use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use campanile_model::{
-    AlertFormat, AlertReceiver, AlertRule, AlertSpec, Command, EventStep, Notification, Rule, limits,
-};
+use campanile_model::{AlertFormat, AlertReceiver, AlertRule, AlertSpec, Command, EventStep, Notification, limits};
 use campanile_raft::{Lane, Replica};
 use campanile_store::{Effect, StoreResult};
 use futures::StreamExt;
@@ -72,7 +70,7 @@ struct Pace {
     retry_at: Option<Instant>,
     delay: Duration,
     refresh_at: Option<Instant>,
-    /// The rule's `sending.ahead`, which is not stored without [`Rule::AlertRecipients`].
+    /// The rule's `sending.ahead`, which may be ahead of the stored one.
     ahead: BTreeMap<String, u64>,
 }
 
@@ -256,7 +254,7 @@ impl Notifier {
         let error = rule.sending.error.clone();
         let ahead = rule.sending.ahead.clone();
         let is_partial = given_up.is_some() || !ahead.is_empty();
-        let step = if is_partial && self.replica.store().view().level().has(Rule::AlertRecipients) {
+        let step = if is_partial {
             EventStep::NotifiedPartly { rule: name.clone(), next, error, ahead, given_up }
         } else {
             EventStep::Notified { rule: name.clone(), next, error }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use campanile_model::{
     AlertCondition, AlertFinding, AlertRule, AlertSubject, Command, EventStep, FINISHED_KEPT, HookCounts, HookSpec,
-    Millis, Rule, Run, SourceRow, TaskId, TaskName, TaskState, TaskStatus, Timestamp, WorkerName, WorkerState,
-    labels_match, limits, parse_private_queue,
+    Millis, Run, SourceRow, TaskId, TaskName, TaskState, TaskStatus, Timestamp, WorkerName, WorkerState, labels_match,
+    limits, parse_private_queue,
 };
 use campanile_store::{StoreResult, TaskQuery, View, WorkerQuery};
 
@@ -233,7 +233,7 @@ impl<'m> Round<'m> {
                 (None, subject) => matches!(subject, AlertSubject::Task(name) if name.parse::<TaskId>().is_ok()),
             };
             let why = match self.judge_again(&key, task.as_ref(), rule, alert.since)? {
-                _ if has_expired && self.view.level().has(Rule::AlertEvidence) => {
+                _ if has_expired => {
                     self.changes_of(&key).dropped.push(key.2);
                     continue;
                 }

@@ -95,7 +95,7 @@ impl History {
         let view = node.replica.store().view();
         let task = view.find_task(&named("clock")).unwrap().unwrap();
         let compiled = node.plans.get(&view, &task).unwrap();
-        let lines = decide(&task, &compiled.spec, &compiled.plan, at(now), None, view.level()).lines;
+        let lines = decide(&task, &compiled.spec, &compiled.plan, at(now), None).lines;
         if !lines.is_empty() {
             node.write(Command::Fire { lines }).await;
         }

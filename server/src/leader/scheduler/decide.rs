@@ -206,7 +206,7 @@ fn decide_without_read(context: &Context, task: TaskId, timer: &TaskTimer) -> Op
         Some(period) => Some(fire(task, timer, following(timer.next, period))),
         None => {
             let compiled = context.plans.cached(task, timer.version)?;
-            (!compiled.needs_row(timer.next.scheduled_at)).then(|| fire_by_plan(context, task, timer, &compiled.plan))
+            (!compiled.needs_row(timer.next.scheduled_at)).then(|| fire_by_plan(task, timer, &compiled.plan))
         }
     }
 }
@@ -217,9 +217,9 @@ fn is_last_due(line: &FireItem, now: Timestamp) -> bool {
     line.next.is_none_or(|next| next.due_at > now)
 }
 
-fn fire_by_plan(context: &Context, task: TaskId, timer: &TaskTimer, plan: &Plan) -> FireItem {
+fn fire_by_plan(task: TaskId, timer: &TaskTimer, plan: &Plan) -> FireItem {
     let next = plan.next(timer.next.scheduled_at);
-    FireItem { offsets: zone_data::offsets(plan, next, context.replica.store().level()), ..fire(task, timer, next) }
+    FireItem { offsets: zone_data::offsets(plan, next), ..fire(task, timer, next) }
 }
 
 fn fire(task: TaskId, timer: &TaskTimer, next: Option<Next>) -> FireItem {
@@ -269,7 +269,7 @@ fn compile_and_decide(
     let Some(state) = view.task(task)?.filter(|state| state.version == timer.version) else { return Ok(Vec::new()) };
     match context.plans.get(view, &state) {
         Ok(compiled) => {
-            let line = fire_by_plan(context, task, timer, &compiled.plan);
+            let line = fire_by_plan(task, timer, &compiled.plan);
             if !compiled.needs_row(timer.next.scheduled_at) && is_last_due(&line, now) {
                 return Ok(vec![line]);
             }
@@ -292,7 +292,7 @@ pub(crate) fn decide_task(
         return Ok(Decisions::default());
     }
     match context.plans.get(view, state) {
-        Ok(compiled) => Ok(decide(state, &compiled.spec, &compiled.plan, now, view.restored(), view.level())),
+        Ok(compiled) => Ok(decide(state, &compiled.spec, &compiled.plan, now, view.restored())),
         Err(error) => skip_unusable(error),
     }
 }

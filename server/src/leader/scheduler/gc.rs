@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use campanile_model::{Command, Millis, Reply, Rule, TaskId, Timer, Timestamp, limits};
+use campanile_model::{Command, Millis, Reply, TaskId, Timer, Timestamp, limits};
 use campanile_raft::Lane;
 use campanile_seam::{self as seam, knob, planted, probe_fill, sometimes};
 use campanile_store::{StoreResult, TimerKey, View};
@@ -13,7 +13,6 @@ use tokio::sync::Mutex;
 
 use super::Context;
 use super::ledger_trims::{Cursors, REMOVED_PER_ENTRY, TRIM_QUEUE, trim_ledgers};
-use super::legacy_retention::ledger_excess;
 use super::trim_schedule::TrimSchedule;
 use super::window::task_of_row;
 use crate::definition::plan_cache::PlanCache;
@@ -116,33 +115,17 @@ impl GarbageCollector {
 /// Runs one collection. Removals that cannot be committed are left for the next job.
 async fn collect_garbage(
     context: &Arc<Context>,
-    mut tasks: BTreeSet<TaskId>,
+    tasks: BTreeSet<TaskId>,
     Trims { cursors, schedule }: &mut Trims,
     undecided_since: Option<Timestamp>,
 ) -> StoreResult<()> {
     let max_removed = knob!(RemovedPerEntry, REMOVED_PER_ENTRY);
-    if context.replica.store().view().level().has(Rule::KeptFailures) {
-        for (task, next) in trim_ledgers(context, std::mem::take(&mut tasks), cursors).await? {
-            schedule.set(task, next, context.replica.retention_time());
-        }
-    }
-    for task in tasks {
-        loop {
-            let view = context.replica.store().view();
-            let Some(state) = view.task(task)? else { break };
-            let Some((before, lines)) = ledger_excess(&view, task, context.replica.retention_time())? else { break };
-            let before = context.plans.needed_occurrence(&view, &state)?.map_or(before, |needed| before.min(needed));
-            drop(view);
-            let max_lines = lines.min(max_removed);
-            let done = propose(context, Command::TrimLedger { task, before, max_lines }).await;
-            if done < max_removed {
-                break;
-            }
-        }
+    for (task, next) in trim_ledgers(context, tasks, cursors).await? {
+        schedule.set(task, next, context.replica.retention_time());
     }
     let Some(undecided_since) = undecided_since else { return Ok(()) };
     let view = context.replica.store().view();
-    if let Some(after) = schedule.sweep.filter(|_| view.level().has(Rule::KeptFailures)) {
+    if let Some(after) = schedule.sweep {
         let swept = view.clone();
         let (found, next) = seam::run_blocking(move || swept.tasks_over_retention(after, SWEEP_STEP)).await??;
         let now = context.replica.retention_time();

@@ -18,7 +18,6 @@ pub(crate) mod deregistration;
 mod due_queue;
 mod gc;
 mod ledger_trims;
-mod legacy_retention;
 mod placement;
 mod proposals;
 mod recovery;

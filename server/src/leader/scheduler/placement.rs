@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use campanile_model::{Command, Level, NodeId, NodeState, ShardId, ShardOwner, ShardTable, Token};
-use campanile_raft::{Capacity, Lane, PeerStatus, Replica};
+use campanile_raft::{Capacity, Lane, PeerStatus, Replica, raises};
 use campanile_seam::{knob, planted};
 use campanile_store::StoreError;
 
@@ -99,14 +99,12 @@ impl Placement {
         if self.in_flight || lost != self.find_lost(&peers, replica.lost_after(), now) {
             return Ok(());
         }
-        // Nothing is written before the entry that sets a new cluster's level.
-        let level = replica.levels().current();
-        let change = if level < Level::BASELINE { None } else { self.next_change(lost, &peers, now) };
+        let change = self.next_change(lost, &peers, now);
         if let Some(Command::NodeLost { node, .. }) = change {
             self.mark_lost(node);
         }
-        let initial = replica.cluster_id().map_or(Level::BASELINE, |cluster| cluster.initial_level());
-        let commands = change.map_or_else(|| raise_level(level, initial, &peers, now), |change| vec![change]);
+        let commands =
+            change.map_or_else(|| raise_level(replica.levels().current(), &peers, now), |change| vec![change]);
         if !commands.is_empty() {
             self.in_flight = true;
             proposals.push(Proposal {
@@ -277,22 +275,20 @@ impl Placement {
 }
 
 /// Returns the commands that raise the feature level to the highest that every member, including learners, supports.
-/// A new cluster goes to `initial`, which all its founders allowed, without waiting to hear from them again. All steps
-/// go in one entry, because the levels below the baseline cannot be used.
 ///
 /// A silent member supports nothing: it may have been stopped to go back to the previous release.
-fn raise_level(current: Level, initial: Level, peers: &BTreeMap<NodeId, PeerStatus>, now: Instant) -> Vec<Command> {
+fn raise_level(current: Level, peers: &BTreeMap<NodeId, PeerStatus>, now: Instant) -> Vec<Command> {
     let is_live =
         |peer: &PeerStatus| peer.incarnation != 0 && now.saturating_duration_since(peer.last_seen) < SUSPECT_AFTER;
     let all_support = |to: &Level| {
         let supports = |peer: &PeerStatus| is_live(peer) && peer.max_level >= *to || planted!(LevelRaisedAlone);
-        (current == Level::FIRST && *to <= initial) || peers.values().filter(|peers| peers.is_member).all(supports)
+        peers.values().filter(|peers| peers.is_member).all(supports)
     };
-    let steps: Vec<Level> = (current.next().0..=Level::NEWEST.0).map(Level).take_while(all_support).collect();
-    if let Some(level) = steps.last() {
-        tracing::info!(%level, "raising the cluster's feature level: every member supports it");
-    }
-    steps.into_iter().map(|to| Command::RaiseLevel { to }).collect()
+    let Some(level) = (current.next().0..=Level::NEWEST.0).map(Level).take_while(all_support).last() else {
+        return Vec::new();
+    };
+    tracing::info!(%level, "raising the cluster's feature level: every member supports it");
+    raises(current, level)
 }
 
 fn is_draining(peers: &BTreeMap<NodeId, PeerStatus>, node: NodeId) -> bool {
@@ -574,23 +570,19 @@ mod tests {
     fn level_is_raised_when_every_member_supports_it() {
         let now = campanile_seam::Clock::system().instant();
         let supporting = |knows| PeerStatus { max_level: knows, ..seen_at(now, 7) };
-        let (newest, baseline, first) = (Level::NEWEST, Level::BASELINE, Level::FIRST);
-        let unseen = PeerStatus { incarnation: 0, ..supporting(newest) };
-        // The current level, the founders' level, the other node's status, and the expected level.
+        let newest = Level::NEWEST;
+        let oldest = Level::OLDEST_SERVED;
+        // The current level, the other node's status, and the expected level.
         let cases = [
-            (first, baseline, supporting(newest), newest),
-            (first, baseline, supporting(baseline), baseline),
-            (first, baseline, unseen, baseline),
-            (first, newest, unseen, newest),
-            (baseline, newest, supporting(baseline), baseline),
-            (baseline, baseline, unseen, baseline),
-            (baseline, baseline, PeerStatus { is_member: false, ..supporting(baseline) }, newest),
-            (newest, newest, supporting(newest.next()), newest),
+            (oldest, supporting(newest), newest),
+            (oldest, supporting(oldest), oldest),
+            (oldest, PeerStatus { incarnation: 0, ..supporting(newest) }, oldest),
+            (oldest, PeerStatus { is_member: false, ..supporting(oldest) }, newest),
+            (newest, supporting(newest.next()), newest),
         ];
-        for (from_level, initial, peer, to) in cases {
+        for (from, peer, to) in cases {
             let heard = BTreeMap::from([(NodeId(1), supporting(newest.next())), (NodeId(2), peer)]);
-            let steps: Vec<_> = (from_level.0 + 1..=to.0).map(|to| Command::RaiseLevel { to: Level(to) }).collect();
-            assert_eq!(raise_level(from_level, initial, &heard, now), steps, "from {from_level}: {peer:?}");
+            assert_eq!(raise_level(from, &heard, now), raises(from, to), "from {from}: {peer:?}");
         }
     }
 
@@ -599,9 +591,9 @@ mod tests {
         let stopped_at = campanile_seam::Clock::system().instant();
         let raise = |now| {
             let peers = [(NodeId(1), seen_at(now, 1)), (NodeId(2), seen_at(stopped_at, 2))].into();
-            raise_level(Level::V16, Level::V16, &peers, now)
+            raise_level(Level::OLDEST_SERVED, &peers, now)
         };
-        assert_eq!(raise(stopped_at).first(), Some(&Command::RaiseLevel { to: Level::V17 }));
+        assert_eq!(raise(stopped_at), [Command::RaiseLevel { to: Level::NEWEST }]);
         assert_eq!(raise(stopped_at + Duration::from_secs(1)), []);
     }
 

@@ -3,8 +3,7 @@
 
 use campanile_model::json::Text;
 use campanile_model::{
-    ActionKind, Evaluation, EventKey, Json, Phase, Rule, RunId, StepKey, StepRow, StepStage, StepStart, WorkflowRun,
-    limits,
+    ActionKind, Evaluation, EventKey, Json, Phase, RunId, StepKey, StepRow, StepStage, StepStart, WorkflowRun, limits,
 };
 use campanile_seam::knob;
 use campanile_store::{StoreError, StoreResult, View};
@@ -173,7 +172,7 @@ impl Batch {
         list: &Json,
     ) -> StoreResult<Vec<(StepKey, Json)>> {
         let step = self.view.compiled_step(run, key.step)?;
-        let has_records = whole.carried_items > 0 && run.has_records() && self.view.level().has(Rule::GuardedResults);
+        let has_records = whole.carried_items > 0 && run.has_records();
         let with = step.action.with.as_ref().filter(|_| has_records);
         let Some(template) = with.and_then(|with| Template::parse(with).ok()) else { return Ok(Vec::new()) };
         let carried = |position: usize| StepKey::item(key.step, StepKey::FIRST_CARRIED + position as u32);
@@ -212,7 +211,7 @@ impl Batch {
             || !stale::read_behind(&self.view, run, key.step)?.is_empty())
     }
 
-    /// The rule below level 18: returns whether a condition reads a result that may have been made for another payload.
+    /// For a run that began below level 18: returns whether a condition reads a result that may have been made for another payload.
     fn reads_kept_result(&self, run: &WorkflowRun, condition: &str) -> StoreResult<bool> {
         let template =
             Template::expression(condition).ok().filter(|_| run.chain.is_some_and(|chain| chain.had_other_payload));

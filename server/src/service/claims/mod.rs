@@ -11,7 +11,7 @@ use campanile_model::api::{BeatRequest, ClaimRequest, ClaimResponse, ClaimedAtte
 use campanile_model::codec::encoded_len;
 use campanile_model::{
     APP_NAME_LABEL, AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DURABLE_LABEL,
-    DefinitionKey, Delivery, Json, Labels, Millis, Overlap, Rejection, Reply, Rule, Run, RunId, TaskId, Timestamp,
+    DefinitionKey, Delivery, Json, Labels, Millis, Overlap, Rejection, Reply, Run, RunId, TaskId, Timestamp,
     WORKER_LABEL, WorkerDetails, WorkerName, WorkerOrder, limits, private_queue, worker_tag,
 };
 use campanile_seam::{self as seam, knob};
@@ -124,7 +124,7 @@ impl Service {
         let Some(claim_id) = request.claim_id.as_ref().filter(|id| !id.is_empty()) else { return };
         let worker = WorkerName { namespace: namespace.to_owned(), name: request.worker.clone() };
         self.waiters.end(&worker, claim_id);
-        if request.wait == Millis(0) && self.replica.levels().current().has(Rule::RepeatsEndClaims) {
+        if request.wait == Millis(0) {
             Box::pin(self.replica.end_claim(worker, claim_id.clone(), END_CLAIM_TIMEOUT)).await;
         }
     }
@@ -145,17 +145,13 @@ impl Service {
         mut request: ClaimRequest,
         effort: Effort,
     ) -> ServiceResult<ClaimResponse> {
-        let is_current = self.replica.levels().current().has(Rule::WorkerDetails);
-        let grace = request.grace.filter(|_| is_current);
-        let handlers = request.handlers.take().filter(|_| is_current);
+        let grace = request.grace;
+        let handlers = request.handlers.take();
         WorkerDetails { handlers, grace, busy: request.busy.clone() }.store_in(&mut request.labels);
-        if self.replica.levels().current().has(Rule::UnreadablePayloads) {
-            request.labels.insert(WORKER_LABEL.to_owned(), worker_tag(&request.worker));
-        }
-        if request.durable && self.replica.levels().current().has(Rule::Functions) {
+        request.labels.insert(WORKER_LABEL.to_owned(), worker_tag(&request.worker));
+        if request.durable {
             request.labels.insert(DURABLE_LABEL.to_owned(), String::new());
         }
-        request.confirm &= self.replica.levels().current().has(Rule::ConfirmedClaims);
         let started = self.clock.instant();
         let refused = self.filter_queues(by, &namespace, &mut request.queues).await?;
         let mut response = self.wait_for_runs(by, namespace, request, started, effort).await?;

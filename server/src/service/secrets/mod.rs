@@ -185,9 +185,8 @@ impl Service {
         let (mut after, mut is_complete) = (None, true);
         while self.replica.leadership().borrow().term == term {
             let (page, last) = self.read_in_background(move |view| view.all_specs(after, SCAN_BATCH)).await?;
-            let level = self.view().level();
             for ((task, version), mut spec) in page {
-                let sealed = self.vault.renew(&mut spec, level);
+                let sealed = self.vault.renew(&mut spec);
                 if !sealed.is_empty() {
                     sometimes!(TaskResealed);
                     let seal = Command::SealTask { task, version, sealed };
@@ -195,7 +194,7 @@ impl Service {
                     // The next pass retries a failed write.
                     let _ = self.write(&Principal::cluster(), seal).await;
                 }
-                if let Some(why) = self.vault.lost(&mut spec, level).filter(|_| failures.len() < MAX_LISTED) {
+                if let Some(why) = self.vault.lost(&mut spec).filter(|_| failures.len() < MAX_LISTED) {
                     failures.push(format!("task {task}, version {version}: {why}"));
                 }
             }

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use campanile_model::api::{Change, Settled, Written};
 use campanile_model::json::{MAX_DEPTH, check, object};
-use campanile_model::{Code, Idempotency, Level, PutMode, Rejection, Rule, TaskName, limits};
+use campanile_model::{Code, Idempotency, PutMode, Rejection, TaskName, limits};
 use campanile_seam::{self as seam, knob};
 use http::HeaderMap;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
@@ -311,9 +311,9 @@ pub fn fingerprint(request: &[&[u8]]) -> u128 {
     hash.digest128()
 }
 
-/// Returns the request's `traceparent`. A malformed one counts as absent (W3C Trace Context, 3.2). From feature level
-/// 16 on, the `tracestate` is appended after a space.
-pub fn trace(headers: &HeaderMap, level: Level) -> Option<String> {
+/// Returns the request's `traceparent`. A malformed one counts as absent (W3C Trace Context, 3.2). The
+/// `tracestate` is appended after a space.
+pub fn trace(headers: &HeaderMap) -> Option<String> {
     let mut all = headers.get_all("traceparent").iter();
     let (Some(parent), None) = (all.next(), all.next()) else { return None };
     let parent = parent.to_str().ok().filter(|parent| campanile_model::text::is_traceparent(parent))?;
@@ -321,7 +321,7 @@ pub fn trace(headers: &HeaderMap, level: Level) -> Option<String> {
     let entries =
         headers.get_all("tracestate").iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
     let mut trace = parent.to_owned();
-    for entry in entries.map(str::trim).filter(|entry| level.has(Rule::TraceState) && entry.contains('=')) {
+    for entry in entries.map(str::trim).filter(|entry| entry.contains('=')) {
         if trace.len() - parent.len() + entry.len() > limits::TRACESTATE_BYTES {
             break;
         }
@@ -434,19 +434,15 @@ mod tests {
     #[test]
     fn only_a_valid_trace_is_kept() {
         let valid = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-        let extracted = |parent: &str, state: &str, level| {
+        let extracted = |parent: &str, state: &str| {
             let headers = [("traceparent", parent), ("tracestate", state)];
-            trace(
-                &headers.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).into_iter().collect(),
-                level,
-            )
+            trace(&headers.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).into_iter().collect())
         };
-        assert_eq!(extracted(valid, "a=1, b=2", Level::V16), Some(format!("{valid} a=1,b=2")));
-        assert_eq!(extracted(valid, &format!("a=1,b={}", "x".repeat(600)), Level::V16), Some(format!("{valid} a=1")));
-        assert_eq!(extracted(valid, "a=1", Level::BASELINE).as_deref(), Some(valid));
+        assert_eq!(extracted(valid, "a=1, b=2"), Some(format!("{valid} a=1,b=2")));
+        assert_eq!(extracted(valid, &format!("a=1,b={}", "x".repeat(600))), Some(format!("{valid} a=1")));
         let zero_trace = format!("00-{}-b7ad6b7169203331-01", "0".repeat(32));
         for invalid in [valid.replacen("00", "ff", 1), valid.replace("b7ad6b7169203331", &"0".repeat(16)), zero_trace] {
-            assert_eq!(extracted(&invalid, "a=1", Level::V16), None, "{invalid}");
+            assert_eq!(extracted(&invalid, "a=1"), None, "{invalid}");
         }
     }
 

@@ -2,7 +2,6 @@
 
 use axum::extract::{MatchedPath, Request};
 use axum::response::Response;
-use campanile_model::Rule;
 use http::HeaderValue;
 
 use super::{Api, extract};
@@ -53,8 +52,7 @@ pub async fn around<F: Future<Output = Response>>(
 /// a span only within a caller's trace.
 fn begin_span(api: &Api, route: &str, request: &mut Request) -> Option<Span> {
     api.service.tracer.exporter.as_ref()?;
-    let parent =
-        extract::trace(request.headers(), Rule::TraceState.since()).and_then(|trace| SpanContext::parse(&trace));
+    let parent = extract::trace(request.headers()).and_then(|trace| SpanContext::parse(&trace));
     let grpc = request.extensions().get::<&Operation>().copied();
     let (http_route, is_read) = grpc.map_or((route, request.method().is_safe()), |op| (op.route, op.method == "GET"));
     let is_of_worker = [op::CLAIM, op::BEAT, op::COMPLETE, op::STORE_STEPS, op::APPEND_LOGS]

@@ -29,6 +29,9 @@ pub async fn check_ready(api: &Api) -> ServiceResult<()> {
             "node {node} was removed from the cluster permanently; stop it and delete its data"
         ));
     }
+    if let Some(why) = api.service.replica.levels().why_data_waits() {
+        return not_ready(&why);
+    }
     if api.service.replica.leadership().borrow().leader.is_none() {
         return not_ready("this node knows of no leader");
     }

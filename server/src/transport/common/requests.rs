@@ -2,7 +2,6 @@
 
 use campanile_model::api::{RunSelection, SelectedRuns};
 use campanile_model::{Code, RunId};
-use http::HeaderMap;
 
 use super::{Api, extract};
 use crate::definition;
@@ -39,9 +38,4 @@ pub async fn change_runs(
     let mut page = SelectedRuns::default();
     (page.runs, page.next_page_token) = (runs, next.map(|position| extract::page_token(&list, &position)));
     Ok(page)
-}
-
-/// Returns the request's trace context.
-pub fn trace(api: &Api, headers: &HeaderMap) -> Option<String> {
-    extract::trace(headers, api.service.replica.levels().current())
 }

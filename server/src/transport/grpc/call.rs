@@ -23,9 +23,9 @@ use super::status;
 use crate::auth::hide_tokens;
 use crate::service::operations::Operation;
 use crate::service::{Principal, ServiceError, ServiceResult};
+use crate::transport::common::Api;
 use crate::transport::common::auth_layer::{DISCARD_BYTES, RequestInfo, discard_body};
-use crate::transport::common::extract::{check_idempotency_key, fingerprint, too_large, within_read_timeout};
-use crate::transport::common::{Api, requests};
+use crate::transport::common::extract::{self, check_idempotency_key, fingerprint, too_large, within_read_timeout};
 
 /// A message starts with a byte that says whether it is compressed, and four bytes of length.
 const PREFIX_BYTES: usize = 5;
@@ -152,7 +152,7 @@ async fn admit(
     deadline: Option<Instant>,
 ) -> ServiceResult<Call> {
     let caller = info.annotate(&info.admit(&api, parts, caller).await?, &parts.headers);
-    Ok(Call { trace: requests::trace(&api, &parts.headers), api, caller, namespace, deadline, info })
+    Ok(Call { trace: extract::trace(&parts.headers), api, caller, namespace, deadline, info })
 }
 
 /// Returns when a call that arrives now ends, by its `grpc-timeout`. A malformed one counts as absent.

@@ -17,9 +17,9 @@ use crate::definition;
 use crate::service::operations as op;
 use crate::service::{BatchItem, Principal, ServiceError, batch_too_long};
 use crate::transport::common::admission;
+use crate::transport::common::extract::trace;
 use crate::transport::common::extract::{Params, Segments, body, fingerprint, idempotency_key, reject_conditions};
 use crate::transport::common::problem;
-use crate::transport::common::requests::trace;
 
 /// The approximate size of one line of the response.
 const RESULT_LINE_BYTES: usize = 256;
@@ -56,7 +56,7 @@ pub async fn post(
     let namespace = ns.clone();
     let (numbers, items) =
         permit.parse(bytes.len(), move || parse_batch(&bytes, &namespace, key.as_deref(), now)).await??;
-    let results = api.service.create_tasks(&caller, &ns, items, mode, trace(&api, &headers)).await?;
+    let results = api.service.create_tasks(&caller, &ns, items, mode, trace(&headers)).await?;
     respond(&api, numbers.into_iter().zip(results).collect(), result_line).await
 }
 

@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use campanile_model::api::{CloudEventPage, EVENT_NUMBER, EventResults, Problem};
-use campanile_model::{CloudEvent, Code, Millis, Rejection, Rule, limits};
+use campanile_model::{CloudEvent, Code, Millis, Rejection, limits};
 use futures::{StreamExt, stream};
 use http::header::{ACCEPT, ALLOW, CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -52,8 +52,7 @@ pub async fn send(
         body = api.batches.compute(decompress).await??.into();
     }
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let (media_type, trace) =
-        (cloudevents::media_type(content_type), extract::trace(&headers, Rule::TraceState.since()));
+    let (media_type, trace) = (cloudevents::media_type(content_type), extract::trace(&headers));
     let traced = move |event: ReadEvent| event.map(|event| with_trace(event, trace.as_deref()));
     let is_binary = !media_type.starts_with("application/cloudevents") && attributes(&headers).next().is_some();
     let is_list = !is_binary && media_type != STRUCTURED && body.trim_ascii_start().starts_with(b"[");

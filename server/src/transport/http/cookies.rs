@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use campanile_model::{Code, Level, Millis, Rule, limits};
+use campanile_model::{Code, Millis, limits};
 use http::header::{ORIGIN, SET_COOKIE};
 use http::{HeaderMap, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -31,11 +31,8 @@ fn encode(value: &impl Serialize) -> String {
     URL_SAFE_NO_PAD.encode(serde_json::to_vec(value).unwrap_or_default())
 }
 
-/// Writes `PROVIDER:TOKEN`, once all nodes can read that. The older form is a third longer, and has no colon.
-fn encode_renewal(renewal: &Renewal, level: Level) -> String {
-    if !level.has(Rule::SealedSessions) {
-        return encode(renewal);
-    }
+/// Writes `PROVIDER:TOKEN`. Browsers may still hold an older form, which has no colon.
+fn encode_renewal(renewal: &Renewal) -> String {
     let provider = utf8_percent_encode(&renewal.provider, NON_ALPHANUMERIC);
     format!("{provider}:{}", utf8_percent_encode(&renewal.token, ESCAPED))
 }
@@ -84,8 +81,8 @@ impl<'r> Cookies<'r> {
     }
 
     /// Stores the refresh token, if the provider has sent one, and then the session. Returns the session's error.
-    pub fn set_signed_in(&mut self, signed_in: SignedIn, level: Level) -> ServiceResult<()> {
-        match signed_in.renewal.map(|renewal| encode_renewal(&renewal, level)) {
+    pub fn set_signed_in(&mut self, signed_in: SignedIn) -> ServiceResult<()> {
+        match signed_in.renewal.as_ref().map(encode_renewal) {
             Some(renewal) if renewal.len() <= limits::SESSION_TOKEN_BYTES => self.set(RENEWAL_COOKIE, &renewal, None),
             Some(_) => tracing::warn!("a refresh token is too long for a cookie, so its session will not be renewed"),
             None => {}
@@ -128,8 +125,8 @@ mod tests {
     #[test]
     fn both_forms_of_a_refresh_token_are_read() {
         let renewal = Renewal { provider: "corp:eu".into(), token: "1//a+b=:~ \",;\\%41ü".into() };
-        let [old, new] = [Level::V17, Level::V18].map(|level| encode_renewal(&renewal, level));
-        assert_eq!(old, encode(&renewal));
+        let old = encode(&renewal);
+        let new = encode_renewal(&renewal);
         assert_eq!(new, "corp%3Aeu:1//a+b=:~%20%22%2C%3B%5C%2541%C3%BC");
         for value in [old, new] {
             let mut request = HeaderMap::new();

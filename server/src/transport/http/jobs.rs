@@ -18,11 +18,12 @@ use crate::service::operations as op;
 use crate::service::{Job, JobContext, Principal, RunAction, ServiceError};
 use crate::transport::common::admission::{self, BatchPermit, BodyPermit};
 use crate::transport::common::auth_layer::DeniedResources;
+use crate::transport::common::extract::trace;
 use crate::transport::common::extract::{
     Empty, Params, ResourcePath, Segments, body, check_idempotency_key, fingerprint, idempotency_key, json, read_json,
     reject_conditions,
 };
-use crate::transport::common::requests::{change_runs, trace};
+use crate::transport::common::requests::change_runs;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -45,7 +46,7 @@ pub async fn trigger(
     headers: HeaderMap,
     request: Body,
 ) -> ServiceResult<Response> {
-    let (context, key) = (context_of(&api, path.task(), &headers)?, idempotency_key(&headers)?);
+    let (context, key) = (context_of(path.task(), &headers)?, idempotency_key(&headers)?);
     let bytes = body(request, limits::BODY_BYTES).await?;
     let parts = [b"trigger", context.task.namespace.as_bytes(), context.task.name.as_bytes(), &bytes];
     let released_fingerprint = fingerprint(&parts[..parts.len() - usize::from(bytes.is_empty())]);
@@ -72,7 +73,7 @@ pub async fn trigger_batch(
     headers: HeaderMap,
     request: Body,
 ) -> ServiceResult<Response> {
-    let (context, key) = (context_of(&api, path.task(), &headers)?, idempotency_key(&headers)?);
+    let (context, key) = (context_of(path.task(), &headers)?, idempotency_key(&headers)?);
     let namespace = context.task.namespace.clone();
     let (bytes, mut permit) = read_batch(&api, &caller, &namespace, request).await?;
     api.service.check_namespace(&namespace).await?;
@@ -127,14 +128,14 @@ async fn read_batch<'a>(
     Ok((body(request, limits::BATCH_BODY_BYTES).await?, Either::Right(permit)))
 }
 
-fn context_of(api: &Api, task: TaskName, headers: &HeaderMap) -> ServiceResult<JobContext> {
+fn context_of(task: TaskName, headers: &HeaderMap) -> ServiceResult<JobContext> {
     reject_conditions(headers, &["If-Match", "If-None-Match"])?;
     let key_ttl = headers.get("idempotency-ttl").map(|ttl| String::from_utf8_lossy(ttl.as_bytes()).parse::<Millis>());
     let key_ttl = key_ttl.transpose();
     let key_ttl =
         key_ttl.map_err(|error| ServiceError::field(Code::InvalidField, "Idempotency-TTL", error.to_string()))?;
     let app = headers.get("campanile-app").map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());
-    Ok(JobContext { task, trace: trace(api, headers), key_ttl, app })
+    Ok(JobContext { task, trace: trace(headers), key_ttl, app })
 }
 
 fn read_job(text: &[u8]) -> ServiceResult<JobRequest> {

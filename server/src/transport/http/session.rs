@@ -110,15 +110,14 @@ pub async fn finish(
     let answer: FinishSignIn = read_json(&body(request, op::FINISH_SIGN_IN.body_bytes).await?, &[])?;
     let mut cookies = Cookies::of(&headers);
     let pending = cookies.take_pending(&answer.state);
-    let level = api.service.view().level();
-    let finished = api.service.single_sign_on.finish(pending.as_ref(), &answer, level, &api.service.clock).await;
+    let finished = api.service.single_sign_on.finish(pending.as_ref(), &answer, &api.service.clock).await;
     let result = finished.and_then(|signed_in| {
         // A sign-in that fails leaves the browser's session as it was.
         if let Err(error) = &signed_in.session {
             return Err(error.clone());
         }
         cookies.take_renewal();
-        cookies.set_signed_in(signed_in, level)?;
+        cookies.set_signed_in(signed_in)?;
         Ok(Json(SignInRedirect::new(pending.map(|pending| pending.return_to).unwrap_or_default())))
     });
     Ok((cookies.response, result))
@@ -138,9 +137,8 @@ pub async fn renew(
     let mut cookies = Cookies::of(&headers);
     let missing = || ServiceError::new(Code::NotFound, "the session has no refresh token");
     let renewal = cookies.renewal().ok_or_else(missing)?;
-    let level = api.service.view().level();
-    let renewed = api.service.single_sign_on.renew(&renewal, level, &api.service.clock).await;
-    let result = renewed.and_then(|signed_in| cookies.set_signed_in(signed_in, level)).map(|()| StatusCode::NO_CONTENT);
+    let renewed = api.service.single_sign_on.renew(&renewal, &api.service.clock).await;
+    let result = renewed.and_then(|signed_in| cookies.set_signed_in(signed_in)).map(|()| StatusCode::NO_CONTENT);
     if result.as_ref().is_err_and(|error| error.0.code == Code::Unauthenticated) {
         cookies.response.clear();
         cookies.delete_token();

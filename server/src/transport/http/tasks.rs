@@ -16,11 +16,12 @@ use super::{Api, ServiceResult};
 use crate::definition;
 use crate::service::operations as op;
 use crate::service::{Consistency, Principal, PutRequest, TaskExtra};
+use crate::transport::common::extract::trace;
 use crate::transport::common::extract::{
     Empty, NoBody, Params, ResourcePath, Segments, body, idempotency, if_match, page_position, page_size, page_token,
     put_mode, reject_conditions,
 };
-use crate::transport::common::requests::{read_definition, trace};
+use crate::transport::common::requests::read_definition;
 
 /// Creates a task, or updates it to this definition.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_TASK.route, operation_id = op::PUT_TASK.name, tag = "tasks", request_body = campanile_model::TaskSpec,
@@ -43,7 +44,7 @@ pub async fn put(
     write_task(
         &api,
         &caller,
-        PutRequest { task, definition, mode, idempotency: None, trace: trace(&api, &headers), rollback_of: None },
+        PutRequest { task, definition, mode, idempotency: None, trace: trace(&headers), rollback_of: None },
     )
     .await
 }
@@ -69,7 +70,7 @@ pub async fn post(
     let definition = read_definition(&api, bytes).await?;
     definition.name.as_deref().map_or(Ok(()), definition::check_name)?;
     let task = TaskName { namespace: ns, name: definition.name.clone().unwrap_or_default() };
-    let (mode, trace) = (PutMode::Create, trace(&api, &headers));
+    let (mode, trace) = (PutMode::Create, trace(&headers));
     write_task(&api, &caller, PutRequest { task, definition, mode, idempotency, trace, rollback_of: None }).await
 }
 

@@ -15,7 +15,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::api::Change;
-use campanile_model::{Overlap, Reason, Rule, RunId, RunState, TaskId, TaskSpec, TaskStatus, limits};
+use campanile_model::{Overlap, Reason, RunId, RunState, TaskId, TaskSpec, TaskStatus, limits};
 use campanile_seam::sim::Bound;
 
 use super::index::Facts;
@@ -53,8 +53,6 @@ struct Replay<'h> {
     specs: Specs<'h>,
     requests: CancelRequests<'h>,
     buffer_limit: usize,
-    /// From level 17 on, a change of a task cancels only the waiting runs of its schedules.
-    keeps_jobs: bool,
     /// Whether the bound on one entry's cancellations is so low that a delete may leave them to later entries.
     cancels_in_steps: bool,
     /// The tasks that such a delete has deleted. The postconditions check that it leaves no run.
@@ -77,7 +75,6 @@ impl<'h> Replay<'h> {
             specs: Specs::gather(facts.history),
             requests: CancelRequests::gather(operations(facts.history)),
             buffer_limit: buffer_limit(&facts.history.header),
-            keeps_jobs: false,
             cancels_in_steps: facts.history.header.bounds.contains_key(Bound::CancelsPerEntry.name()),
             deleted_in_steps: BTreeSet::new(),
             report: Report::new("overlap"),
@@ -96,7 +93,6 @@ impl<'h> Replay<'h> {
             Event::Run(row) => (row.index, row.occurrence.task),
             Event::Task(row) => (row.index, row.task),
             Event::Skipped { index, task, .. } => (*index, *task),
-            Event::LevelRaised { level } => return self.keeps_jobs |= level.has(Rule::Jobs),
             _ => return,
         };
         if index != self.index {
@@ -198,8 +194,7 @@ impl<'h> Replay<'h> {
         let updated = model.version > 0 && row.version > model.version;
         let deleted = row.status == TaskStatus::Deleted && model.status != Some(TaskStatus::Deleted);
         let paused = row.status == TaskStatus::Paused && model.status == Some(TaskStatus::Active);
-        let waiting =
-            model.waiting().filter(|live| live.is_scheduled || !self.keeps_jobs).map(|live| live.run).collect();
+        let waiting = model.waiting().filter(|live| live.is_scheduled).map(|live| live.run).collect();
         if deleted && self.cancels_in_steps && self.requests.is_cancelling_delete_active(row.task, &row.name, t) {
             self.deleted_in_steps.insert(row.task);
         }

@@ -1,10 +1,10 @@
 //! Tests of the `overlap` checker, with histories that follow or break a task's policy.
 
 use campanile_model::api::Change;
-use campanile_model::{Level, NodeId, Overlap, Reason, RunState, TaskStatus, limits};
+use campanile_model::{NodeId, Overlap, Reason, RunState, TaskStatus, limits};
 
 use crate::checks::testing::*;
-use crate::history::{Action, Event, RunRow};
+use crate::history::{Action, RunRow};
 
 const NAME: &str = "overlap";
 
@@ -132,9 +132,9 @@ fn pause_and_update_cancel_only_waiting_runs() {
 }
 
 #[test]
-fn an_update_keeps_waiting_jobs_from_level_17_on() {
+fn an_update_keeps_waiting_jobs() {
     let (running, job) = (fired(5, 15), pending(&triggered(6)));
-    let start = || with_policy(Overlap::BufferAll).event(Event::LevelRaised { level: Level::V17 });
+    let start = || with_policy(Overlap::BufferAll);
     let waiting = || step(step(start(), &[&running]), &[&job]);
     accepts(NAME, waiting().task(8, 2, 0));
     refuses(NAME, waiting().row(&cancelled(&job, 8)).task(8, 2, 0));

@@ -15,7 +15,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_model::{Level, Millis, Reason, Rule, TaskId, Timestamp, Trigger};
+use campanile_model::{Millis, Reason, TaskId, Timestamp, Trigger};
 
 use self::arrival::Arrival;
 use super::index::Facts;
@@ -33,9 +33,6 @@ const SOURCE_PATIENCE: Millis = Millis::from_secs(3);
 pub fn check(facts: &Facts) -> Finding {
     let (mut report, mut model) = (Report::new("triggers"), Model::default());
     for timed in &facts.history.events {
-        if let Event::LevelRaised { level } = &timed.event {
-            model.level = Some(*level);
-        }
         if let Event::Inbox(event) = &timed.event {
             let fault = model.apply(event).err();
             report.check(fault.is_none(), timed.t, || fault.unwrap_or_default());
@@ -46,7 +43,6 @@ pub fn check(facts: &Facts) -> Finding {
 
 #[derive(Default)]
 struct Model<'h> {
-    level: Option<Level>,
     window: Millis,
     tasks: BTreeMap<TaskId, Task<'h>>,
     /// When each identity was last accepted.
@@ -97,8 +93,6 @@ struct Match<'h> {
     overtaken_at: Option<Timestamp>,
     /// Whether the history lacks the times that decide on its `unless`, or a late event has raced with its fire.
     may_be_withdrawn: bool,
-    /// Below level 18, only the first event of its `unless` reaches it.
-    is_listening: bool,
     /// Whether it was accepted before the client began to wait for an empty inbox.
     is_awaited: bool,
 }
@@ -113,10 +107,6 @@ fn selects(pattern: &str, event: &Sample) -> bool {
 }
 
 impl<'h> Model<'h> {
-    fn has(&self, rule: Rule) -> bool {
-        self.level.is_none_or(|level| level.has(rule))
-    }
-
     fn apply(&mut self, event: &'h InboxEvent) -> Result<(), String> {
         match event {
             InboxEvent::Window { window } => self.window = *window,
@@ -202,20 +192,14 @@ impl<'h> Model<'h> {
         self.arrivals.push(arrival);
         let is_unknown = matches!(arrival, Arrival::Unknown);
         let can_cancel = |open: &&mut Match| open.reason.is_none() && at < open.due_at && open.event.key == event.key;
-        let listens_when_overdue = self.has(Rule::OverdueMatchesListen);
-        let may_be_late = match arrival {
-            Arrival::Late(_) => true,
-            Arrival::Prompt => self.has(Rule::SourcesReachOverdueWaits),
-            Arrival::Direct | Arrival::Unknown => false,
-        };
+        let may_be_late = matches!(arrival, Arrival::Late(_) | Arrival::Prompt);
         for open in &mut self.open {
             if open.trigger.unless.as_ref().is_some_and(|unless| selects(&unless.kind, event)) {
                 let is_late = may_be_late && open.event.key == event.key;
                 open.may_be_withdrawn |= is_late || (is_unknown && open.event.key == event.key);
                 let overdue = at.since(open.due_at);
                 let is_awaited = matches!(arrival, Arrival::Late(_)) || overdue <= SOURCE_PATIENCE;
-                let is_held = open.reason.is_none() && open.is_listening && overdue > FIRE_IN_FLIGHT && is_awaited;
-                open.is_listening &= listens_when_overdue || open.event.key != event.key;
+                let is_held = open.reason.is_none() && overdue > FIRE_IN_FLIGHT && is_awaited;
                 if can_cancel(&open) || (is_late && is_held) {
                     open.reason = Some(Reason::Withdrawn);
                 }
@@ -251,7 +235,6 @@ impl<'h> Model<'h> {
                 may_wait: !matches!(arrival, Arrival::Direct) && trigger.wait().is_none(),
                 overtaken_at: overtaking.map(|((at, ..), _)| *at),
                 may_be_withdrawn,
-                is_listening: true,
                 is_awaited: false,
             });
         }
@@ -289,7 +272,7 @@ impl<'h> Model<'h> {
             (reason, expected) => reason == expected,
         };
         require(is_right, || format!("a match was decided at {at} with the reason {reason:?}: {open:?}"))?;
-        let is_kept = matches!(reason, Some(Reason::Paused | Reason::FilterError)) && self.has(Rule::KeptMatches);
+        let is_kept = matches!(reason, Some(Reason::Paused | Reason::FilterError));
         self.unfired.extend(is_kept.then_some(open));
         Ok(())
     }
@@ -308,7 +291,7 @@ impl<'h> Model<'h> {
         let mut later = self.accepted.iter().skip(order.unwrap_or(usize::MAX));
         let key = later.next().map(|(_, order, _)| order.key);
         let mut payments = later.filter(|(_, event, _)| event.kind == PAYMENT && Some(event.key) == key);
-        let was_overtaken = order.filter(|_| self.has(Rule::StepsAwaitSources)).is_some_and(|order| {
+        let was_overtaken = order.is_some_and(|order| {
             self.accepted[..order].iter().zip(&self.arrivals).any(|((at, event, _), arrival)| {
                 event.kind == PAYMENT && Some(event.key) == key && self.arrivals[order].was_overtaken_by(*arrival, *at)
             })

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use campanile_model::StepState::{self, Blocked, Cancelled, Failed, Skipped, Succeeded};
 use campanile_model::api::{RunView, StepView};
-use campanile_model::{Join, Repeat, Rule, RunId, RunState, Step, StepCounts};
+use campanile_model::{Join, Repeat, RunId, RunState, Step, StepCounts};
 use serde_json::{Value, json};
 
 use super::expression::{self, Evaluated, NoValue};
@@ -159,13 +159,12 @@ impl<'l> Finished<'l> {
 
     /// Checks that a result is kept only for the input that made it, and that a retry stops only for another.
     fn check_input(&self, step: &Step, view: &StepView) -> Verdict {
-        let retried =
-            self.retried().filter(|run| run.facts.level.has(Rule::WorkRecords) && run.view.retry_of.is_none());
+        let retried = self.retried().filter(|run| run.view.retry_of.is_none());
         let earlier = retried.and_then(|run| self.log.runs.get(&run.step(&view.step)?.run?)?.data.as_ref());
         let now = step.with.as_ref().and_then(|with| expression::template(&value(Some(with)), &self.scope).ok());
         let Some(((before, _), now)) = earlier.zip(now) else { return Ok(()) };
         // A failure is kept if a later result relies on it, whatever its input was.
-        if view.kept && view.state == Failed && self.facts.level.has(Rule::GuardedResults) {
+        if view.kept && view.state == Failed {
             return Ok(());
         }
         let blames_input = view.why.as_ref().is_some_and(|why| why.contains("input"));
@@ -251,7 +250,7 @@ impl<'l> Finished<'l> {
         let decided = match step.join {
             // If a need has failed too, the order of their ends decides.
             Join::Count(needed) if needs.len() - skipped < needed as usize => {
-                let may_block = succeeded + skipped < needs.len() || !self.facts.level.has(Rule::ImpossibleJoinsFail);
+                let may_block = succeeded + skipped < needs.len();
                 Some(if view.state == Blocked && may_block { Blocked } else { Failed })
             }
             Join::Count(needed) => (succeeded < needed as usize).then_some(Blocked),
@@ -335,18 +334,8 @@ impl<'l> Finished<'l> {
             || self.definition(name).is_some_and(|step| step.needs.iter().any(|need| self.is_repeated(need)))
     }
 
-    /// Returns whether a step stands behind one that its join has ended. Release 0.5 may then miss that it is repeated.
-    fn follows_unmet_join(&self, name: &str) -> bool {
-        let is_unmet =
-            |need: &str| self.step(need).is_some_and(|view| view.started_at.is_none() && view.state != Succeeded);
-        self.definition(name)
-            .is_some_and(|step| step.needs.iter().any(|need| is_unmet(need) || self.follows_unmet_join(need)))
-    }
-
     fn must_keep(&self, step: &Step, view: &StepView) -> bool {
         let earlier = self.retried().and_then(|retried| retried.step(&view.step));
-        // Before there were chains, a retry also repeated whatever followed a step that ran again.
-        let is_kept = |need: &String| self.step(need).is_some_and(|need| need.kept);
         let has_failed_item = |earlier: &StepView| earlier.items.is_some_and(|items| items.failed > 0);
         earlier.is_some_and(|earlier| earlier.state == Succeeded && earlier.undo.is_none() && !has_failed_item(earlier))
             && step.target.is_some()
@@ -355,7 +344,6 @@ impl<'l> Finished<'l> {
             && !self.is_repeated(&view.step)
             && !view.finally
             && view.undone_first.is_none()
-            && (self.facts.level.has(Rule::RetryChains) || step.needs.iter().all(is_kept))
     }
 
     /// Checks a step or an item whose result was taken from an earlier run of the chain.
@@ -365,15 +353,13 @@ impl<'l> Finished<'l> {
             None => !self.runs(&view.step, false).is_empty(),
         };
         require(self.view.retry_of.is_some() && !has_run && !view.finally, "it is also marked as kept")?;
-        let misses_repeat = !self.facts.level.has(Rule::RepeatsMarkedFirst) && self.follows_unmet_join(&view.step);
-        require(!self.is_repeated(&view.step) || misses_repeat, "the retry had to run it again")?;
-        let keeps_undone = !self.facts.level.has(Rule::UndoneChildrenRunAgain) && view.state == Failed;
+        require(!self.is_repeated(&view.step), "the retry had to run it again")?;
         let is_tolerated = view.item.is_some() && self.definition(&view.step).map(tolerated_failures) > Some(0);
         require(is_tolerated || matches!(self.counted(view), Succeeded | Skipped), "such a result is never kept")?;
         let is_source = |earlier: &StepView| {
             (&earlier.step, earlier.item.is_some(), earlier.state) == (&view.step, view.item.is_some(), view.state)
                 && value(earlier.output.as_ref()) == value(view.output.as_ref())
-                && (keeps_undone || earlier.undo.as_ref().is_none_or(|undo| undo.state != Succeeded))
+                && earlier.undo.as_ref().is_none_or(|undo| undo.state != Succeeded)
         };
         require(self.chain_may_have(&is_source), "the retried run has no such result to keep")
     }
@@ -514,7 +500,6 @@ impl<'l> Finished<'l> {
             require(self.runs(&view.step, true).is_empty(), "it has a run that is not listed")?;
             // A result that is kept may be that of a run that succeeded.
             let has_result = step.undo.is_some() && results().any(|view| !view.kept && view.items.is_none());
-            let has_result = has_result && (view.state == Succeeded || self.facts.level.has(Rule::CompleteUndos));
             return require(!has_result || !is_undone || self.is_forced(), "the step was not undone");
         };
         // A retry also undoes the results of earlier runs, and a child workflow undoes its own.
@@ -579,12 +564,8 @@ impl<'l> Finished<'l> {
             check_counts(self.view.steps, self.main_steps())?;
         }
         if state == RunState::Cancelled {
-            let deadline_cancels = self.facts.has_deadline && !self.facts.level.has(Rule::StepDeadlines);
             // The step that started a child workflow is checked for the cause of its cancel.
-            return require(
-                deadline_cancels || self.log.is_cancelled(id) || run.step.is_some(),
-                "nothing cancelled it",
-            );
+            return require(self.log.is_cancelled(id) || run.step.is_some(), "nothing cancelled it");
         }
         if self.may_have_failed_after_stop() {
             return Ok(());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use campanile_model::api::{RunView, StepContext, StepView};
-use campanile_model::{Join, Level, Rule, RunId, RunState, Step, Workflow};
+use campanile_model::{Join, RunId, RunState, Step, Workflow};
 use serde_json::Value;
 
 use super::value;
@@ -32,8 +32,6 @@ pub(super) struct RunFacts<'h> {
 
 pub(super) struct WorkflowFacts<'h> {
     pub definition: &'h Workflow,
-    /// The feature level at which the run began.
-    pub level: Level,
     pub has_deadline: bool,
     pub only_undoes: bool,
     /// The runs that its steps, items and undos started, by label.
@@ -73,11 +71,7 @@ pub(super) fn tolerated_failures(step: &Step) -> usize {
 impl<'h> Log<'h> {
     pub fn follow(history: &'h History, report: &mut Report) -> Self {
         let (mut log, mut definitions) = (Self::default(), BTreeMap::new());
-        let mut level = Level::NEWEST;
         for (position, timed) in history.events.iter().enumerate() {
-            if let Event::LevelRaised { level: raised } = timed.event {
-                level = raised;
-            }
             let (t, Event::Workflow(event)) = (timed.t, &timed.event) else { continue };
             match event {
                 WorkflowEvent::Defined { task, version, workflow, has_deadline } => {
@@ -98,7 +92,6 @@ impl<'h> Log<'h> {
                     let (runs, was_interrupted, has_failure) = Default::default();
                     let facts = WorkflowFacts {
                         definition,
-                        level,
                         has_deadline,
                         only_undoes: undoes_child,
                         runs,
@@ -203,9 +196,7 @@ impl<'h> Log<'h> {
             report.check(holds, t, || format!("{name} of run {id} starts {problem}"));
         }
         self.workflows.entry(id).and_modify(|workflow| {
-            let is_first = context.undo
-                && workflow.level.has(Rule::WorkRecords)
-                && workflow.runs.len() == workflow.first_undos.len();
+            let is_first = context.undo && workflow.runs.len() == workflow.first_undos.len();
             *workflow.starts.entry(name.clone()).or_default() += 1;
             let is_new = workflow.runs.insert(name, run).is_none();
             workflow.first_undos.extend((is_first && is_new).then_some(run));

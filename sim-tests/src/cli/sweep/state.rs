@@ -12,8 +12,9 @@ use crate::report::tasks::TaskLine;
 use crate::report::{FindingLine, Judgement};
 
 /// Commands that no seed is expected to write to the log, each with the reason.
-const NEVER_WRITTEN: [(&str, &str); 6] = [
+const NEVER_WRITTEN: [(&str, &str); 7] = [
     ("By", "the command that it wraps is counted instead"),
+    ("TrimLedger", "only the logs of old releases have it"),
     ("PostponeTimer", "no simulated node meets a definition that it cannot use"),
     ("DeleteSecret", "secrets are deleted only with their namespace"),
     ("NodeRemoved", "the log already knows every node that a simulation removes"),

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use campanile_client::{Client, Error, RunFilter, SubmitOptions};
 use campanile_model::api::{JobRequest, RetryRequest, RunView, SecretBody, StepView};
-use campanile_model::{Json, Millis, NodeId, Rule, RunId, RunState, StepState, TaskStatus, Timestamp, limits};
+use campanile_model::{Json, Millis, NodeId, RunId, RunState, StepState, TaskStatus, Timestamp, limits};
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -74,11 +74,6 @@ struct Driver {
 impl Driver {
     async fn run(mut self, jobs: &[Job], stop: &AtomicBool) -> Result<(), Error> {
         let start = Instant::now();
-        let needs_records =
-            self.stand_ins.setup.definitions.tasks.values().any(|spec| spec.since() > Rule::Jobs.since());
-        if !self.nodes.wait_for(if needs_records { Rule::WorkRecords } else { Rule::Jobs }, stop).await? {
-            return Ok(());
-        }
         self.create().await?;
         let jobs = try_join_all(jobs.iter().enumerate().map(|(i, job)| self.clone().follow(i, job, start)));
         let work = futures::future::try_join(jobs, self.clone().attend());

@@ -13,8 +13,8 @@ use std::time::Duration;
 use campanile_client::{Client, CloudEventQuery, Condition, Error};
 use campanile_model::api::{MatchSelection, MatchState, PutNamespace, RunSelection};
 use campanile_model::{
-    AlertCondition, AlertSpec, BrokerKind, BrokerSpec, CloudEvent, Millis, NodeId, QueueSettings, Quota, Rule,
-    RunState, SourceSpec, SourceStart, TaskSpec,
+    AlertCondition, AlertSpec, BrokerKind, BrokerSpec, CloudEvent, Millis, NodeId, QueueSettings, Quota, RunState,
+    SourceSpec, SourceStart, TaskSpec,
 };
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -56,9 +56,6 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
-        if !self.nodes.wait_for(Rule::CalendarsAndEvents, stop).await? {
-            return Ok(());
-        }
         self.set_up().await?;
         while !stop.load(Ordering::Relaxed) {
             sleep(Duration::from_millis(self.generator.rng.random_range(0..LONGEST_WAIT_MS))).await;
@@ -73,8 +70,7 @@ impl Driver {
 
     async fn set_up(&mut self) -> Result<(), Error> {
         let window = Millis::from_secs(self.generator.pick([10, 3600]));
-        let keeps_matches = self.nodes.has(Rule::KeptMatches).await?;
-        let live_runs = self.generator.pick([None, None, Some(4)]).filter(|_| keeps_matches);
+        let live_runs = self.generator.pick([None, None, Some(4)]);
         let quota = Some(Quota { event_window: Some(window), live_runs, ..Quota::default() });
         let put = &PutNamespace { quota, networks: None };
         self.nodes.call_with_retry(|client| async move { client.put_namespace(NAMESPACE, put).await }).await?;
@@ -86,13 +82,7 @@ impl Driver {
         broker.namespaces = vec![NAMESPACE.to_owned()];
         let broker = &broker;
         self.nodes.call_with_retry(|client| async move { client.put_broker(BROKER, broker).await }).await?;
-        for (name, mut spec) in fixed_tasks() {
-            if !self.nodes.has(Rule::DebouncePerTrigger).await? {
-                for debounce in spec.triggers.iter_mut().filter_map(|trigger| trigger.debounce.as_mut()) {
-                    debounce.max_wait = None;
-                    debounce.shared = false;
-                }
-            }
+        for (name, spec) in fixed_tasks() {
             self.put_task(name, &spec).await?;
         }
         for name in CHANGING_TASKS {
@@ -191,9 +181,6 @@ impl Driver {
 
     /// Replays a task's unfired events, and returns whether that has left none. A paused task refuses.
     async fn replay(&mut self, task: &str) -> Result<bool, Error> {
-        if !self.nodes.has(Rule::KeptMatches).await? {
-            return Ok(true);
-        }
         let (mut selection, mut is_complete) = (MatchSelection::default(), true);
         loop {
             let asked = &selection;
@@ -262,10 +249,7 @@ impl Driver {
                 break;
             }
             // A match that waits for room would run the version that needs no payment.
-            if page.inbox.backlog == 0
-                && self.nodes.has(Rule::KeptMatches).await?
-                && !self.has_waiting_workflow().await?
-            {
+            if page.inbox.backlog == 0 && !self.has_waiting_workflow().await? {
                 self.retry_workflows().await?;
                 self.cancel_unfired().await?;
             }

@@ -518,9 +518,7 @@ fn generated_workflows_use_every_field() {
         assert!(schema["properties"].is_object(), "there is no schema {name}");
         collect_schema_fields(&document, schema, "", &mut all);
     }
-    for script in
-        (0..SEEDS).flat_map(|seed| workflow_scripts("w", true, &mut SmallRng::seed_from_u64(seed)).into_values())
-    {
+    for script in (0..SEEDS).flat_map(|seed| workflow_scripts("w", &mut SmallRng::seed_from_u64(seed)).into_values()) {
         collect_value_fields(&serde_json::to_value(&script.definition).unwrap(), "", &mut used);
         for (_, step) in script.definition.all_steps() {
             collect_value_fields(&serde_json::to_value(step).unwrap(), "", &mut used);

@@ -101,11 +101,7 @@ pub fn upgrade(scenario: &Scenario, swarm: &Swarm, seed: u64) -> Option<PlannedF
     Some(PlannedFault {
         at,
         duration: lasts,
-        fault: Fault::RollingUpgrade {
-            every: Millis(rng.random_range(500..4000)),
-            back: rng.random_bool(0.4),
-            level: None,
-        },
+        fault: Fault::RollingUpgrade { every: Millis(rng.random_range(500..4000)), back: rng.random_bool(0.4) },
     })
 }
 

@@ -106,13 +106,9 @@ pub fn webhook_secret(seed: u64) -> Option<String> {
 }
 
 /// Returns the highest feature level of the build that the cluster starts on.
-pub fn first_level(plan: &Plan, seed: u64) -> Level {
-    let drawn = Level(faults::world_stream(seed, *b"released").random_range(Level::BASELINE.0..Level::NEWEST.0));
-    let older = plan.faults.iter().find_map(|planned| match planned.fault {
-        Fault::RollingUpgrade { level, .. } => Some(level.unwrap_or(drawn)),
-        _ => None,
-    });
-    older.unwrap_or(Level::NEWEST)
+pub fn first_level(plan: &Plan) -> Level {
+    let is_upgraded = plan.faults.iter().any(|planned| matches!(planned.fault, Fault::RollingUpgrade { .. }));
+    if is_upgraded { Level::OLDEST_SERVED } else { Level::NEWEST }
 }
 
 /// Returns the namespace of the clients' tasks. Most seeds use a dedicated one, unless the plan has no operations.

@@ -17,18 +17,15 @@ const RACERS: [&str; 2] = ["r0", "r1"];
 /// Actions happen within this many milliseconds of the trigger, which is about as long as a run takes.
 const ACTIONS_WITHIN_MS: u64 = 1500;
 
-/// Generates a workflow with this name, and the child workflows that it may trigger. Only an `extended` one has the
-/// fields of feature level 17.
-pub fn workflow_scripts(name: &str, extended: bool, rng: &mut SmallRng) -> Scripts {
+/// Generates a workflow with this name, and the child workflows that it may trigger.
+pub fn workflow_scripts(name: &str, rng: &mut SmallRng) -> Scripts {
     let (mut scripts, mut child) = (Scripts::new(), None);
     for depth in (1..=rng.random_range(0..=2)).rev() {
         let script = Generator::new(rng, child.take(), false).script(MAX_CHILD_STEPS);
         scripts.insert(child.insert(format!("{name}-child-{depth}")).clone(), script);
     }
-    let mut script = Generator::new(rng, child, true).script(MAX_STEPS);
-    if extended {
-        script = Generator { rng, child: None, is_root: true, script }.extend();
-    }
+    let script = Generator::new(rng, child, true).script(MAX_STEPS);
+    let mut script = Generator { rng, child: None, is_root: true, script }.extend();
     let list: Vec<u32> = (0..rng.random_range(0..=MAX_ITEMS)).map(|_| rng.random_range(0..4)).collect();
     script.payload = Some(Json::from_value(&json!({"n": rng.random_range(0..4), "list": list})));
     script.at = Some(Millis(rng.random_range(0..500)));
@@ -265,7 +262,7 @@ mod tests {
     #[test]
     fn generated_workflows_are_valid() {
         for seed in 0..500 {
-            for (name, script) in workflow_scripts("w", true, &mut SmallRng::seed_from_u64(seed)) {
+            for (name, script) in workflow_scripts("w", &mut SmallRng::seed_from_u64(seed)) {
                 let spec = script.spec(&script.definition);
                 let checked = campanile_server::check_definition(&name, &spec, Timestamp::from_millis(0));
                 assert!(checked.is_ok(), "{checked:?} for {script:?}");

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use campanile_client::{Client, Condition, Error, SubmitOptions};
 use campanile_model::api::{JobLine, JobRequest, PutNamespace, RescheduleRequest, RunSelection, RunView};
-use campanile_model::{Json, Millis, NodeId, QueueSettings, Quota, Rule, RunId, TaskSpec, TaskStatus, limits};
+use campanile_model::{Json, Millis, NodeId, QueueSettings, Quota, RunId, TaskSpec, TaskStatus, limits};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use self::worker::{EARLY_TASK, Worker};
+use self::worker::Worker;
 use super::generate::QUEUE;
 use super::nodes::{Nodes, RETRY_DELAY, is_transient, unless};
 use super::recorder::Recorder;
@@ -90,12 +90,9 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
-        let is_upgraded = self.nodes.has(Rule::Jobs).await?;
         self.nodes.call_with_retry(|client| async move { client.create_namespace(NAMESPACE).await }).await?;
         self.start_workers().await?;
-        if is_upgraded || self.trigger_until_upgraded(stop).await? {
-            self.set_up().await?;
-        }
+        self.set_up().await?;
         while !stop.load(Ordering::Relaxed) {
             sleep(Duration::from_millis(self.rng.random_range(0..900))).await;
             self.act().await?;
@@ -115,29 +112,6 @@ impl Driver {
             self.put_task(name, json!({})).await?;
         }
         Ok(())
-    }
-
-    /// Submits what the older levels have of jobs: plain triggers, which here wait in line and for retries. Those levels
-    /// promise nothing for failed work, so all succeed in the end. Returns whether the level rose before `stop` was set.
-    async fn trigger_until_upgraded(&mut self, stop: &AtomicBool) -> Result<bool, Error> {
-        let retry = json!({"max_attempts": 100, "initial": "2s", "max": "2s"});
-        self.put_task(EARLY_TASK, json!({"retry": retry, "concurrency": {"key": EARLY_TASK, "limit": 2}})).await?;
-        while !self.nodes.has(Rule::Jobs).await? {
-            if stop.load(Ordering::Relaxed) {
-                return Ok(false);
-            }
-            let job = self.next_job(EARLY_TASK, false);
-            let request = &JobRequest::new(Json::of(&job).ok());
-            let trigger =
-                |client: Client| async move { client.submit_job(EARLY_TASK, request, &SubmitOptions::default()).await };
-            match self.nodes.call_once(trigger).await {
-                Ok(started) => self.record(JobEvent::Accepted { job: job.number, run: Some(started.run) }),
-                Err(error) if is_transient(&error) => {}
-                Err(error) => return Err(error),
-            }
-            sleep(Duration::from_millis(self.rng.random_range(0..900))).await;
-        }
-        Ok(true)
     }
 
     async fn start_workers(&mut self) -> Result<(), Error> {
@@ -162,9 +136,9 @@ impl Driver {
     async fn act(&mut self) -> Result<(), Error> {
         let task = *TASKS.choose(&mut self.rng).expect("there are tasks");
         match self.rng.random_range(0..20) {
-            0 if self.nodes.has(Rule::ContentKeys).await? => self.submit_to_old_queue(task).await,
-            1 if self.nodes.has(Rule::ContentKeys).await? => self.submit_list_again().await,
-            0..9 => self.submit(task, 1).await,
+            0 => self.submit_to_old_queue(task).await,
+            1 => self.submit_list_again().await,
+            2..9 => self.submit(task, 1).await,
             9..12 => self.submit(task, 4).await,
             12..14 => self.put_task(task, json!({ "description": self.submitted.to_string() })).await,
             14..16 => self.create_one_shot().await,

@@ -13,9 +13,6 @@ use crate::workload::generate::QUEUE;
 use crate::workload::nodes::{Nodes, RETRY_DELAY};
 use crate::workload::recorder::Recorder;
 
-/// The task of the jobs from before an upgrade.
-pub const EARLY_TASK: &str = "early";
-
 pub struct Worker {
     /// It also names the worker's set of handlers.
     pub name: &'static str,
@@ -77,8 +74,7 @@ impl Worker {
         let is_unhandled = self.unknown_task == Some(claimed.task.as_str());
         // A run that all workers refuse before its last attempt would wait for minutes.
         let may_refuse = self.unknown_task.is_some() || claimed.attempt >= MAX_ATTEMPTS;
-        let is_unreadable =
-            may_refuse && !is_unhandled && claimed.task != EARLY_TASK && job.number.is_multiple_of(self.unreadable);
+        let is_unreadable = may_refuse && !is_unhandled && job.number.is_multiple_of(self.unreadable);
         let result = if is_unhandled {
             WorkResult::Decline
         } else if self.rng.random_bool(0.02) {

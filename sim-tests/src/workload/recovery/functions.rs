@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use campanile_client::{Client, Error};
 use campanile_model::api::{RetryRequest, SettleRequest, SignalRequest, StepView};
-use campanile_model::{Json, Rule, RunId, RunState, StepState};
+use campanile_model::{Json, RunId, RunState, StepState};
 use rand::RngExt;
 use tokio::time::sleep;
 
@@ -38,11 +38,11 @@ impl Driver {
 
     /// Follows a run and its retries. Returns the last one, unless it has succeeded.
     async fn follow_journal(&mut self, mut id: RunId, sale: Sale) -> Result<Option<RunId>, Error> {
-        let link = self.nodes.has(Rule::JournalSignals).await?.then_some(id);
-        let notes = if link.is_some() { self.send_notes(id).await? } else { Vec::new() };
+        let first = id;
+        let notes = self.send_notes(id).await?;
         let mut is_approved = false;
         for number in 1.. {
-            is_approved |= self.answer(link.unwrap_or(id), link.is_some()).await?;
+            is_approved |= self.answer(first).await?;
             let run = self.finish(id).await?;
             let charge = sale.charge();
             let all_pieces = [&[&charge, "ship", "mail", "sms", "label"], notes.as_slice()].concat();
@@ -55,7 +55,7 @@ impl Driver {
             let [done, mut undone]: [Vec<String>; 2] =
                 [done, undone].map(|pieces| pieces.iter().map(ToString::to_string).collect());
             undone.extend((FIRST_TOTAL..sale.total).map(|total| Sale { total, ..sale }.charge()));
-            self.record(OrderEvent::Ended { order: sale.order, run: id, done, undone, is_exact: true });
+            self.record(OrderEvent::Ended { order: sale.order, run: id, done, undone });
             if run.state == RunState::Succeeded {
                 return Ok(None);
             }
@@ -70,7 +70,7 @@ impl Driver {
             if run.in_doubt > 0 && self.rng.random_bool(0.4) {
                 self.settle_steps(id, sale, &steps).await?;
             }
-            if link.is_some() && !self.is_stopped() && self.rng.random_bool(0.3) {
+            if !self.is_stopped() && self.rng.random_bool(0.3) {
                 // This must be refused if the parcel may have been sent.
                 let reject = |client: Client| async move { client.reject_step(id, shop::PARCEL, "no").await };
                 unless("run_live", unless("signal_refused", self.nodes.call_with_retry(reject).await))?;
@@ -127,16 +127,14 @@ impl Driver {
     }
 
     /// Approves or rejects a run, before or during its wait, or lets that time out. Returns whether it has approved.
-    async fn answer(&mut self, run: RunId, has_queues: bool) -> Result<bool, Error> {
+    async fn answer(&mut self, run: RunId) -> Result<bool, Error> {
         let choice = self.rng.random_range(if self.is_stopped() { 2..8 } else { 0..8 });
         sleep(Duration::from_millis(self.rng.random_range(0..900))).await;
         let send = |client: Client| async move {
             match choice {
                 0 => Ok(()),
                 1 => client.reject_step(run, shop::APPROVAL, "no").await.map(drop),
-                _ => {
-                    client.signal_step(run, shop::APPROVAL, Some(Json::from_value(&has_queues.into()))).await.map(drop)
-                }
+                _ => client.signal_step(run, shop::APPROVAL, Some(Json::from_value(&true.into()))).await.map(drop),
             }
         };
         unless("signal_refused", self.nodes.call_with_retry(send).await).map(|_| choice > 1)

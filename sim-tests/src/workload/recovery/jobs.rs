@@ -35,7 +35,7 @@ impl Job {
     fn ended(self, run: RunId, is_made: bool) -> OrderEvent {
         let done = if is_made { self.pieces() } else { Vec::new() };
         let undone = (0..self.total).flat_map(|total| Self { total, ..self }.pieces()).collect();
-        OrderEvent::Ended { order: self.order, run, done, undone, is_exact: true }
+        OrderEvent::Ended { order: self.order, run, done, undone }
     }
 }
 

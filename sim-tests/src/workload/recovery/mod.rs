@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use campanile_client::{Client, Condition, Error, SubmitOptions};
 use campanile_model::api::{JobRequest, PutNamespace, RetryRequest, RunSelection, RunView, SettleRequest, StepView};
-use campanile_model::{Json, Millis, NodeId, QueueTarget, Quota, Rule, RunId, Target, TaskSpec};
+use campanile_model::{Json, Millis, NodeId, QueueTarget, Quota, RunId, Target, TaskSpec};
 use futures::future::{join, try_join_all};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -81,13 +81,10 @@ struct Driver {
 impl Driver {
     async fn run(mut self, kind: Kind, namespace: &str, addresses: Vec<String>, world: &World) -> Result<(), Error> {
         let clients = if self.is_deep { DEEP_CLIENTS } else { 1 };
-        let (rule, tasks) = match kind {
-            Kind::Workflows => (Rule::RetryChains, definitions::all()),
-            Kind::Functions => (Rule::Functions, shop::definitions(clients, world)),
+        let tasks = match kind {
+            Kind::Workflows => definitions::all(),
+            Kind::Functions => shop::definitions(clients, world),
         };
-        if !self.nodes.wait_for(rule, &self.stop).await? {
-            return Ok(());
-        }
         self.set_up(namespace, &tasks, clients).await?;
         let mut shop = None;
         if kind == Kind::Functions {
@@ -142,9 +139,7 @@ impl Driver {
         let mut order = first;
         while !self.is_stopped() {
             let result = match kind {
-                Kind::Workflows if self.rng.random_bool(0.5) && self.nodes.has(Rule::TypedFailures).await? => {
-                    self.follow_job(order).await
-                }
+                Kind::Workflows if self.rng.random_bool(0.5) => self.follow_job(order).await,
                 Kind::Workflows => self.follow_workflow(order).await,
                 Kind::Functions => self.follow_function(order).await,
             };
@@ -168,7 +163,7 @@ impl Driver {
         let wrong = TaskSpec { target: Target::Queue(QueueTarget::new("unserved")), ..spec.clone() };
         let mut selection = RunSelection::default();
         selection.task = Some((*name).to_owned());
-        while self.is_deep && self.nodes.wait_for(Rule::Functions, &self.stop).await? && !self.is_stopped() {
+        while self.is_deep && !self.is_stopped() {
             sleep(Duration::from_millis(self.rng.random_range(2000..8000))).await;
             self.put(name, &wrong).await?;
             sleep(Duration::from_millis(self.rng.random_range(0..800))).await;

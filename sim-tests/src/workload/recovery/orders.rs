@@ -3,7 +3,7 @@
 
 use campanile_client::{Client, Error};
 use campanile_model::api::{RetryFrom, RetryRequest, RunView, SettleRequest};
-use campanile_model::{Rule, RunId, RunState, StepState};
+use campanile_model::{RunId, RunState, StepState};
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use tokio::time::sleep;
@@ -16,12 +16,10 @@ use crate::workload::nodes::{RETRY_DELAY, unless};
 
 impl Driver {
     pub(super) async fn follow_workflow(&mut self, number: u64) -> Result<(), Error> {
-        let is_guarded = self.nodes.has(Rule::GuardedResults).await?;
-        let is_billed = is_guarded && self.rng.random_bool(0.6);
+        let is_billed = self.rng.random_bool(0.6);
         let task = if is_billed { BILLED } else { ORDERS[usize::from(self.rng.random_bool(0.3))] };
         let can_succeed = task != ORDERS[1];
         let mut order = Order { number, is_billed, seats: vec![1, 2, 3], total: Order::FIRST_TOTAL, can_succeed };
-        let is_exact = self.nodes.has(Rule::WorkRecords).await?;
         let (mut chain, mut done) = (vec![self.submit(task, Some(order.payload())).await?], None);
         let mut plan = Plan::default();
         loop {
@@ -34,9 +32,9 @@ impl Driver {
             if run.state == RunState::Succeeded {
                 done = Some([order.undoable(), order.others()].concat());
             }
-            self.record_end(&order, &run, done.as_deref(), is_exact);
+            self.record_end(&order, &run, done.as_deref());
             plan.compare(&mut self.nodes, newest, &self.recorder).await?;
-            let may_recover = is_guarded && done.is_none();
+            let may_recover = done.is_none();
             let goes_on = if may_recover {
                 self.goes_on(&run, chain.len())
             } else {
@@ -50,7 +48,7 @@ impl Driver {
                 let mut changed = order.clone();
                 let request = match done {
                     Some(_) => RetryRequest { from: Some(RetryFrom::Steps(vec!["mail".into()])), ..Default::default() },
-                    None => self.choose_retry(&mut changed, &run, is_exact).await?,
+                    None => self.choose_retry(&mut changed, &run).await?,
                 };
                 plan = Plan::read(&mut self.nodes, newest, &request).await?;
                 retry = self.retry_chain(&order, &chain, &request).await?;
@@ -122,7 +120,7 @@ impl Driver {
     }
 
     /// Records what the end of a run promises. `done` has the pieces of the chain's success, if it has one.
-    fn record_end(&self, order: &Order, run: &RunView, done: Option<&[String]>, is_exact: bool) {
+    fn record_end(&self, order: &Order, run: &RunView, done: Option<&[String]>) {
         if run.unsettled.iter().any(|piece| piece.step == CARD) {
             // The invoice is sent for a card that may have been charged, and the run says so.
             self.record(OrderEvent::Excused { order: order.number, pieces: vec![PAYMENT.to_owned()] });
@@ -132,16 +130,15 @@ impl Driver {
         let is_named = |piece: &String| run.unsettled.iter().any(|left| is_piece_of(piece, &left.step));
         let undone = match done {
             Some(_) => order.for_other_totals(),
-            None if has_undone && is_exact => order.all_undoable().into_iter().filter(|it| !is_named(it)).collect(),
-            None if has_undone && run.failed_undos == 0 => order.all_undoable(),
+            None if has_undone => order.all_undoable().into_iter().filter(|it| !is_named(it)).collect(),
             None => Vec::new(),
         };
         let done = done.unwrap_or_default().to_vec();
-        self.record(OrderEvent::Ended { order: order.number, run: run.id, done, undone, is_exact });
+        self.record(OrderEvent::Ended { order: order.number, run: run.id, done, undone });
     }
 
     /// Chooses the retry of a run that did not succeed. It may first settle work, or retry a step's run.
-    async fn choose_retry(&mut self, order: &mut Order, run: &RunView, is_exact: bool) -> Result<RetryRequest, Error> {
+    async fn choose_retry(&mut self, order: &mut Order, run: &RunView) -> Result<RetryRequest, Error> {
         let from = self.rng.random_bool(0.7).then_some(RetryFrom::Failed);
         let mut request = RetryRequest { from, ..RetryRequest::default() };
         match self.rng.random_range(0..7) {
@@ -157,11 +154,11 @@ impl Driver {
                 order.seats.truncate(self.rng.random_range(2..=3));
                 request.payload = Some(order.payload());
                 // The label of a seat that leaves the order has no undo, and may stop the retry.
-                request.keep.extend((is_exact && self.rng.random_bool(0.7)).then(|| "pack".to_owned()));
+                request.keep.extend(self.rng.random_bool(0.7).then(|| "pack".to_owned()));
             }
             3 => self.retry_step_by_hand(run.id, order).await?,
-            4 if is_exact => self.settle_by_books(order, run).await?,
-            5 if is_exact => {
+            4 => self.settle_by_books(order, run).await?,
+            5 => {
                 (request.from, request.force) = (None, true);
                 let in_doubt = run.unsettled.iter().filter(|piece| piece.in_doubt).filter_map(|piece| piece.work_id);
                 self.books.lock().forced.extend(in_doubt.map(|id| (id, order.repeated_by_force())));
@@ -200,7 +197,7 @@ impl Driver {
                 let after = self.read(run.id).await?;
                 let is_in_doubt = after.unsettled.iter().any(|other| other.in_doubt && other.work_id == Some(id));
                 self.record(OrderEvent::Settled { run: piece.run, step: piece.step.clone(), is_in_doubt });
-                self.record_end(order, &after, None, true);
+                self.record_end(order, &after, None);
             }
         }
         Ok(())

@@ -2,7 +2,7 @@
 
 use campanile_client::{Client, Error};
 use campanile_model::api::{PlannedStep, RetryFrom, RetryRequest, StepView};
-use campanile_model::{Rule, RunId, StepState};
+use campanile_model::{RunId, StepState};
 
 use super::is_refusal;
 use crate::history::{Event, OrderEvent};
@@ -15,7 +15,7 @@ pub struct Plan(Vec<PlannedStep>);
 
 impl Plan {
     pub async fn read(nodes: &mut Nodes, run: RunId, request: &RetryRequest) -> Result<Self, Error> {
-        if request.from == Some(RetryFrom::Undo) || !nodes.has(Rule::WorkRecords).await? {
+        if request.from == Some(RetryFrom::Undo) {
             return Ok(Self::default());
         }
         match nodes.call_with_retry(|client| async move { client.plan_retry(run, request).await }).await {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use campanile_model::api::{
     BeatRequest, BeatRun, ClaimRequest, ClaimedAttempt, CompleteRequest, FailureKind, RetryAsked, RunReport, WorkResult,
 };
-use campanile_model::{Json, Millis, OccurrenceId, Rule, RunId};
+use campanile_model::{Json, Millis, OccurrenceId, RunId};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use serde::Deserialize;
@@ -86,7 +86,6 @@ impl Receiver {
         let (wait, lease) = (Millis::from_secs(2), Millis::from_secs(3));
         let plain = ClaimRequest::new(NAME, vec![QUEUE.to_owned()]);
         let claim = &ClaimRequest { max: 8, wait, lease, confirm: self.is_deep, ..plain };
-        let mut may_fail_late = false;
         loop {
             let Ok(claimed) = nodes.call_once(|client| async move { client.claim(claim).await }).await else {
                 sleep(RETRY_DELAY).await;
@@ -95,8 +94,6 @@ impl Receiver {
             if claimed.runs.is_empty() {
                 continue;
             }
-            // Below that level, an error counts as proof that nothing happened.
-            may_fail_late = may_fail_late || nodes.has(Rule::TypedFailures).await.unwrap_or(false);
             // Work begins only once the cluster knows that it may have.
             let beat =
                 |run: &ClaimedAttempt| BeatRun { run: run.run, token: run.token, progress: None, checkpoint: None };
@@ -106,7 +103,7 @@ impl Receiver {
                 continue;
             };
             let held = claimed.runs.iter().zip(held.runs).filter(|(_, held)| held.code.is_none());
-            let reports = &held.filter_map(|(run, _)| self.work(run, accepted_at, may_fail_late)).collect::<Vec<_>>();
+            let reports = &held.filter_map(|(run, _)| self.work(run, accepted_at)).collect::<Vec<_>>();
             if reports.is_empty() {
                 continue;
             }
@@ -121,7 +118,7 @@ impl Receiver {
         }
     }
 
-    fn work(&mut self, claimed: &ClaimedAttempt, accepted_at: Instant, may_fail_late: bool) -> Option<RunReport> {
+    fn work(&mut self, claimed: &ClaimedAttempt, accepted_at: Instant) -> Option<RunReport> {
         let (id, run, token, input) = (claimed.occurrence, claimed.run, claimed.token, claimed.payload.as_ref()?);
         let Work { order, mut pieces, needs_approval, ignores_id } = serde_json::from_str(input.as_str()).ok()?;
         if let Some(part) = claimed.part {
@@ -159,8 +156,8 @@ impl Receiver {
         let result = if output.is_some() { WorkResult::Succeed } else { WorkResult::Fail };
         let mut report = RunReport { output, ..RunReport::new(run, token, result) };
         match (is_unanswered, self.rng.random_range(0..4)) {
-            (true, 0 | 1) if may_fail_late && may_err => report.failure = Some(FailureKind::Error),
-            (true, 2) if may_fail_late => report.failure = Some(FailureKind::Unknown),
+            (true, 0 | 1) if may_err => report.failure = Some(FailureKind::Error),
+            (true, 2) => report.failure = Some(FailureKind::Unknown),
             (true, _) => report.retry = Some(RetryAsked::TimedOut),
             (false, 1..) if result == WorkResult::Fail => report.failure = Some(FailureKind::Refused),
             (false, _) => {}

@@ -8,7 +8,7 @@ use campanile_model::api::{
     BeatRequest, BeatRun, ClaimRequest, ClaimedAttempt, CompleteRequest, EndedRun, Held, Holding, RetryAsked,
     RunReport, WorkResult,
 };
-use campanile_model::{Json, LEASE_CLOCK_MARGIN, Level, Millis, Ratio, RunId, limits};
+use campanile_model::{Json, LEASE_CLOCK_MARGIN, Millis, Ratio, RunId, limits};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -200,14 +200,9 @@ impl Worker {
             }
             Behavior::Reluctant => {
                 self.sleep_lease_thirds(0, 2).await;
-                let cluster = self.nodes.call_once(|client| async move { client.cluster().await }).await;
-                // Below this level, the cluster does not recognize a repeated release.
-                let is_remembered = cluster.is_ok_and(|cluster| cluster.level >= Level::BASELINE);
                 let result = if self.rng.random_bool(0.5) { WorkResult::Release } else { WorkResult::Decline };
                 self.complete(&runs, result, output).await;
-                if is_remembered {
-                    self.complete(&runs, result, output).await;
-                }
+                self.complete(&runs, result, output).await;
             }
             Behavior::Unlucky => self.complete(&runs, WorkResult::Fail, output).await,
         }

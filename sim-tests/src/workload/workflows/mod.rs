@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use campanile_client::{Client, Condition, DeleteTask, Error, RunQuery, RunsOnDelete, SubmitOptions};
 use campanile_model::api::{JobRequest, RunView, SignalRequest, StepView};
-use campanile_model::{NodeId, QueueSettings, Rule, RunId, Workflow};
+use campanile_model::{NodeId, QueueSettings, RunId, Workflow};
 use futures::future::try_join_all;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -67,9 +67,6 @@ struct Driver {
 impl Driver {
     async fn run(mut self, scripts: Scripts, rng: Option<SmallRng>, stop: &AtomicBool) -> Result<(), Error> {
         let start = Instant::now();
-        if !self.nodes.wait_for(Rule::Workflows, stop).await? {
-            return Ok(());
-        }
         self.nodes.call_with_retry(|client| async move { client.create_namespace(NAMESPACE).await }).await?;
         let put_queue =
             |client: Client| async move { client.put_queue(targets::QUEUE, &QueueSettings::default()).await };
@@ -83,10 +80,9 @@ impl Driver {
         futures::try_join!(self.follow_all(scripts, start), try_join_all(generated)).map(drop)
     }
 
-    async fn follow_generated(mut self, lane: u32, mut rng: SmallRng, stop: &AtomicBool) -> Result<(), Error> {
+    async fn follow_generated(self, lane: u32, mut rng: SmallRng, stop: &AtomicBool) -> Result<(), Error> {
         for round in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-            let extended = self.nodes.has(Rule::RetryChains).await?;
-            let scripts = generate::workflow_scripts(&format!("generated-{lane}-{round}"), extended, &mut rng);
+            let scripts = generate::workflow_scripts(&format!("generated-{lane}-{round}"), &mut rng);
             self.clone().follow_all(scripts, Instant::now()).await?;
         }
         Ok(())
@@ -153,7 +149,6 @@ impl Driver {
     async fn act(&mut self, name: &str, script: &Script, run: RunId, action: &RunAction) -> Result<(), Error> {
         match action {
             RunAction::Update(definition) => self.put(name, script, definition).await,
-            RunAction::Reject { .. } if !self.nodes.has(Rule::Approvals).await? => Ok(()),
             RunAction::Reject { workflow: Some(child), .. } => {
                 let runs = self.nodes.call_with_retry(|client| list_runs(client, child)).await?;
                 for run in runs.iter().filter(|run| !run.state.is_finished()) {
@@ -171,8 +166,7 @@ impl Driver {
         {
             return Ok(());
         }
-        let comment =
-            if name.len().is_multiple_of(2) && self.nodes.has(Rule::Approvals).await? { "checked" } else { "" };
+        let comment = if name.len().is_multiple_of(2) { "checked" } else { "" };
         let send = |client: Client| async move {
             match action {
                 RunAction::Pause => client.pause_run(run).await.map(drop),

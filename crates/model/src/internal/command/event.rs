@@ -5,7 +5,7 @@ use bincode::{Decode, Encode};
 use crate::api::MatchState;
 use crate::codec::extended_layout;
 use crate::{
-    BrokerMessage, Candidate, CloudEvent, Delay, EventKey, HookSpec, InboxCursor, Level, LogPosition, MatchId,
+    BrokerMessage, Candidate, CloudEvent, Delay, EventKey, HookSpec, InboxCursor, LogPosition, MatchId,
     RejectedMessage, Rejection, ShardOwner, SourceGap, SourcePosition, SourceSeek, SourceSpec, Timestamp,
 };
 
@@ -88,27 +88,6 @@ pub enum EventAction {
 }
 
 impl EventAction {
-    pub(super) fn since(&self) -> Level {
-        match self {
-            Self::SetAlert { spec: Some(spec), .. } => spec.since(),
-            Self::SetHook { hook: Some(hook), .. } => hook.since(),
-            Self::SetSource { source: Some(source), .. } if source.stream.is_some() => Level::V17,
-            Self::Send(_)
-            | Self::SetHook { .. }
-            | Self::SetSource { .. }
-            | Self::SetAlert { .. }
-            | Self::SilenceAlert { .. }
-            | Self::InstallPlugin { .. }
-            | Self::DeletePlugin { .. } => Level::V16,
-            Self::Receive { .. }
-            | Self::SeekSource { .. }
-            | Self::SettleRejected { .. }
-            | Self::CancelMatches { .. }
-            | Self::DeletePluginVersion { .. }
-            | Self::ReplayMatches { .. } => Level::V17,
-        }
-    }
-
     pub(super) fn weight(&self) -> usize {
         2 + match self {
             Self::Send(events) => intake_weight(events.len()),
@@ -168,28 +147,6 @@ pub enum EventStep {
 }
 
 impl EventStep {
-    pub(super) fn since(&self) -> Level {
-        match self {
-            Self::NotifiedPartly { .. } => crate::Rule::AlertRecipients.since(),
-            Self::TidyIndex => crate::Rule::StepsAwaitSources.since(),
-            Self::Read(SourceRead { position: Ok(position), .. }) if !position.fingerprints.is_empty() => {
-                crate::Rule::RecordFingerprints.since()
-            }
-            Self::Read(read) if read.client_id.is_some() => Level::V17,
-            Self::Match { .. }
-            | Self::FireDelayed
-            | Self::Tidy
-            | Self::Read(_)
-            | Self::Alerts { .. }
-            | Self::Notified { .. } => Level::V16,
-            Self::DropAlerts { .. }
-            | Self::FireDelayedHolding { .. }
-            | Self::FireWaiting
-            | Self::HookRefused { .. }
-            | Self::SessionEnded { .. } => Level::V17,
-        }
-    }
-
     pub(super) fn weight(&self) -> usize {
         2 + match self {
             Self::Match { events, .. } => {

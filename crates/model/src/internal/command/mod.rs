@@ -372,66 +372,12 @@ impl Command {
         <Self as strum::VariantNames>::VARIANTS
     }
 
-    /// Returns the lowest feature level at which the command may be written to the log.
+    /// Returns the lowest feature level at which this build may write the command to the log. A new command or field
+    /// gets an arm with [`since!`](crate::since).
     pub fn since(&self) -> Level {
-        // Avoids recursion: with optimizations on, rustc 1.95 miscompiles `since().max(..)` to always return the
-        // maximum.
-        let level = self.inner().inner_since();
-        if matches!(self, Self::By(_)) { level.max(Level::BASELINE) } else { level }
-    }
-
-    fn inner_since(&self) -> Level {
-        match self {
-            Self::RaiseLevel { .. } => Level::FIRST,
-            Self::ResumeSkipping(_) | Self::ReplaceFileToken { .. } => Level::V16,
-            Self::Workflow(command) => command.action.since(),
-            Self::Outcomes { lines } if lines.iter().any(|item| item.failure.is_some()) => Level::V19,
-            Self::Fire { lines } if lines.iter().any(|item| !item.offsets.is_empty()) => Level::V19,
-            Self::Evaluations { items }
-                if items.iter().any(|(_, it)| matches!(it, crate::Evaluation::Matches { .. })) =>
-            {
-                Level::V19
-            }
-            Self::Evaluations { .. } => Level::V16,
-            Self::PutCalendar { calendar, .. } if !calendar.titles.is_empty() => Level::V17,
-            Self::EventAction { action, .. } => action.since(),
-            Self::EventStep { step, .. } => step.since(),
-            Self::PutCalendar { .. } | Self::DeleteCalendar { .. } | Self::RearmTasks { .. } => Level::V16,
-            Self::StartBackfill(start) if start.covered.is_some() => Level::V17,
-            Self::StartBackfill(_) | Self::CancelBackfill { .. } | Self::AdvanceBackfill { .. } => Level::V16,
-            Self::IndexRuns { .. } | Self::AddQueueToSet { .. } => Level::V16,
-            Self::SetBroker { broker, .. } => broker.as_ref().map_or(Level::V16, |broker| broker.since()),
-            Self::ClusterStep(step)
-                if let crate::ClusterStep::SetNode { info, .. } = &**step
-                    && info.commands.is_some() =>
-            {
-                Level::V17
-            }
-            Self::ResumeCluster | Self::ClusterStep(_) => Level::V16,
-            Self::CompactLedger { .. } | Self::StartDelayed { .. } | Self::RescheduleRun { .. } => Level::V17,
-            Self::MoveRun { .. } | Self::ReportMachine { .. } | Self::ForgetWorker { .. } => Level::V18,
-            Self::StoreSteps(store) if store.steps.iter().any(|it| matches!(it.change, StepChange::Listen { .. })) => {
-                Level::V19
-            }
-            Self::StoreSteps(_) => Level::V18,
-            Self::ContinueDeletion { .. } => Level::V19,
-            Self::Claim(claim) if claim.confirm => Level::V18,
-            Self::PutQueue { settings, .. } if settings.strict_priority => Level::V18,
-            Self::StartRun(start) if start.options.as_ref().is_some_and(|it| it.content_key.is_some()) => Level::V18,
-            Self::StartRun(start) if start.options.is_some() || matches!(start.what, RunSource::Forced(_)) => {
-                Level::V17
-            }
-            Self::PutTask(put) if put.author.is_some() || put.rollback_of.is_some() => put.spec.since().max(Level::V16),
-            Self::PauseTask(PauseTask { author: Some(_), .. }) => Level::V16,
-            Self::ResumeTask(ResumeTask { author: Some(_), .. }) => Level::V16,
-            Self::Complete(complete) => complete.lines.iter().map(CompleteItem::since).fold(Level::BASELINE, Ord::max),
-            Self::PutRole { role, .. } if role.tokens_expire_with_maker => Level::V16,
-            Self::PutRole { role, .. } if role.rights.iter().any(|right| right.since() == Level::V16) => Level::V16,
-            Self::PutSecret { secret, .. } if !secret.hosts.is_empty() => Level::V16,
-            Self::CreateToken { token, .. } if !token.makers.is_empty() => Level::V16,
-            Self::PutTask(put) => put.spec.since(),
-            Self::SetQuota { quota, .. } => quota.since(),
-            Self::PauseTask(_)
+        match self.inner() {
+            Self::PutTask(_)
+            | Self::PauseTask(_)
             | Self::ResumeTask(_)
             | Self::DeleteTask(_)
             | Self::TriggerTask(_)
@@ -447,6 +393,7 @@ impl Command {
             | Self::NodeRemoved { .. }
             | Self::ExpireKeys { .. }
             | Self::MoveShards { .. }
+            | Self::RaiseLevel { .. }
             | Self::CreateNamespace { .. }
             | Self::DeleteNamespace { .. }
             | Self::PostponeTimer { .. }
@@ -455,6 +402,7 @@ impl Command {
             | Self::DeleteQueue { .. }
             | Self::Claim(_)
             | Self::Beat(_)
+            | Self::Complete(_)
             | Self::RetryRun(_)
             | Self::ForgetDead { .. }
             | Self::HearWorkers { .. }
@@ -469,13 +417,39 @@ impl Command {
             | Self::UseTokens { .. }
             | Self::PutSecret { .. }
             | Self::DeleteSecret { .. }
+            | Self::SetQuota { .. }
             | Self::PutRole { .. }
             | Self::DeleteRole { .. }
             | Self::Audit { .. }
             | Self::TrimAudit { .. }
             | Self::SetNetworks { .. }
             | Self::SealTask { .. }
-            | Self::RetryNow { .. } => Level::BASELINE,
+            | Self::RetryNow { .. }
+            | Self::ResumeSkipping(_)
+            | Self::ReplaceFileToken { .. }
+            | Self::Workflow(_)
+            | Self::Evaluations { .. }
+            | Self::PutCalendar { .. }
+            | Self::DeleteCalendar { .. }
+            | Self::RearmTasks { .. }
+            | Self::StartBackfill(_)
+            | Self::CancelBackfill { .. }
+            | Self::AdvanceBackfill { .. }
+            | Self::IndexRuns { .. }
+            | Self::AddQueueToSet { .. }
+            | Self::EventAction { .. }
+            | Self::EventStep { .. }
+            | Self::SetBroker { .. }
+            | Self::ResumeCluster
+            | Self::ClusterStep(_)
+            | Self::CompactLedger { .. }
+            | Self::StartDelayed { .. }
+            | Self::RescheduleRun { .. }
+            | Self::MoveRun { .. }
+            | Self::ReportMachine { .. }
+            | Self::ForgetWorker { .. }
+            | Self::StoreSteps(_)
+            | Self::ContinueDeletion { .. } => Level::OLDEST_SERVED,
         }
     }
 

@@ -5,8 +5,7 @@ use bincode::{Decode, Encode};
 use super::{Idempotency, Outcome};
 use crate::api::{FailureKind, RetryAsked};
 use crate::internal::codec::extended_layout;
-use crate::internal::doubt::legacy;
-use crate::{AboutWorker, JobOptions, Json, Level, Millis, Rule, RunContext, RunId, Token, WorkerName};
+use crate::{AboutWorker, JobOptions, Json, Millis, RunContext, RunId, Token, WorkerName};
 
 /// Starts a manual run, optionally with its own payload or trace context.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,16 +108,10 @@ impl CompleteItem {
         Self { run, token, result, stack: None, output_tail: None, outlasts: false, failure: None }
     }
 
-    /// Adds the kind of a failure, as far as the log can hold it at this level.
-    pub fn with_failure(mut self, failure: Option<FailureKind>, level: Level) -> Self {
-        if let (Completion::Failed { error, retry, .. }, Some(kind)) = (&mut self.result, failure) {
-            if level.has(Rule::TypedFailures) {
-                self.failure = failure;
-            } else {
-                *retry = legacy::retry_for_level_18(kind, error, *retry);
-            }
-        }
-        self
+    /// Adds the kind of a failure. Any other result has none.
+    pub fn with_failure(self, failure: Option<FailureKind>) -> Self {
+        let has_failed = matches!(self.result, Completion::Failed { .. });
+        Self { failure: failure.filter(|_| has_failed), ..self }
     }
 
     /// Returns whether this worker reports the result of a run that has ended for lack of it.
@@ -132,19 +125,6 @@ impl CompleteItem {
             && run.owner().is_none()
             && run.attempts.last().is_some_and(is_unanswered)
             && run.details.starts.last().is_some_and(|start| start.worker == worker)
-    }
-
-    /// Returns the lowest feature level at which the item may be written to the log.
-    pub(super) fn since(&self) -> Level {
-        match self.result {
-            _ if self.failure.is_some() => Level::V19,
-            Completion::Failed { retry: RetryAsked::Unreadable, .. } => Level::V18,
-            _ if self.outlasts => Level::V18,
-            Completion::Unhandled => Level::V17,
-            _ if self.stack.is_some() || self.output_tail.is_some() => Level::V17,
-            Completion::Postponed(_) => Level::V16,
-            _ => Level::BASELINE,
-        }
     }
 }
 

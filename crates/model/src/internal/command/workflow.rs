@@ -4,7 +4,7 @@ use bincode::{Decode, Encode};
 
 use super::task::Idempotency;
 use crate::internal::codec::extended_layout;
-use crate::{Json, Level, RunId};
+use crate::{Json, RunId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WorkflowCommand {
@@ -77,17 +77,4 @@ extended_layout! {
     RetrySteps, [from, latest, payload, idempotency], [force, only_undoes], [keep, resend, repeats_all, is_replay]
 }
 
-impl WorkflowAction {
-    pub fn since(&self) -> Level {
-        match self {
-            Self::SignalWithKey { .. } | Self::FailStep { .. } => Level::V19,
-            Self::Settle(_) => Level::V18,
-            Self::Retry(retry) if !retry.keep.is_empty() || retry.resend || retry.repeats_all || retry.is_replay => {
-                Level::V18
-            }
-            Self::Reject { .. } | Self::SignalWithComment { .. } => Level::V17,
-            Self::Retry(retry) if retry.force || retry.only_undoes => Level::V17,
-            _ => Level::V16,
-        }
-    }
-}
+impl WorkflowAction {}

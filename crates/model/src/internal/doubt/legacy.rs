@@ -1,7 +1,7 @@
 //! Failures without a [`FailureKind`]: those stored below level 19, and those of workers that send none, as the
 //! Rust worker of release 0.6 does. Only their wording tells what they were, so no text here may change.
 
-use crate::api::{FailureKind, RetryAsked};
+use crate::api::FailureKind;
 use crate::{Level, Rule};
 
 /// How the errors of failed attempts begin that may have had their effect.
@@ -57,12 +57,6 @@ pub fn failure_of(status: Option<i32>, error: &str, level: Level) -> FailureKind
     }
 }
 
-/// Returns the `retry` with which level 18 sees a failure's doubt: it takes any timeout for one.
-pub fn retry_for_level_18(kind: FailureKind, error: &str, retry: RetryAsked) -> RetryAsked {
-    let is_unseen = kind == FailureKind::Unknown && failure_of(None, error, Level::V18) != kind;
-    if is_unseen && retry == RetryAsked::Auto { RetryAsked::TimedOut } else { retry }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -73,13 +67,5 @@ mod tests {
             assert_eq!(failure_of(None, error, Level::V18), FailureKind::Error);
             assert_eq!(failure_of(None, error, Level::V19), FailureKind::Unknown);
         }
-    }
-
-    #[test]
-    fn only_a_doubt_that_level_18_cannot_read_becomes_a_timeout() {
-        let retry = |kind, error| retry_for_level_18(kind, error, RetryAsked::Auto);
-        assert_eq!(retry(FailureKind::Unknown, "ended by signal 9"), RetryAsked::TimedOut);
-        assert_eq!(retry(FailureKind::Unknown, unanswered::SHUT_DOWN), RetryAsked::Auto);
-        assert_eq!(retry(FailureKind::Error, "exit code 1"), RetryAsked::Auto);
     }
 }

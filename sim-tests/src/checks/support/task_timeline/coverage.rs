@@ -151,7 +151,7 @@ pub fn stays_exhausted(timeline: &TaskTimeline, position: usize) -> bool {
     (is_known || version.next.is_none()) && version.specs.iter().copied().any(inherits)
 }
 
-/// Returns whether a version has inherited a count of `remaining` that is used up. Below level 17, the count restarts.
+/// Returns whether a version has inherited a count of `remaining` that is used up.
 fn keeps_used_count(timeline: &TaskTimeline, position: usize, spec: &TaskSpec) -> bool {
     let Some(previous) = position.checked_sub(1) else { return false };
     let (version, before) = (&timeline.versions[position], &timeline.versions[previous]);

@@ -1,8 +1,6 @@
 //! Deletes tasks. If a task has many runs to cancel, its deletion is recorded first, and then continued in steps: by the
 //! request while that lasts, and by the leader.
 
-mod legacy;
-
 use campanile_model::api::TaskWritten;
 use campanile_model::{Code, Command, DeleteTask, Reply, TaskChange, TaskId, TaskReply, TaskState};
 use campanile_raft::Lane;
@@ -16,9 +14,6 @@ impl Service {
     /// Deletes a task. Once this returns, the task never fires again, and its name is free.
     pub async fn delete_task(&self, by: &Principal, delete: DeleteTask) -> ServiceResult<TaskWritten> {
         self.authorize(&op::DELETE_TASK, by, Some(&delete.task.namespace)).await?;
-        if delete.cancel_runs {
-            self.cancel_runs_in_batches(by, &delete).await?;
-        }
         let reply = match self.write(by, Command::DeleteTask(delete.clone())).await {
             Err(error) if error.0.code == Code::TaskNotFound && delete.cancel_runs => {
                 self.earlier_deletion(&delete).await?.ok_or(error)?
