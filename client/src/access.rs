@@ -66,7 +66,7 @@ impl Client {
     pub async fn revoke_tokens_made_by(&self, creator: &str) -> Result<Vec<TokenView>> {
         let target = PathBuilder::new("/v1/tokens").query("made_by", Some(creator)).finish();
         let page: Page<TokenView> =
-            self.send(Call::new(Method::DELETE, target, Idempotency::Idempotent)).await?.json()?;
+            self.send(Call::new(Method::DELETE, target, Idempotency::NonIdempotent)).await?.json()?;
         Ok(page.items)
     }
 

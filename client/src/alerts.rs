@@ -35,12 +35,12 @@ impl Client {
 
     /// Deletes an alert rule with its alerts.
     pub async fn delete_alert(&self, name: &str) -> Result<()> {
-        self.send(Call::new(Method::DELETE, self.alert_path(name, ""), Idempotency::Idempotent)).await.map(drop)
+        self.send(Call::new(Method::DELETE, self.alert_path(name, ""), Idempotency::NonIdempotent)).await.map(drop)
     }
 
     /// Silences an alert rule for a span from now.
     pub async fn silence_alert(&self, name: &str, span: Millis) -> Result<AlertRuleView> {
-        let call = Call::new(Method::POST, self.alert_path(name, "/silence"), Idempotency::Idempotent);
+        let call = Call::new(Method::POST, self.alert_path(name, "/silence"), Idempotency::NonIdempotent);
         self.send(call.json(&Silence::new(span))?).await?.json()
     }
 
@@ -52,6 +52,8 @@ impl Client {
 
     /// Ends the silence of an alert rule.
     pub async fn unsilence_alert(&self, name: &str) -> Result<AlertRuleView> {
-        self.send(Call::new(Method::DELETE, self.alert_path(name, "/silence"), Idempotency::Idempotent)).await?.json()
+        self.send(Call::new(Method::DELETE, self.alert_path(name, "/silence"), Idempotency::NonIdempotent))
+            .await?
+            .json()
     }
 }

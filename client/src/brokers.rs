@@ -33,7 +33,7 @@ impl Client {
 
     /// Deletes a broker that no source reads from.
     pub async fn delete_broker(&self, name: &str) -> Result<()> {
-        self.send(Call::new(Method::DELETE, broker_path(name), Idempotency::Idempotent)).await.map(drop)
+        self.send(Call::new(Method::DELETE, broker_path(name), Idempotency::NonIdempotent)).await.map(drop)
     }
 
     fn source_path(&self, name: &str) -> String {
@@ -79,6 +79,6 @@ impl Client {
 
     /// Deletes a source with its position and the rejected messages that it keeps.
     pub async fn delete_source(&self, name: &str) -> Result<()> {
-        self.send(Call::new(Method::DELETE, self.source_path(name), Idempotency::Idempotent)).await.map(drop)
+        self.send(Call::new(Method::DELETE, self.source_path(name), Idempotency::NonIdempotent)).await.map(drop)
     }
 }

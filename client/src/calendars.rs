@@ -48,9 +48,8 @@ impl Client {
         self.send(Call::new(Method::PUT, target, Idempotency::Idempotent).json(spec)?).await?.json()
     }
 
-    /// Deletes a calendar that no task uses. If a response is lost and the call is retried, it may fail with
-    /// `calendar_not_found` because the first try succeeded.
+    /// Deletes a calendar that no task uses.
     pub async fn delete_calendar(&self, name: &str) -> Result<()> {
-        self.send(Call::new(Method::DELETE, self.calendar_path(name), Idempotency::Idempotent)).await.map(drop)
+        self.send(Call::new(Method::DELETE, self.calendar_path(name), Idempotency::NonIdempotent)).await.map(drop)
     }
 }

@@ -81,9 +81,8 @@ impl Client {
         self.settle(self.matches_path(task).literal("/replay").finish(), selection).await
     }
 
-    /// If a response is lost and the call is retried, the result counts only what the retry has done.
     pub(crate) async fn settle(&self, path: String, selection: &impl serde::Serialize) -> Result<Settled> {
-        self.send(Call::new(Method::POST, path, Idempotency::Idempotent).json(selection)?).await?.json()
+        self.send(Call::new(Method::POST, path, Idempotency::NonIdempotent).json(selection)?).await?.json()
     }
 
     fn hook_path(&self, name: &str) -> String {
@@ -107,6 +106,6 @@ impl Client {
 
     /// Deletes a hook.
     pub async fn delete_hook(&self, name: &str) -> Result<()> {
-        self.send(Call::new(Method::DELETE, self.hook_path(name), Idempotency::Idempotent)).await.map(drop)
+        self.send(Call::new(Method::DELETE, self.hook_path(name), Idempotency::NonIdempotent)).await.map(drop)
     }
 }

@@ -24,7 +24,7 @@
 //! [`ClientBuilder`].
 //!
 //! If the response to a write is lost, the client resends the write only if it is idempotent: for example an
-//! unconditional put, delete, pause or resume of a task, or a write with an idempotency key. Any other write fails with
+//! unconditional put or pause of a task, its deletion by id, or a write with an idempotency key. Any other write fails with
 //! [`ErrorKind::OutcomeUnknown`].
 //!
 //! # Compatibility

@@ -36,6 +36,6 @@ impl Client {
 
     /// Deletes all versions of a plug-in, and its hooks.
     pub async fn delete_plugin(&self, name: &str) -> Result<()> {
-        self.send(Call::new(Method::DELETE, self.plugin_path(name), Idempotency::Idempotent)).await.map(drop)
+        self.send(Call::new(Method::DELETE, self.plugin_path(name), Idempotency::NonIdempotent)).await.map(drop)
     }
 }

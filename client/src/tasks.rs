@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use campanile_model::api::{BatchLine, Page, Preview, TaskView, TaskWritten, Triggered};
-use campanile_model::{TaskSpec, TaskStatus, Timestamp};
+use campanile_model::{TaskId, TaskSpec, TaskStatus, Timestamp};
 use http::Method;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use serde::Serialize;
@@ -223,12 +223,14 @@ impl Client {
         self.send(Call::get(self.task_path(name).query("include", Some("status")).finish())).await?.json()
     }
 
-    /// Deletes a task. If a response is lost and the call is retried, it may fail with `task_not_found` because the
-    /// first try succeeded.
+    /// Deletes a task, by name or id. If the response is lost, only a deletion by id is retried, because the name may
+    /// belong to a new task by then. The retry fails with `task_not_found` if the first try succeeded.
     pub async fn delete_task(&self, name: &str, options: DeleteTask) -> Result<TaskWritten> {
         let runs = (options.runs == RunsOnDelete::Cancel).then_some("cancel");
         let target = self.task_path(name).query("runs", runs).finish();
-        let call = Call::new(Method::DELETE, target, Idempotency::Idempotent);
+        let is_id = name.parse::<TaskId>().is_ok();
+        let call =
+            Call::new(Method::DELETE, target, if is_id { Idempotency::Idempotent } else { Idempotency::NonIdempotent });
         self.send(options.version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
     }
 

@@ -77,7 +77,7 @@ impl Client {
     /// Returns what [`Self::retry_run`] would do with each step or part. Changes nothing.
     pub async fn plan_retry(&self, run: RunId, request: &RetryRequest) -> Result<RetryPlan> {
         let target = self.namespace_path().literal("/runs").segment(&run.to_string()).literal("/retry-plan").finish();
-        self.send(Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?).await?.json()
+        self.send(Call::new(Method::POST, target, Idempotency::ReadOnly).json(request)?).await?.json()
     }
 
     /// Records whether the work of a finished run, of a step or of an undo had its effect.

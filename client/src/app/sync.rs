@@ -313,7 +313,7 @@ impl Syncer<'_> {
         let is_pruned = action == Removed::Prune && live == 0 && self.count_runs(&task.name, failed).await? == 0;
         if is_pruned && writes {
             self.client
-                .delete_task(&task.name, DeleteTask { version: Some(task.version), ..DeleteTask::default() })
+                .delete_task(&task.id.to_string(), DeleteTask { version: Some(task.version), ..DeleteTask::default() })
                 .await?;
         }
         let fires = task.state == TaskStatus::Active && (task.next.is_some() || !task.spec.triggers.is_empty());

@@ -3,4 +3,5 @@
 mod calls;
 mod node;
 mod queue;
+mod resending;
 mod worker;

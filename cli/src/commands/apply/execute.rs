@@ -131,7 +131,7 @@ pub async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report:
     }
     // A calendar can be deleted only after its tasks.
     for steps in deletions.chunk_by(|left, right| left.kind == right.kind) {
-        delete_all(client, steps, report).await?;
+        delete_all(client, plan, steps, report).await?;
     }
     Ok(())
 }
@@ -167,8 +167,8 @@ async fn write_tasks(
     if faults.is_empty() { Ok(()) } else { Err(Failure::of_faults(faults, " while writing; the apply is incomplete")) }
 }
 
-async fn delete_all(client: &Client, steps: &[&Step], report: &mut Report) -> Result<(), Failure> {
-    let mut results = stream::iter(steps).map(|step| delete(client, step)).buffered(CONCURRENT_DELETES);
+async fn delete_all(client: &Client, plan: &Plan, steps: &[&Step], report: &mut Report) -> Result<(), Failure> {
+    let mut results = stream::iter(steps).map(|step| delete(client, plan, step)).buffered(CONCURRENT_DELETES);
     // Deletions that are on their way must be reported, even after one has failed.
     let mut outcome = Ok(());
     for step in steps {
@@ -191,13 +191,15 @@ async fn delete_all(client: &Client, steps: &[&Step], report: &mut Report) -> Re
     outcome
 }
 
-async fn delete(client: &Client, step: &Step) -> Result<Vec<Warning>, Failure> {
+async fn delete(client: &Client, plan: &Plan, step: &Step) -> Result<Vec<Warning>, Failure> {
     let (Step { kind, name, .. }, mut warnings) = (step, Vec::new());
     let (result, missing) = match kind {
-        Kind::Task => (
-            client.delete_task(name, DeleteTask::default()).await.map(|written| warnings = written.warnings),
-            Code::TaskNotFound,
-        ),
+        Kind::Task => {
+            // The name may belong to another writer's new task by now.
+            let id = plan.current.tasks[name].id.to_string();
+            let deleted = client.delete_task(&id, DeleteTask::default()).await;
+            (deleted.map(|written| warnings = written.warnings), Code::TaskNotFound)
+        }
         Kind::Queue => (client.delete_queue(name).await, Code::QueueNotFound),
         Kind::Calendar => (client.delete_calendar(name).await, Code::CalendarNotFound),
         Kind::Broker => (client.delete_broker(name).await, Code::BrokerNotFound),

@@ -293,10 +293,14 @@ impl Crontab {
         // Webhooks wait in no queue.
         let is_webhook = matches!(task.spec.target, Target::Http(_));
         let warning = if is_webhook { None } else { waiting_runs_warning(client, &task.name).await? };
-        if !self.dry_run {
-            client.delete_task(&task.name, DeleteTask::default()).await?;
+        if self.dry_run {
+            return Ok(warning);
         }
-        Ok(warning)
+        match client.delete_task(&task.id.to_string(), DeleteTask::default()).await {
+            // A resent deletion does not find the task any more.
+            Err(error) if error.code() != Some(Code::TaskNotFound.as_str()) => Err(error.into()),
+            _ => Ok(warning),
+        }
     }
 }
 

@@ -325,16 +325,6 @@ mod tests {
                 table += if allowed { " ✓ |" } else { " |" };
             }
         }
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/access.md");
-        let page = std::fs::read_to_string(path).unwrap();
-        let (begin, end) = ("<!-- routes -->\n", "\n<!-- end -->");
-        let (before, rest) = page.split_once(begin).expect("the page has the start marker of the route table");
-        let (_, after) = rest.split_once(end).expect("the page has the end marker of the route table");
-        let expected = format!("{before}{begin}{table}{end}{after}");
-        if std::env::var_os("UPDATE_DOCS").is_some() {
-            std::fs::write(path, &expected).unwrap();
-        } else {
-            assert_eq!(page, expected, "run with UPDATE_DOCS=1 to regenerate the page");
-        }
+        crate::testing::check_generated("docs/reference/access.md", "routes", &table);
     }
 }

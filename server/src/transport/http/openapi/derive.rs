@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use utoipa::OpenApi;
 
 use super::COMMITTED;
+use crate::service::operations as op;
 use crate::transport::http::routes::Paths;
 
 #[derive(OpenApi)]
@@ -41,6 +42,7 @@ fn derive_document() -> serde_json::Result<Value> {
     let operations = document["paths"].as_object_mut().into_iter().flat_map(|paths| paths.values_mut());
     for operation in operations.filter_map(Value::as_object_mut).flat_map(|methods| methods.values_mut()) {
         let id = operation["operationId"].as_str().unwrap_or_default().to_owned();
+        operation["x-resend"] = json!(op::ALL.iter().find(|known| known.name == id).map(|known| known.resend));
         let declared = operation.get_mut("parameters").and_then(Value::as_array_mut).into_iter().flatten();
         declared.for_each(|parameter| parameters::add_constraints(&id, parameter));
         // An optional body may be omitted, but may not be `null`.
