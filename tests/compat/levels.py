@@ -220,7 +220,7 @@ class OldCluster(Cluster):
         with ThreadPoolExecutor(len(signs)) as pool:
             list(pool.map(level_after, signs, signs.values()))
         # At the old level, a write records no author.
-        [version] = node.items(f"{DEFAULT}/tasks/first/versions")
+        [version] = node.get(f"{DEFAULT}/tasks/first/versions")["items"]
         expect(version.get("by"), f"the first write was applied by the old rules: {version}")
         expect_equal(node.send("GET", f"{DEFAULT}/tasks/refused")[0], 404, "the task of the refused writes")
         self.nodes[2].wait_until_ready()
