@@ -149,8 +149,8 @@ impl Replica {
         let (stop, stopping) = watch::channel(false);
         let (running_sender, running) = watch::channel(());
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
-        supervisor
-            .start("leadership", leadership::run(raft.clone(), position.clone(), levels.clone(), leadership_sender));
+        let watching = leadership::run(raft.clone(), position.clone(), levels.clone(), leadership_sender);
+        supervisor.start("leadership", watching);
         let remeasure = config.timing.beat * heartbeat::REMEASURE_INTERVALS;
         let clock_guard = ClockGuard::new(clock.clone(), config.max_clock_skew, remeasure);
         let leaderless = LeaderlessTimer::new(clock.clone(), config.timing.election_max);

@@ -109,6 +109,19 @@ class Workers(SharedNodeCase):
         [attempt] = self.get_run(id).attempts
         self.assertEqual((attempt.result, attempt.error), (runs_pb2.ATTEMPT_RESULT_FAILED, "boom"))
 
+    def test_the_kind_of_a_failure_decides_on_doubt(self):
+        for fields, is_in_doubt in [
+            ({"failure": pb.FAILURE_KIND_UNKNOWN}, True),
+            ({"outcome_unknown": True}, True),
+            ({"failure": pb.FAILURE_KIND_REFUSED, "error": "ended by signal 9"}, False),
+            ({"failure": pb.FAILURE_KIND_ERROR, "error": "ended by signal 9"}, False),
+        ]:
+            with self.subTest(**fields):
+                id = self.trigger()
+                self.complete(self.take(), "FAIL", never_retry=True, **fields)
+                run = self.node.get(f"/v1/namespaces/{self.namespace}/runs/{id}")
+                self.assertEqual(run.get("in_doubt", 0) > 0, is_in_doubt)
+
     def test_each_result_has_its_effect(self):
         for result, fields, state in [
             ("SUCCEED", {}, "succeeded"),

@@ -303,10 +303,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renamed_permission_accepts_both_names() {
-        for name in ["allow_denied_networks", "reach"] {
-            assert_eq!(parse_permission(name), Ok(Right::Reach));
-        }
+    fn the_permission_for_denied_networks_has_the_name_of_its_flag() {
+        assert_eq!(parse_permission("allow_denied_networks"), Ok(Right::Reach));
     }
 
     #[test]

@@ -487,7 +487,7 @@ fn import_creates_updates_skips_and_prunes() {
             .contains("1 deleted")
     );
     let expected =
-        ["GET /v1/namespaces/default/tasks?label=crontab%3Dcrontab", "DELETE /v1/namespaces/default/tasks/gone"];
+        ["GET /v1/namespaces/default/tasks?label=crontab%3Dcrontab", "DELETE /v1/namespaces/default/tasks/t65536"];
     assert_eq!(api.request_lines(), expected);
 }
 

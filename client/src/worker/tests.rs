@@ -82,7 +82,7 @@ impl Node {
         let client = Client::in_process(tower::service_fn(move |request: Request<Full<Bytes>>| {
             let calls = match request.uri().path().rsplit('/').next() {
                 Some("claims") => claim.clone(),
-                Some("beats") => heartbeat.clone(),
+                Some("heartbeats") => heartbeat.clone(),
                 _ => completion.clone(),
             };
             async move {

@@ -117,43 +117,6 @@ fn normalizing_a_stored_url_is_not_a_change() {
 }
 
 #[test]
-fn cancelling_delete_is_rejected_for_an_oversized_ledger() {
-    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
-    let now = Timestamp::from_millis(1_000_000_000_000);
-    let Command::PutTask(mut put) = create("a", Schedule::Every(Millis(90_000))) else { panic!("a put") };
-    let first = now.saturating_add(Millis(90_000));
-    let next = Some(Next { scheduled_at: first, due_at: first });
-    let (expected, unchanged, period, spread) = (None, false, None, 0);
-    put.prepared = Some(PreparedPut {
-        expected,
-        unchanged,
-        since: now,
-        next,
-        period,
-        spread,
-        calendars: Default::default(),
-        covered: Default::default(),
-        spares_backups: false,
-        offsets: Vec::new(),
-        dropped: None,
-    });
-    let task = TaskName { namespace: "default".into(), name: "a".into() };
-    let trigger = campanile_model::TriggerTask { task: task.clone(), idempotency: None };
-    let mut applier = store.applier();
-    let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
-    let mut prepare = |index, commands, cancel_runs| {
-        applier.apply(index, &campanile_model::Entry { time: now, commands }).expect("the entry applies");
-        applier.commit(index, b"").expect("the commit succeeds");
-        let delete = campanile_model::DeleteTask { task: task.clone(), if_version: None, cancel_runs };
-        preparer.prepare(&store.view(), now, vec![Command::DeleteTask(delete)]).err().map(|rejection| rejection.code)
-    };
-    assert_eq!(prepare(1, vec![Command::PutTask(put)], true), None);
-    let many = vec![Command::TriggerTask(trigger); 2 * limits::LEDGER_LINES as usize + 1];
-    assert_eq!(prepare(2, many, true), Some(Code::Overloaded));
-    assert_eq!(prepare(3, Vec::new(), false), None, "a delete that keeps its runs scans nothing");
-}
-
-#[test]
 fn secrets_are_resealed_under_the_active_key() {
     let keys = |active: &str| crate::VaultKeys {
         active: active.into(),

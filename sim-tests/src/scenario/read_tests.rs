@@ -18,7 +18,7 @@ fn errors_give_their_position_and_cause() {
     for (text, position, expected) in [
         ("nodes = 3\nsapn = \"60s\"\n".into(), "2:1", "did you mean `span`?"),
         (format!("time_scale = \"coarse\"\nfinal_phase = true\n{TASK}"), "2:1", "`final_phase` cannot be combined"),
-        (format!("{TASK}[bounds]\nroom_effects = 1\n"), "5:1", "1 is less than 2"),
+        (format!("{TASK}[bounds]\nwaiter_effects = 1\n"), "5:1", "1 is less than 2"),
         ("nodes = [".into(), "1:10", ""),
         (format!("nodes = 8\n{TASK}"), "1:1", "`nodes` is 8; use 1 to 7"),
         (format!("nodes = 0\n{TASK}"), "1:9", "`nodes` is 0; use 1 to 7"),

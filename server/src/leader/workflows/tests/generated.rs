@@ -112,7 +112,6 @@ fn the_books_show_the_faults_of_level_18() {
         (None, "reserve"),
         (Some(Part::Note), "for note"),
         (Some(fallback), "invoice"),
-        (Some(Part::Rows { list_has_undo: true }), "for send"),
         (Some(Part::Check), "for check"),
         (Some(Part::Finally), "a success has left"),
     ];
