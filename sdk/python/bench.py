@@ -32,7 +32,7 @@ sys.path += [str(ROOT / "sdk/python/src"), str(ROOT / "tests")]
 
 from campanile import AsyncClient, Client, Job, Worker  # noqa: E402
 
-harness = importlib.import_module("harness")
+harness = importlib.import_module("support.harness")
 
 DRAMATIQ = "dramatiq[redis]==2.2.1"
 CELERY = "celery[redis]==5.7.0"

@@ -20,6 +20,7 @@ from typing import Any
 
 # It also puts the SDK on the path.
 from bench import cluster, harness, in_turns
+
 from campanile import App, Job
 
 Start = Callable[[int, int], list[Any]]

@@ -60,6 +60,16 @@ TIME_FIELDS_HEAD = f'''"""Where requests have times and durations.
 # them. `*` stands for every key of a map.
 TIME_FIELDS: dict[str, dict[str, str]] = '''
 
+RESEND_HEAD = f'''"""Which operations may be sent again after a lost answer.
+
+{NOTICE}
+"""
+
+from typing import Literal
+
+# Each operation's `x-resend`.
+RESEND: dict[str, Literal["read", "always", "with_key", "by_id", "never"]] = '''
+
 
 def pascal_case(name: str) -> str:
     return "".join(word[:1].upper() + word[1:] for word in re.split(r"[\W_]+", name))
@@ -354,6 +364,7 @@ def generate(document: Schema) -> dict[str, str]:
         types.component(key)
     files = {"_operations.py": operations_module(types, document["paths"]), "types.py": types.module()}
     files["_time_fields.py"] = TimeFields(schemas).module(operations)
+    files["_resend.py"] = RESEND_HEAD + repr(dict(sorted((one["operationId"], one["x-resend"]) for one in operations)))
     return {name: tidy(text, name) for name, text in files.items()}
 
 

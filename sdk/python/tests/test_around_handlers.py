@@ -5,9 +5,7 @@ import contextlib
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
-from unittest import mock
 
-from campanile import UnreadablePayload
 from sdk_support import Case, problem
 from support.harness import DEADLINE_SECONDS, wait_for
 
@@ -75,17 +73,6 @@ class AroundHandlers(Case):
             self.ended(run)
         self.assertEqual("".join(order), "babbabaa")
         self.assertRaisesRegex(ValueError, "not one of the worker's queues", self.worker, weights={"b": 1})
-
-    def test_an_old_node_gets_an_unreadable_payload_as_a_failure_with_its_stack(self):
-        url, requests = self.proxy(
-            lambda _, body, forward: problem(400, "unknown_field", False) if "'unreadable'" in str(body) else forward()
-        )
-        runs, worker = [self.submit() for _ in range(4)], self.worker(url)
-        worker.default(mock.Mock(side_effect=UnreadablePayload("no such channel")))
-        self.start(worker)
-        for run in runs:
-            self.assertIn("no such channel", self.ended(run, "failed")["stack"])
-        self.assertEqual(str([body for _, body in requests if "'failure'" not in str(body)]).count("'unreadable'"), 1)
 
     def test_a_timeout_is_named(self):
         worker = self.worker()

@@ -35,7 +35,7 @@ class Calls(Case):
     def test_the_generated_files_are_current(self):
         document = json.dumps(self.node.get("/v1/openapi.json"))
         subprocess.run([sys.executable, SDK / "generate.py", self.directory], input=document, text=True, check=True)
-        for name in ("types.py", "_operations.py", "_time_fields.py"):
+        for name in ("types.py", "_operations.py", "_resend.py", "_time_fields.py"):
             is_current = (self.directory / name).read_text() == (SDK / "src/campanile" / name).read_text()
             self.assertTrue(is_current, f"{name} is out of date: run `make generate`")
 
@@ -99,6 +99,10 @@ class Calls(Case):
         self.assertEqual(error.status, error.problem["status"])
         self.assertIn(error.detail, str(error))
 
+    def test_an_unknown_field_says_to_upgrade_the_nodes(self):
+        with self.assertRaisesRegex(ApiError, "^unknown_field.*an SDK needs nodes of its own release"):
+            self.client.put_task("a", {"novelty": 1}, queue="q")
+
     def test_invalid_arguments_are_rejected_before_any_request(self):
         for endpoints in (
             "",
@@ -161,14 +165,12 @@ class Calls(Case):
         self.assertEqual((task["name"], task["state"], task["extra"]), ("a", "new", 1))
 
     def test_times_and_durations_may_be_native_and_finer_than_a_millisecond(self):
-        url, requests = self.proxy()
-        client = self.connect(url)
+        client = self.client
         at = datetime(2099, 1, 1, 2, 0, 0, 123456, timezone(timedelta(hours=1)))
         payload = {"at": at.isoformat(), "delay": 60}
         for name, value in (("native", at), ("text", at.isoformat())):
             written = client.put_task(name, queue="q", at=value, payload=payload, labels={"at": at.isoformat()})
             self.assertEqual(written["next"]["due_at"], "2099-01-01T01:00:00.123Z")
-            self.assertNotIn("123456", requests[-1][1]["schedules"][0]["at"], "an older node would refuse it")
             self.assertEqual(
                 [client.get_task(name)[field]["at"] for field in ("payload", "labels")], [at.isoformat()] * 2
             )
@@ -335,8 +337,17 @@ class Failover(Case):
         self.assertEqual(self.connect([url, self.endpoint]).put_task("b", queue="q")["change"], "unchanged")
         with self.assertRaises(OutcomeUnknownError):
             self.connect([url, self.endpoint]).put_task("c", queue="q", if_none_match="*")
-        with self.assertRaises(OutcomeUnknownError):
-            self.connect([url, self.endpoint]).delete_task("b")
+
+    def test_a_deletion_whose_response_is_lost_is_repeated_only_by_id(self):
+        lossy, requests = self.proxy(lambda path, body, forward: DROP)
+        task = self.client.put_task("a", queue="q")
+        # The last two only look like ids.
+        for name in ("a", "t01", f"t{2**64}"):
+            requests.clear()
+            self.assertRaises(OutcomeUnknownError, self.connect([lossy, self.endpoint]).delete_task, name)
+            self.assertEqual(len(requests), 1)
+        deleted = self.connect([lossy, self.endpoint]).delete_task(task["id"], if_match='"1"')
+        self.assertEqual(deleted["change"], "deleted")
 
     def test_every_write_that_takes_a_key_gets_one(self):
         url, _ = self.proxy(lambda path, body, forward: forward() and DROP)

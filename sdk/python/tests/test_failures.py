@@ -1,4 +1,4 @@
-"""What a failure says about its work, and what a node gets that does not know the field `failure`."""
+"""What a failure says about its work."""
 
 from unittest import mock
 
@@ -34,25 +34,25 @@ def completions(body):
 
 
 class Failures(Case):
-    def newer_node(self):
-        """Returns a proxy that takes `failure` and refuses every step, and the failures that it has got, by run."""
+    def recording_proxy(self):
+        """Returns a proxy that refuses every step, and the failures that it has got, by run."""
         reports = {}
 
         def rule(path, body, forward):
             if path.endswith("/steps"):
                 return problem(403, "forbidden", retryable=False)
             for item in completions(body or {}):
-                reports[item["run"]] = (item.pop("failure", None), item.get("retry"))
-            return forward(body=body)
+                reports[item["run"]] = (item.get("failure"), item.get("retry"))
+            return forward()
 
         return self.proxy(rule)[0], reports
 
-    def older_node(self, *unknown, code="unknown_field"):
-        """Returns a proxy that rejects the completions with these names or values, and its requests."""
+    def rejecting_proxy(self, field):
+        """Returns a proxy that rejects the completions with this field, and its requests."""
 
         def rule(path, body, forward):
-            is_rejected = any(repr(name) in str(completions(body or {})) for name in unknown)
-            return problem(400, code, retryable=False) if is_rejected else forward()
+            is_rejected = any(field in item for item in completions(body or {}))
+            return problem(400, "limit_exceeded", retryable=False) if is_rejected else forward()
 
         return self.proxy(rule)
 
@@ -62,7 +62,7 @@ class Failures(Case):
         wait_for("the tasks", lambda: len(self.client.list_tasks()["items"]) == 4)
 
     def check_kinds(self, cases, middleware=None):
-        endpoint, reports = self.newer_node()
+        endpoint, reports = self.recording_proxy()
         worker = self.worker(endpoint)
         if middleware:
             worker.around_job(middleware)
@@ -95,15 +95,24 @@ class Failures(Case):
         self.check_kinds({"before": (str, "refused"), "after": (str, "unknown")}, fail)
 
     def test_a_rejected_output_is_unknown(self):
-        endpoint, requests = self.older_node("output", code="limit_exceeded")
+        endpoint, requests = self.rejecting_proxy("output")
         worker = self.worker(endpoint)
         worker.default(str)
         self.start(worker)
         self.ended(self.submit(), "failed")
         self.assertIn("'failure': 'unknown'", str(requests))
 
+    def test_a_rejected_failure_loses_its_stack_and_keeps_its_kind(self):
+        endpoint, requests = self.rejecting_proxy("stack")
+        worker = self.worker(endpoint)
+        worker.default(mock.Mock(side_effect=PermanentError("no")))
+        self.start(worker)
+        self.assertEqual(self.ended(self.submit(), "failed")["attempts"][0]["error"], "no")
+        sent = [("stack" in item, item["failure"]) for _, body in requests for item in completions(body)]
+        self.assertEqual(sent, [(True, "error"), (False, "error")])
+
     def test_a_process_that_died_or_timed_out_is_unknown(self):
-        endpoint, reports = self.newer_node()
+        endpoint, reports = self.recording_proxy()
         self.start_pool(endpoint)
         for task, retry in (("die", "auto"), ("hang", "timed_out")):
             run = self.client.trigger(task)["run"]
@@ -116,45 +125,3 @@ class Failures(Case):
             self.assertIn("killed by SIGKILL", run["attempts"][0]["error"])
             self.assertTrue(run.get("in_doubt"), run)
         self.assertRaises(ApiError, self.client.retry_run, run["id"])
-
-    def test_older_nodes_get_a_dead_process_as_a_timeout_if_they_know_that(self):
-        def rule(path, body, forward):
-            if any("failure" in item for item in completions(body or {})):
-                return problem(400, "unknown_field", retryable=False)
-            return refusals.pop() if refusals and "timed_out" in str(body) else forward()
-
-        refusals = [problem(400, "invalid_field", retryable=False)]
-        self.start_pool(self.proxy(rule)[0])
-        for state in ("failed", "timed_out"):
-            self.assertIn("killed by SIGKILL", str(self.ended(self.client.trigger("die")["run"], state)))
-
-    def test_a_claim_that_is_rejected_for_the_field_loses_only_that(self):
-        endpoint, requests = self.older_node("failure")
-        self.client.put_task("job", queue="q", retry=ONCE)
-        runs = self.client.trigger_many("job", [{"payload": n} for n in range(10)])
-        worker = self.worker(endpoint, concurrency=1)
-        worker.task("function", durable=True)(str)
-
-        @worker.task("job")
-        def handle(job):
-            if job.payload > 3:
-                raise UnreadablePayload("a newer format")
-
-        self.start(worker)
-        for run in runs[4:]:
-            self.assertIn("a newer format", self.ended(run["run"], "failed")["stack"])
-        [rejected] = [body for _, body in requests if "'failure'" in str(body)]
-        self.assertIn("completions", rejected)
-        self.assertTrue(all("durable" in body for path, body in requests if path.endswith("/claims")))
-        later = [body for _, body in requests if "'unreadable'" in str(body) and body is not rejected]
-        self.assertTrue(any("confirm" in body for body in later))
-
-    @mock.patch("campanile._completion_sender.OLD_CLUSTER_SECONDS", 1)
-    def test_the_field_is_tried_again_after_a_time(self):
-        endpoint, requests = self.older_node("failure")
-        worker = self.worker(endpoint)
-        worker.default(mock.Mock(side_effect=PermanentError))
-        self.start(worker)
-        self.ended(self.submit(), "failed")
-        requests.clear()
-        wait_for("the field", lambda: self.ended(self.submit(), "failed") and "'failure'" in str(requests))

@@ -81,7 +81,7 @@ class ProxyCase(Case):
         return self.proxy(lambda path, body, forward: forward() and DROP)
 
     def finish_after_a_heartbeat(self, run_id):
-        wait_for("a heartbeat through the proxy", lambda: "beats" in self.log.read_text())
+        wait_for("a heartbeat through the proxy", lambda: "heartbeats" in self.log.read_text())
         (self.directory / "go").touch()
         self.ended(run_id)
 

@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 from campanile import App, AsyncClient, Job, PermanentError, Release, RetryLater, Worker, trace_context
-from sdk_support import SDK, Case, guide_example, problem, wait
+from sdk_support import SDK, Case, guide_example, wait
 from support.harness import DEADLINE_SECONDS, wait_for
 
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
@@ -113,27 +113,6 @@ class Handlers(Case):
         self.assertEqual(self.ended(self.submit("known"))["output"], "old")
         self.start(new)
         self.assertEqual(self.ended(run)["output"], 1)
-
-    def test_the_worker_leaves_out_the_fields_that_an_older_node_rejects(self):
-        def rule(path, body, forward):
-            if "handlers" in body:
-                return problem(400, "unknown_field", retryable=False)
-            if any(item.keys() & {"stack", "unhandled"} for item in body.get("runs", ())):
-                return 200, {
-                    "runs": [{"run": item["run"], "status": 400, "code": "unknown_field"} for item in body["runs"]]
-                }
-            return forward()
-
-        url, _ = self.proxy(rule)
-        self.serve(mock.Mock(side_effect=PermanentError("no")), endpoints=url, queues=["default"])
-        self.assertEqual(self.ended(self.submit(queue="default"), "failed")["attempts"][0]["error"], "no")
-        worker = self.worker(url)
-        worker.task("known")(lambda job: None)
-        self.start(worker)
-        run = self.submit("new", delivery="at_most_once", retry={"max_attempts": 1})
-        wait_for("the release", lambda: self.client.why(run)["why"] == "retrying")
-        self.assertEqual(self.client.get_run(run)["attempts"], [])
-        self.ended(self.submit("known"))
 
     def test_no_job_sees_the_context_variables_of_another(self):
         tenant, worker = contextvars.ContextVar("tenant", default=None), self.worker()

@@ -9,7 +9,6 @@ from campanile import ApiError, AsyncClient, BatchError, OutcomeUnknownError, Pe
 from campanile._sender import LONG_POLLS
 from campanile._times import seconds
 from sdk_support import DROP, Case, problem
-from support.harness import wait_for
 
 
 class Jobs(Case):
@@ -62,15 +61,6 @@ class Jobs(Case):
         self.assertEqual(second, first)
         self.assertRaises(ApiError, self.client.trigger, "job", idempotency_ttl=timedelta(days=31))
 
-    def test_waiting_polls_a_node_that_cannot_wait(self):
-        url, requests = self.proxy(
-            lambda path, body, forward: problem(400, "unknown_field") if "wait" in path else forward()
-        )
-        run = self.client.trigger("job")["run"]
-        self.serve(lambda job: wait_for("two polls", lambda: len(requests) >= 3))
-        self.assertEqual(self.connect(url).wait_for_run(run)["state"], "succeeded")
-        self.assertEqual(sum("wait" in path for path, _ in requests), 1)
-
     def test_many_waiting_callers_hold_up_no_other(self):
         never = self.client.trigger("job", delay="1d")["run"]
         self.serve(lambda job: "done")
@@ -113,12 +103,8 @@ class Jobs(Case):
         self.assertEqual((error.results[1:4], list(error.errors), error.code), (first, [0], "idempotency_mismatch"))
         self.assertEqual((self.payloads(error.results[4:]), self.count()), (["c"], 4))
 
-    def test_content_keys_are_left_out_for_a_node_that_refuses_them(self):
-        def rule(path, body, forward):
-            refusal = {"line": 1, "status": 400, "error": problem(400, "unknown_field")[1]}
-            return (200, [refusal] * len(body)) if "content_key" in body[0] else forward()
-
-        url, requests = self.proxy(rule)
+    def test_only_a_callers_key_gives_content_keys(self):
+        url, requests = self.proxy()
         client, jobs = self.connect(url), [{"payload": {"b": 1, "a": 2}}, {"payload": {"a": 2, "b": 1}}]
         stored = client.trigger_many("job", jobs, idempotency_key="k")
         self.assertEqual(client.trigger_many("job", jobs, idempotency_key="k"), stored)
@@ -127,7 +113,7 @@ class Jobs(Case):
         prefix, digest = (hashlib.sha256(text).hexdigest()[:32] for text in (b"k", b'{"payload":{"a":2,"b":1}}'))
         keys = [(line["key"], line["content_key"]) for line in requests[0][1]]
         self.assertEqual(keys, [(f"{prefix}-{n}", f"{prefix}-{digest}-{n}") for n in (0, 1)])
-        self.assertEqual(["content_key" in body[0] for _, body in requests], [True, False, True, False, False, False])
+        self.assertEqual(["content_key" in body[0] for _, body in requests], [True, True, False, False])
 
     @mock.patch("campanile._waiting.LONGEST_PAUSE", 0.001)
     def test_a_wait_outlasts_an_outage_and_shortens_its_polls(self):

@@ -364,10 +364,6 @@ class Leases(Case):
     def test_a_claim_with_completions_may_lose_its_response(self):
         self.work_off_a_backlog(lambda forward: (502, forward(), {"retry-after": "3600"}))
 
-    def test_an_older_node_gets_completions_in_a_claim_once_with_confirm_and_once_without(self):
-        requests = self.work_off_a_backlog(lambda forward: problem(400, "unknown_field", retryable=False))
-        self.assertEqual(["confirm" in body for _, body in requests if "completions" in body], [True, False])
-
     def test_a_confirmed_run_with_little_of_its_lease_left_waits_for_a_heartbeat(self):
         def shorten(forward):
             status, claimed = forward()
@@ -393,14 +389,6 @@ class Leases(Case):
         _, second = self.client.trigger_many("job", [{}, {}])
         thread.join(DEADLINE_SECONDS)
         self.assertEqual((thread.is_alive(), self.client.get_run(second["run"])["state"]), (False, "pending"))
-
-    def test_heartbeats_use_the_only_route_that_an_older_node_has(self):
-        url, requests = self.proxy(
-            lambda path, body, forward: problem(404, "not_found", False) if path.endswith("heartbeats") else forward()
-        )
-        self.serve(lambda job: job.save_checkpoint(1), url)
-        self.ended(self.submit())
-        self.assertEqual(count(requests, "heartbeats"), 1)
 
     def test_the_worker_waits_for_its_queues(self):
         url, requests = self.proxy()

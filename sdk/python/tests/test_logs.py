@@ -195,7 +195,7 @@ class Logs(Case):
             job.log("dropped")
 
         endpoint, requests = self.proxy(
-            lambda path, _, forward: DROP if path.endswith("beats") and started.is_set() else forward()
+            lambda path, _, forward: DROP if path.endswith("heartbeats") and started.is_set() else forward()
         )
         started, taken_over = self.gate(), self.gate()
         with self.assertLogs("campanile") as logged:
@@ -250,22 +250,6 @@ class Logs(Case):
         lost, kept = (self.ended(self.submit())["id"] for _ in range(2))
         wait_for("the second log", lambda: self.text(kept))
         self.assertEqual(self.text(lost), "")
-
-    def test_a_released_node_gets_one_log_request_and_failures_without_a_tail(self):
-        def released(path, body, forward):
-            if path.endswith("/logs"):
-                return forward(path + "-unknown")
-            if path.endswith("/completions") and "output_tail" in body["runs"][0]:
-                return 200, {"runs": [{"run": body["runs"][0]["run"], **problem(400, "unknown_field")[1]}]}
-            return forward()
-
-        endpoint, requests = self.proxy(released)
-        with self.assertLogs("campanile") as logged:
-            self.work(lambda job: job.log("line") or 1 / 0, endpoint)
-            run = self.ended(self.submit(), "failed")
-        self.assertEqual([attempt["error"] for attempt in run["attempts"]], ["ZeroDivisionError: division by zero"] * 3)
-        self.assertEqual(sum(path.endswith("/logs") for path, _ in requests), 1)
-        self.assertEqual(sum("too old" in line for line in logged.output), 1)
 
     def test_a_fake_job_takes_lines(self):
         self.assertEqual(call(lambda job: job.log("line") or 7, job=FakeJob()), 7)

@@ -105,7 +105,6 @@ class Sharing(Case):
     def test_large_jobs_of_several_tasks_share_a_request_unless_that_is_refused(self):
         self.client.put_task("a/b", queue="q")
         names = ["job", "a/b"] * 3
-        error = problem(400, "unknown_field", retryable=False)[1]
 
         async def main(client):
             for _ in range(2):
@@ -113,14 +112,13 @@ class Sharing(Case):
                 self.assertEqual([self.client.get_run(job["run"])["task"] for job in jobs], names)
 
         for refusal, expected in (
-            ((200, [{"line": n + 1, "status": 400, "error": error} for n in range(5)]), [5, 2, 2]),
             ((403, b"no"), [5, 2, 2]),
             (None, [5, 5]),
         ):
             url, requests = self.proxy(lambda path, _, forward, no=refusal: no if no and "/-/" in path else forward())
             self.with_client(url, main)
             self.assertEqual(list(map(len, batches(requests))), expected)
-        self.assertEqual(len(self.stored()), 18)
+        self.assertEqual(len(self.stored()), 12)
 
     def test_a_bad_or_huge_job_fails_alone(self):
         bad = [{"priority": 101, "idempotency_key": "k"}, "x" * 300_000, "x" * 2_000_000, {"idempotency_key": "a\nb"}]
@@ -173,8 +171,8 @@ class Sharing(Case):
         self.gather(self.endpoint, 0, 1, 2, token=lambda: next(tokens, self.node.token))
         self.assertEqual(self.stored(), [0, 1, 2])
 
-    def test_a_node_without_batches_is_asked_once(self):
-        url, requests = self.proxy(for_batches(lambda _: problem(404, "not_found", retryable=False)))
+    def test_a_proxy_without_the_batch_route_is_asked_once(self):
+        url, requests = self.proxy(for_batches(lambda _: (404, b"no")))
 
         async def main(client):
             for start in (0, 3):

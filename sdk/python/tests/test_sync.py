@@ -71,13 +71,6 @@ class Sync(Case):
         self.start(app.worker())
         self.ended(run)
 
-    def test_a_node_that_cannot_move_runs(self):
-        self.app(queue="before", mail={}).sync()
-        self.client.trigger("mail")
-        self.assertRegex(self.logged(self.app(mail={}), dry_run=True)[1], "before.*move=True")
-        url, _ = self.proxy(lambda path, body, forward: (404, b"") if ":move" in path else forward())
-        self.assertRegex(self.logged(self.app(endpoint=url, mail={}), move=True)[1], "before.*cannot move")
-
     def test_tasks_that_left_the_code_are_reported(self):
         self.app(old=CRON).sync()
         self.app(None, near={}, far={"queue": "far"}).sync()
@@ -160,18 +153,28 @@ class Sync(Case):
         self.assertIn("created paused", self.logged(self.app(x={**once, "former_names": ["a"]}))[1])
         self.assertEqual(self.tasks("state")["x"], "paused")
 
-    def test_lost_answers_of_an_old_node_hide_nothing(self):
+    def test_lost_answers_hide_nothing(self):
         def rule(path, body, forward):
             status, answer = forward()
-            answer.pop("warnings", None)
-            is_deleted = path.endswith("/gone") and status == 200 and "gone" not in self.tasks("state")
-            return DROP if is_deleted or (body and answer.get("change") in ("created", "updated")) else (status, answer)
+            return DROP if answer.get("change") in ("created", "updated", "deleted") else (status, answer)
 
         self.app(queue="before", mail={}, gone={}).sync()
         self.client.trigger("mail")
         changes, warnings = self.logged(self.app(endpoint=self.proxy(rule)[0], mail={}, new={}), removed="prune")
         self.assertEqual(changes, {"mail": "updated", "new": "created"})
-        self.assertRegex(warnings, "^.*'mail'.*old queue 'before'.*\n.*'gone'.*deletes it$")
+        self.assertRegex(warnings, "^.*'mail'.*old queue .before..*\n.*'gone'.*deletes it$")
+
+    def test_a_prune_whose_answer_is_lost_spares_a_new_task_of_that_name(self):
+        def rule(path, body, forward):
+            status, answer = forward()
+            if answer.get("change") != "deleted":
+                return status, answer
+            self.app(gone={}).sync()
+            return DROP
+
+        self.app(gone={}).sync()
+        self.app(endpoint=self.proxy(rule)[0], new={}).sync(removed="prune")
+        self.assertEqual(self.tasks("state"), {"gone": "active", "new": "active"})
 
     def test_a_worker_leaves_another_apps_runs(self):
         def rule(path, body, forward):

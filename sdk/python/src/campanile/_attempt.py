@@ -44,15 +44,9 @@ class Completion(NamedTuple):
     result: str
     fields: dict[str, bytes] = {}  # noqa: RUF012
     """The other members of its item, each as JSON."""
-    has_died: bool = False
-    """The handler's process has died."""
 
     def encode(self) -> bytes:
-        fields = self.fields
-        if self.has_died and "failure" not in fields:
-            # An older cluster leaves the work in doubt only after a timeout.
-            fields = {**fields, "retry": b'"timed_out"'}
-        members = [b',"%b":%b' % (name.encode(), value) for name, value in fields.items()]
+        members = [b',"%b":%b' % (name.encode(), value) for name, value in self.fields.items()]
         return b',"result":"%b"%b' % (self.result.encode(), b"".join(members))
 
     def to_json(self) -> list[Any]:
@@ -73,10 +67,12 @@ class Attempt:
     log: LogBuffer | None = None
     """Made for the first line."""
     has_timed_out = False
+    may_be_carried = True
+    """False once its completion was refused. Each claim that carried it again would take another run for its slot."""
     failure: Failure = "refused"
     """What a failure would say now. It is not kept in the error, which middleware may replace."""
     failed_with: Completion | None = None
-    """The failure as it first was. An older cluster gets less of it."""
+    """The failure as it first was. If its body is rejected, the cluster gets less of it."""
     error: BaseException | None = None
     """What the handler has raised in this process, unless it was asked to stop."""
     context: Context | None = None

@@ -2,6 +2,7 @@
 
 import functools
 import os
+import re
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -11,23 +12,19 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from ._encode import encode_json, plain
+from ._resend import RESEND
 from ._times import Duration, convert_times, seconds
 
 JSON = "application/json"
 NDJSON = "application/x-ndjson"
 APP_HEADER = "campanile-app"
 
-_READING_POSTS = {"preview", "preview_backfill", "plan_retry"}
-_IDEMPOTENT_POSTS = {
-    *("beat", "complete", "send_events", "signal_step", "reject_step", "cancel_backfill", "resume_cluster"),
-    *("append_logs", "store_steps"),
-    *("pause_task", "resume_task", "pause_run", "resume_run", "pause_worker", "drain_worker", "resume_worker"),
-}
 _SLOW_OPERATIONS = {"add_node", "remove_node", "transfer_leader", "read_dump", "delete_namespace"}
 _SLOW_SECONDS = 60.0
 _SECONDS_PER_LINE = 0.002
 _BATCHES = {"create_batch", "trigger_batch", "send_events"}
 _TRACE_HEADERS = ("traceparent", "tracestate")
+_TASK_ID = re.compile(r"t(0|[1-9][0-9]{0,19})")
 
 _trace: ContextVar[tuple[str | None, str | None]] = ContextVar("campanile_trace", default=(None, None))
 
@@ -105,15 +102,8 @@ def build_call(
     if body is not None:
         sent.setdefault("content-type", media_type)
 
-    is_read = method == "GET" or operation in _READING_POSTS
-    # The repeat of a conditional write that succeeded would report a conflict.
-    is_conditional = "if-match" in sent or "if-none-match" in sent
-    is_repeatable = (
-        is_read
-        or bool(sent.get("idempotency-key"))
-        or (operation == "claim" and bool(fields.get("claim_id")))
-        or ((method == "PUT" or operation in _IDEMPOTENT_POSTS) and not is_conditional)
-    )
+    is_read = RESEND[operation] == "read"
+    is_repeatable = _is_repeatable(operation, segments, sent, fields)
     content = _encode_body(operation, body, media_type)
     reports_refusals = operation in _BATCHES and parameters.get("mode") != "dry_run"
     call = Call(method, target, sent, content, is_read, is_repeatable, expects, reports_refusals)
@@ -161,6 +151,28 @@ def key_text(key: object) -> str:
         if isinstance(text := plain(key), str) or type(text) is int:
             return str(text)
     raise TypeError(f"an idempotency key must be text, an integer or a UUID, got a {type(key).__name__}")
+
+
+def _is_repeatable(
+    operation: str, segments: tuple[object, ...], headers: Mapping[str, str], fields: Mapping[str, Any]
+) -> bool:
+    match RESEND[operation]:
+        case "read":
+            return True
+        case "always":
+            # The repeat of a conditional write that succeeded would report a conflict.
+            return "if-match" not in headers and "if-none-match" not in headers
+        case "with_key":
+            return bool(fields.get("claim_id") if operation == "claim" else headers.get("idempotency-key"))
+        case "by_id":
+            return _is_task_id(str(segments[-1]))
+        case "never":
+            return False
+
+
+def _is_task_id(name: str) -> bool:
+    """A larger number is a valid name."""
+    return bool(_TASK_ID.fullmatch(name)) and int(name[1:]) < 2**64
 
 
 def _gets_default_key(operation: str, fields: Mapping[str, Any]) -> bool:

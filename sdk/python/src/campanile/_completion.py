@@ -1,4 +1,4 @@
-"""The completion that each outcome of a handler becomes, and what an older cluster gets instead."""
+"""The completion that each outcome of a handler becomes."""
 
 import traceback
 from pathlib import Path
@@ -11,16 +11,11 @@ ERROR_CHARACTERS = 1000
 """At most 4 KiB in UTF-8."""
 STACK_BYTES = 16_000
 _PACKAGE = Path(__file__).parent
-
-DETAILS = ("stack", "output_tail", "unhandled")
-NEWER_THAN_CARRYING = (("failure",), ("unreadable",))
-"""A cluster may reject these although it takes completions in a claim."""
-NEWER_FIELDS = (*NEWER_THAN_CARRYING, DETAILS)
-"""The fields that each release has added, the newest first. A cluster that rejects some may know all older ones."""
+_DETAILS = ("stack", "output_tail")
 
 
 def release(delay: float) -> Completion:
-    return RELEASE.adding(delay=duration(delay))
+    return RELEASE.adding(retry=duration(delay))
 
 
 SUCCEED = Completion("succeed")
@@ -61,21 +56,12 @@ def failure_completion(failure: Failure, message: str, retry: str) -> Completion
     return Completion("fail").adding(failure=failure, error=shorten(message), retry=retry)
 
 
-def without_fields(completion: Completion, names: tuple[str, ...]) -> Completion:
-    if "unhandled" in names and "unhandled" in completion.fields:
-        return release(5)
-    return completion._replace(fields={name: value for name, value in completion.fields.items() if name not in names})
-
-
 def replace_rejected(completion: Completion, reason: str | None) -> Completion | None:
     """Returns what to send instead of a completion whose contents the cluster has rejected, if anything."""
     if completion.result == "succeed":
         return failure_completion("unknown", f"the output was rejected: {reason}", "never")
-    for names in reversed(NEWER_FIELDS):
-        if completion.fields.keys() & names:
-            return without_fields(completion, names)
-    # The oldest nodes do not know `timed_out`.
-    return completion._replace(has_died=False) if completion.has_died else None
+    kept = {name: value for name, value in completion.fields.items() if name not in _DETAILS}
+    return Completion(completion.result, kept) if kept != completion.fields else None
 
 
 def shorten(message: str) -> str:

@@ -5,15 +5,23 @@ abandoned either, because on a slow link no request would ever finish.
 """
 
 import asyncio
-import math
 import time
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import Awaitable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ._attempt import Attempt, Completion, run_item
-from ._completion import NEWER_FIELDS, replace_rejected, without_fields
-from ._errors import REJECTED_BODY, CampanileError, is_proxys_rejection, is_refusal, probing
+from ._completion import replace_rejected
+from ._errors import (
+    REJECTED_BODY,
+    UNKNOWN_FIELD,
+    CampanileError,
+    api_error,
+    is_proxys_rejection,
+    is_refusal,
+    is_rejected_body,
+    probing,
+)
 from ._log_sender import LogSender
 from ._settings import Settings
 from .types import CompletedRun
@@ -21,9 +29,6 @@ from .types import CompletedRun
 COMPLETION_BATCH = 1000
 ATTACHED_BYTES = 512 * 1024
 """Of checkpoints or results in one request. The other half of the body limit is for the remaining fields."""
-OLD_CLUSTER = ("unknown_field", "level_too_low")
-OLD_CLUSTER_SECONDS = 300.0
-"""How long the worker leaves out the fields that an older cluster has rejected."""
 REQUEST_TIMEOUT = 10.0
 """A draining worker soon gives up on an unreachable cluster."""
 OVERTAKE_AFTER = 0.5
@@ -65,8 +70,6 @@ class CompletionSender:
         self.ready = asyncio.Event()
         self.is_healthy = False
         """A completion was accepted, and no call has failed since."""
-        self.rejected_until = dict.fromkeys(NEWER_FIELDS, -math.inf)
-        """A claim's `handlers` and `grace` count as `DETAILS`, which are as old."""
         self._batch_limit = COMPLETION_BATCH
         self.tasks: set[asyncio.Task[None]] = set()
         self._current: asyncio.Task[None] | None = None
@@ -95,14 +98,10 @@ class CompletionSender:
     def next_batch(self) -> list[Attempt]:
         """Returns as many of the attempts that can be reported as one request takes."""
         batch, budget, awaited = [], ATTACHED_BYTES, self._logs.awaited
-        now = time.monotonic()
-        rejected = [names for names, until in self.rejected_until.items() if now < until]
         for attempt in self._attempts.values():
             # The cluster rejects a checkpoint that arrives after the completion.
             if attempt.completion is None or attempt.checkpoints or attempt.is_reporting or attempt in awaited:
                 continue
-            for names in rejected:
-                attempt.completion = without_fields(attempt.completion, names)
             if (size := sum(map(len, attempt.completion.fields.values()))) <= budget:
                 budget -= size
                 batch.append(attempt)
@@ -110,31 +109,20 @@ class CompletionSender:
                     break
         return batch
 
-    def drops_newest(
-        self, code: str | None, attempts: list[Attempt], suspects: Iterable[tuple[str, ...]] = NEWER_FIELDS
-    ) -> bool:
-        """Takes the error code of these completions. Returns whether to send them again without their newest fields."""
-        if code in OLD_CLUSTER:
-            for names in suspects:
-                if any(one.completion and one.completion.fields.keys() & names for one in attempts):
-                    self.rejected_until[names] = time.monotonic() + OLD_CLUSTER_SECONDS
-                    return True
-        return False
-
     def take_answer(self, attempt: Attempt, answer: CompletedRun) -> None:
         if attempt.completion is None:
             # The answer to another copy of the completion came first.
             return
         self.is_healthy = answer["status"] == 200
-        if not self.is_healthy:
-            if self.drops_newest(answer.get("code"), [attempt]):
-                return
-            is_rejected = answer["status"] in REJECTED_BODY
-            if is_rejected and (replacement := replace_rejected(attempt.completion, answer.get("detail"))):
-                if attempt.completion.result == "succeed":
-                    attempt.failed_with = replacement
-                attempt.completion = replacement
-                return
+        if _may_pass(answer):
+            attempt.may_be_carried = False
+            return
+        is_rejected = answer["status"] in REJECTED_BODY
+        if is_rejected and (replacement := replace_rejected(attempt.completion, answer.get("detail"))):
+            if attempt.completion.result == "succeed":
+                attempt.failed_with = replacement
+            attempt.completion = replacement
+            return
         self._host.on_answer(attempt, answer)
 
     async def _send_batches(self) -> None:
@@ -157,9 +145,9 @@ class CompletionSender:
         try:
             answers = await self._post(task, batch)
         except CampanileError as error:
-            if not (unchanged := _unchanged(batch, sent)) or self.drops_newest(error.code, unchanged):
+            if not (unchanged := _unchanged(batch, sent)):
                 return
-            if error.status not in REJECTED_BODY:
+            if not is_rejected_body(error):
                 self._drop_expired(unchanged, is_refusal(error))
                 raise
             if len(batch) > 1:
@@ -167,15 +155,12 @@ class CompletionSender:
                 return
             answers = [{"status": error.status, "detail": str(error)}]
         self._batch_limit = COMPLETION_BATCH
-        forbidden = None
         for attempt, completion, answer in zip(batch, sent, answers, strict=True):
-            if answer["status"] == 403:
-                forbidden = answer
-            elif attempt.completion == completion:
+            if attempt.completion == completion:
                 self.take_answer(attempt, answer)
-        if forbidden:
+        if refused := next(filter(_may_pass, answers), None):
             self._drop_expired(batch, is_refused=True)
-            raise CampanileError(f"run {forbidden['run']}: {forbidden.get('detail')}")
+            raise CampanileError(f"run {refused['run']}: {api_error(refused, refused['status'])}")
 
     async def _post(self, task: object, batch: list[Attempt]) -> list[Any]:
         items, now = completion_items(batch), time.monotonic()
@@ -222,6 +207,11 @@ def completion_items(attempts: list[Attempt]) -> list[bytes]:
 def mark_reporting(attempts: list[Attempt], is_reporting: bool) -> None:
     for attempt in attempts:
         attempt.is_reporting = is_reporting
+
+
+def _may_pass(answer: CompletedRun) -> bool:
+    """Whether a refused completion may be accepted later: once a permission takes effect, or the node is upgraded."""
+    return answer["status"] == 403 or answer.get("code") == UNKNOWN_FIELD
 
 
 def _unchanged(batch: list[Attempt], sent: list[Completion | None]) -> list[Attempt]:

@@ -8,6 +8,8 @@ from .types import Problem
 
 REJECTED_BODY = (400, 413, 422)
 """The statuses of a request that failed because of its contents."""
+UNKNOWN_FIELD = "unknown_field"
+_UPGRADE = "if the field is spelled correctly, upgrade the nodes: an SDK needs nodes of its own release or later"
 
 
 class CampanileError(Exception):
@@ -55,9 +57,14 @@ class BatchError(CampanileError):
         return any(error.retryable for error in self.errors.values())
 
 
+def is_rejected_body(error: CampanileError) -> bool:
+    """Whether the same body would always fail. A node accepts an unknown field once it is upgraded."""
+    return error.status in REJECTED_BODY and error.code != UNKNOWN_FIELD
+
+
 def is_refusal(error: CampanileError) -> bool:
     """Whether a node has refused a worker's result. A proxy may be restarting, and a token may be replaced soon."""
-    return error.problem is not None and not error.retryable and error.status != 401
+    return error.problem is not None and not error.retryable and error.status != 401 and error.code != UNKNOWN_FIELD
 
 
 def is_proxys_rejection(error: CampanileError) -> bool:
@@ -85,4 +92,7 @@ def batch_error(results: Sequence[Any], errors: Mapping[int, CampanileError]) ->
 
 
 def api_error(problem: Any, status: int | None) -> ApiError:
-    return ApiError(f"{problem['code']}: {problem.get('detail')}", problem, status)
+    message = f"{problem['code']}: {problem.get('detail')}"
+    if problem["code"] == UNKNOWN_FIELD:
+        message += f" ({_UPGRADE})"
+    return ApiError(message, problem, status)

@@ -36,7 +36,7 @@ class Handlers:
         """The dictionary that was hashed last, and its hash."""
         self.durable: frozenset[Key] = frozenset()
         self.gets_journals = True
-        """The last claim had `durable`."""
+        """The last claim had `durable`. The first durable handler may be added while a claim waits."""
         self._warned: set[Key] = set()
         self.middleware: list[Middleware[Job]] = []
         self.app: str | None = None
@@ -94,14 +94,13 @@ class Handlers:
             self._fingerprint = handlers, hashlib.sha256(names.encode()).hexdigest()[:16]
         return self._fingerprint[1]
 
-    def claim_fields(self, node_has_functions: bool) -> dict[str, object]:
-        fingerprint = self.fingerprint()
-        if not self.durable:
-            return {"handlers": fingerprint} if fingerprint else {}
-        # Another hash, so that what it declines for an old node's sake still reaches other workers with its code.
-        return (
-            {"handlers": fingerprint, "durable": True} if node_has_functions else {"handlers": str(fingerprint)[::-1]}
-        )
+    def claim_fields(self) -> dict[str, object]:
+        fields: dict[str, object] = {}
+        if fingerprint := self.fingerprint():
+            fields["handlers"] = fingerprint
+        if self.durable:
+            fields["durable"] = True
+        return fields
 
 
 def keys_of(run: ClaimedRun) -> list[Key]:

@@ -28,7 +28,6 @@ CHUNK_LINES = 1000
 CHUNK_BYTES = 4 * 1024 * 1024
 
 _NAMESPACE = "/v1/namespaces/{}/"
-_CONTENT_KEY = b'{"content_key":"'
 _encode_sorted = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_keys=True).encode
 
 
@@ -109,8 +108,6 @@ class Jobs:
         """Sends a line again if a node could not take it just then."""
         deadline = time.monotonic() + self._settings.timeout
         for back_offs in itertools.count():
-            if not batch.has_content_keys:
-                chunk = {index: _without_content_key(line) for index, line in chunk.items()}
             call = build_call(
                 "trigger_batch",
                 "POST",
@@ -140,7 +137,7 @@ class Jobs:
             chunk = {
                 index: line
                 for (index, line), answer in zip(chunk.items(), answers, strict=True)
-                if batch.record(index, line, answer)
+                if batch.record(index, answer)
             }
             if not chunk:
                 return
@@ -169,15 +166,9 @@ class _Batch:
     def __init__(self, length: int) -> None:
         self.results: list[Any] = [None] * length
         self.errors: dict[int, CampanileError] = {}
-        self.has_content_keys = True
-        """False once an older node has refused one."""
 
-    def record(self, index: int, line: bytes, answer: Any) -> bool:
+    def record(self, index: int, answer: Any) -> bool:
         """Returns whether to send the job again."""
-        is_too_new = "error" in answer and answer["error"]["code"] in ("unknown_field", "level_too_low")
-        if is_too_new and line.startswith(_CONTENT_KEY):
-            self.has_content_keys = False
-            return True
         earlier = self.errors.pop(index, None)
         if "job" in answer:
             self.results[index] = answer["job"]
@@ -237,12 +228,8 @@ def _with_content_keys(lines: list[bytes], digests: list[str | None], prefix: st
             yield line
             continue
         digest = digests[index] or _digest(fields)
-        yield _CONTENT_KEY + f'{prefix}-{digest}-{seen[digest]}",'.encode() + line[1:]
+        yield f'{{"content_key":"{prefix}-{digest}-{seen[digest]}",'.encode() + line[1:]
         seen[digest] += 1
-
-
-def _without_content_key(line: bytes) -> bytes:
-    return b"{" + line.partition(b",")[2] if line.startswith(_CONTENT_KEY) else line
 
 
 def _chunks(lines: list[bytes]) -> Iterator[dict[int, bytes]]:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
 from ._attempt import Attempt, run_item
 from ._completion import describe, leaves, shorten
 from ._encode import encode_json
-from ._errors import REJECTED_BODY, CampanileError, is_refusal
+from ._errors import CampanileError, is_refusal, is_rejected_body
 from ._job import (
     Cancelled,
     Parked,
@@ -36,7 +36,6 @@ T = TypeVar("T")
 RETRY_DELAY = 0.25
 OVERLOADED_DELAY = 1.0
 _ANNOUNCEMENT = b'"doubt":"an attempt was lost, and may have sent it"'
-# Older clusters look for these texts in an attempt's error.
 _UNSTORED = "a step's result was not stored"
 _FOR_GOOD = "the function cannot go on"
 
@@ -356,7 +355,7 @@ class Journal:
                 return (yield Send(run_item(attempt.run, fields), len(names)))
             except CampanileError as error:
                 problem = f"{_label(names[0]) if names else 'the journal'}: {error}"
-                if error.status in REJECTED_BODY:
+                if is_rejected_body(error):
                     self._halt(StepMisuse(problem))
                 if is_refusal(error):
                     self._halt(StepError(problem))

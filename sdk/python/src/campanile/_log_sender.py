@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from ._attempt import Attempt, run_item
 from ._call import build_call
 from ._encode import encode_json
-from ._errors import REJECTED_BODY, CampanileError
+from ._errors import REJECTED_BODY, CampanileError, api_error
 from ._log import log
 from ._log_buffer import LogBuffer
 from ._sender import AsyncSender
@@ -30,8 +30,6 @@ MAX_ITEMS = 1000
 """Of attempts in one request, and of ended attempts whose lines outlast a failed request."""
 LATE_SECONDS = 60.0
 """How long after an attempt the cluster accepts its lines."""
-UNSUPPORTED_SECONDS = 300.0
-"""How long the worker drops lines after it has found a node without logs."""
 
 
 class Item(NamedTuple):
@@ -57,7 +55,6 @@ class LogSender:
         self._all_sent = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._has_failed = False
-        self._unsupported_until = -math.inf
 
     def post(self, attempt: Attempt, buffer: LogBuffer) -> None:
         """Called on a handler's thread, when its buffer is no longer empty."""
@@ -91,9 +88,7 @@ class LogSender:
             self._timer.cancel()
             self._timer = None
         try:
-            if time.monotonic() < self._unsupported_until:
-                self._drop(list(self._pending))
-            elif items := self._next_items():
+            if items := self._next_items():
                 await self._send_items(items)
             self._has_failed = False
         except Exception:
@@ -144,20 +139,15 @@ class LogSender:
         try:
             results = await self._post(b",".join(item.encoded for item in items))
         except CampanileError as error:
-            if error.code == "not_found":
-                if self._unsupported_until == -math.inf:
-                    log.warning("the logs of runs are dropped: the cluster is too old to store them")
-                self._unsupported_until = time.monotonic() + UNSUPPORTED_SECONDS
-                self._drop(list(self._pending))
-                return
             if error.status not in REJECTED_BODY:
                 raise
             # Repeating the request would hold up all other lines.
-            results = [{"code": error.code or error.status, "detail": str(error)}] * len(items)
+            for item in items:
+                _refuse(item, error)
+            return
         for item, result in zip(items, results, strict=True):
-            if code := result.get("code"):
-                item.buffer.refuse()
-                log.warning("the rest of the log of %s is dropped: %s", item.attempt, result.get("detail") or code)
+            if result.get("code"):
+                _refuse(item, api_error(result, result.get("status")))
             else:
                 item.buffer.remove(item.last_number)
 
@@ -180,8 +170,10 @@ class LogSender:
     def _drop_late_lines(self) -> None:
         ended = sorted((one for one in self._pending if one.ended_at < math.inf), key=lambda one: one.ended_at)
         late = sum(time.monotonic() >= attempt.ended_at + LATE_SECONDS for attempt in ended)
-        self._drop(ended[: max(late, len(ended) - MAX_ITEMS)])
-
-    def _drop(self, attempts: list[Attempt]) -> None:
-        for attempt in attempts:
+        for attempt in ended[: max(late, len(ended) - MAX_ITEMS)]:
             self._pending[attempt].remove(math.inf)
+
+
+def _refuse(item: Item, error: CampanileError) -> None:
+    item.buffer.refuse()
+    log.warning("the rest of the log of %s is dropped: %s", item.attempt, error)

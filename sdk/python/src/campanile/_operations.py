@@ -360,20 +360,6 @@ class Operations:
         )
         return cast("types.PageApprovalView", self._sender.send(call))
 
-    def beat(self, body: types.BeatRequest, *, headers: Mapping[str, str] | None = None) -> types.Beaten:
-        """Renews a worker's leases (heartbeat), and reports the runs that it has lost. Each run gets its own
-        result."""
-        call = build_call(
-            "beat",
-            "POST",
-            "/v1/namespaces/{}/beats",
-            self._sender.settings.namespace,
-            body=body,
-            headers=headers,
-            expects=("runs",),
-        )
-        return cast("types.Beaten", self._sender.send(call))
-
     def list_calendars(
         self,
         *,
@@ -577,6 +563,20 @@ class Operations:
             expects=("until", "total", "items"),
         )
         return cast("types.Forecast", self._sender.send(call))
+
+    def beat(self, body: types.BeatRequest, *, headers: Mapping[str, str] | None = None) -> types.Beaten:
+        """Renews a worker's leases (heartbeat), and reports the runs that it has lost. Each run gets its own
+        result."""
+        call = build_call(
+            "beat",
+            "POST",
+            "/v1/namespaces/{}/heartbeats",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
+        )
+        return cast("types.Beaten", self._sender.send(call))
 
     def list_hooks(self, *, headers: Mapping[str, str] | None = None) -> types.PageHookView:
         """Lists all hooks by name."""
@@ -2541,20 +2541,6 @@ class AsyncOperations:
         )
         return cast("types.PageApprovalView", await self._sender.send(call))
 
-    async def beat(self, body: types.BeatRequest, *, headers: Mapping[str, str] | None = None) -> types.Beaten:
-        """Renews a worker's leases (heartbeat), and reports the runs that it has lost. Each run gets its own
-        result."""
-        call = build_call(
-            "beat",
-            "POST",
-            "/v1/namespaces/{}/beats",
-            self._sender.settings.namespace,
-            body=body,
-            headers=headers,
-            expects=("runs",),
-        )
-        return cast("types.Beaten", await self._sender.send(call))
-
     async def list_calendars(
         self,
         *,
@@ -2760,6 +2746,20 @@ class AsyncOperations:
             expects=("until", "total", "items"),
         )
         return cast("types.Forecast", await self._sender.send(call))
+
+    async def beat(self, body: types.BeatRequest, *, headers: Mapping[str, str] | None = None) -> types.Beaten:
+        """Renews a worker's leases (heartbeat), and reports the runs that it has lost. Each run gets its own
+        result."""
+        call = build_call(
+            "beat",
+            "POST",
+            "/v1/namespaces/{}/heartbeats",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
+        )
+        return cast("types.Beaten", await self._sender.send(call))
 
     async def list_hooks(self, *, headers: Mapping[str, str] | None = None) -> types.PageHookView:
         """Lists all hooks by name."""

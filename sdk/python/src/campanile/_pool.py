@@ -294,7 +294,7 @@ class ProcessPool:
         if process in self.idle:
             self.idle.remove(process)
         if process.attempt:
-            died = failure_completion("unknown", f"the job's process {how}", "auto")._replace(has_died=True)
+            died = failure_completion("unknown", f"the job's process {how}", "auto")
             self._finish(process.attempt, process.completion or died)
         elif not was_expected and process.pid:
             log.warning("the idle process %d %s", process.pid, how)

@@ -38,6 +38,7 @@ HEARTBEAT_INTERVAL = 1.0
 class PoolProtocol(Protocol):
     def __init__(self, options: PoolOptions, *arguments: Any) -> None:
         super().__init__(*arguments)
+        self._claim["grace"] = GRACE
         self._executor = self._pool = ProcessPool(
             options,
             self._concurrency,
@@ -74,7 +75,8 @@ class PoolProtocol(Protocol):
             self._watch = asyncio.create_task(self._watch_cancellations())
 
     async def _watch_cancellations(self) -> None:
-        request = {**self._claim, **self._newer_fields(), "busy": "no process is free", "wait": duration(CLAIM_WAIT)}
+        request = {**self._claim, **self._handlers.claim_fields()}
+        request.update(busy="no process is free", wait=duration(CLAIM_WAIT))
         # Heartbeats report an outage.
         with suppress(CampanileError):
             while True:
@@ -87,9 +89,6 @@ class PoolProtocol(Protocol):
         if self._watch:
             self._watch.cancel()
             self._watch = None
-
-    def _newer_fields(self) -> dict[str, object]:
-        return {**super()._newer_fields(), "grace": GRACE}
 
     def _can_start(self, runs: int) -> bool:
         return runs <= len(self._pool.idle)
@@ -108,7 +107,7 @@ class PoolProtocol(Protocol):
         self._stop_watch()
         return carried
 
-    async def _claim_alone(self, request: dict[str, object], wait: float) -> Claimed | None:
+    async def _claim_alone(self, request: dict[str, object], wait: float) -> Claimed:
         self._has_open_claim = True
         try:
             return await super()._claim_alone(request, wait)
@@ -180,7 +179,7 @@ class PoolProtocol(Protocol):
 def _may_wait(run: ClaimedRun, timeout: float | None) -> bool:
     """Whether the run can afford to lose an attempt that never began. A workflow would take its step for started.
 
-    An `at_most_once` attempt is always the last. A node that does not send `times_out_in` marks no last attempt.
+    An `at_most_once` attempt is always the last.
     """
     is_far_from_deadline = timeout is not None and seconds(run.get("times_out_in") or 0) >= timeout
     return is_far_from_deadline and not run.get("last_attempt") and not run.get("workflow")

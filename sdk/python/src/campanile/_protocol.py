@@ -17,15 +17,8 @@ from typing import Any
 
 from ._attempt import SHORTEST_LEASE, Attempt, Completion, run_item
 from ._call import Call, build_call, random_key
-from ._completion import DECLINE, DETAILS, NEWER_THAN_CARRYING, RELEASE, UNHANDLED, release
-from ._completion_sender import (
-    ATTACHED_BYTES,
-    OLD_CLUSTER,
-    OLD_CLUSTER_SECONDS,
-    CompletionSender,
-    completion_items,
-    mark_reporting,
-)
+from ._completion import DECLINE, RELEASE, UNHANDLED, release
+from ._completion_sender import ATTACHED_BYTES, CompletionSender, completion_items, mark_reporting
 from ._encode import encode_json
 from ._errors import REJECTED_BODY, CampanileError
 from ._executor import Executor, Runner
@@ -121,14 +114,11 @@ class Protocol:
         """When the last claim was sent."""
         self._unanswered: dict[str, object] = {}
         """The first claim with the current id, once it is sent."""
-        self._confirms_from = self._durable_from = -math.inf
         self._is_confirming = False
         self._full_claims = 0
         self._will_carry = False
         """The next claim waits for completions to carry."""
-        self._carries_from = -math.inf
         self._refused: set[str] | None = None
-        self._heartbeat_route = "heartbeats"
         self._last_errors: dict[str, str] = {}
         self._last_unhandled: deque[str] = deque(maxlen=100)
         self._draining_since = math.inf
@@ -248,19 +238,9 @@ class Protocol:
         self._control.connected_until = time.monotonic() + CONTACT_SECONDS
         return results
 
-    async def _post_heartbeats(self, items: list[bytes], timeout: float) -> list[Any]:
-        try:
-            return await self.post_items("beat", self._heartbeat_route, items, timeout)
-        except CampanileError as error:
-            if error.code != "not_found":
-                raise
-        # The oldest nodes know only this name, and all nodes accept it.
-        self._heartbeat_route = "beats"
-        return await self.post_items("beat", self._heartbeat_route, items, timeout)
-
     async def _wait_for_slots(self) -> list[Attempt]:
         """Returns when the worker may claim, with the attempts whose completions the claim is to carry."""
-        has_backlog = self._full_claims >= BACKLOG_CLAIMS and time.monotonic() >= self._carries_from
+        has_backlog = self._full_claims >= BACKLOG_CLAIMS
         if (has_backlog or self._may_confirm()) and self._executing:
             # Otherwise the slots split into groups that take turns, each with requests of its own.
             timer = self._loop.call_later(GATHER_DELAY, self._gathered.set)
@@ -269,13 +249,13 @@ class Protocol:
         while True:
             may_claim = not self._hung.stall and self._control.drain_until is None and not self._reports.is_full
             carries = may_claim and (has_backlog or self._may_confirm())
-            carried = self._completions.next_batch() if carries else []
+            carried = [one for one in self._completions.next_batch() if one.may_be_carried] if carries else []
             if may_claim and self._free_slots(len(carried)) > 0:
                 return carried
             await self._wait(self._slot_freed, will_carry=carries and not carried)
 
     def _may_confirm(self) -> bool:
-        return self._completions.is_healthy and not self._unanswered and time.monotonic() >= self._confirms_from
+        return self._completions.is_healthy and not self._unanswered
 
     def _can_start(self, runs: int) -> bool:
         """Whether a claim for this many runs would start them all at once."""
@@ -283,17 +263,6 @@ class Protocol:
 
     def _free_slots(self, carried: int) -> int:
         return self._concurrency - len(self._attempts) + carried
-
-    def _newer_fields(self) -> dict[str, object]:
-        """Those of a claim that an old cluster rejects."""
-        return self._handlers.claim_fields(time.monotonic() >= self._durable_from)
-
-    def _drops_durable(self, error: CampanileError, request: dict[str, object]) -> bool:
-        """It is the newest of a claim's own fields, so it is the first to go."""
-        if drops := error.code == "unknown_field" and "durable" in request:
-            self._durable_from = time.monotonic() + OLD_CLUSTER_SECONDS
-            log.warning("a node is too old for durable functions, so the worker leaves them to others for now")
-        return drops
 
     async def _wait(self, event: asyncio.Event, will_carry: bool) -> None:
         self._will_carry = will_carry
@@ -317,9 +286,8 @@ class Protocol:
             wait = CARRY_WAIT if confirms else 0
         else:
             wait = CLAIM_WAIT if self._refused == set() else SHORT_CLAIM_WAIT
-        request = {**self._claim, "claim_id": self._claim_id, "max": free, "wait": duration(wait)}
-        if started_at >= self._completions.rejected_until[DETAILS]:
-            request.update(self._newer_fields())
+        request = {**self._claim, **self._handlers.claim_fields()}
+        request.update(claim_id=self._claim_id, max=free, wait=duration(wait))
         self._handlers.gets_journals = "durable" in request
         if confirms:
             request["confirm"] = True
@@ -377,19 +345,11 @@ class Protocol:
         if self._control.drain_until is None:
             self._control.drain(math.inf)
 
-    async def _claim_alone(self, request: dict[str, object], wait: float) -> Claimed | None:
+    async def _claim_alone(self, request: dict[str, object], wait: float) -> Claimed:
         try:
             claimed: Claimed = await self._sender.send(self._call("claim", "claims", encode_json(request), wait))
             return claimed
-        except CampanileError as error:
-            if self._drops_durable(error, request):
-                return None
-            if error.code in OLD_CLUSTER and "confirm" in request:
-                self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
-                return None
-            if error.code in OLD_CLUSTER and ("handlers" in request or "grace" in request):
-                self._completions.rejected_until[DETAILS] = time.monotonic() + OLD_CLUSTER_SECONDS
-                return None
+        except CampanileError:
             self._refused = self._refused or None
             raise
 
@@ -401,18 +361,9 @@ class Protocol:
         try:
             claimed: Claimed = await self._sender.send_once(self._call("claim", "claims", body, timeout=timeout))
             for attempt, result in zip(carried, claimed.get("completions", ()), strict=False):
-                if result["status"] != 403:
-                    self._completions.take_answer(attempt, result)
+                self._completions.take_answer(attempt, result)
             return claimed
-        except CampanileError as error:
-            if self._completions.drops_newest(error.code, carried, NEWER_THAN_CARRYING):
-                return None
-            if self._drops_durable(error, request):
-                return None
-            if error.code in OLD_CLUSTER and "confirm" in request:
-                self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
-            elif error.code in OLD_CLUSTER:
-                self._carries_from = self._confirms_from = time.monotonic() + OLD_CLUSTER_SECONDS
+        except CampanileError:
             return None
         finally:
             mark_reporting(carried, False)
@@ -471,7 +422,7 @@ class Protocol:
             sent_at = time.monotonic()
             try:
                 # Leave time for three unresponsive nodes before the cluster takes the runs back.
-                results = await self._post_heartbeats(items, beat_within / 3)
+                results = await self.post_items("beat", "heartbeats", items, beat_within / 3)
                 break
             except CampanileError as error:
                 if sent_at >= give_up_at:
@@ -524,7 +475,7 @@ class Protocol:
         for attempt in attempts:
             attempt.heartbeat_at = sent_at + timeout
         try:
-            results = await self._post_heartbeats(items, timeout)
+            results = await self.post_items("beat", "heartbeats", items, timeout)
         except CampanileError as error:
             if error.status in REJECTED_BODY:
                 # Losing a checkpoint is better than losing the lease.

@@ -32,7 +32,7 @@ def _object(content: bytes, fields: tuple[str, ...]) -> Any:
         body = json.loads(content.decode())
     except ValueError:
         raise ValueError("expected JSON") from None
-    # Nodes of another release may lack some of the fields.
+    # A response may have several forms, each with only some of the fields.
     if not isinstance(body, dict) or (fields and body.keys().isdisjoint(fields)):
         raise ValueError(f"expected an object with the fields {', '.join(fields)}")
     return body

@@ -123,7 +123,7 @@ class Sender:
 
     def _send_shared(self, pool: _BlockingPool, group: Group) -> None:
         try:
-            pool.groups.settle(group, self._request(pool, group.share(self.settings), group))
+            group.settle(self._request(pool, group.share(self.settings), group))
         except Failure as failure:
             pool.groups.refuse(group, failure)
         except CampanileError:
@@ -229,7 +229,7 @@ class AsyncSender:
 
     async def _send_shared(self, pool: _AsyncPool, group: Group) -> None:
         try:
-            pool.groups.settle(group, await self._request(pool, group.share(self.settings), group))
+            group.settle(await self._request(pool, group.share(self.settings), group))
         except Failure as failure:
             pool.groups.refuse(group, failure)
         except CampanileError:

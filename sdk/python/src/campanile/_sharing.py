@@ -28,7 +28,7 @@ GROUP_JOBS = 128
 GROUP_BYTES = 512 * 1024
 """Many proxies take at most 1 MiB."""
 REFUSED_SECONDS = 300.0
-"""How long no more batches are sent of a kind that an older node or a proxy has refused."""
+"""How long no more batches are sent of a kind that a node or a proxy has refused."""
 
 
 @dataclass(slots=True)
@@ -91,7 +91,7 @@ class Group:
             if "job" in line:
                 member.answer = line["job"]
             else:
-                # A single trigger says best why a job is refused, and knows the keys that older nodes have stored.
+                # A single trigger says best why a job is refused.
                 kind = KINDS.get(line["error"]["code"])
                 member.failure = kind and Failure(kind, api_error(line["error"], line["status"]))
         self.awaits_outcome = False
@@ -169,13 +169,6 @@ class Groups:
             self._stop_gathering(group)
             member.has_left = not group.is_in_flight
             return member.has_left
-
-    def settle(self, group: Group, lines: list[Any]) -> None:
-        """Records the answer to the shared request."""
-        group.settle(lines)
-        # A node of release 0.4 does not know a line's `task`.
-        if group.is_mixed and any("job" not in line and line["error"]["code"] == "unknown_field" for line in lines):
-            self._unmixed_until = time.monotonic() + REFUSED_SECONDS
 
     def refuse(self, group: Group, failure: Failure) -> None:
         """Records that the shared request has failed as a whole."""

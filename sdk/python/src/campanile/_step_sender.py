@@ -15,7 +15,15 @@ from typing import Any
 from ._call import JSON, Call, build_call
 from ._completion_sender import patience
 from ._encode import encode_json
-from ._errors import REJECTED_BODY, CampanileError, UnreachableError, is_proxys_rejection, probing
+from ._errors import (
+    UNKNOWN_FIELD,
+    CampanileError,
+    UnreachableError,
+    api_error,
+    is_proxys_rejection,
+    is_rejected_body,
+    probing,
+)
 from ._failover import REQUEST_TIMEOUT
 from ._journal import Send
 from ._log import log
@@ -108,17 +116,26 @@ class StepSender:
     def _exchange(self, batch: list[_Entry]) -> Calls[None]:
         try:
             for entry, answer in zip(batch, (yield from self._post(batch))["runs"], strict=True):
-                entry.answer = answer
+                if answer.get("code") == UNKNOWN_FIELD:
+                    self._fail(entry, api_error(answer, answer["status"]))
+                else:
+                    entry.answer = answer
             self._has_failed = False
         except Exception as error:
             self._has_failed = True
             for entry in batch:
-                if len(batch) > 1 and isinstance(error, CampanileError) and error.status in REJECTED_BODY:
+                if len(batch) > 1 and isinstance(error, CampanileError) and is_rejected_body(error):
                     yield from self._exchange([entry])
                 else:
-                    entry.answer = error
+                    self._fail(entry, error)
         finally:
             _settle(batch)
+
+    def _fail(self, entry: _Entry, error: Exception) -> None:
+        entry.answer = error
+        if isinstance(error, CampanileError) and error.code == UNKNOWN_FIELD and str(error) not in self._warned:
+            self._warned.add(str(error))
+            log.warning("a request for steps failed, and the worker keeps trying: %s", error)
 
     def _post(self, batch: list[_Entry]) -> Calls[Any]:
         try:

@@ -33,6 +33,8 @@ ATTEMPTS = 5
 COUNTED_RUNS = 10_000
 _LOST_RACE = ("task_exists", "task_not_found", "version_mismatch", "conflict")
 _LIVE = ("pending", "running", "retrying")
+_UNREPORTED = ("runs_keep_old_version", "runs_cancelled")
+"""Every deploy with live runs gets the first warning, and `warn_of_lost_work` has logged the second."""
 _FIRING_FIELDS = ("schedules", "triggers", "start_at", "end_at", "remaining")
 
 
@@ -125,7 +127,7 @@ class Sync:
         if task["state"] == "active":
             if not self.dry_run:
                 reason = {"Campanile-Reason": PAUSE_REASON}
-                paused = self.client.pause_task(task["name"], if_match=_version(task), headers=reason)
+                paused = self.client.pause_task(task["id"], if_match=_version(task), headers=reason)
                 task["version"] = paused["version"]
             task["state"] = "paused"
 
@@ -171,7 +173,7 @@ class Sync:
             if not is_repeat and error.code in _LOST_RACE:
                 del self._before[name]
             raise
-        self._report(written, before or fields, queue_of(fields), is_repeat)
+        self._report(written, before or fields, queue_of(fields))
         if is_repeat and written["change"] == "unchanged" and (not before or before["version"] != written["version"]):
             return "updated" if before else "created"
         return written["change"]
@@ -193,44 +195,26 @@ class Sync:
         written: types.TaskWritten = line["task"]
         return written
 
-    def _report(self, written: types.TaskWritten, before: Mapping[str, Any], queue: str, is_repeat: bool) -> None:
+    def _report(self, written: types.TaskWritten, before: Mapping[str, Any], queue: str) -> None:
         """Logs the warnings, because the caller of `sync` does not see the response."""
         name, labels, old_queue = written["name"], before.get("labels", {}), queue_of(before)
-        has_moved = old_queue not in ("", queue)
-        if has_moved and APP_LABEL in labels and NAME_LABEL not in labels:
+        if old_queue not in ("", queue) and APP_LABEL in labels and NAME_LABEL not in labels:
             self._warn(
                 "sync changes the queue of the task %r from %r to %r. If another app has a task of this name, "
                 "this app now gets its jobs: name the apps with App(name=…), and rename one of the tasks",
                 *(name, old_queue, queue),
             )
-        left_behind = None
         for warning in written.get("warnings", ()):
             if warning["code"] == "runs_in_old_queue":
-                left_behind = warning["message"]
-            elif warning["code"] == "runs_keep_old_version":
-                # Every deploy with live runs gets this one, but an older node has no other.
-                if has_moved and not left_behind:
-                    left_behind = f"its live runs stay in the old queue {old_queue!r}: {warning['message']}"
-            # `warn_of_lost_work` has logged this one.
-            elif warning["code"] != "runs_cancelled":
+                if self.move and not self.dry_run:
+                    self._move_runs(name)
+                else:
+                    self._warn("the task %r: %s. sync(move=True) moves them", name, warning["message"].rstrip("."))
+            elif warning["code"] not in _UNREPORTED:
                 self._warn("the task %r: %s", name, warning["message"])
-        # An older node has neither warning for a dry run, or for a write that changes nothing.
-        if (self.dry_run or is_repeat) and has_moved and not left_behind and (count := self._count_runs(name, *_LIVE)):
-            left_behind = f"its live runs ({count}) stay in the old queue {old_queue!r}"
-        if left_behind and self.move and not self.dry_run:
-            self._move_runs(name, left_behind)
-        elif left_behind:
-            self._warn("the task %r: %s. sync(move=True) moves them", name, left_behind.rstrip("."))
 
-    def _move_runs(self, name: str, left_behind: str) -> None:
-        try:
-            runs = self.client._sender.run(self.client._jobs.change_matching("move", {"task": name}))
-        except ApiError as error:
-            if error.status not in (404, 405) and error.code != "level_too_low":
-                raise
-            advice = "This cluster cannot move runs, so keep a worker on the old queue until they have ended"
-            self._warn("the task %r: %s. %s", name, left_behind.rstrip("."), advice)
-            return
+    def _move_runs(self, name: str) -> None:
+        runs = self.client._sender.run(self.client._jobs.change_matching("move", {"task": name}))
         if left := [run for run in runs if run.get("code")]:
             why = left[0].get("detail") or left[0]["code"]
             self._warn("the task %r: sync could not move %d of its runs (%s). Repeat it later", name, len(left), why)
@@ -254,12 +238,14 @@ class Sync:
             elif labels[NAME_LABEL] == self.app and self.removed == "keep":
                 self._warn_of_removed(task, "Use former_names=[…], or sync(removed='pause') or 'prune'")
             elif labels[NAME_LABEL] == self.app:
-                _repeat_after_races(self._retire, task["name"])
+                _repeat_after_races(self._retire, task["id"])
 
-    def _retire(self, name: str) -> None:
-        task = self._read(name)
+    def _retire(self, id: str) -> None:
+        """Goes by the id, because another writer may give the name to a new task once this one is deleted."""
+        task = self._read(id)
         if not task or task.get("labels", {}).get(NAME_LABEL) != self.app or SET_LABEL in task["labels"]:
             return
+        name = task["name"]
         # Also before a prune, so that it cannot fire once its runs are counted.
         self._pause(task)
         if self.removed == "pause":
@@ -269,7 +255,7 @@ class Sync:
         else:
             # The answer to the deletion may get lost.
             self._warn("the task %r is no longer in the code, and sync deletes it", name)
-            if not self.dry_run and (late := self.client.delete_task(name, if_match=_version(task)).get("live_runs")):
+            if not self.dry_run and (late := self.client.delete_task(id, if_match=_version(task)).get("live_runs")):
                 self._warn("the task %r got runs just before its deletion, which still wait: %s", name, late)
 
     def _warn_of_removed(self, task: types.TaskView, advice: str) -> None:

@@ -1,4 +1,4 @@
-"""Converts Python's times and durations to the API's text, and back. Older nodes accept only whole milliseconds."""
+"""Converts Python's times and durations to the API's text, and back. The cluster keeps whole milliseconds."""
 
 import functools
 import math

@@ -6,7 +6,7 @@ import time
 
 from . import types
 from ._call import Call, build_call
-from ._errors import ApiError, UnreachableError
+from ._errors import UnreachableError
 from ._failover import Failure, Kind
 from ._log import log
 from ._sender import Calls
@@ -37,12 +37,6 @@ class Waiting:
             waits = longest >= SHORTEST_WAIT and left > 0 and self._waiters.acquire(blocking=False)
             try:
                 run: types.RunView = yield self._poll(id, min(left, longest) if waits else None, left)
-            except ApiError as error:
-                # An older node has no `wait`.
-                if not waits or error.code not in ("unknown_field", "level_too_low"):
-                    raise
-                longest = 0
-                continue
             except (Failure, UnreachableError) as error:
                 failure = error if isinstance(error, Failure) else Failure(Kind.NODE_UNAVAILABLE, error)
                 now = time.monotonic()

@@ -448,7 +448,7 @@ class BatchLineTask(TypedDict):
 
 
 class BeatRequest(TypedDict):
-    """The body of `POST …/beats`: one heartbeat for all runs that the worker holds."""
+    """The body of `POST …/heartbeats`: one heartbeat for all runs that the worker holds."""
 
     runs: list[BeatRun]
     worker: str

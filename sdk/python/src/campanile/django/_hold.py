@@ -22,7 +22,6 @@ from ..types import RescheduleRequest, Triggered
 from ._transactions import manual_transactions, warn_once
 
 HOLD_SECONDS = 60.0
-_NO_DELAYED_JOBS = ("quota_exceeded", "unknown_field", "level_too_low")
 _outage = threading.local()
 """Its `at` is when this thread has last failed to reach the cluster at a commit."""
 
@@ -69,7 +68,7 @@ def _store_held(client: Client, task: str, arguments: dict[str, Any], databases:
     try:
         job = client.trigger(task, **delayed)
     except ApiError as error:
-        if error.code in _NO_DELAYED_JOBS:
+        if error.code == "quota_exceeded":
             return None
         raise
     uncommitted = len(databases)
