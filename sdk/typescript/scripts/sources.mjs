@@ -62,7 +62,8 @@ function responseOf(responses, schemas) {
 }
 
 /** Returns a method that takes the names in the path, then the body, then the options. */
-function methodSource(path, method, { operationId: id, parameters = [], requestBody, responses }, schemas, times) {
+function methodSource(path, method, described, schemas, times) {
+  const { operationId: id, 'x-resend': resend, parameters = [], requestBody, responses } = described;
   const located = (location) => parameters.filter((parameter) => parameter.in === location);
   const [query, headers] = [located('query'), located('header')];
   // Below a namespace, the client supplies the namespace's name.
@@ -96,6 +97,7 @@ function methodSource(path, method, { operationId: id, parameters = [], requestB
     id,
     method,
     path,
+    resend,
     ...(query.length > 0 && { query: query.map(({ name }) => name) }),
     ...(headers.length > 0 && { headers: Object.fromEntries(headers.map(({ name }) => [camelCase(name), name])) }),
     ...(body.mediaType !== JSON_TYPE && { sends: body.mediaType }),
@@ -107,7 +109,7 @@ function methodSource(path, method, { operationId: id, parameters = [], requestB
   return `
     /** \`${method} ${path}\` */
     ${camelCase(id)}(${signature.join()}): Promise<${response.type}> {
-      const operation = ${JSON.stringify(operation)};
+      const operation: Operation = ${JSON.stringify(operation)};
       return this.#send(operation, { ${names.join()} }, ${requestBody ? 'body' : 'undefined'}, options);
     }`;
 }
@@ -118,7 +120,7 @@ function operationsSource(paths, schemas, times) {
       methodSource(path, method.toUpperCase(), operation, schemas, times),
     ),
   );
-  return `import type { CallOptions, Send } from '../http/call.js';
+  return `import type { CallOptions, Operation, Send } from '../http/call.js';
     ${TIME_IMPORT}
     import type * as I from './inputs.js';
     import type * as T from './types.js';

@@ -126,9 +126,8 @@ export class Client extends Operations {
    * a function, a `Map`, a `Set`, a promise, text with an unpaired surrogate, or an opaque object such as an `Error`, a
    * `RegExp`, a typed array or an invalid `Date`. A `Buffer` has `toJSON`, and passes.
    *
-   * Concurrent calls share a request if they have the same headers. A call goes alone if it has `wait`,
-   * `idempotencyTtl` or more than 65,536 characters of JSON, or goes through `fetch`. `triggerTask` shares a request
-   * only if it has a key.
+   * Concurrent calls share a request if they have the same headers. A call goes alone if it has `wait` or more than
+   * 65,536 characters of JSON, or goes through `fetch`. `triggerTask` shares a request only if it has a key.
    */
   async trigger(
     name: string,
@@ -136,8 +135,6 @@ export class Client extends Operations {
     options?: JobOptions & KeyOptions & { wait?: Duration },
   ): Promise<Triggered> {
     const { delay, at, priority, labels, ...call } = options ?? {};
-    // An older node would ignore the key's life and forget the key early. It does refuse `wait`.
-    if (call.idempotencyTtl !== undefined) call.wait ??= 0;
     call.idempotencyKey = keyOf(call) ?? randomKey();
     return this.triggerTask(name, { payload, delay, at, priority, labels }, call);
   }

@@ -3,6 +3,9 @@ import { shareClass } from './copies.js';
 import type { Problem } from './generated/types.js';
 import { errorsIn, isError } from './values.js';
 
+export const UNKNOWN_FIELD = 'unknown_field';
+const UPGRADE = 'if the field is spelled correctly, upgrade the nodes: an SDK needs nodes of its own release or later';
+
 /** A failed API call. */
 export class CampanileError extends Error {
   static {
@@ -36,7 +39,8 @@ export class CampanileError extends Error {
     detail: string,
     options: { status?: number; problem?: Problem; cause?: unknown; idempotencyKey?: string; retryAfter?: number } = {},
   ) {
-    super(`${code}: ${detail}`, 'cause' in options ? { cause: options.cause } : {});
+    const advice = code === UNKNOWN_FIELD ? ` (${UPGRADE})` : '';
+    super(`${code}: ${detail}${advice}`, 'cause' in options ? { cause: options.cause } : {});
     this.code = code;
     this.detail = detail;
     this.status = options.status;
@@ -70,17 +74,17 @@ export class BatchError<Result = unknown> extends CampanileError {
   }
 }
 
-/** Returns whether an error code says that the cluster is too old for a field of the request. */
-export function isUnsupported(code: string | null | undefined): boolean {
-  return code === 'unknown_field' || code === 'level_too_low';
-}
-
 export function hasCode(error: unknown, ...codes: string[]): boolean {
   return error instanceof CampanileError && codes.includes(error.code);
 }
 
 export function errorOf(problem: Problem): CampanileError {
   return new CampanileError(problem.code, problem.detail, { status: problem.status, problem });
+}
+
+/** Returns the error of an item that a node has refused in one of the worker's calls. */
+export function errorOfItem({ code, detail }: { code?: string | null; detail?: string | null }): CampanileError {
+  return new CampanileError(code ?? 'invalid_response', detail ?? 'no reason was given');
 }
 
 /** Prints a warning about a call that succeeded, but probably did not do what the caller meant. */

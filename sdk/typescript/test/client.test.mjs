@@ -235,7 +235,26 @@ test('after a lost response, only a write that is safe to repeat is resent', asy
   assert.deepEqual([await countRuns(), (await lossy().getRun(run)).payload], [2, { n: 2 }]);
   assert.equal((await lossy().putTask('lost', { queue: 'q', priority: 1 })).change, 'unchanged');
   await assert.rejects(lossy().putTask('lost', { queue: 'q' }, { ifMatch: '"2"' }), { code: 'outcome_unknown' });
-  await assert.rejects(lossy().deleteTask('lost'), { code: 'outcome_unknown' });
+});
+
+test('after a lost response, a deletion is resent only by id', async () => {
+  const { id } = await client.putTask('doomed', { queue: 'q' });
+  const { endpoint, requests } = await startProxy(node.endpoint, () => undefined);
+  const lossy = () => new Client([endpoint, node.endpoint]);
+  // The last two only look like ids.
+  for (const name of ['doomed', 't01', `t${2n ** 64n}`]) {
+    await assert.rejects(
+      lossy().deleteTask(name),
+      ({ code, cause }) => code === 'outcome_unknown' && cause.code === 'unreachable',
+    );
+    assert.equal(requests.splice(0).length, 1);
+  }
+  assert.equal((await lossy().deleteTask(id, { ifMatch: '"1"' })).change, 'deleted');
+});
+
+test('an unknown field says to upgrade the nodes', async () => {
+  const expected = { code: 'unknown_field', message: /an SDK needs nodes of its own release/ };
+  await assert.rejects(client.putTask('novel', { queue: 'q', novelty: 1 }), expected);
 });
 
 test('a write that takes an idempotency key has one by default, and its error names it', async () => {

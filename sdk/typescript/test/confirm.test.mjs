@@ -12,7 +12,7 @@ import { startProxy } from './support/proxy.mjs';
 const node = await startNode();
 after(node.stop);
 
-const isHeartbeat = ({ url }) => url.endsWith('beats');
+const isHeartbeat = ({ url }) => url.endsWith('/heartbeats');
 const confirms = ({ body }) => body.includes('"confirm":true');
 const carries = ({ body }) => body.includes('"completions":');
 const isConfirmed = (response) => response.body.includes('"confirmed":true');
@@ -163,13 +163,6 @@ test('a blocked event loop keeps its own run, and leaves another to other worker
   for (let jobs = 0; jobs < 2; jobs++) await queue.reach(await queue.trigger(), 'succeeded');
   const { attempt, output } = await queue.reach(await queue.trigger('block'), 'succeeded');
   assert.deepEqual([attempt, output], [1, 1]);
-});
-
-test('a node that does not know the field is asked once', async (t) => {
-  const older = ({ body }, forward) => forward({ body: body.replace('"confirm":', '"new_confirm":') });
-  const { queue, proxy } = await startHealthy(t, older);
-  for (let jobs = 0; jobs < 3; jobs++) await queue.reach(await queue.trigger(), 'succeeded');
-  assert.deepEqual([proxy.requests.filter(confirms).length, queue.errors], [1, []]);
 });
 
 test("a claim's error reaches onError with its code", async (t) => {

@@ -59,9 +59,6 @@ test('sync reports the runs in an old queue, and moves them on request', async (
   const app = appOf('mover', { ship: { queue: 'freight' } });
   await app.sync();
   assert.match(warnings.pop(), /mover.*move: true/);
-  const older = await startProxy(node.endpoint, ({ url }, forward) => forward({ url: url.replace(':move', ':new') }));
-  await appOf('mover', { ship: { queue: 'freight' } }, older).sync({ move: true });
-  assert.match(warnings.join(), /cannot move runs/);
   await app.sync({ move: true });
   work(t, app);
   assert.equal((await client.waitForRun(run, { timeout: 60 })).output, 'ship');
@@ -149,18 +146,31 @@ test('a rename repeats no limited runs, and warns of an interval and of overlap'
   );
 });
 
-test("sync reports a changed queue although an older node's answer is lost", async (t) => {
+test('sync reports a changed queue although its answer is lost', async (t) => {
   await appOf('loser', { parcel: {} }).sync();
   await client.trigger('parcel');
   let puts = 0;
-  const older = await startProxy(node.endpoint, async ({ method }, forward) => {
-    const { status, body } = await forward();
-    if (method === 'PUT' && ++puts === 1) return undefined;
-    return { status, body: JSON.stringify({ ...JSON.parse(body), warnings: undefined }) };
+  const lossy = await startProxy(node.endpoint, async ({ method }, forward) => {
+    const response = await forward();
+    return method === 'PUT' && ++puts === 1 ? undefined : response;
   });
   const warnings = collectWarnings(t);
-  await appOf('loser', { parcel: { queue: 'post' } }, older).sync();
-  assert.match(warnings.join('\n'), /^.*from the queue "loser" to "post", so keep a worker on the old one.*$/);
+  await appOf('loser', { parcel: { queue: 'post' } }, lossy).sync();
+  assert.match(warnings.join('\n'), /^.*old queue "loser".*move: true.*$/);
+});
+
+test('a prune whose answer is lost has succeeded, and spares a new task of that name', async (t) => {
+  const warnings = collectWarnings(t);
+  const old = appOf('racer', { raced: {} });
+  await old.sync();
+  const lossy = await startProxy(node.endpoint, async ({ method }, forward) => {
+    const response = await forward();
+    if (method !== 'DELETE' || response.status !== 200) return response;
+    await old.sync();
+  });
+  await appOf('racer', { remaining: {} }, lossy).sync({ removed: 'prune' });
+  assert.equal(await stateOf('raced'), 'active');
+  assert.match(warnings.at(-1), /"raced".*deletes it/);
 });
 
 test("a named app's worker leaves a run to the app that has its task", async (t) => {
@@ -193,11 +203,12 @@ test('sync refuses bad options, and only warns of a missing payload or a failed 
   assert.match(warnings.join('\n'), /^.*"needy" takes a payload.*\nsync cannot look for tasks.*$/);
 });
 
-test("only a task's own schema makes a payload unreadable, and an older node gets the rest of that result", async (t) => {
-  const older = await startProxy(node.endpoint, ({ body }, forward) =>
-    forward({ body: body.replaceAll('"unreadable"', '"new"') }),
+test("only a task's own schema makes a payload unreadable", async (t) => {
+  // The node would otherwise wait for other workers.
+  const proxy = await startProxy(node.endpoint, ({ body }, forward) =>
+    forward({ body: body.replaceAll(',"unreadable":true', '') }),
   );
-  const app = appOf('reader', {}, older);
+  const app = appOf('reader', {}, proxy);
   const inner = app.task('inner', { schema: z.number() }, String);
   app.task('outer', (payload) => callHandler(inner, payload));
   await app.sync();
@@ -209,7 +220,7 @@ test("only a task's own schema makes a payload unreadable, and an older node get
     const run = await client.waitForRun((await client.trigger(task, 'text')).run);
     assert.deepEqual([run.state, run.attempts.length], ['failed', 1]);
     assert.match(run.stack, /the payload is invalid/);
-    assert.equal(Math.sign(older.requests.filter(({ body }) => body.includes('"unreadable"')).length), count);
+    assert.equal(Math.sign(proxy.requests.filter(({ body }) => body.includes('"unreadable"')).length), count);
   }
 });
 

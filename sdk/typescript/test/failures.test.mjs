@@ -1,4 +1,4 @@
-// What a failure says about its work, and what a node gets that does not know the field `failure`.
+// What a failure says about its work.
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 
@@ -17,7 +17,7 @@ function fail() {
   throw new PermanentError('invalid output: no title');
 }
 
-/** Runs a job of each case behind a proxy that takes `failure`, and that refuses steps and the output "rejected". */
+/** Runs a job of each case behind a proxy that refuses steps and the output "rejected". */
 async function checkKinds(t, cases, middleware) {
   const kinds = new Map();
   const proxy = await startProxy(node.endpoint, ({ url, body }, forward) => {
@@ -25,7 +25,7 @@ async function checkKinds(t, cases, middleware) {
     if (body.includes('"output":"rejected"')) return problem(413, 'limit_exceeded');
     const { runs, completions = runs ?? [] } = JSON.parse(body || '{}');
     for (const { run, failure } of completions) if (failure) kinds.set(run, failure);
-    return forward({ body: body.replace(/,"failure":"\w+"/g, '') });
+    return forward();
   });
   const queue = `app${++apps}`;
   const app = new App(proxy.endpoint, { queue });
@@ -63,24 +63,19 @@ test('middleware fails before the work or after it', (t) =>
     fail();
   }));
 
-test('a claim that is rejected for the kind of a failure loses only that field', async (t) => {
+test('a rejected failure loses its stack and keeps its kind', async (t) => {
   const queue = await createQueue(t, node.endpoint);
   const proxy = await startProxy(node.endpoint, ({ body }, forward) =>
-    forward({ body: body.replaceAll('"failure":', '"new_failure":') }),
+    body.includes('"stack":') ? problem(413, 'body_too_large') : forward(),
   );
-  const ids = [];
-  for (let number = 0; number < 10; number++) ids.push(await queue.trigger(number));
-  queue.work(({ payload }) => payload > 3 && fail(), { endpoints: proxy.endpoint, concurrency: 1 });
-  for (const id of ids.slice(4)) assert.match((await queue.reach(id, 'failed')).stack, /no title/);
-  const bodies = proxy.requests.map(({ body }) => body).filter((body) => body.includes('"fail"'));
-  const rejected = bodies.filter((body) => body.includes('"failure":'));
+  queue.work(fail, { endpoints: proxy.endpoint });
+  assert.match((await queue.reach(await queue.trigger(), 'failed')).attempts[0].error, /no title/);
+  const sent = proxy.requests.filter(({ url }) => url.endsWith('/completions')).map(({ body }) => JSON.parse(body));
   assert.deepEqual(
-    rejected.map((body) => body.includes('"completions":')),
-    [true, false],
-  );
-  assert.ok(bodies.slice(2).some((body) => body.includes('"completions":') && body.includes('"confirm":')));
-  assert.deepEqual(
-    queue.errors.filter((message) => message.includes('unknown_field')),
-    [],
+    sent.map(({ runs: [item] }) => ['stack' in item, item.failure]),
+    [
+      [true, 'error'],
+      [false, 'error'],
+    ],
   );
 });

@@ -7,7 +7,6 @@ import { PermanentError, Release, RetryLater, Worker } from 'campanile';
 
 import { aborted, createQueue, gate, ONCE } from './support/jobs.mjs';
 import { startNode, waitFor } from './support/node.mjs';
-import { startOlderNode } from './support/proxy.mjs';
 
 const node = await startNode();
 after(node.stop);
@@ -138,27 +137,6 @@ test('a failure keeps the stack traces of the error and its causes, but not its 
   assert.equal(attempts[0].error, 'no mail: refused');
   assert.match(stack, /^Error: no mail\n +at sendMail .*\nCaused by: Error: refused\n +at connect /s);
   assert.doesNotMatch(stack, /hunter2/);
-});
-
-test('an older node gets the calls that it knows, and loses no result', async (t) => {
-  const queue = await createQueue(t, node.endpoint, { delivery: 'at_most_once', retry: undefined });
-  await queue.client.putTask('failing', { queue: queue.name });
-  const proxy = await startOlderNode(node.endpoint);
-  const unhandled = await queue.trigger();
-  queue.work(undefined, { endpoints: proxy.endpoint, register: (worker) => worker.task('failing', decline) });
-  for (let jobs = 0; jobs < 2; jobs++) {
-    const { attempts } = await queue.reach((await queue.client.trigger('failing')).run, 'failed');
-    assert.deepEqual(
-      attempts.map(({ error }) => error),
-      ['declined'],
-    );
-  }
-  const separate = proxy.requests.filter(({ body }) => !body.includes('"completions":'));
-  const count = (field) => separate.filter(({ body }) => body.includes(`"${field}":`)).length;
-  assert.deepEqual(['handlers', 'failure', 'stack', 'unhandled'].map(count), [1, 1, 2, 0]);
-  assert.equal(queue.errors.filter((message) => !message.includes('failed for good')).length, 1);
-  queue.work((job) => job.attempt);
-  assert.equal((await queue.reach(unhandled, 'succeeded')).output, 1);
 });
 
 test('a job does not see the context that an earlier one entered', async (t) => {

@@ -6,7 +6,7 @@ import { BatchError, Client, PermanentError } from 'campanile';
 
 import { createQueue } from './support/jobs.mjs';
 import { startNode, waitFor } from './support/node.mjs';
-import { problem, startOlderNode, startProxy } from './support/proxy.mjs';
+import { problem, startProxy } from './support/proxy.mjs';
 
 const node = await startNode();
 after(node.stop);
@@ -46,24 +46,20 @@ test('a trigger waits for its result, and a repeated key gets the same run', asy
   queue.work((job) => job.payload + 1);
   const { run, state, output } = await queue.client.trigger(queue.name, 20, { ...options, wait: 60 });
   assert.deepEqual([run, state, output], [first.run, 'succeeded', 21]);
-
-  const older = new Client((await startOlderNode(node.endpoint)).endpoint);
-  await assert.rejects(older.trigger(queue.name, 20, options), { code: 'unknown_field' });
 });
 
-test('waiting ends with the run, the timeout or the signal, also on an older node', async (t) => {
-  for (const endpoint of [node.endpoint, (await startOlderNode(node.endpoint)).endpoint]) {
-    const queue = await createQueue(t, node.endpoint);
-    const [client, id] = [new Client(endpoint), await queue.trigger()];
-    for (const timeout of [0, '50ms']) {
-      await assert.rejects(client.waitForRun(id, { timeout }), { code: 'wait_timeout', detail: /still pending/ });
-    }
-    await assert.rejects(client.waitForRun(id, { signal: AbortSignal.timeout(50) }), { name: 'TimeoutError' });
-    await assert.rejects(client.waitForRun(id, { timeout: 'soon' }), /timeout must be a duration/);
-    const waiting = client.waitForRun(id);
-    await client.cancelRun(id);
-    assert.equal((await waiting).state, 'cancelled');
+test('waiting ends with the run, the timeout or the signal', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const { client } = queue;
+  const id = await queue.trigger();
+  for (const timeout of [0, '50ms']) {
+    await assert.rejects(client.waitForRun(id, { timeout }), { code: 'wait_timeout', detail: /still pending/ });
   }
+  await assert.rejects(client.waitForRun(id, { signal: AbortSignal.timeout(50) }), { name: 'TimeoutError' });
+  await assert.rejects(client.waitForRun(id, { timeout: 'soon' }), /timeout must be a duration/);
+  const waiting = client.waitForRun(id);
+  await client.cancelRun(id);
+  assert.equal((await waiting).state, 'cancelled');
 });
 
 test('many waiting callers use few connections, and do not hold up one whose run has ended', async (t) => {

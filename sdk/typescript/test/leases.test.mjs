@@ -9,12 +9,12 @@ import { fileURLToPath } from 'node:url';
 
 import { aborted, createQueue, gate } from './support/jobs.mjs';
 import { startNode, stopProcess, waitFor } from './support/node.mjs';
-import { problem, startOlderNode, startProxy } from './support/proxy.mjs';
+import { problem, startProxy } from './support/proxy.mjs';
 
 const node = await startNode();
 after(node.stop);
 
-const isHeartbeat = ({ url }) => url.endsWith('beats');
+const isHeartbeat = ({ url }) => url.endsWith('/heartbeats');
 const isCompletion = ({ url }) => url.endsWith('completions');
 const isRefill = ({ body }) => body.includes('"completions":');
 const passOn = (_, forward) => forward();
@@ -212,12 +212,8 @@ test('a claim with results may be refused, or lose its response', async (t) => {
   const refusing = await startProxy(node.endpoint, (request, forward) =>
     isRefill(request) ? problem(404, 'queue_not_found') : forward(),
   );
-  const older = await startOlderNode(node.endpoint);
-  for (const proxy of [lossy, refusing, older]) await workBacklog(t, proxy);
+  for (const proxy of [lossy, refusing]) await workBacklog(t, proxy);
   assert.ok(hasLost && refusing.requests.some(isRefill));
-  // Each field is tried once. A node that rejects a claim with both may still know `completions`.
-  const fields = older.requests.flatMap(({ body }) => /"confirm"/.exec(body) ?? /"completions"/.exec(body) ?? []);
-  assert.deepEqual(fields.sort(), ['"completions"', '"confirm"']);
 });
 
 test('a claim with results is tried once, and then they go in a call of their own', async (t) => {

@@ -11,7 +11,7 @@ import { callHandler, captureConsole, jobLogStream } from 'campanile';
 
 import { collectWarnings, createQueue, gate, ONCE } from './support/jobs.mjs';
 import { startNode, stopProcess, waitFor } from './support/node.mjs';
-import { startOlderNode, startProxy } from './support/proxy.mjs';
+import { startProxy } from './support/proxy.mjs';
 
 const node = await startNode();
 after(node.stop);
@@ -156,7 +156,7 @@ test('a stale token is reported once, and its lines are dropped', async (t) => {
   const [started, takenOver] = [gate(), gate()];
   let isCutOff = false;
   const proxy = await startProxy(node.endpoint, ({ url }, forward) =>
-    isCutOff && url.endsWith('beats') ? undefined : forward(),
+    isCutOff && url.endsWith('/heartbeats') ? undefined : forward(),
   );
   const refusals = () => queue.errors.filter((message) => message.startsWith('the rest of the log'));
   const stale = async (job) => {
@@ -207,23 +207,6 @@ test('a log request without an answer holds back neither the result nor the stop
   worker.drain();
   await stopped;
   assert.deepEqual([proxy.requests.filter(isLog).length, queue.errors], [1, []]);
-});
-
-test('an older node gets one log request, and failures without a tail', async (t) => {
-  const queue = await createQueue(t, node.endpoint, { retry: { max_attempts: 3, initial: '10ms' } });
-  const proxy = await startOlderNode(node.endpoint);
-  const handler = (job) => {
-    job.log('line');
-    throw 'no stack';
-  };
-  queue.work(handler, { endpoints: proxy.endpoint });
-  const { attempts } = await queue.reach(await queue.trigger(), 'failed');
-  assert.deepEqual(
-    attempts.map(({ error }) => error),
-    Array(3).fill('no stack'),
-  );
-  assert.equal(proxy.requests.filter(isLog).length, 1);
-  assert.equal(queue.errors.filter((message) => message.includes('too old')).length, 1);
 });
 
 test('callHandler ignores lines, unless it is given a log', async (t) => {

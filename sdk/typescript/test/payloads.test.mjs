@@ -8,7 +8,7 @@ import { z as z3 } from 'zod/v3';
 
 import { collectWarnings, work } from './support/jobs.mjs';
 import { startNode } from './support/node.mjs';
-import { startOlderNode } from './support/proxy.mjs';
+import { startProxy } from './support/proxy.mjs';
 
 const node = await startNode();
 after(node.stop);
@@ -95,11 +95,11 @@ test('a list and a key of the wrong type are converted, reported or refused', as
   assert.match(warnings.join(), /each entry of a Map/);
 });
 
-test('an older node gets a batch without content keys, in order', async () => {
-  const older = await startOlderNode(node.endpoint);
-  const task = await taskOf(undefined, older);
+test("only a caller's key gives content keys, and not to a job with a key of its own", async () => {
+  const proxy = await startProxy(node.endpoint, (_, forward) => forward());
+  const task = await taskOf(undefined, proxy);
   const contentKeys = () =>
-    older.requests.splice(0).flatMap(({ body }) => body.match(/(?<="content_key":")[^"]+/g) ?? []);
+    proxy.requests.splice(0).flatMap(({ body }) => body.match(/(?<="content_key":")[^"]+/g) ?? []);
   const runs = await task.enqueueMany([1, 2, 3], {
     idempotencyKey: 'a',
     each: (n) => n === 3 && { idempotencyKey: 'own' },
@@ -108,7 +108,7 @@ test('an older node gets a batch without content keys, in order', async () => {
     await task.stored(),
     runs.map(({ id }) => id),
   );
-  assert.equal(contentKeys().length, 1);
+  assert.equal(contentKeys().length, 2);
   await task.enqueueMany(
     [
       { x: 1, y: 2 },

@@ -55,14 +55,12 @@ test('a shared request has at most 128 jobs and 1 MiB', async (t) => {
   assert.equal(await countWaiting(), 300);
 });
 
-test('the jobs of several tasks share a request, unless the node or a proxy refuses that', async () => {
+test('the jobs of several tasks share a request, unless a proxy refuses that', async () => {
   const client = new Client(node.endpoint);
   const names = ['mixed/a', 'mixed:b', 'mixed/a', 'mixed:b'];
   for (const name of new Set(names)) await client.putTask(name, { queue: 'mixed' });
-  const likeOlderNode = ({ body }, forward) => forward({ body: body.replaceAll('"task":', '"new_task":') });
   const likeProxy = ({ url }, forward) => (url.includes('/-/') ? { status: 403, body: 'no' } : forward());
   for (const [decide, expected] of [
-    [likeOlderNode, [4, 1, 1, 1, 1, 2, 2]],
     [likeProxy, [4, 1, 1, 1, 1, 2, 2]],
     [passOn, [4, 4]],
   ]) {
@@ -74,7 +72,7 @@ test('the jobs of several tasks share a request, unless the node or a proxy refu
     }
     assert.deepEqual(requests.map(jobsIn), expected);
   }
-  assert.equal((await client.getQueue('mixed')).waiting, 24);
+  assert.equal((await client.getQueue('mixed')).waiting, 16);
 });
 
 test('a bad or huge job fails alone, with the error of a single trigger', async (t) => {

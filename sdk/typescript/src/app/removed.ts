@@ -1,7 +1,7 @@
 // Reports, pauses or deletes the tasks that have left an app's code. It must never delete one that still has work.
 import type { Client } from '../client.js';
 import { describe, hasCode, warn } from '../errors.js';
-import type { TaskView } from '../generated/types.js';
+import type { TaskView, Warning } from '../generated/types.js';
 import {
   APP_LABEL,
   ifUnchanged,
@@ -32,7 +32,8 @@ export async function syncRemoved(sync: Sync, queues: string[]): Promise<void> {
       } else if (removed === 'keep') {
         await report(client, task, "Add it to a task's formerNames, or sync with removed: 'pause' or 'prune'");
       } else {
-        await withTask(client, task.name, async (current) => current && isOwn(current) && retire(sync, current));
+        // Another writer may give the name to a new task once this one is deleted.
+        await withTask(client, task.id, async (current) => current && isOwn(current) && retire(sync, current));
       }
     }
   } catch (error) {
@@ -53,12 +54,11 @@ export async function pauseNewerName(sync: Sync, task: TaskView): Promise<void> 
 }
 
 async function pause({ client, dryRun, paused }: Sync, task: TaskView): Promise<void> {
-  if (!dryRun)
-    await client.pauseTask(task.name, { ...ifUnchanged(task), headers: { 'campanile-reason': PAUSE_REASON } });
+  if (!dryRun) await client.pauseTask(task.id, { ...ifUnchanged(task), headers: { 'campanile-reason': PAUSE_REASON } });
   paused.add(task.name);
 }
 
-export function countLiveRuns(client: Client, task: string, max: number): Promise<number> {
+function countLiveRuns(client: Client, task: string, max: number): Promise<number> {
   return count(client, max, (page) => client.findRuns({ task, state: LIVE_STATES.join(), limit: PAGE_SIZE, ...page }));
 }
 
@@ -78,9 +78,9 @@ async function retire(sync: Sync, task: TaskView): Promise<void> {
   if (removed === 'pause') return report(client, paused, 'Sync leaves it paused');
   try {
     if (!(await hasWork(client, name))) {
-      const deleted = dryRun ? undefined : await client.deleteTask(name, ifUnchanged(task));
+      const warnings = dryRun ? [] : await deleteTask(client, task);
       warn(`the task "${name}" is no longer in the code. Sync deletes it`);
-      for (const { message } of deleted?.warnings ?? []) warn(`task "${name}": ${message}`);
+      for (const { message } of warnings) warn(`task "${name}": ${message}`);
       return;
     }
   } catch (error) {
@@ -91,6 +91,16 @@ async function retire(sync: Sync, task: TaskView): Promise<void> {
     paused,
     'Sync leaves it paused, and deletes it only once it has no live run and no dead letter',
   );
+}
+
+/** Returns the node's warnings. If the repeat after a lost answer finds no task, the deletion has succeeded. */
+async function deleteTask(client: Client, task: TaskView): Promise<Warning[]> {
+  try {
+    return (await client.deleteTask(task.id, ifUnchanged(task))).warnings ?? [];
+  } catch (error) {
+    if (!hasCode((error as Error).cause, 'task_not_found')) throw error;
+    return [];
+  }
 }
 
 async function hasWork(client: Client, task: string): Promise<boolean> {

@@ -1,6 +1,6 @@
 // Writes one task of an `App` to the cluster. It must never replace a task that `campanile apply` wrote.
 import type { Client } from '../client.js';
-import { CampanileError, errorOf, warn } from '../errors.js';
+import { errorOf, warn } from '../errors.js';
 import type { TaskSpecSentBack } from '../generated/inputs.js';
 import type { BatchLine, Change, TaskView, TaskWritten } from '../generated/types.js';
 import { changeMatching } from '../jobs/matching.js';
@@ -14,7 +14,7 @@ import {
   RENAMED_LABEL,
   withTask,
 } from './ownership.js';
-import { countLiveRuns, pauseNewerName } from './removed.js';
+import { pauseNewerName } from './removed.js';
 import type { Sync } from './sync-state.js';
 
 export type SyncResult = Change | 'skipped';
@@ -101,37 +101,21 @@ async function write(
     ? tryOut(client, name, marked)
     : client.putTask(name, marked, current ? ifUnchanged(current) : { ifNoneMatch: '*' }));
   const oldQueue = (first && queueOf(first)) ?? queue;
-  const changed = `task "${name}" changes from the queue "${oldQueue}" to "${queue}"`;
   if (oldQueue !== queue && first?.labels?.[APP_LABEL] && !first.labels[NAME_LABEL]) {
+    const changed = `task "${name}" changes from the queue "${oldQueue}" to "${queue}"`;
     warn(`${changed}. If two apps have a task of this name, name the apps: new App(endpoints, { name, queue })`);
   }
-  const isMoved = move && current && (dryRun || (await moveRuns(client, name)));
+  const moves = move && current && !dryRun;
+  if (moves) await moveRuns(client, name);
   for (const { code, message } of warnings) {
     if (code === 'runs_in_old_queue') {
-      if (!isMoved || dryRun) warn(`task "${name}": ${message}. sync({ move: true }) moves them`);
+      if (!moves) warn(`task "${name}": ${message}. sync({ move: true }) moves them`);
     } else if (code !== 'runs_keep_old_version') warn(`task "${name}": ${message}`);
-  }
-  if (oldQueue !== queue && !isMoved && !warnings.some(({ code }) => code === 'runs_in_old_queue')) {
-    // Every deploy with live runs gets this one, but an older node has no other for a changed queue.
-    let detail = warnings.find(({ code }) => code === 'runs_keep_old_version')?.message;
-    // It is not repeated after a lost answer.
-    if (!detail && change === 'unchanged' && (await countLiveRuns(client, name, 1)))
-      detail = 'runs may still wait there';
-    if (detail) warn(`${changed}, so keep a worker on the old one: ${detail}`);
   }
   return change;
 }
 
-/** Returns false if the cluster is too old for it. */
-async function moveRuns(client: Client, task: string): Promise<boolean> {
-  try {
-    const left = (await changeMatching({ task }, (selection) => client.moveRuns(selection))).filter(({ code }) => code);
-    if (left[0]) warn(`task "${task}": ${left.length} of its runs did not move: ${left[0].detail ?? left[0].code}`);
-    return true;
-  } catch (error) {
-    if (!(error instanceof CampanileError) || error.code === 'task_not_found') throw error;
-    if (error.status !== 404 && error.status !== 405 && error.code !== 'level_too_low') throw error;
-    warn(`task "${task}": the cluster cannot move runs until it is upgraded`);
-    return false;
-  }
+async function moveRuns(client: Client, task: string): Promise<void> {
+  const left = (await changeMatching({ task }, (selection) => client.moveRuns(selection))).filter(({ code }) => code);
+  if (left[0]) warn(`task "${task}": ${left.length} of its runs did not move: ${left[0].detail ?? left[0].code}`);
 }

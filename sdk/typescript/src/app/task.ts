@@ -115,9 +115,8 @@ export class Task<Input = unknown, Result = unknown> {
     const { delay, at, priority, labels, idempotencyKey: key, ...rest } = options ?? {};
     const job = { payload, delay, at, priority, labels: { ...labels }, key };
     const [run] = await this.#throughMiddleware([job], rest, async (callOptions) => {
-      const { payload, key, labels, ...own } = job;
-      // A cluster below feature level 17 refuses even empty labels.
-      const all = { ...callOptions, ...own, idempotencyKey: key, ...(Object.keys(labels).length > 0 && { labels }) };
+      const { payload, key, ...own } = job;
+      const all = { ...callOptions, ...own, idempotencyKey: key };
       return [this.#runOf(await this.#client.trigger(this.name, payload, all))];
     });
     return run as Run<Result>;

@@ -18,7 +18,6 @@ const OVERLOADED_DELAY = 1;
 /** Any text of this length fits in 4 KiB. The cluster would shorten a longer one, and a replay would see another reason. */
 const MAX_WHY_LENGTH = 1360;
 const ANNOUNCEMENT = { doubt: 'an attempt was lost, and may have sent it' };
-/** Older clusters look for these texts in an attempt's error. */
 const UNSTORED = "a step's result was not stored";
 const FOR_GOOD = 'the function cannot go on';
 
@@ -339,7 +338,7 @@ function named({ name }: CheckedStep, cause: unknown): Error {
 /** Returns an error that begins with the context, and has the meaning and the stack of this one. */
 function within(context: string, cause: unknown): Error {
   const requested = requestedResult(cause);
-  if (requested?.result === 'release') return new Release(requested.delay);
+  if (requested?.result === 'release') return new Release(requested.retry);
   if (requested?.result !== 'fail') return new Error(context, { cause });
   if (requested.retry === 'never') return new PermanentError(context, { cause });
   return new RetryLater(context, requested.retry, { cause });

@@ -23,6 +23,8 @@ export interface Operation {
   id: string;
   method: string;
   path: string;
+  /** Its `x-resend`, which says when a call may be sent again after a lost answer. */
+  resend: 'read' | 'always' | 'with_key' | 'by_id' | 'never';
   /** The options that become query parameters. */
   query?: string[];
   /** The options that become headers, with the names of the headers. */
@@ -72,23 +74,6 @@ export interface Call {
 export const DEFAULT_BACK_OFFS = 6;
 export const JSON_TYPE = 'application/json';
 export const NDJSON_TYPE = 'application/x-ndjson';
-const READS = new Set(['preview', 'preview_backfill', 'plan_retry']);
-const IDEMPOTENT = new Set([
-  ...[
-    'beat',
-    'complete',
-    'append_logs',
-    'store_steps',
-    'send_events',
-    'signal_step',
-    'reject_step',
-    'cancel_backfill',
-    'prioritize_run',
-    'pause_run',
-    'reschedule_run',
-  ],
-  ...['pause_task', 'resume_task', 'pause_worker', 'drain_worker', 'resume_worker', 'resume_cluster'],
-]);
 /** Operations that may take a minute. */
 const SLOW = new Set(['add_node', 'remove_node', 'transfer_leader', 'read_dump', 'delete_namespace']);
 const SLOW_MS = 60_000;
@@ -96,6 +81,7 @@ const MAX_WAIT_MS = 60_000;
 /** Operations that get no random key. `Client.trigger` adds one, and a replay takes one only for a list of runs. */
 const NO_DEFAULT_KEY = new Set(['trigger_task', 'replay_dead']);
 
+const TASK_ID = /^t(0|[1-9]\d{0,19})$/;
 const PLAIN_NAME = /^[A-Za-z\d-]+$/;
 const PLAIN_VALUE = /^[!-~]([ -~]*[!-~])?$/;
 
@@ -132,7 +118,7 @@ export function buildCall(
     encodeSegment(name, name === 'ns' && !('ns' in names) ? namespace : names[name]),
   );
   const wait = parameters.wait ?? (operation.id === 'claim' && (body as ClaimFields)?.wait);
-  const effect = effectOf(operation, headers, body);
+  const effect = effectOf(operation, names, headers, body);
   const json = sends === NDJSON_TYPE ? encodeLines(body) : body === undefined ? undefined : toJson(body);
   const isKeyedTrigger = operation.id === 'trigger_task' && effect === 'idempotent' && query.length === 0;
   return {
@@ -188,14 +174,27 @@ function encodeSegment(name: string, value: unknown): string {
 }
 
 function effectOf(
-  { id, method, headers: accepted }: Operation,
+  { id, resend }: Operation,
+  names: Record<string, string | number>,
   headers: Call['headers'],
   body: unknown,
 ): Call['effect'] {
-  if (method === 'GET' || READS.has(id)) return 'read';
-  // The repeat of a conditional write would fail because the first one succeeded.
-  if ('if-match' in headers || 'if-none-match' in headers) return 'once';
-  const hasKey =
-    id === 'claim' ? (body as ClaimFields)?.claim_id : accepted?.idempotencyKey && headers['idempotency-key'];
-  return method === 'PUT' || IDEMPOTENT.has(id) || hasKey ? 'idempotent' : 'once';
+  switch (resend) {
+    case 'read':
+      return 'read';
+    case 'always':
+      // The repeat of a conditional write would fail because the first one succeeded.
+      return 'if-match' in headers || 'if-none-match' in headers ? 'once' : 'idempotent';
+    case 'with_key':
+      return (id === 'claim' ? (body as ClaimFields)?.claim_id : headers['idempotency-key']) ? 'idempotent' : 'once';
+    case 'by_id':
+      return isTaskId(String(names.name)) ? 'idempotent' : 'once';
+    case 'never':
+      return 'once';
+  }
+}
+
+/** A larger number is a valid name. */
+function isTaskId(name: string): boolean {
+  return TASK_ID.test(name) && BigInt(name.slice(1)) < 2n ** 64n;
 }

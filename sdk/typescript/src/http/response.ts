@@ -45,12 +45,8 @@ function readSuccess({ status, contentType, body }: HttpResponse, call: Call): {
   if (status === 204) return { value: undefined };
   if (!returns.endsWith('json'))
     return contentType?.startsWith(returns) === false ? undefined : { value: new Uint8Array(body) };
-  const isValid = (value: unknown): boolean => {
-    if (typeof value !== 'object' || value === null) return false;
-    const found = fields.filter((field) => field in value).length;
-    // A read is also accepted from an older node that lacks some of today's fields.
-    return found === fields.length || (found > 0 && call.effect === 'read');
-  };
+  const isValid = (value: unknown): boolean =>
+    typeof value === 'object' && value !== null && fields.every((field) => field in value);
   const text = decoder.decode(body);
   if (returns !== NDJSON_TYPE) {
     const value = parse(text);

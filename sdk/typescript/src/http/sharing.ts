@@ -129,10 +129,6 @@ export class TriggerSharing {
     const outcome = await exchange(batchOf(calls, isMixed), cancellation);
     if (outcome.kind === 'success') {
       const lines = outcome.value as JobLine[];
-      // A node of release 0.4 does not know a line's `task`.
-      if (isMixed && lines.some((line) => 'error' in line && line.error.code === 'unknown_field')) {
-        this.#unmixedUntil.set(endpoint, performance.now() + TRY_AGAIN_MS);
-      }
       return members.forEach(({ resolve }, index) => resolve(outcomeOf(lines[index] as JobLine)));
     }
     const { code, status = 0 } = outcome.error;
@@ -185,6 +181,5 @@ function batchOf(calls: Call[], isMixed: boolean): Call {
 function outcomeOf(line: JobLine): Outcome | undefined {
   if ('job' in line) return { kind: 'success', value: line.job };
   const kind = failureKind(line.error.code);
-  // Only a single trigger recognises a key that an earlier release has stored.
   return kind === 'permanent' ? undefined : { kind, error: errorOf(line.error) };
 }

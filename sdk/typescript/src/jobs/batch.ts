@@ -1,6 +1,6 @@
 // Submits any number of jobs in chunks. Every job has an idempotency key, so that none is stored twice.
 import { keyText } from '../checks.js';
-import { BatchError, CampanileError, describe, errorOf, isUnsupported } from '../errors.js';
+import { BatchError, CampanileError, describe, errorOf } from '../errors.js';
 import type { TriggerRequest } from '../generated/inputs.js';
 import type { JobLine, Triggered } from '../generated/types.js';
 import { DEFAULT_BACK_OFFS } from '../http/call.js';
@@ -35,8 +35,8 @@ export class Batch {
   readonly #signal: AbortSignal | undefined;
   readonly #results: (Triggered | CampanileError)[] = [];
   readonly #timeout: number | undefined;
-  /** Only a key that the caller chose can come again with a changed list. An older node knows no content keys. */
-  #usesContentKeys: boolean;
+  /** Only a key that the caller chose can come again with a changed list. */
+  readonly #usesContentKeys: boolean;
 
   /** A job without a key gets one from `key` and its position. `timeout` is the user's, in seconds. */
   constructor(
@@ -54,11 +54,8 @@ export class Batch {
 
   async submit(jobs: Iterable<TriggerRequest>): Promise<Triggered[]> {
     const lines = await this.#encode(jobs);
-    // If the node refuses the first content key, a later job with a key of its own must not overtake that job.
-    const split = lines.some(({ hasOwnKey }) => hasOwnKey) ? lines.findIndex(({ contentKey }) => contentKey) + 1 : 0;
-    const chunks = [...chunksOf(lines.slice(0, split)), ...chunksOf(lines.slice(split))];
     try {
-      for (const chunk of chunks) await this.#sendChunk(chunk, 0, performance.now());
+      for (const chunk of chunksOf(lines)) await this.#sendChunk(chunk, 0, performance.now());
     } catch (error) {
       if (!(error instanceof CampanileError)) throw error;
       for (const { index } of lines) this.#results[index] ??= error;
@@ -92,29 +89,12 @@ export class Batch {
     return lines;
   }
 
-  /** Sends lines, and again without their content keys those that the node refuses for a field. */
-  async #exchange(lines: Line[]): Promise<JobLine[]> {
-    const plain = ({ json }: Line): TriggerRequest => JSON.parse(json);
-    if (!this.#usesContentKeys) return this.#send(lines.map(plain));
-    const answers = await this.#send(lines.map((line) => ({ ...plain(line), content_key: line.contentKey })));
-    const isRefused = (answer?: JobLine): boolean =>
-      Boolean(answer && 'error' in answer && isUnsupported(answer.error.code));
-    const refused = [...lines.entries()].filter(([position, line]) => line.contentKey && isRefused(answers[position]));
-    if (refused.length === 0) return answers;
-    for (const [position, answer] of answers.entries()) {
-      // These are stored, even if the next request fails.
-      if ('job' in answer) this.#results[(lines[position] as Line).index] = answer.job;
-    }
-    const repeated = await this.#send(refused.map(([, line]) => plain(line)));
-    this.#usesContentKeys = repeated.every(isRefused);
-    refused.forEach(([position], index) => (answers[position] = repeated[index] as JobLine));
-    return answers;
-  }
-
   async #sendChunk(lines: Line[], retries: number, startedAt: number): Promise<void> {
     let answers: JobLine[];
     try {
-      answers = await this.#exchange(lines);
+      answers = await this.#send(
+        lines.map(({ json, contentKey }) => ({ ...JSON.parse(json), content_key: contentKey })),
+      );
     } catch (error) {
       if (!(error instanceof CampanileError)) throw error;
       // One large job, or a proxy's limit, must not fail the other jobs.

@@ -1,6 +1,6 @@
 // Waits for runs to end. No caller may have to wait for another caller's run.
 import { rejectUnknown } from '../checks.js';
-import { CampanileError, isUnsupported, warn } from '../errors.js';
+import { CampanileError, warn } from '../errors.js';
 import type { Operations } from '../generated/operations.js';
 import type { RunView } from '../generated/types.js';
 import { failureKind } from '../http/response.js';
@@ -14,7 +14,7 @@ export interface WaitOptions {
   signal?: AbortSignal;
 }
 
-/** Each long poll holds a connection. Further callers poll, as all do if the node is too old for long polls. */
+/** Each long poll holds a connection. Further callers poll. */
 const MAX_LONG_POLLS = 64;
 /** Thousands of callers must not crowd out the other work of the process or of the node. */
 const MAX_SHORT_POLLS = 4;
@@ -43,7 +43,6 @@ export class RunWaiter {
   async wait(id: string, { timeout, signal, ...rest }: WaitOptions): Promise<RunView> {
     rejectUnknown(rest);
     const deadline = performance.now() + (timeout === undefined ? Infinity : toMilliseconds('timeout', timeout));
-    let nodeCanWait = true;
     let pollMs = LONG_POLL_MS;
     let run: RunView | undefined;
     let failure: CampanileError | undefined;
@@ -51,7 +50,7 @@ export class RunWaiter {
       const askedAt = performance.now();
       const leftMs = Math.max(deadline - askedAt, 0);
       // After a failure, a short poll tells an outage from a proxy that cuts long ones.
-      const isLong = nodeCanWait && !failure && leftMs > 0 && this.#longPolls < MAX_LONG_POLLS;
+      const isLong = !failure && leftMs > 0 && this.#longPolls < MAX_LONG_POLLS;
       try {
         const answer = await (isLong
           ? this.#longPoll(id, pollMs, leftMs, signal)
@@ -63,10 +62,6 @@ export class RunWaiter {
         }
       } catch (error) {
         if (!(error instanceof CampanileError)) throw error;
-        if (isLong && isUnsupported(error.code)) {
-          nodeCanWait = false;
-          continue;
-        }
         if (!isTemporary(error)) throw error;
         failure = error;
         if (isLong && isCut(error)) {

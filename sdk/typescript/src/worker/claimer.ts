@@ -5,14 +5,13 @@
 // aborts it, it is repeated with the same id. So is any other poll that a drain aborts, because a proxy may keep it open.
 import { randomUUID } from 'node:crypto';
 
-import { describe, type CampanileError } from '../errors.js';
+import { describe } from '../errors.js';
 import type { ClaimRequest } from '../generated/inputs.js';
 import type { Operations } from '../generated/operations.js';
 import type { Claimed, CompleteRun } from '../generated/types.js';
 import { formatSeconds } from '../time.js';
 import { now, type FromThread, type HandlerFields, type Polled, type ThreadData } from './messages.js';
 import { rotation } from './rotation.js';
-import { FieldSupport, hasAny, NEWER_THAN_CARRYING } from './support.js';
 
 const POLL_WAIT = '20s';
 /** The wait of the first claim, and of claims while a queue is missing: only a new claim notices that it exists. */
@@ -57,8 +56,6 @@ export class Claimer {
   readonly #draining = new AbortController();
   /** The claims that the main thread is sending, by id. */
   readonly #delegated = new Map<string, (polled: Polled) => void>();
-  readonly #completionsField = new FieldSupport();
-  readonly #confirmField = new FieldSupport();
   #pollWait = SHORT_POLL_WAIT;
   #fullClaims = 0;
 
@@ -80,10 +77,6 @@ export class Claimer {
     return this.#draining.signal.aborted;
   }
 
-  get #mayConfirm(): boolean {
-    return this.isHealthy && this.#confirmField.isLikely;
-  }
-
   drain(): void {
     this.#draining.abort();
   }
@@ -103,8 +96,8 @@ export class Claimer {
       claimed = await (request.confirm
         ? this.#clients.once.claim(request, { signal: this.#draining.signal })
         : this.#sendUntilDrain(request));
-    } catch (error) {
-      return this.#recover(request, (error as CampanileError).code);
+    } catch {
+      return this.#recover(request);
     }
     // This spares a run only a few seconds, so it gets one try and no report.
     claimed ??= await this.#clients.once
@@ -116,13 +109,13 @@ export class Claimer {
 
   /** Returns whether results should go with a claim. `areLast`: the worker holds no other runs. */
   shouldCarry(areLast: boolean): boolean {
-    if (this.isDraining || !this.#completionsField.isLikely) return false;
+    if (this.isDraining) return false;
     return this.#fullClaims >= BACKLOG_CLAIMS || this.#mayWait(areLast);
   }
 
   /** Later results would have to wait for the claim, so it waits only if there can be none. */
   #mayWait(areLast: boolean): boolean {
-    return areLast && this.reserved === 0 && this.#mayConfirm && !this.isIntercepted;
+    return areLast && this.reserved === 0 && this.isHealthy && !this.isIntercepted;
   }
 
   /** Returns nothing if the results must go in a call of their own. A claim's error must not hold them back. */
@@ -132,13 +125,9 @@ export class Claimer {
     const sentAt = now();
     try {
       return this.#settle(request, sentAt, await this.#clients.once.claim({ ...request, completions }, options));
-    } catch (error) {
-      // A rejection may be due to a result's field. The results' own call finds that out.
-      const hasNewerField = completions.some((result) => hasAny(result, NEWER_THAN_CARRYING.flat()));
-      const code = hasNewerField ? undefined : (error as CampanileError).code;
-      if (request.confirm) return void this.#recover(request, code);
+    } catch {
+      if (request.confirm) return void this.#recover(request);
       this.isHealthy = false;
-      this.#completionsField.isRejectedBy(code);
       // The cluster takes back any runs of this claim, because no heartbeat confirms them.
       return this.#settle(request, sentAt, undefined);
     }
@@ -152,7 +141,7 @@ export class Claimer {
       handlers: this.fields.handlers,
       durable: this.fields.durable,
       claim_id: randomUUID(),
-      confirm: this.#mayConfirm || undefined,
+      confirm: this.isHealthy || undefined,
       max,
       wait,
     };
@@ -169,10 +158,9 @@ export class Claimer {
   }
 
   /** Gets the runs that a claim with `confirm` may have taken. Even a node's error does not rule that out. */
-  async #recover(request: ClaimRequest, code: string | undefined): Promise<void> {
+  async #recover(request: ClaimRequest): Promise<void> {
     this.isHealthy = false;
     this.#fullClaims = 0;
-    this.#confirmField.isRejectedBy(code);
     const repeat = { ...request, confirm: undefined, wait: undefined };
     const sentAt = now();
     const send = (): Promise<Claimed> => this.#clients.retrying.claim(repeat, { timeout: CONFIRM_TIMEOUT });

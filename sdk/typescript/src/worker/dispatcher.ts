@@ -14,7 +14,6 @@ import { Attempt, type StepChannel } from './attempt.js';
 import { subjectOf, type Handlers, type Registered } from './handlers.js';
 import {
   now,
-  RELEASE_UNHANDLED,
   take,
   type FromThread,
   type HandlerFields,
@@ -191,10 +190,10 @@ export class Dispatcher {
       this.#report(
         new Error(`run ${claimed.run} returns to its queue: attempt ${earlier.claimed.attempt} still executes here`),
       );
-      return { result: 'release', delay: earlier.isAbandoned ? ABANDONED_DELAY : STOPPING_DELAY };
+      return { result: 'release', retry: earlier.isAbandoned ? ABANDONED_DELAY : STOPPING_DELAY };
     }
     const found = this.#handlers.find(claimed);
-    // A plain handler would do the steps again, under other keys.
+    // A plain handler would do the steps again, under other keys. A durable one may be newer than the claim.
     if (found && (found.durable ? fields.durable : !claimed.journal)) return undefined;
     const lack = !found ? 'has no handler' : found.durable ? 'gets no journal from its node' : 'has no durable handler';
     this.#report(
@@ -202,7 +201,7 @@ export class Dispatcher {
         `worker "${this.#settings.name}" ${lack} for ${subjectOf(claimed)}, and leaves its runs to other workers`,
       ),
     );
-    return fields.handlers ? { result: 'decline', unhandled: true } : RELEASE_UNHANDLED;
+    return { result: 'decline', unhandled: true };
   }
 
   #onMessage(message: FromThread): void {

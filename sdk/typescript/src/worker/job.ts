@@ -57,9 +57,9 @@ export interface Job<Payload = unknown, Checkpoint = unknown> {
 
 /** What a handler receives. Programs write `Job` objects in their tests, so new members are added here. */
 export interface RunningJob<Payload = unknown, Checkpoint = unknown> extends Job<Payload, Checkpoint> {
-  /** The job's own labels. Empty with a node of release 0.4. */
+  /** The job's own labels. */
   readonly labels: Readonly<Record<string, string>>;
-  /** Whether the task allows no further attempt. False with a node of release 0.4. */
+  /** Whether the task allows no further attempt. */
   readonly isLastAttempt: boolean;
   /** The steps of a durable function. In any other handler, its methods throw. */
   readonly steps: Steps;

@@ -3,7 +3,7 @@
 //
 // A heartbeat must never wait for a completion. Heartbeats continue until a run's result is reported or the cluster
 // says that the lease is lost, even for a handler that was told to stop. A handler is abandoned only after its lease.
-import { describe, type CampanileError } from '../errors.js';
+import { describe, errorOfItem, UNKNOWN_FIELD, type CampanileError } from '../errors.js';
 import type { Operations } from '../generated/operations.js';
 import type { BeatenRun, BeatRun, CompletedRun, CompleteRun } from '../generated/types.js';
 import { parseDuration, pause } from '../time.js';
@@ -15,13 +15,14 @@ import {
   AnswerTimeout,
   fateAfter,
   FORBIDDEN,
+  INVALID,
+  isRejectedBody,
   mayBeDueToOneItem,
   postResults,
   RETRY_DELAY_MS,
   transferMs,
 } from './resending.js';
 import { StepSender } from './step-sender.js';
-import { FieldSupport, hasAny, INVALID, isRejectedBody, NEWER_FIELDS, without } from './support.js';
 import { Watchdog } from './watchdog.js';
 
 /** How long the main thread has to accept the runs of a claim with `confirm`. After that it counts as blocked. */
@@ -54,7 +55,6 @@ export class LeaseKeeper {
   readonly #post: (message: FromThread) => void;
   readonly #watchdog: Watchdog;
   readonly #completionTimeout: AnswerTimeout;
-  readonly #newerFields = NEWER_FIELDS.map((fields) => ({ fields, support: new FieldSupport() }));
   /** The attempts that occupy a slot, by key. */
   readonly #leases = new Map<number, Lease>();
   #nextKey = 0;
@@ -350,9 +350,6 @@ export class LeaseKeeper {
         continue;
       }
       if (time < this.#completeNotBefore) return this.#completeNotBefore;
-      for (const { fields, support } of this.#newerFields) {
-        if (lease.result.result !== 'succeed' && !support.isLikely) lease.result = without(lease.result, fields);
-      }
       const { result } = lease;
       // A pending checkpoint goes first, because the cluster rejects it after the completion.
       if ((lease.checkpoint && result.result !== 'succeed') || this.#logs.holdsBack(lease.key)) continue;
@@ -403,12 +400,6 @@ export class LeaseKeeper {
     return this.#claimer.carry(runs, max, areLast, timeout);
   }
 
-  /** Takes the error code of these results. Returns whether to send them again without their newest field. */
-  #dropsField(leases: Lease[], code: string | null | undefined): boolean {
-    const newest = this.#newerFields.find(({ fields }) => leases.some(({ result }) => hasAny(result, fields)));
-    return newest?.support.isRejectedBy(code) ?? false;
-  }
-
   /** Returns false if the attempt has ended. Otherwise its result is sent again. */
   #requeueAfterAnswer(lease: Lease, item: CompletedRun | undefined): boolean {
     const { status = 0, code, state } = item ?? {};
@@ -418,12 +409,12 @@ export class LeaseKeeper {
       lease.accept(state);
       return false;
     }
-    if (this.#dropsField([lease], code)) return true;
-    const reason = item?.detail ?? `status ${status}`;
-    if (status === FORBIDDEN) {
-      this.#report(`the result of run ${lease.held.run} was refused: ${reason}`);
+    // A permission may take effect in a moment, and the node may be upgraded.
+    if (item && (status === FORBIDDEN || code === UNKNOWN_FIELD)) {
+      this.#report(`the result of run ${lease.held.run} was refused: ${errorOfItem(item).message}`);
       return this.#requeueLater(lease);
     }
+    const reason = item?.detail ?? `status ${status}`;
     if (!lease.givesBack) this.#claimer.isHealthy = false;
     if (INVALID.includes(status) && replaceRejected(lease, reason)) return true;
     if (status === CONFLICT) lease.lose(code === 'run_finished');
@@ -434,7 +425,6 @@ export class LeaseKeeper {
   /** Returns the attempts whose results are given up. */
   #requeueAfterError(leases: Lease[], error: unknown): Lease[] {
     for (const lease of leases) lease.reportAt = 0;
-    if (this.#dropsField(leases, (error as CampanileError).code)) return [];
     this.#report(`a completion failed: ${describe(error)}`);
     if (mayBeDueToOneItem(error)) {
       // Halving the batch finds that item.
@@ -465,7 +455,7 @@ export class LeaseKeeper {
 
 /**
  * Replaces a result whose contents were rejected, and returns false if nothing can replace it. A failure loses its
- * stack trace and its log's tail first. A success becomes a failure, without a retry because that would repeat the work.
+ * stack trace and its log's tail. A success becomes a failure, without a retry because that would repeat the work.
  */
 function replaceRejected(lease: Lease, reason: string): boolean {
   const { result } = lease;
@@ -473,8 +463,8 @@ function replaceRejected(lease: Lease, reason: string): boolean {
     const error = `the cluster rejected the output: ${reason}`;
     lease.result = { result: 'fail', failure: 'unknown', error, retry: 'never' };
     lease.rejection = error;
-  } else {
-    lease.result &&= without(lease.result, NEWER_FIELDS.findLast((fields) => hasAny(result, fields)) ?? []);
+  } else if (result?.result === 'fail' && (result.stack || result.output_tail)) {
+    lease.result = { ...result, stack: undefined, output_tail: undefined };
   }
   return lease.result !== result;
 }

@@ -1,12 +1,12 @@
 // The lease thread's side of the logs: it sends the lines of all attempts, with at most one request in flight.
 //
 // It must never delay a heartbeat, or hold back a result for longer than `WAIT_MS`.
-import { describe, type CampanileError } from '../errors.js';
+import { describe, errorOfItem, type CampanileError } from '../errors.js';
 import type { Operations } from '../generated/operations.js';
 import type { LogLine } from '../generated/types.js';
 import { LogBuffer } from './log-buffer.js';
 import { now, type FromThread, type Lines, type ThreadData } from './messages.js';
-import { isRejectedBody, TRY_AGAIN_MS } from './support.js';
+import { isRejectedBody } from './resending.js';
 
 const INTERVAL_MS = 200;
 const RETRY_DELAY_MS = 1000;
@@ -48,7 +48,6 @@ export class LogSender {
   #isSending = false;
   #hasFailed = false;
   #isStopping = false;
-  #unsupportedUntil = 0;
 
   /** `client` must try only one node in each call. */
   constructor(client: Operations, { settings, worker, logBacklog }: ThreadData, post: (message: FromThread) => void) {
@@ -114,7 +113,7 @@ export class LogSender {
   async #send(): Promise<void> {
     [this.#isSending, this.#dueAt] = [true, Infinity];
     try {
-      if (now() >= this.#unsupportedUntil) await this.#sendItems(this.#nextItems());
+      await this.#sendItems(this.#nextItems());
       this.#hasFailed = false;
     } catch (error) {
       this.#hasFailed = true;
@@ -123,7 +122,6 @@ export class LogSender {
       this.#dropLateLines();
     }
     for (const [key, log] of this.#logs) {
-      if (now() < this.#unsupportedUntil) log.buffer.remove();
       if (log.waiting && (this.#hasFailed || log.buffer.size === 0)) this.#release(log);
       if (log.buffer.size === 0 && log.endedAt < Infinity) this.#logs.delete(key);
     }
@@ -157,20 +155,14 @@ export class LogSender {
     try {
       const results = await this.#request(items);
       items.forEach(({ log, lines }, index) => {
-        const { code, detail } = results[index] ?? {};
-        if (code) this.#refuse(log, detail ?? code);
+        const result = results[index];
+        if (result?.code) this.#refuse(log, errorOfItem(result).message);
         else log.buffer.remove(lines.at(-1)?.number);
       });
     } catch (error) {
-      if ((error as CampanileError).code === 'not_found') {
-        if (!this.#unsupportedUntil) this.#report('the logs of runs are dropped: the cluster is too old to store them');
-        this.#unsupportedUntil = now() + TRY_AGAIN_MS;
-      } else if (isRejectedBody(error)) {
-        // Repeating the request would hold up all other lines.
-        for (const { log } of items) this.#refuse(log, describe(error));
-      } else {
-        throw error;
-      }
+      if (!isRejectedBody(error)) throw error;
+      // Repeating the request would hold up all other lines.
+      for (const { log } of items) this.#refuse(log, describe(error));
     }
   }
 

@@ -27,7 +27,7 @@ export interface ThreadData {
  */
 export type Failure = 'error' | 'refused' | 'unknown' | 'stopped';
 
-/** How an attempt ended. `output` is JSON text. */
+/** How an attempt ended. `output` is JSON text, and the `retry` of a release is its delay. */
 export type Result =
   | { result: 'succeed'; output?: string }
   | {
@@ -39,7 +39,7 @@ export type Result =
       output_tail?: string;
       unreadable?: true;
     }
-  | { result: 'release'; delay?: string }
+  | { result: 'release'; retry?: string }
   | { result: 'decline'; unhandled?: true };
 
 /** What the lease thread has learnt about the end of an attempt. */
@@ -51,9 +51,6 @@ export interface Verdict {
 }
 
 export const TIMED_OUT = 'the attempt has reached its timeout';
-
-/** Returns a run without a handler to a cluster that does not know `unhandled`. */
-export const RELEASE_UNHANDLED: Result = { result: 'release', delay: '5s' };
 
 /** What a claim says about the worker's handlers: their id, and whether one is durable. */
 export type HandlerFields = Pick<ClaimRequest, 'handlers' | 'durable'>;

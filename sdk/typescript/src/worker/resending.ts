@@ -1,13 +1,14 @@
 // When the result of an attempt or of a step is sent again. This module does no I/O.
 //
 // A result that is given up makes its work run twice. So a proxy's answer must never count as a node's refusal.
-import { CampanileError } from '../errors.js';
+import { CampanileError, UNKNOWN_FIELD } from '../errors.js';
 import type { Lease } from './lease.js';
 import { now } from './messages.js';
-import { isRejectedBody } from './support.js';
 
 export const RETRY_DELAY_MS = 250;
 export const FORBIDDEN = 403;
+/** The statuses of a request or an item that failed because of its contents. */
+export const INVALID = [400, 413, 422];
 /** How long a result first waits for its answer. */
 const FIRST_TIMEOUT_MS = 2000;
 /** The slowest link on which a call does not time out. */
@@ -18,11 +19,17 @@ const PASSING_STATUSES = [401, 408, 429];
 /** `rejected`: the body cannot be sent as it is. `refused`: a node has said no. `late`: the lease has ended. */
 export type Fate = 'resend' | 'rejected' | 'refused' | 'late';
 
+/** Returns whether the same body would always fail. A node accepts an unknown field once it is upgraded. */
+export function isRejectedBody(error: unknown): boolean {
+  return error instanceof CampanileError && INVALID.includes(error.status ?? 0) && error.code !== UNKNOWN_FIELD;
+}
+
 /** Returns what becomes of a result after its call has failed. */
 export function fateAfter(error: unknown, lease: Lease, isDraining: boolean): Fate {
   if (!(error instanceof CampanileError) || isRejectedBody(error)) return 'rejected';
-  const { problem, status = 0 } = error;
-  if (problem && !problem.retryable && status < 500 && !PASSING_STATUSES.includes(status)) return 'refused';
+  const { code, problem, status = 0 } = error;
+  const mayPass = status >= 500 || PASSING_STATUSES.includes(status) || code === UNKNOWN_FIELD;
+  if (problem && !problem.retryable && !mayPass) return 'refused';
   return lease.isOverdue(isDraining) ? 'late' : 'resend';
 }
 

@@ -27,7 +27,9 @@ export function requestedResult(thrown: unknown): Result | undefined {
   const delays = errors.map((error) => (error instanceof RetryLater || error instanceof Release ? error.delay : NaN));
   if (errors.length === 0 || delays.includes(NaN)) return undefined;
   const delay = formatSeconds(delays.reduce((longest, next) => Math.max(longest, next)));
-  return errors.every((error) => error instanceof Release) ? { result: 'release', delay } : failure(thrown, delay);
+  return errors.every((error) => error instanceof Release)
+    ? { result: 'release', retry: delay }
+    : failure(thrown, delay);
 }
 
 function leavesOf(thrown: unknown, seen: Set<unknown>): unknown[] {

@@ -2,7 +2,7 @@
 // that come while a request is in flight share the next one.
 //
 // A lone run must never wait for company, and no run's item may fail another run.
-import { describe } from '../errors.js';
+import { describe, errorOfItem, UNKNOWN_FIELD } from '../errors.js';
 import type { Operations } from '../generated/operations.js';
 import type { StepReport } from '../generated/types.js';
 import { pause } from '../time.js';
@@ -75,8 +75,13 @@ export class StepSender {
       const { runs } = await postResults(items, (runs) =>
         this.#timeout.call(bytes, (timeout) => this.#client.storeSteps({ worker: this.#worker, runs }, { timeout })),
       );
-      batch.forEach(({ id }, index) => this.#answer(id, runs[index] ?? { error: 'the answer is incomplete' }));
-      return false;
+      let isWaiting = false;
+      for (const [index, entry] of batch.entries()) {
+        const answer = runs[index];
+        if (answer?.code !== UNKNOWN_FIELD) this.#answer(entry.id, answer ?? { error: 'the answer is incomplete' });
+        else if (this.#requeue(entry, errorOfItem(answer))) isWaiting = true;
+      }
+      return isWaiting;
     } catch (error) {
       const sendsAlone = batch.length > 1 && mayBeDueToOneItem(error);
       let isWaiting = false;

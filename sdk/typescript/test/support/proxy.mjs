@@ -44,19 +44,6 @@ export async function startProxy(upstream, decide) {
   return { endpoint: `http://127.0.0.1:${server.address().port}`, requests, close };
 }
 
-/** Starts a proxy behind which the node knows none of the fields and routes of feature level 17 and later. */
-export function startOlderNode(upstream) {
-  return startProxy(upstream, ({ url, body }, forward) =>
-    forward({
-      url: url.replace('?wait=', '?new_wait=').replace(/\/logs$/, '/new_logs'),
-      body: body.replace(
-        /"(handlers|unhandled|stack|output_tail|completions|confirm|unreadable|failure|content_key)":/g,
-        '"new_$1":',
-      ),
-    }),
-  );
-}
-
 export function problem(status, code) {
   return { status, body: JSON.stringify({ type: '', title: '', status, code, detail: 'as asked', retryable: true }) };
 }
