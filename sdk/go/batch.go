@@ -161,10 +161,7 @@ func (c *Client) triggerAll(ctx context.Context, to destination, jobs []*submiss
 			}
 		}
 		failure := c.triggerBatch(ctx, to, jobs[:count], 0)
-		if refused := dropUnknownContentKeys(jobs[:count]); len(refused) > 0 {
-			failure = c.triggerBatch(ctx, to, refused, 0)
-		}
-		// Without the route, or beyond a proxy's limit, the jobs can still go one by one.
+		// If a proxy lacks the route, or has a lower limit, the jobs can still go one by one.
 		if failure != nil && !failure.lacksRoute() && failure.Status != http.StatusRequestEntityTooLarge {
 			return failure
 		}
@@ -185,17 +182,6 @@ func (c *Client) triggerAll(ctx context.Context, to destination, jobs []*submiss
 	return nil
 }
 
-// dropUnknownContentKeys returns the jobs that a node of an earlier release must get again.
-func dropUnknownContentKeys(jobs []*submission) (refused []*submission) {
-	for _, job := range jobs {
-		if job.contentKey != "" && job.stored == nil && job.failure.isUnsupported() {
-			job.contentKey = ""
-			refused = append(refused, job)
-		}
-	}
-	return refused
-}
-
 // triggerAlone sends one job of a batch. Without its content key, a job that has moved would be stored twice.
 func (c *Client) triggerAlone(ctx context.Context, to destination, job *submission) (*Triggered, error) {
 	if job.contentKey == "" || job.failure.lacksRoute() {
@@ -208,7 +194,7 @@ func (c *Client) triggerAlone(ctx context.Context, to destination, job *submissi
 		}
 		return line.Error
 	})
-	if failure := asError(err); failure.isUnsupported() || failure.lacksRoute() {
+	if asError(err).lacksRoute() {
 		return c.trigger(ctx, to, job)
 	}
 	return line.Job, err

@@ -66,26 +66,10 @@ func (r *claimResponse) isComplete() bool { return r.Runs != nil }
 func (s *session) newClaim(slots int) claimRequest {
 	request := claimRequest{Worker: s.Name, ID: rand.Text(), Queues: s.turns.next(), Max: slots}
 	request.Capacity, request.Lease, request.Labels = s.Concurrency, duration(s.Lease), s.Labels
-	if s.handlersField.isLikely() {
-		request.Handlers = s.handlersID
-	}
-	if request.Durable = s.durable != nil; request.Durable && !s.durableField.isLikely() {
-		request.dropDurable()
-	}
+	request.Handlers = s.handlersID
+	request.Durable = s.durable != nil
 	return request
 }
-
-// dropDurable also changes Handlers: the functions that the worker now declines must still reach others with its code.
-func (r *claimRequest) dropDurable() {
-	r.Durable = false
-	r.Handlers = r.Handlers[:len(r.Handlers)/2]
-}
-
-// hasNewerResults reports whether a node may refuse the claim for a field of a result, although it knows all of the
-// claim's own. The results' own call finds that out.
-func (r *claimRequest) hasNewerResults() bool { return newestFields(r.Completions) > detailFields }
-
-func (s *session) mayConfirm() bool { return s.isHealthy.Load() && s.confirmField.isLikely() }
 
 func (s *session) claimUntilDrain() {
 	wait := claimInterval
@@ -105,7 +89,7 @@ func (s *session) claimUntilDrain() {
 		}
 		sentAt, request := time.Now(), s.newClaim(slots)
 		request.Wait = duration(wait)
-		request.Confirm = s.mayConfirm()
+		request.Confirm = s.isHealthy.Load()
 		claimed := s.claim(&request, false)
 		if claimed == nil {
 			return
@@ -134,9 +118,6 @@ func (s *session) claim(request *claimRequest, mayHaveConfirmed bool) *claimResp
 			return s.recoverClaim(request)
 		case s.draining.Err() != nil:
 			return s.lastClaim(request, mayHaveConfirmed)
-		case request.Handlers != "" && asError(err).isUnsupported():
-			s.handlersField.setMissing()
-			request.Handlers = ""
 		default:
 			s.report("a claim failed: %w", err)
 			sleep(s.draining, claimInterval)
@@ -174,20 +155,7 @@ func (s *session) postClaim(ctx context.Context, request *claimRequest, post Req
 	post.isClaim = true
 	claimed := &claimResponse{}
 	if err := s.Client.do(ctx, &post, claimed); err != nil {
-		if request.hasNewerResults() {
-			s.isHealthy.Store(false)
-			return nil, err
-		}
-		// It is the newest field, so it is the first to go.
-		if request.Durable && ErrorCode(err) == "unknown_field" {
-			s.durableField.setMissing()
-			request.dropDurable()
-			return s.postClaim(ctx, request, post)
-		}
 		s.isHealthy.Store(false)
-		if request.Confirm && asError(err).isUnsupported() {
-			s.confirmField.setMissing()
-		}
 		return nil, err
 	}
 	claimed.sentAt = post.sentAt
@@ -223,16 +191,11 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 	for _, run := range claimed.Runs {
 		job := &run.Job
 		l := newLease(s, job, now.Add(beatWithin))
-		if run.TimesOutIn > 0 {
-			l.deadline = claimed.sentAt.Add(time.Duration(run.TimesOutIn))
-		}
+		l.deadline = claimed.sentAt.Add(time.Duration(run.TimesOutIn))
 		handler, runs := s.find(job)
-		switch isDurable := slices.Contains(s.durable, runs); {
-		case isDurable && !request.Durable:
-			handler = nil
-			runs += " while a node is too old for durable functions"
+		switch {
 		case run.Journal == nil:
-		case isDurable:
+		case slices.Contains(s.durable, runs):
 			l.journal = newJournal(l, *run.Journal)
 		default:
 			handler = nil // It would do the steps again, under other keys.
@@ -250,11 +213,7 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 			s.addResult(l, releaseBriefly)
 		case handler == nil:
 			s.report("worker %q has no handler for %s, and leaves its runs to other workers", s.Name, runs)
-			result := completion{Result: "decline", Unhandled: true}
-			if request.Handlers == "" {
-				result = releaseBriefly
-			}
-			s.addResult(l, result)
+			s.addResult(l, completion{Result: "decline", Unhandled: true})
 		case run.Confirmed && left >= s.Lease/2 && knowsDeadline:
 			s.gatherUntil = now.Add(gatherTime)
 			s.begin(l, now, duration(left))

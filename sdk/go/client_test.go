@@ -155,6 +155,25 @@ func TestAWriteWithoutAKeyIsNotRepeatedAfterALostResponse(t *testing.T) {
 	f.equal([]any{ErrorCode(err), f.countRuns()}, []any{CodeOutcomeUnknown, 1})
 }
 
+func TestADeletionIsRepeatedOnlyByIDAfterALostResponse(t *testing.T) {
+	f := setUp(t)
+	unanswered := f.proxy(func(*exchange) { panic(http.ErrAbortHandler) })
+	// The last two only look like ids.
+	for _, name := range []string{"job", "t01", "t18446744073709551616"} {
+		f.equal(ErrorCode(f.connect(unanswered, node.Endpoints[0]).DeleteTask(f.ctx, name)), CodeOutcomeUnknown)
+	}
+	id := must(f.client.GetTask(f.ctx, "job")).ID
+	f.ok(f.connect(f.proxy((*exchange).loseResponse), node.Endpoints[0]).DeleteTask(f.ctx, id))
+	f.equal(ErrorCode(f.client.DeleteTask(f.ctx, id)), "task_not_found")
+}
+
+func TestAnUnknownFieldSaysToUpgradeTheNodes(t *testing.T) {
+	f := setUp(t)
+	_, err := f.client.PutTask(f.ctx, "job", Definition{Queue: "jobs", Fields: object{"novelty": 1}})
+	f.equal(ErrorCode(err), "unknown_field")
+	f.contains(err, "an SDK needs nodes of its own release")
+}
+
 func TestAnotherProgramsResponseIsNoSuccess(t *testing.T) {
 	f := setUp(t)
 	for _, body := range []string{"<html>", "{}", ""} {

@@ -12,6 +12,8 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
+	"strconv"
+	"strings"
 	"time"
 )
 
@@ -144,9 +146,20 @@ func (c *Client) GetTask(ctx context.Context, name string) (*TaskInfo, error) {
 	return &task, nil
 }
 
-// DeleteTask deletes a task. Its live runs continue.
+// DeleteTask deletes a task by its name or id. Its live runs continue.
+//
+// After a lost response, only a deletion by id is repeated, because a new task may have taken the name.
 func (c *Client) DeleteTask(ctx context.Context, name string) error {
-	return c.Do(ctx, Request{Method: http.MethodDelete, Path: taskPath(name)}, &TaskInfo{})
+	err := c.Do(ctx, Request{Method: http.MethodDelete, Path: taskPath(name), Idempotent: isTaskID(name)}, &TaskInfo{})
+	if ErrorCode(err) == CodeOutcomeUnknown && ErrorCode(errors.Unwrap(err)) == "task_not_found" {
+		return nil // The repeat has found the task deleted.
+	}
+	return err
+}
+
+func isTaskID(name string) bool {
+	number, err := strconv.ParseUint(strings.TrimPrefix(name, "t"), 10, 64)
+	return err == nil && name == "t"+strconv.FormatUint(number, 10)
 }
 
 // An Event is a CloudEvent. It needs a Type and a Source.

@@ -18,6 +18,11 @@ const (
 	CodeTokenUnavailable = "token_unavailable"
 )
 
+const (
+	codeUnknownField = "unknown_field"
+	upgradeAdvice    = "if the field is spelled correctly, upgrade the nodes: an SDK needs nodes of its own release or later"
+)
+
 // An Error is a failed call. Unless its code is [CodeOutcomeUnknown], the call has written nothing.
 type Error struct {
 	Code   string `json:"code"`
@@ -37,10 +42,15 @@ type Error struct {
 }
 
 func (e *Error) Error() string {
+	text := "campanile: " + e.Code + ": "
 	if e.Field != "" {
-		return "campanile: " + e.Code + ": " + e.Field + ": " + e.Detail
+		text += e.Field + ": "
 	}
-	return "campanile: " + e.Code + ": " + e.Detail
+	text += e.Detail
+	if e.Code == codeUnknownField {
+		text += " (" + upgradeAdvice + ")"
+	}
+	return text
 }
 
 // Unwrap returns the cause, such as a network error or the context's.
@@ -73,16 +83,16 @@ func (e *Error) isTransient() bool {
 	return e.isBusy() || e.mayHaveApplied()
 }
 
-// isUnsupported reports whether the cluster is too old for a field of the request.
-func (e *Error) isUnsupported() bool { return e.Code == "unknown_field" || e.Code == "level_too_low" }
-
-// isInvalid reports whether the request was refused for its contents.
+// isInvalid reports whether the same body would always be refused. A node accepts an unknown field once it is upgraded.
 func (e *Error) isInvalid() bool {
-	return e.Status == http.StatusBadRequest || e.Status == http.StatusRequestEntityTooLarge ||
-		e.Status == http.StatusUnprocessableEntity
+	switch e.Status {
+	case http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnprocessableEntity:
+		return e.Code != codeUnknownField
+	}
+	return false
 }
 
-// lacksRoute reports whether the node is too old for the request's path.
+// lacksRoute reports whether a proxy does not pass the request's path to a node.
 func (e *Error) lacksRoute() bool {
 	return e.Status == http.StatusMethodNotAllowed ||
 		e.Status == http.StatusNotFound && (e.Code == "not_found" || e.Code == CodeInvalidResponse)

@@ -3,17 +3,15 @@ package campanile
 import (
 	"context"
 	"errors"
-	"io"
 	"net/http"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 )
 
-// checkKinds runs a job of each task behind a proxy that takes the field "failure", and that refuses steps and the
-// output "rejected". A task's name begins with the kind of its failure.
+// checkKinds runs a job of each task behind a proxy that refuses steps and the output "rejected". A task's name
+// begins with the kind of its failure.
 func (f *fixture) checkKinds(w *Worker, handlers map[string]Handler) {
 	field := regexp.MustCompile(`,"failure":"(\w+)"`)
 	var kinds list[string]
@@ -25,8 +23,6 @@ func (f *fixture) checkKinds(w *Worker, handlers map[string]Handler) {
 		if found := field.FindStringSubmatch(e.body); found != nil {
 			kinds.add(found[1])
 		}
-		body := field.ReplaceAllString(e.body, "")
-		e.request.Body, e.request.ContentLength = io.NopCloser(strings.NewReader(body)), int64(len(body))
 		e.forward()
 	}))
 	for task, handler := range handlers {
@@ -106,35 +102,18 @@ func TestMiddlewareFailsBeforeDuringOrAfterTheWork(t *testing.T) {
 	})
 }
 
-func TestAClaimThatIsRefusedForTheKindOfAFailureLosesOnlyThatField(t *testing.T) {
+func TestARejectedFailureLosesItsStackAndKeepsItsKind(t *testing.T) {
 	f := setUp(t)
-	var refused, claims list[string]
-	w := &Worker{Concurrency: 1, Client: f.connect(f.proxy(func(e *exchange) {
-		if strings.Contains(e.body, `"failure":`) {
-			refused.add(e.route)
-			e.refuse(http.StatusBadRequest, "unknown_field")
+	var accepted list[string]
+	client := f.connect(f.proxy(func(e *exchange) {
+		if strings.Contains(e.body, `"stack":`) {
+			e.refuse(http.StatusRequestEntityTooLarge, "body_too_large")
 			return
 		}
-		if e.route == "claims" {
-			claims.add(e.body)
-		}
+		accepted.add(e.body)
 		e.forward()
-	}))}
-	w.HandleDurable("function", failing)
-	w.Handle("job", Typed(func(_ context.Context, _ *Job, number int) (any, error) {
-		if number > 3 {
-			panic("broken")
-		}
-		return nil, nil
 	}))
-	jobs := must(anyJob.EnqueueMany(f.ctx, f.client, []any{0, 1, 2, 3, 4, 5, 6, 7}))
-	f.start(w)
-	for _, job := range jobs[4:] {
-		f.contains(f.ended(job.RunID, "failed").Stack, "failure_test.go")
-	}
-	f.equal(refused.all(), []string{"claims", "completions"})
-	for _, claim := range claims.all() {
-		f.contains(claim, `"durable":true`)
-	}
-	f.contains(slices.DeleteFunc(claims.all(), func(claim string) bool { return !strings.Contains(claim, `"fail"`) }), `"confirm"`)
+	f.start(&Worker{Client: client, Default: causes["error-panic"]})
+	f.equal(f.ended(f.enqueue(nil), "failed").Attempts[0].Error, "panic: broken")
+	f.contains(accepted.all(), `"failure":"error"`)
 }

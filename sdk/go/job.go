@@ -52,10 +52,10 @@ type Job struct {
 	Queue string `json:"queue"`
 	// Attempt counts from 1.
 	Attempt int `json:"attempt"`
-	// IsLastAttempt says that the task allows no further attempt. Nodes of release 0.4 and earlier never set it. In
-	// a durable function, a stored step renews the attempts and changes it.
+	// IsLastAttempt says that the task allows no further attempt. In a durable function, a stored step renews the
+	// attempts and changes it.
 	IsLastAttempt bool `json:"last_attempt"`
-	// Labels are the job's own, without its task's. Nodes of release 0.4 and earlier send none.
+	// Labels are the job's own, without its task's.
 	Labels map[string]string `json:"labels"`
 	// Occurrence is the same in all attempts. Use it as the idempotency key of the run's effects.
 	Occurrence string `json:"occurrence"`

@@ -24,7 +24,6 @@ const (
 	maxIgnoredStops = 100 // A loop that ignores every error would otherwise hold its slot for ever.
 )
 
-// Older clusters look for these texts in an attempt's error.
 const (
 	unstoredNote = "a step's result was not stored"
 	forGoodNote  = "the function cannot go on"

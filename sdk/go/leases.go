@@ -20,8 +20,7 @@ const (
 	minBeatTimeout = 500 * time.Millisecond
 )
 
-// beatsPath is the older name of the route "heartbeats", which every release knows.
-const beatsPath = "beats"
+const heartbeatsPath = "heartbeats"
 
 // hungAfter is the time that a handler has to return once its run is lost. Tests shorten it.
 var hungAfter = 10 * time.Second
@@ -57,7 +56,7 @@ type lease struct {
 	wasRead  atomic.Bool  // A typed handler has started.
 	failure  atomic.Value // What a failure would say now. It is not kept in the error, which middleware may replace.
 
-	// These do not change once the handler has started. Nodes of release 0.4 and earlier give no deadline.
+	// These do not change once the handler has started.
 	deadline     time.Time
 	timeout      timeoutError
 	stopDeadline context.CancelFunc
@@ -90,20 +89,15 @@ func newLease(s *session, job *Job, expiresAt time.Time) *lease {
 
 // settleDeadline corrects the claim's deadline, which may be a second early, by the first lease, which never outlasts it.
 func (l *lease) settleDeadline(sentAt time.Time, length time.Duration) {
-	if !l.deadline.IsZero() {
-		left := max(l.deadline.Sub(sentAt), length)
-		l.timeout = timeoutError(left)
-		l.deadline = sentAt.Add(left - min(left/10, deadlineMargin))
-	}
+	left := max(l.deadline.Sub(sentAt), length)
+	l.timeout = timeoutError(left)
+	l.deadline = sentAt.Add(left - min(left/10, deadlineMargin))
 }
 
 // start returns the handler's context, which ends with the lease.
 func (l *lease) start() context.Context {
 	ctx := WithTrace(context.WithValue(l.session.base, jobKey{}, l.job), l.job.Traceparent, l.job.Tracestate)
-	l.stopDeadline = func() {}
-	if !l.deadline.IsZero() {
-		ctx, l.stopDeadline = context.WithDeadlineCause(ctx, l.deadline, l.timeout)
-	}
+	ctx, l.stopDeadline = context.WithDeadlineCause(ctx, l.deadline, l.timeout)
 	ctx, l.cancel = context.WithCancelCause(ctx)
 	l.expiry = time.AfterFunc(time.Until(l.expiresAt), func() { l.stop(errExpired) })
 	if l.journal != nil {
@@ -126,7 +120,7 @@ func (l *lease) renew(sentAt time.Time, length duration) {
 	l.renewedAt, l.length = sentAt, time.Duration(length)
 	// A little early, because timers fire late and stopping takes time.
 	l.expiresAt = sentAt.Add(l.length / 10 * 9)
-	l.reachesDeadline = l.reachesDeadline || !l.deadline.IsZero() && l.deadline.Sub(sentAt) <= l.length
+	l.reachesDeadline = l.reachesDeadline || l.deadline.Sub(sentAt) <= l.length
 	if l.reachesDeadline && l.expiresAt.Before(l.deadline) {
 		l.expiresAt = l.deadline
 	}
@@ -136,7 +130,7 @@ func (l *lease) renew(sentAt time.Time, length duration) {
 }
 
 func (l *lease) isAtDeadline() bool {
-	return !l.deadline.IsZero() && time.Until(l.deadline) <= deadlineMargin
+	return time.Until(l.deadline) <= deadlineMargin
 }
 
 func (l *lease) hasExpired() bool { return !time.Now().Before(l.expiresAt) }
@@ -311,7 +305,7 @@ func (s *session) beat(
 	for index, l := range leases {
 		items[index] = beatItem{l.attemptID, l.progress.Load(), checkpoint}
 	}
-	beats, err := postRuns[beatResult](ctx, s.Client, beatsPath, s.Name, items, max(limit, minBeatTimeout))
+	beats, err := postRuns[beatResult](ctx, s.Client, heartbeatsPath, s.Name, items, max(limit, minBeatTimeout))
 	if err != nil {
 		s.isHealthy.Store(false)
 	}
@@ -327,7 +321,7 @@ func postRuns[Result, Item any](
 		Runs   []Item `json:"runs"`
 	}{worker, items}
 	response := runResults[Result]{expected: len(items)}
-	post := Request{Method: http.MethodPost, Path: path, Body: body, once: limit, isHeartbeat: path == beatsPath}
+	post := Request{Method: http.MethodPost, Path: path, Body: body, once: limit, isHeartbeat: path == heartbeatsPath}
 	if err := c.Do(ctx, post, &response); err != nil {
 		return nil, err
 	}

@@ -65,8 +65,6 @@ type logShipper struct {
 	client          *Client
 	worker          string
 	report          func(format string, values ...any)
-	route           feature
-	hasWarned       bool
 	added, isUrgent signal
 
 	mu        sync.Mutex
@@ -100,7 +98,7 @@ func (s *logShipper) write(log *attemptLog, text string, isError bool) {
 		if log.tail = append(log.tail, piece...); len(log.tail) > 2*logTailBytes {
 			log.tail = append(log.tail[:0], log.tail[len(log.tail)-logTailBytes:]...)
 		}
-		if !log.isRefused && s.route.isLikely() {
+		if !log.isRefused {
 			log.add(LogLine{log.next, piece, isError})
 			if len(s.pending) == 0 {
 				s.added.notify()
@@ -234,15 +232,6 @@ func (s *logShipper) send(ctx context.Context) {
 				item.log.isRefused, item.last = true, item.log.next
 			}
 			s.discard(item.log, item.last)
-		}
-	case failure.lacksRoute():
-		s.route.setMissing()
-		for log := range s.pending {
-			s.discard(log, log.next)
-		}
-		if !s.hasWarned {
-			s.hasWarned = true
-			s.report("log lines are dropped, because the node is too old to store them: %w", err)
 		}
 	case failure.isInvalid():
 		s.report("log lines were rejected: %w", err)

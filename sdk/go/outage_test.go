@@ -58,7 +58,7 @@ func TestHeartbeatsKeepTheirOwnConnection(t *testing.T) {
 	f := setUp(t)
 	var beats, others list[string]
 	client := f.connect(f.proxy(func(e *exchange) {
-		if e.route == beatsPath {
+		if e.route == heartbeatsPath {
 			beats.add(e.request.RemoteAddr)
 		} else {
 			others.add(e.request.RemoteAddr)

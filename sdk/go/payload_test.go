@@ -3,6 +3,7 @@ package campanile
 import (
 	"context"
 	"errors"
+	"io"
 	"math/big"
 	"strings"
 	"sync"
@@ -46,25 +47,27 @@ func echo[P any]() Handler {
 
 func TestOnlyAHandlerThatHasNotStartedReportsAnUnreadablePayload(t *testing.T) {
 	f := setUp(t)
-	var refused list[string]
-	likeRelease04 := f.proxy(func(e *exchange) {
-		if strings.Contains(e.body, `"unreadable":true`) {
-			refused.add(e.body)
-			e.refuse(400, "unknown_field")
-		} else {
-			e.forward()
+	var unreadable list[string]
+	worker := &Worker{Client: f.connect(f.proxy(func(e *exchange) {
+		const field = `,"unreadable":true`
+		if strings.Contains(e.body, field) {
+			unreadable.add(e.body)
 		}
-	})
-	worker := &Worker{Client: f.connect(likeRelease04)}
+		// The node would otherwise wait for other workers.
+		body := strings.ReplaceAll(e.body, field, "")
+		e.request.Body = io.NopCloser(strings.NewReader(body))
+		e.request.ContentLength = int64(len(body))
+		e.forward()
+	}))}
 	worker.Default = Typed(func(ctx context.Context, job *Job, _ string) (any, error) { return echo[int]()(ctx, job) })
 	worker.Use(func(next Handler) Handler {
 		return func(ctx context.Context, job *Job) (any, error) { job.Log("before"); return next(ctx, job) }
 	})
 	f.start(worker)
 	f.ended(f.enqueue("text"), "failed")
-	f.equal(len(refused.all()), 0)
+	f.equal(len(unreadable.all()), 0)
 	run := f.ended(f.enqueue(true), "failed")
-	f.contains(refused.all(), run.ID)
+	f.contains(unreadable.all(), run.ID)
 	f.contains(run.OutputTail, "before")
 	f.equal(len(run.Attempts), 1)
 }

@@ -49,7 +49,7 @@ func (e *Error) isRefusal() bool {
 	case http.StatusUnauthorized, http.StatusRequestTimeout, http.StatusTooManyRequests:
 		return false // A token may be replaced in a moment, and the other two are about the load or the link.
 	}
-	return e.Status/100 == 4 && e.Code != CodeInvalidResponse && !e.Retryable
+	return e.Status/100 == 4 && e.Code != CodeInvalidResponse && e.Code != codeUnknownField && !e.Retryable
 }
 
 // mayBeDueToOneItem reports whether one item may have spoiled a call. A firewall forbids a body that it dislikes.

@@ -26,21 +26,15 @@ const (
 
 type completion struct {
 	attemptID
-	Result string          `json:"result"`
-	Output json.RawMessage `json:"output,omitempty"`
-	Error  string          `json:"error,omitempty"`
-	Retry  string          `json:"retry,omitempty"` // Also the delay of a release.
-
-	// Nodes of release 0.3 refuse these.
-	Stack      string `json:"stack,omitempty"`
-	OutputTail string `json:"output_tail,omitempty"`
-	Unhandled  bool   `json:"unhandled,omitempty"`
-
-	// Nodes of release 0.4 refuse this.
-	Unreadable bool `json:"unreadable,omitempty"`
-
-	// Nodes of release 0.5 refuse this.
-	Failure failureKind `json:"failure,omitempty"`
+	Result     string          `json:"result"`
+	Output     json.RawMessage `json:"output,omitempty"`
+	Error      string          `json:"error,omitempty"`
+	Retry      string          `json:"retry,omitempty"` // Also the delay of a release.
+	Failure    failureKind     `json:"failure,omitempty"`
+	Stack      string          `json:"stack,omitempty"`
+	OutputTail string          `json:"output_tail,omitempty"`
+	Unreadable bool            `json:"unreadable,omitempty"`
+	Unhandled  bool            `json:"unhandled,omitempty"`
 }
 
 // A completed is the cluster's answer to a completion.
@@ -59,17 +53,6 @@ const (
 	failureStopped failureKind = "stopped" // The SDK has ended its function for good.
 )
 
-// A fieldGroup is the fields of a completion that one release has added. A cluster that refuses a group may know all
-// older ones.
-type fieldGroup int
-
-const (
-	detailFields fieldGroup = iota // A cluster that takes completions in a claim knows these.
-	unreadableField
-	failureField
-	fieldGroups
-)
-
 // releaseBriefly gives other workers the time to claim a run.
 var releaseBriefly = completion{Result: "release", Retry: "5s"}
 
@@ -84,32 +67,6 @@ func shorten(text string, limit int) string {
 	}
 	half := (limit - len(gap)) / 2
 	return firstBytes(text, half) + gap + lastBytes(text, half)
-}
-
-// drop leaves out a group of fields, and reports whether there were any.
-func (c *completion) drop(group fieldGroup) (had bool) {
-	switch group {
-	case detailFields:
-		had = c.Stack != "" || c.OutputTail != "" || c.Unhandled
-		if c.Unhandled {
-			*c = releaseBriefly
-		}
-		c.Stack, c.OutputTail = "", ""
-	case unreadableField:
-		had, c.Unreadable = c.Unreadable, false
-	case failureField:
-		had, c.Failure = c.Failure != "", ""
-	}
-	return had
-}
-
-// newestFields returns the newest group that any of the items has, or -1.
-func newestFields(items []completion) fieldGroup {
-	group := fieldGroups - 1
-	for group >= 0 && !slices.ContainsFunc(items, func(copied completion) bool { return copied.drop(group) }) {
-		group--
-	}
-	return group
 }
 
 // size is at least that of the variable fields in JSON, where an escape takes up to six bytes.
@@ -179,11 +136,6 @@ func (s *session) takeResults() (batch []*lease, size int) {
 func (s *session) complete(ctx context.Context, batch []*lease, size int) (mustPause bool) {
 	items := make([]completion, len(batch))
 	for index, l := range batch {
-		for group := range fieldGroups {
-			if !s.resultFields[group].isLikely() {
-				l.result.drop(group)
-			}
-		}
 		items[index] = l.result
 		items[index].attemptID = l.attemptID
 	}
@@ -208,8 +160,6 @@ func (s *session) complete(ctx context.Context, batch []*lease, size int) (mustP
 		case err == nil && answer.Code == "":
 			l.ending.accept(answers[index].State)
 			again = false
-		case answer.isUnsupported() && newestFields(items) >= 0:
-			s.resultFields[newestFields(items)].setMissing()
 		case err != nil && len(batch) > 1 && answer.mayBeDueToOneItem():
 			l.goesAlone = true
 		default:
@@ -264,21 +214,19 @@ func (l *lease) replaceRejected(reason string) bool {
 		c.Failure = failureUnknown
 		return true
 	}
-	for group := range fieldGroups {
-		if c.drop(group) {
-			return true
-		}
-	}
-	return false
+	hasDetails := c.Stack != "" || c.OutputTail != ""
+	c.Stack = ""
+	c.OutputTail = ""
+	return hasDetails
 }
 
 // completeAndClaim returns nil if the results must go in a call of their own. A claim's error must not hold them back.
 func (s *session) completeAndClaim(ctx context.Context, batch []*lease, items []completion, limit time.Duration) []completed {
 	s.mu.Lock()
-	confirms := s.mayConfirm()
+	confirms := s.isHealthy.Load()
 	// Later results would have to wait for the claim, so it waits only if there can be none.
 	mayWait := confirms && len(batch)+s.freeSlots == s.Concurrency
-	isWorthIt := (mayWait || s.fullClaims >= backlogClaims) && s.draining.Err() == nil && s.completionsField.isLikely()
+	isWorthIt := (mayWait || s.fullClaims >= backlogClaims) && s.draining.Err() == nil
 	for _, l := range batch {
 		isWorthIt = isWorthIt && l.hasSlot && !l.goesAlone
 	}
@@ -322,8 +270,6 @@ func (s *session) completeAndClaim(ctx context.Context, batch []*lease, items []
 				s.accept(request, claimed)
 			}
 		}()
-	case asError(err).isUnsupported() && !request.hasNewerResults():
-		s.completionsField.setMissing()
 	}
 	return nil
 }

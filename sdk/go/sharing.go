@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -157,8 +158,17 @@ func (c *Client) sendShared(key laneKey, jobs []*submission) {
 	if failure != nil && (failure.lacksRoute() || failure.Status == http.StatusForbidden) {
 		kind.setMissing()
 	}
-	// A node of release 0.4 does not know a line's task.
-	if first := jobs[0].failure; to.task == anyTask && first != nil && first.Code == "unknown_field" {
-		c.sharing.mixedBatches.setMissing()
-	}
+}
+
+// A feature remembers for a time that a node or a proxy has refused a kind of request.
+type feature struct{ missingSince atomic.Pointer[time.Time] }
+
+func (f *feature) isLikely() bool {
+	since := f.missingSince.Load()
+	return since == nil || time.Since(*since) > 5*time.Minute
+}
+
+func (f *feature) setMissing() {
+	now := time.Now()
+	f.missingSince.Store(&now)
 }

@@ -167,12 +167,16 @@ func (s *session) postSteps(batch []*stepsItem) {
 	}
 	answers, err := postResults[stepsAnswer](s, &s.steps.timeout, "steps", batch, bytes)
 	for index, item := range batch {
-		if err == nil {
-			item.answer = answers[index]
-		} else if len(batch) > 1 && asError(err).mayBeDueToOneItem() {
+		switch {
+		case err != nil && len(batch) > 1 && asError(err).mayBeDueToOneItem():
 			s.postSteps(batch[index : index+1])
-			continue
+		case err != nil:
+			item.done <- err
+		case answers[index].Code == codeUnknownField:
+			item.done <- &Error{Code: codeUnknownField, Detail: answers[index].Detail, Status: answers[index].Status}
+		default:
+			item.answer = answers[index]
+			item.done <- nil
 		}
-		item.done <- err
 	}
 }

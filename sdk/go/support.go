@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"strconv"
-	"sync/atomic"
 	"time"
 )
 
@@ -70,19 +69,6 @@ func formatInstant(t time.Time) string {
 		return ""
 	}
 	return t.UTC().Format("2006-01-02T15:04:05.000Z")
-}
-
-// A feature remembers that the cluster lacks something, until the cluster may have been upgraded.
-type feature struct{ missingSince atomic.Pointer[time.Time] }
-
-func (f *feature) isLikely() bool {
-	since := f.missingSince.Load()
-	return since == nil || time.Since(*since) > 5*time.Minute
-}
-
-func (f *feature) setMissing() {
-	now := time.Now()
-	f.missingSince.Store(&now)
 }
 
 // A signal wakes one goroutine. Notifications that it has not yet received count as one.

@@ -247,17 +247,3 @@ func (f *fixture) proxy(serve func(*exchange)) string {
 	})
 	return server.URL
 }
-
-// likeRelease03 refuses what a node of that release does not know.
-func likeRelease03(e *exchange) {
-	hasField := func(name string) bool { return strings.Contains(e.body, `"`+name+`":`) }
-	switch {
-	case e.route == "logs" || e.route == "trigger:batch":
-		e.refuse(http.StatusNotFound, "not_found")
-	case slices.ContainsFunc([]string{"handlers", "completions", "stack", "output_tail", "unhandled"}, hasField),
-		hasField("confirm"), hasField("failure"), e.request.URL.Query().Has("wait"):
-		e.refuse(http.StatusBadRequest, "unknown_field")
-	default:
-		e.forward()
-	}
-}

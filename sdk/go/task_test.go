@@ -128,7 +128,7 @@ func TestConcurrentJobsShareRequestsAndKeepTheirOwnResults(t *testing.T) {
 	for name, serveBatch := range map[string]func(*exchange){
 		"answered":       (*exchange).forward,
 		"lost":           (*exchange).loseResponse,
-		"unknown route":  likeRelease03,
+		"unknown route":  func(e *exchange) { http.Error(e, "no route", 404) },
 		"proxy's limits": func(e *exchange) { http.Error(e, "too large", 413) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -168,11 +168,6 @@ func TestLargeJobsOfSeveralTasksShareRequestsUnlessThatIsRefused(t *testing.T) {
 	for name, serveMixed := range map[string]func(*exchange){
 		"answered": (*exchange).forward,
 		"proxy":    func(e *exchange) { http.Error(e, "no", 403) },
-		"release 0.4": func(e *exchange) {
-			for range strings.Lines(e.body) {
-				fmt.Fprintln(e, `{"error": {"code": "unknown_field", "status": 400}}`)
-			}
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := setUp(t)
@@ -239,25 +234,23 @@ func TestAJobThatHasMovedInItsBatchGetsItsFirstRun(t *testing.T) {
 	}
 }
 
-func TestOnlyACallersKeyGivesContentKeysAndAnOldNodeGetsNone(t *testing.T) {
+func TestOnlyACallersKeyGivesContentKeys(t *testing.T) {
 	f := setUp(t)
-	var refused list[string]
+	var keyed list[string]
 	client := f.connect(f.proxy(func(e *exchange) {
-		if !strings.Contains(e.body, "content_key") {
-			e.forward()
-			return
-		}
 		for line := range strings.Lines(e.body) {
-			refused.add(line)
-			fmt.Fprintln(e, `{"error": {"code": "unknown_field", "status": 400}}`)
+			if strings.Contains(line, "content_key") {
+				keyed.add(line)
+			}
 		}
+		e.forward()
 	}))
 	payloads := []any{struct{ B, A int }{2, 1}, object{"A": 1, "B": 2}}
 	must(anyJob.EnqueueMany(f.ctx, client, payloads))
 	must(anyJob.EnqueueMany(f.ctx, client, payloads, WithKey("news")))
-	f.equal([]int{len(refused.all()), f.countRuns()}, []int{2, 4})
+	f.equal([]int{len(keyed.all()), f.countRuns()}, []int{2, 4})
 	prefix, content := sha256.Sum256([]byte("news")), sha256.Sum256([]byte(`{"payload":{"A":1,"B":2}}`))
-	f.contains(refused.all()[1], fmt.Sprintf(`"key":"%.16x-1","content_key":"%.16x-%.16x-1"`, prefix, prefix, content))
+	f.contains(keyed.all()[1], fmt.Sprintf(`"key":"%.16x-1","content_key":"%.16x-%.16x-1"`, prefix, prefix, content))
 }
 
 func TestMiddlewareAndCommonOptionsDoubleNoJobOfARepeatedBatch(t *testing.T) {

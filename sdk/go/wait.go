@@ -36,14 +36,12 @@ func (c *Client) WaitForRun(ctx context.Context, id string) (*Run, error) {
 			}
 			failures, outage = 0, nil
 		case ctx.Err() != nil:
-		case wait > 0 && failure.isUnsupported():
-			wait, pause = 0, 0
 		case !failure.isTransient() && failure.Status < http.StatusBadGateway:
 			return nil, err
 		default:
 			outage = err
 			// A proxy may allow less time than the poll takes.
-			if wait > 0 && (failure.wasCut || failure.Code == CodeInvalidResponse && failure.Status >= 500) {
+			if failure.wasCut || failure.Code == CodeInvalidResponse && failure.Status >= 500 {
 				wait = max(min(wait/2, max(elapsed/2, maxPollInterval)), minLongPollWait)
 			}
 			if failures++; failures > len(c.endpoints) && !c.hasLoggedOutage.Swap(true) {
@@ -65,7 +63,7 @@ func (c *Client) pollRun(ctx context.Context, id string, wait time.Duration) (*R
 	polls := c.longPolls.Add(1)
 	defer c.longPolls.Add(-1)
 	request := Request{Path: runPath(id), once: minTryTimeout}
-	if wait > 0 && polls <= maxLongPolls {
+	if polls <= maxLongPolls {
 		request.Path += "?wait=" + duration(wait).String()
 		request.Wait = wait
 	}

@@ -147,10 +147,8 @@ type session struct {
 	errors     chan error
 	isHealthy  atomic.Bool // A result was accepted, and no call has failed since.
 
-	handlersField, completionsField, confirmField, durableField feature
-	resultFields                                                [fieldGroups]feature
-	completionTimeout                                           answerTimeout
-	slotFreed, leasesChanged, resultAdded                       signal
+	completionTimeout                     answerTimeout
+	slotFreed, leasesChanged, resultAdded signal
 
 	mu          sync.Mutex
 	freeSlots   int

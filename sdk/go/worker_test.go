@@ -285,29 +285,6 @@ func TestResultsGoWithClaimsWhileRunsWait(t *testing.T) {
 	}
 }
 
-func TestAnOldNodeGetsOnlyWhatItKnows(t *testing.T) {
-	f := setUp(t)
-	f.putTask("unhandled", Definition{Queue: "jobs"})
-	f.client = f.connect(f.proxy(likeRelease03))
-	unhandled := f.enqueueTo("unhandled", nil)
-	jobs := must(anyJob.EnqueueMany(f.ctx, f.client, make([]any, 6)))
-	worker := &Worker{}
-	worker.Handle("job", func(_ context.Context, job *Job) (any, error) {
-		if job.Log("working"); job.Attempt == 1 {
-			panic("first attempt")
-		}
-		return nil, nil
-	})
-	drain := f.start(worker)
-	for _, job := range jobs {
-		f.equal(f.ended(job.RunID, "succeeded").Attempts[0].Error, "panic: first attempt")
-	}
-	drain()
-	f.equal([]int{f.countErrors("too old"), f.countErrors("rejected"), len(f.get(unhandled).Attempts)}, []int{1, 0, 0})
-	f.start(&Worker{Default: returning(nil)})
-	f.ended(unhandled, "succeeded")
-}
-
 func TestAJobHasItsLabelsAndKnowsItsLastAttempt(t *testing.T) {
 	f := setUp(t)
 	f.start(&Worker{Default: func(ctx context.Context, job *Job) (any, error) {
