@@ -15,7 +15,7 @@ from support.harness import DEADLINE_SECONDS, HOST, Json
 @dataclass
 class Call:
     kind: str
-    """The end of the path, or `heartbeats`."""
+    """The end of the path."""
     request: Json
     token: str
     received_at: float
@@ -49,7 +49,7 @@ class Proxy(ThreadingHTTPServer):
         self.refuses_as_node = True
         """Such an answer has a node's error body, and not the proxy's own page."""
         self.unknown_field = None
-        """The proxy refuses a request with this field, as an old node does."""
+        """A function of a call. The objects of the request that it returns get a field that the node does not know."""
         self.edit = None
         """A function of a call and its successful answer, which it may change."""
         self.keeps_connections = True
@@ -99,7 +99,6 @@ class Handler(BaseHTTPRequestHandler):
             return False
         kind = self.path.rpartition("/")[2]
         token = self.headers.get("authorization", "").removeprefix("Bearer ")
-        kind = "heartbeats" if kind == "beats" else kind
         call = Call(kind, json.loads(body or "null"), token, time.monotonic(), self.path, self.is_first)
         self.is_first = False
         proxy.recorded.append(call)
@@ -120,9 +119,10 @@ class Handler(BaseHTTPRequestHandler):
         if (swallow := proxy.swallow) and swallow(call):
             select.select([self.connection], [], [], DEADLINE_SECONDS)
             return False
-        if proxy.unknown_field in (call.request or ()):
-            # The node words the error.
-            body = json.dumps({**call.request, f"{proxy.unknown_field}_": True}).encode()
+        if (unknown_field := proxy.unknown_field) and (objects := unknown_field(call)):
+            for one in objects:
+                one["novelty"] = True
+            body = json.dumps(call.request).encode()
             self.headers.replace_header("content-length", str(len(body)))
         headers = {
             name: value for name, value in self.headers.items() if name.lower() not in ("accept-encoding", "host")

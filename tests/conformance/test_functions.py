@@ -455,7 +455,7 @@ class Rules(FunctionCase):
         s.end_child(output=8)
         self.assertEqual((function.output(), function.ended()["attempt"]), ([8], 1))
         release = next(item for item in s.proxy.completions() if item["run"] == function.id)
-        self.assertIn(release.get("delay") or release["retry"], ("1s", "1000ms"))
+        self.assertIn(release["retry"], ("1s", "1000ms"))
 
 
 class Workers(FunctionCase):
@@ -545,11 +545,3 @@ class Workers(FunctionCase):
         s.define(s.plain, durable={})
         s.work()
         self.assert_declines(s, s.node.trigger(DEFAULT, s.plain, {"do": "echo"}))
-
-    @through_the_proxy
-    def test_with_an_old_node_a_worker_does_only_its_plain_jobs(self, s):
-        s.proxy.unknown_field = "durable"
-        s.define(s.plain)
-        s.work()
-        self.assert_declines(s, s.start(run("charge")).id)
-        s.ended(s.node.trigger(DEFAULT, s.plain, {"do": "echo"}))

@@ -62,7 +62,7 @@ class Sync(ClusterCase):
         scenario.sync(new, removed="prune")
         self.assertEqual(of_tasks(scenario, left), ["paused"])
         self.assertEqual([scenario.get(run)["state"] for run in runs], ["pending"] * 2)
-        # The sync of release 0.4 erases the other labels.
+        # A sync knows its own pause by the reason, whatever has become of the labels.
         scenario.put_task(labels={"campanile/app": "true"})
         scenario.node.call("POST", f"{DEFAULT}/tasks/{stays}/pause")
         self.assertEqual(of_tasks(scenario, left, stays), ["paused", "paused"])
