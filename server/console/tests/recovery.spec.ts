@@ -146,21 +146,14 @@ test('a job in doubt is marked in lists, says why it is not replayed, and is set
   await expect(page.getByText('Settled as made')).toBeVisible();
 });
 
-test('a fan-out retries only its failed parts, unless the level is too low @long', async ({ page, ns, open }) => {
+test('a fan-out retries only its failed parts @long', async ({ page, ns, open }) => {
   await ns.put('sweep', { shards: 2 });
   const id = await ns.trigger('sweep');
   await ns.work();
   await ns.work(FAILURE);
-  await page.route('**/retry-plan', (route) => route.fulfill({ status: 409, json: { code: 'level_too_low' } }));
   await open(`runs/${id}`);
   await button(page, 'Retry').click();
   const dialog = page.getByRole('dialog');
-  await expect(dialog.locator('.notice')).toHaveText(/Every part runs again/);
-  await expect(button(dialog, 'Retry')).toBeEnabled();
-  await button(dialog, 'Close').click();
-
-  await page.unroute('**/retry-plan');
-  await button(page, 'Retry').click();
   await expect(rows(dialog).filter({ hasText: 'Keep' })).toHaveCount(1);
   await dialog.getByLabel('Only the failed parts').uncheck();
   await expect(dialog).toContainText('Every part runs again');

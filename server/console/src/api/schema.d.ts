@@ -352,22 +352,6 @@ head?: never;
 patch?: never;
 trace?: never;
 };
-"/v1/namespaces/{ns}/beats": {
-parameters: {
-query?: never;
-header?: never;
-path?: never;
-cookie?: never;
-};
-get?: never;
-put?: never;
-post: operations["beat"];
-delete?: never;
-options?: never;
-head?: never;
-patch?: never;
-trace?: never;
-};
 "/v1/namespaces/{ns}/calendars": {
 parameters: {
 query?: never;
@@ -490,6 +474,22 @@ cookie?: never;
 get: operations["forecast"];
 put?: never;
 post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/heartbeats": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["beat"];
 delete?: never;
 options?: never;
 head?: never;
@@ -5599,39 +5599,6 @@ content: {
 };
 };
 };
-beat: {
-parameters: {
-query?: never;
-header?: never;
-path: {
-ns: string;
-};
-cookie?: never;
-};
-requestBody: {
-content: {
-"application/json": components["schemas"]["BeatRequest"];
-};
-};
-responses: {
-200: {
-headers: {
-[name: string]: unknown;
-};
-content: {
-"application/json": components["schemas"]["Beaten"];
-};
-};
-default: {
-headers: {
-[name: string]: unknown;
-};
-content: {
-"application/problem+json": components["schemas"]["Problem"];
-};
-};
-};
-};
 list_calendars: {
 parameters: {
 query?: {
@@ -6046,6 +6013,39 @@ headers: {
 };
 content: {
 "application/json": components["schemas"]["Forecast"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+beat: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["BeatRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Beaten"];
 };
 };
 default: {

@@ -33,9 +33,7 @@
   let repeatsParts = $state(false);
   let resends = $state(false);
   const choices = new SvelteMap<string, string>(untrack(() => (step ? [[step, 'from']] : [])));
-  /** Below feature level 18 there are no plans, and a fan-out is retried as a whole. */
-  let hasPlans = $state(true);
-  const hasFailedParts = $derived(hasPlans && !!run.parts && run.parts.succeeded < run.parts.total);
+  const hasFailedParts = $derived(!!run.parts && run.parts.succeeded < run.parts.total);
 
   /** The retry in spite of which the user wants another. It does not cover one that someone starts later. */
   let confirmed = $state<string | null>();
@@ -62,9 +60,7 @@
     await new Promise((resolve) => setTimeout(resolve, TYPING_MS));
     return call(api.POST('/v1/namespaces/{ns}/runs/{id}/retry-plan', { params: { path }, body, signal })).catch(
       (error: ApiError) => {
-        // A node of an earlier release does not have the route.
-        if (['level_too_low', 'not_found'].includes(error.code)) hasPlans = false;
-        else if (error.code !== 'already_retried') throw error;
+        if (error.code !== 'already_retried') throw error;
         return undefined;
       },
     );
@@ -139,7 +135,7 @@
   {:else if run.parts && (repeatsParts || !hasFailedParts)}
     <p class="notice" data-tone="warning">Every part runs again, also those that succeeded.</p>
   {/if}
-  {#if hasPlans && ((run.in_doubt && !(isFunction && hasWorkLeft)) || run.settled_as_made || resends)}
+  {#if (run.in_doubt && !(isFunction && hasWorkLeft)) || run.settled_as_made || resends}
     <label class="check">
       <input type="checkbox" bind:checked={resends} />
       {#if run.settled_as_made}Repeat the work, although it was settled as made
@@ -153,8 +149,6 @@
       <span>Payload</span><textarea rows={hasSteps ? 4 : 9} spellcheck="false" bind:value={text}></textarea>
     </label>
   {/if}
-  {#if hasPlans}
-    <Plan plan={plan.error ? undefined : plan.value} {choices} canChoose={isWorkflow && keepsResults && !onlyUndoes} />
-    {#if plan.error}<p class="notice" data-tone="warning">There is no plan: <Text value={plan.error.message} /></p>{/if}
-  {/if}
+  <Plan plan={plan.error ? undefined : plan.value} {choices} canChoose={isWorkflow && keepsResults && !onlyUndoes} />
+  {#if plan.error}<p class="notice" data-tone="warning">There is no plan: <Text value={plan.error.message} /></p>{/if}
 </Dialog>
