@@ -73,7 +73,9 @@ def perform(stub: workers_pb2_grpc.WorkersStub, run: pb.ClaimedRun) -> None:
         finally:
             stop.set()
     if error := work.exception():
-        completion = pb.Completion(**lease, result=pb.WORK_RESULT_FAIL, error=repr(error), failure=pb.FAILURE_KIND_ERROR)
+        completion = pb.Completion(
+            **lease, result=pb.WORK_RESULT_FAIL, error=repr(error), failure=pb.FAILURE_KIND_ERROR
+        )
     else:
         completion = pb.Completion(**lease, result=pb.WORK_RESULT_SUCCEED, output_json=work.result())
     response = call(stub.Complete, pb.WorkersCompleteRequest(worker=NAME, runs=[completion]), ends)
