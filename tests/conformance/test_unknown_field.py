@@ -3,8 +3,9 @@
 from functions import FunctionScenario, run
 from scenario import ClusterCase, only_in, results
 from support.harness import wait_for
+from worker import SDKS
 
-in_each_sdk = only_in("python", "typescript", "go")
+in_each_sdk = only_in(*SDKS)
 ADVICE = "an SDK needs nodes of its own release or later"
 REFUSALS = 6
 SHORTEST_PAUSE = 0.1

@@ -14,7 +14,7 @@ use std::time::Duration;
 use campanile_model::api::{
     BeatRequest, BeatRun, Beaten, ClaimedAttempt, Completed, Held, Holding, RetryAsked, RunReport, WorkResult,
 };
-use campanile_model::{Json, Millis, RunId, Token, limits};
+use campanile_model::{Code, Json, Millis, RunId, Token, limits};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -543,6 +543,9 @@ impl EventLoop {
                 let now = Instant::now();
                 self.complete_at = now + RETRY_DELAY;
                 self.drop_expired_completions(now);
+            } else if item_result.code.as_deref() == Some(Code::UnknownField.as_str()) {
+                // An upgraded node will take the result.
+                self.complete_at = Instant::now() + RETRY_DELAY;
             } else {
                 // Whether accepted or rejected, the attempt is over.
                 self.attempts.remove(&Held { run, token });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use campanile_model::api::{RunSteps, RunStepsResult, StepsRequest};
-use campanile_model::limits;
+use campanile_model::{Code, limits};
 use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -106,15 +106,28 @@ pub(in crate::worker) async fn send_steps(
                     refusal(&error).map(|refusal| vec![Err(refusal); count]).unwrap_or_default()
                 }
             };
-            senders.into_iter().zip(answers).for_each(|(sender, answer)| drop(sender.send(answer)));
+            for (sender, answer) in senders.into_iter().zip(answers) {
+                // Without an answer, the sender repeats its item.
+                match answer.as_ref().ok().and_then(unknown_field) {
+                    Some(error) => on_error(&error),
+                    None => drop(sender.send(answer)),
+                }
+            }
         }
     }
 }
 
+/// Returns the error of an item that only an upgraded node will take.
+fn unknown_field(answer: &RunStepsResult) -> Option<Error> {
+    let code = answer.code.as_deref().filter(|&code| code == Code::UnknownField.as_str())?;
+    Some(Error::new(ErrorKind::Refused, answer.detail.clone().unwrap_or_default()).with_advice_for(code))
+}
+
 /// Returns how a failed call ends its attempts, unless it is to be repeated.
 fn refusal(error: &Error) -> Option<JobError> {
-    // A token may be replaced in a moment.
-    let is_unauthenticated = error.problem().is_some_and(|problem| problem.status == 401);
-    let may_pass = error.is_retryable() || error.kind() == ErrorKind::InvalidAnswer || is_unauthenticated;
+    // A token may be replaced in a moment, or the node upgraded.
+    let may_be_fixed =
+        error.problem().is_some_and(|problem| problem.status == 401 || problem.code == Code::UnknownField.as_str());
+    let may_pass = error.is_retryable() || error.kind() == ErrorKind::InvalidAnswer || may_be_fixed;
     (!may_pass).then(|| JobError::new(error.to_string()))
 }
