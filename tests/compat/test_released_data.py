@@ -152,7 +152,6 @@ def finish_level_16(recording: Recording, node: Node) -> None:
     assert [(one["task"], one["step"]) for one in node.items(approvals)] == [("approval", "approve")]
     for name in recording.copies:
         Waiting(node, name).finish()
-    Delayed(node, "delayed").finish()
 
     expiring = Namespace(node, "expiring")
     # The worker that held this step never came back.
@@ -178,6 +177,7 @@ class Level17:
         Source(node, "source").finish()
         assert DerivedIds(node, "ids").finish() == recording.recorded["occurrence_ids"]
         finish_level_16(recording, node)
+        Delayed(node, "delayed").finish()
         DelayedJobs(node, "delayed-jobs").finish()
 
     def finish_short_lived(self, node: Node, name: str) -> None:
@@ -364,14 +364,47 @@ class Test2f2ea2f(Level17):
         self.finish(recording, recording.open())
 
 
-@pytest.mark.short
 class Test330acc1:
-    @each_archive
-    def test_the_answers_stay_and_the_work_ends(self, recording: Recording, archive: str, source: str | None) -> None:
+    delay = timedelta(minutes=2)
+    """The wait of the delayed events. It does not count the gap of a restore, and is too long for a test."""
+    each_restore = pytest.mark.parametrize(("archive", "source"), [("killed", "data"), ("backup", "backup")])
+
+    @pytest.mark.short
+    @pytest.mark.parametrize("archive", ["stopped", "killed"])
+    def test_the_answers_stay_and_the_work_ends(self, recording: Recording, archive: str) -> None:
         recording.unpack(f"330acc1/{archive}", "330acc1/answers")
-        if source:
-            recording.restore(source)
+        node = recording.open()
+        finish_level_16(recording, node)
+        Delayed(node, "delayed").finish()
+
+    @pytest.mark.short
+    @each_restore
+    def test_a_restore_keeps_the_answers_and_the_work(self, recording: Recording, archive: str, source: str) -> None:
+        recording.unpack(f"330acc1/{archive}", "330acc1/answers")
+        recording.restore(source)
         finish_level_16(recording, recording.open(has_logs=archive != "backup"))
+
+    @pytest.mark.requires("cc")
+    @each_restore
+    def test_delayed_events_wait_after_a_restore(self, recording: Recording, archive: str, source: str) -> None:
+        recording.unpack(f"330acc1/{archive}", "330acc1/answers")
+        restored_at = datetime.now(UTC)
+        recording.restore(source)
+        node = recording.upgrade()
+        delayed = Namespace(node, "delayed")
+
+        def due_times() -> list[datetime]:
+            matches = [one for task in ("remind", "reindex") for one in delayed.get(f"tasks/{task}/matches")["items"]]
+            assert len(matches) == 2
+            return [datetime.fromisoformat(one["due_at"]) for one in matches]
+
+        # The leader moves a match when it finds it overdue.
+        wait_for("the matches to move", lambda: min(due_times()) > restored_at)
+        assert max(due_times()) <= datetime.now(UTC) + self.delay
+        node.stop()
+        with shifted_clock(self.delay, recording.directory):
+            node = recording.serve()
+        Delayed(node, "delayed").finish()
 
 
 @pytest.mark.short
