@@ -444,6 +444,18 @@ impl ConfigError {
     }
 }
 
+/// Refuses the variables that 0.6 still read. Unlike an unknown flag or key, they would be ignored, and a node would run
+/// without its operator's limit or TLS settings.
+pub fn refuse_removed_variables() -> Result<(), ConfigError> {
+    for (removed, key) in [("CAMPANILE_EXEC_AT_ONCE", "exec_concurrency"), ("CAMPANILE_RECEIVERS", "webhook_tls")] {
+        if std::env::var_os(removed).is_some() {
+            let why = format!("is no longer read from {removed}; rename the variable to {}", variable(key));
+            return Err(ConfigError::invalid(key, why));
+        }
+    }
+    Ok(())
+}
+
 /// Returns the name of a setting's environment variable.
 fn variable(key: &str) -> String {
     format!("CAMPANILE_{}", key.to_ascii_uppercase())

@@ -10,7 +10,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::failure::{Exit, Failure};
 use super::output::Output;
-use crate::config::{ConfigError, ServeConfig, Settings};
+use crate::config::{ConfigError, ServeConfig, Settings, refuse_removed_variables};
 use crate::process::{self, ServeError};
 
 #[derive(Debug, Args)]
@@ -68,6 +68,7 @@ impl Serve {
 /// Returns the flags and variables, with the file's current settings where they have none.
 pub fn read_settings(flags: &Settings, file: Option<&Path>) -> Result<Settings, Failure> {
     let invalid = |error: ConfigError| Failure::config(error.to_string());
+    refuse_removed_variables().map_err(invalid)?;
     let file = file.map(Settings::from_file).transpose().map_err(invalid)?;
     Ok(flags.clone().with_fallback(file.unwrap_or_default()))
 }

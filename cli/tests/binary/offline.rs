@@ -275,6 +275,17 @@ fn flags_override_environment_which_overrides_file() {
 }
 
 #[test]
+fn a_removed_variable_is_refused_with_its_new_name() {
+    for (removed, new) in
+        [("CAMPANILE_EXEC_AT_ONCE", "CAMPANILE_EXEC_CONCURRENCY"), ("CAMPANILE_RECEIVERS", "CAMPANILE_WEBHOOK_TLS")]
+    {
+        let output = command(&["serve", "--print-config"]).env(removed, "1").output().unwrap();
+        assert_eq!(output.status.code(), Some(2));
+        assert!(stderr(&output).contains(&format!("{removed}; rename the variable to {new}")), "{}", stderr(&output));
+    }
+}
+
+#[test]
 fn documented_serve_flags_are_accepted() {
     let cluster = "1=127.0.0.1:7801,2=127.0.0.1:7802,3=127.0.0.1:7803";
     let args = ["serve", "--node", "1", "--data", "d", "--listen", "127.0.0.1:7701", "--peer", "127.0.0.1:7801"];
