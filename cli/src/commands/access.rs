@@ -206,7 +206,7 @@ impl Role {
 
 fn format_roles(roles: &[RoleView]) -> String {
     let rows = roles.iter().map(|role| {
-        let rights: Vec<&str> = role.rights.iter().chain(&role.more_rights).map(|right| right.as_str()).collect();
+        let rights: Vec<&str> = role.rights.iter().chain(&role.more_rights).copied().map(permission_name).collect();
         let limit = if role.tokens_expire_with_maker { " (tokens expire with their creator)" } else { "" };
         vec![role.name.clone(), rights.join(", ") + limit]
     });
