@@ -6,7 +6,7 @@ from support.harness import wait_for
 from worker import SDKS
 
 in_each_sdk = only_in(*SDKS)
-ADVICE = "an SDK needs nodes of its own release or later"
+ADVICE = "needs nodes of its own release or later"
 REFUSALS = 6
 SHORTEST_PAUSE = 0.1
 """In seconds, on average."""

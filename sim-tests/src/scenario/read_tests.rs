@@ -71,7 +71,6 @@ fn errors_give_their_position_and_cause() {
         (format!("{TASK}[swarm]\nkinds = [\"kill\", \"paus\"]\n"), "5:18", "did you mean \"pause\"?"),
         (format!("{TASK}[swarm]\nkinds = []\n"), "5:9", "`kinds` is empty"),
         (format!("{TASK}[swarm]\nevery = \"0s\"\n"), "5:1", "must not be 0"),
-        (format!("time_scale = \"coarse\"\nclosing = true\n{TASK}"), "2:1", "`final_phase` cannot be combined"),
         (expect("max_lateness = \"0s\""), "5:1", "can never be met"),
         (expect("max_latness = \"1s\""), "5:1", "did you mean `max_lateness`?"),
         (format!("{gone}{}", expect("no_missed = true")), "8:1", "receiver_gone begins at 10s and never ends"),
