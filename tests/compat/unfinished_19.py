@@ -205,7 +205,7 @@ class Failures(Worker):
 
 
 class Deletion(Namespace):
-    """A task with so many jobs that its deletion takes several log entries."""
+    """A task whose jobs take several log entries to delete."""
 
     JOBS = 4000
     BATCH = 1000

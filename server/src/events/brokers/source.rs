@@ -236,7 +236,8 @@ impl Source {
     /// Completes the connection's next commit, and returns whether it has anything to record.
     async fn prepare_commit(&self, connection: &mut Connection, is_drained: bool) -> Result<bool, Stop> {
         let Connection { reader, read, term, progress, .. } = connection;
-        let (position, clock) = (with_timeout(reader.position()).await?, &self.service.clock);
+        let position = with_timeout(reader.position()).await?;
+        let clock = &self.service.clock;
         let (gaps, warning) = (reader.take_gaps(), reader.warning());
         for (messages, detail) in &gaps {
             tracing::warn!(namespace = self.namespace, source = self.name, messages, detail, "a source has a gap");
@@ -244,7 +245,8 @@ impl Source {
         let before = (read.caught_up_in, read.warning.clone(), read.client_id.is_some());
         let current_term = self.service.replica.status().term;
         if term.0 != current_term {
-            (*term, read.caught_up_in) = ((current_term, clock.instant()), None);
+            *term = (current_term, clock.instant());
+            read.caught_up_in = None;
         }
         let is_at_end = is_drained && position.partitions.iter().all(|partition| partition.lag == 0);
         // A busy source may never drain its broker. These two tell its lag with every message.

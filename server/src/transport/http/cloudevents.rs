@@ -52,7 +52,8 @@ pub async fn send(
         body = api.batches.compute(decompress).await??.into();
     }
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let (media_type, trace) = (cloudevents::media_type(content_type), extract::trace(&headers));
+    let media_type = cloudevents::media_type(content_type);
+    let trace = extract::trace(&headers);
     let traced = move |event: ReadEvent| event.map(|event| with_trace(event, trace.as_deref()));
     let is_binary = !media_type.starts_with("application/cloudevents") && attributes(&headers).next().is_some();
     let is_list = !is_binary && media_type != STRUCTURED && body.trim_ascii_start().starts_with(b"[");

@@ -46,7 +46,8 @@ pub async fn trigger(
     headers: HeaderMap,
     request: Body,
 ) -> ServiceResult<Response> {
-    let (context, key) = (context_of(path.task(), &headers)?, idempotency_key(&headers)?);
+    let context = context_of(path.task(), &headers)?;
+    let key = idempotency_key(&headers)?;
     let bytes = body(request, limits::BODY_BYTES).await?;
     let parts = [b"trigger", context.task.namespace.as_bytes(), context.task.name.as_bytes(), &bytes];
     let released_fingerprint = fingerprint(&parts[..parts.len() - usize::from(bytes.is_empty())]);
@@ -73,7 +74,8 @@ pub async fn trigger_batch(
     headers: HeaderMap,
     request: Body,
 ) -> ServiceResult<Response> {
-    let (context, key) = (context_of(path.task(), &headers)?, idempotency_key(&headers)?);
+    let context = context_of(path.task(), &headers)?;
+    let key = idempotency_key(&headers)?;
     let namespace = context.task.namespace.clone();
     let (bytes, mut permit) = read_batch(&api, &caller, &namespace, request).await?;
     api.service.check_namespace(&namespace).await?;
