@@ -67,11 +67,8 @@ pub fn missing_final_phase(final_phase: bool, history: &History) -> Option<Viola
         > last_position(|event| matches!(event, Event::Healed { .. }));
     let is_missing =
         is_requested && has_converged && last_position(|event| matches!(event, Event::FinalPhase)).is_none();
-    is_missing.then(|| Violation {
-        invariant: "closing".into(),
-        t: history.end(),
-        what: "the scenario sets `final_phase`, but the final phase did not run".into(),
-    })
+    let what = "the scenario sets `final_phase`, but the final phase did not run";
+    is_missing.then(|| Violation::new("closing", history.end(), what))
 }
 
 /// Returns the time and the run row of every scheduled fire. Uses the log if the history has it, and otherwise the
@@ -135,7 +132,7 @@ struct Checker<'h> {
 
 impl<'h> Checker<'h> {
     fn add_violation(&mut self, invariant: &str, t: u64, what: String) {
-        self.violations.push(Violation { invariant: invariant.into(), t, what });
+        self.violations.push(Violation::new(invariant, t, what));
     }
 
     /// Checks one expectation. It fails with `if_empty` as the reason if the history has nothing to check it against.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use campanile_model::{RunId, TaskId};
 use serde::{Deserialize, Serialize};
 
+use crate::checks::promise;
 use crate::history::{Event, History};
 
 /// A broken invariant or expectation, with the evidence.
@@ -16,6 +17,18 @@ pub struct Violation {
     pub t: u64,
     /// A one-sentence description that includes the relevant ids.
     pub what: String,
+    /// The promise that was broken. [`Verdict::explain`] fills in this field and the next.
+    #[serde(default)]
+    pub promise: String,
+    /// The faults that were active at `t`.
+    #[serde(default)]
+    pub faults: Vec<String>,
+}
+
+impl Violation {
+    pub fn new(invariant: &str, t: u64, what: impl Into<String>) -> Self {
+        Self { invariant: invariant.into(), t, what: what.into(), promise: String::new(), faults: Vec::new() }
+    }
 }
 
 /// The result of one checker.
@@ -46,11 +59,29 @@ impl Verdict {
         })
     }
 
-    /// Adds a task's name to each violation that has only the id of the task, or of one of its runs or occurrences.
-    pub fn name_tasks(&mut self, history: &History) {
+    fn violations_mut(&mut self) -> impl Iterator<Item = &mut Violation> {
+        self.findings.iter_mut().flat_map(|(_, finding)| match finding {
+            Finding::Violated(violations) => violations.as_mut_slice(),
+            _ => &mut [],
+        })
+    }
+
+    /// Adds to each violation what a reader needs: its task's name, its promise and the active faults.
+    pub fn explain(&mut self, history: &History) {
         if self.holds() {
             return;
         }
+        self.name_tasks(history);
+        let faults = history.fault_periods();
+        for violation in self.violations_mut() {
+            violation.promise = promise(&violation.invariant).unwrap_or_default().to_owned();
+            let active = faults.iter().filter(|fault| (fault.from..=fault.to).contains(&violation.t));
+            violation.faults = active.map(ToString::to_string).collect();
+        }
+    }
+
+    /// Adds a task's name to each violation that has only the id of the task, or of one of its runs or occurrences.
+    fn name_tasks(&mut self, history: &History) {
         let (mut names, mut tasks) = (BTreeMap::new(), BTreeMap::new());
         for timed in &history.events {
             match &timed.event {
@@ -63,15 +94,12 @@ impl Verdict {
         }
         let task_of =
             |word: &str| word.parse::<TaskId>().ok().or_else(|| tasks.get(&word.parse::<RunId>().ok()?).copied());
-        for (_, finding) in &mut self.findings {
-            let Finding::Violated(violations) = finding else { continue };
-            for Violation { what, .. } in violations {
-                let name = what.split(|c: char| !c.is_ascii_alphanumeric()).find_map(|word| names.get(&task_of(word)?));
-                if let Some(name) =
-                    name.filter(|name| !what.contains(&format!("{name:?}")) && !what.contains(&format!("({name})")))
-                {
-                    *what = format!("task {name:?}: {what}");
-                }
+        for Violation { what, .. } in self.violations_mut() {
+            let name = what.split(|c: char| !c.is_ascii_alphanumeric()).find_map(|word| names.get(&task_of(word)?));
+            if let Some(name) =
+                name.filter(|name| !what.contains(&format!("{name:?}")) && !what.contains(&format!("({name})")))
+            {
+                *what = format!("task {name:?}: {what}");
             }
         }
     }

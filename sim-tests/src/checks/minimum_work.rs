@@ -87,7 +87,7 @@ const UNLESS_SMALL: &[(&str, Bound)] = &[("overlap", Bound::TrackedRuns), ("rete
 /// Checks the findings of all other checkers.
 pub fn check(facts: &Facts, findings: &[(&'static str, Finding)]) -> Finding {
     let (end, mut violations) = (facts.history.end(), Vec::<Violation>::new());
-    let violation = |what| Violation { invariant: NAME.into(), t: end, what };
+    let violation = |what: String| Violation::new(NAME, end, what);
     let is_simulated = facts.history.header.source == Source::Simulated;
     if is_simulated {
         let is_missing = |is_kind: fn(&Event) -> bool| !facts.history.events.iter().any(|timed| is_kind(&timed.event));

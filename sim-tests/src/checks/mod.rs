@@ -77,6 +77,7 @@ mod parts_joined;
 mod paused_workers;
 mod postconditions;
 mod programs_found;
+mod promises;
 mod queue_fairness;
 mod raft_order;
 mod raised_limits;
@@ -118,8 +119,10 @@ use crate::history::History;
 use crate::verdict::{Finding, Verdict, Violation};
 pub use delivery_complete::runs_at_end;
 pub use index::Facts;
+pub use leases::Leases;
 pub use minimum_work::NAME as MINIMUM_WORK;
 pub use outside::{Account, OwnRun, OwnTask};
+pub use promises::promise;
 #[cfg(test)]
 use support::fixtures;
 
@@ -253,7 +256,7 @@ pub fn check(history: &History) -> Verdict {
 }
 
 fn violation(invariant: &str, t: u64, what: impl Into<String>) -> Violation {
-    Violation { invariant: invariant.into(), t, what: what.into() }
+    Violation::new(invariant, t, what)
 }
 
 fn finding(checked: u64, violations: Vec<Violation>) -> Finding {

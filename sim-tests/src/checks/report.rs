@@ -39,7 +39,7 @@ impl Report {
 
     pub fn violated(&mut self, t: u64, message: impl Display) {
         if self.violations.len() < MAX_VIOLATIONS {
-            self.violations.push(Violation { invariant: self.invariant.into(), t, what: message.to_string() });
+            self.violations.push(Violation::new(self.invariant, t, message.to_string()));
         } else {
             self.omitted += 1;
         }

@@ -97,7 +97,7 @@ pub fn check_history(history: &History) -> Verdict {
             verdict.findings.push(("closing", Finding::Violated(vec![missing])));
         }
     }
-    verdict.name_tasks(history);
+    verdict.explain(history);
     verdict
 }
 

@@ -1,7 +1,7 @@
 //! Renders the timeline as one self-contained HTML file, with its style, script and data inline.
 
 use super::timeline::Timeline;
-use super::{Summary, text};
+use super::{Summary, tasks, text};
 use crate::history::History;
 
 const PAGE: &str = include_str!("page.html");
@@ -26,6 +26,7 @@ pub fn html(history: &History, summary: &Summary) -> String {
             "title" => page.push_str(&escape_html(&title)),
             "style" => page.push_str(STYLE),
             "script" => page.push_str(SCRIPT),
+            "tasks" => page.push_str(&escape_html(&tasks::table(&summary.tasks))),
             "verdict" => page.push_str(&escape_html(&text(summary))),
             // Escape `<`, the only character that could close the script element.
             "data" => page.push_str(&data.replace('<', "\\u003c")),

@@ -1,6 +1,7 @@
 //! Reports on a checked history: a summary as data, rendered as text, HTML or JUnit XML.
 
 mod html;
+mod node_lanes;
 mod summary;
 pub mod tasks;
 mod text;

@@ -5,7 +5,7 @@ const data = JSON.parse(document.getElementById('data').textContent);
 const el = id => document.getElementById(id);
 const SVG = 'http://www.w3.org/2000/svg';
 const LEFT = 150, RIGHT = 14, TASK_LANES = 16;
-const WORST = { bad: 4, unknown: 3, late: 2, quiet: 1, good: 0 };
+const WORST = { bad: 5, repeat: 4, unknown: 3, late: 2, quiet: 1, good: 0 };
 let view = { from: 0, to: data.end };
 
 const seconds = t => (t / 1e6).toFixed(3) + ' s';
@@ -22,7 +22,7 @@ function make(name, attributes, parent, text) {
 
 // The marks on the timeline. The upper lanes show nodes, and the lower lanes show tasks.
 function fireClass(fire) {
-  if (fire.late_ms > data.bound_ms || fire.late_ms < 0) return 'bad';
+  if (fire.offends || fire.late_ms > data.bound_ms || fire.late_ms < 0) return 'bad';
   return fire.late_ms > 1500 ? 'late' : 'good';
 }
 const marks = [];
@@ -38,14 +38,29 @@ for (const lapse of data.lapses) marks.push({
   tip: `${data.tasks[lapse.task]}: ${lapse.count} did not fire (${lapse.reason})`,
 });
 marks.sort((a, b) => a.t - b.t);
+function deliveryClass(delivery) {
+  if (delivery.offends) return 'bad';
+  if (delivery.repeats) return 'repeat';
+  if (delivery.status === null) return 'unknown';
+  return delivery.status < 300 ? 'good' : 'late';
+}
 const deliveries = data.deliveries.map(d => ({
-  t: d.t, node: d.node, kind: d.status === null ? 'unknown' : d.status < 300 ? 'good' : 'late',
-  tip: `delivery from node ${d.node}\nrun ${d.run}, attempt ${d.attempt}: ${d.status === null ? 'no response' : d.status}`,
+  t: d.t, node: d.node, kind: deliveryClass(d),
+  tip: `${d.repeats ? 'repeated delivery' : 'delivery'} from node ${d.node}\n` +
+    `run ${d.run}, attempt ${d.attempt}: ${d.status ?? 'no response'}`,
 }));
+const REQUEST_CLASS = { done: 'good', refused: 'quiet', unavailable: 'late', unknown: 'unknown' };
 const operations = data.operations.map(o => ({
-  t: o.t, node: o.node, kind: o.outcome === 'done' ? 'good' : o.outcome === 'refused' ? 'quiet' : 'unknown',
+  t: o.t, node: o.node, kind: REQUEST_CLASS[o.outcome],
   tip: `${o.what}\nnode ${o.node}, ${((o.to - o.t) / 1000).toFixed(1)} ms, ${o.outcome}`,
 }));
+// With real processes, the sender of a delivery may be unknown.
+for (const node of new Set([...deliveries, ...operations].map(mark => mark.node)))
+  if (!data.nodes.some(lane => lane.node === node)) data.nodes.push({ node, states: [], leads: [], first_fires: [] });
+for (const { node, leads } of data.nodes) for (const span of leads.filter(({ kind }) => kind === 'no-lease')) {
+  const isTurnedAway = o => o.node === node && o.t >= span.from && o.t < span.to && ['late', 'unknown'].includes(o.kind);
+  span.turnedAway = operations.filter(isTurnedAway).length;
+}
 
 // Overlapping faults get separate rows.
 const rows = [];
@@ -57,11 +72,11 @@ for (const fault of [...data.faults].sort((a, b) => a.from - b.from)) {
 }
 
 // Vertical positions, from top to bottom.
-const FAULT = 20, NODE = 34, TASK = 22, TOP = 30;
+const FAULT = 20, NODE = 54, TASK = 22, TOP = 30;
+// A node's lane has three rows, which begin at these offsets.
+const ROW = 16, ROLE = 3, DELIVERIES = ROLE + ROW, REQUESTS = DELIVERIES + ROW;
 const layout = { faults: TOP, nodes: TOP + rows.length * FAULT + 8 };
-layout.operations = layout.nodes + data.nodes.length * NODE + 10;
-layout.deliveries = layout.operations + TASK;
-layout.tasks = layout.deliveries + TASK + 8;
+layout.tasks = layout.nodes + data.nodes.length * NODE + 8;
 layout.work = layout.tasks + shown * TASK;
 layout.bottom = layout.work + data.work.length * TASK + 8;
 const nodeY = id => layout.nodes + data.nodes.findIndex(lane => lane.node === id) * NODE;
@@ -95,9 +110,11 @@ function ticks(parent, items, top, height, laneOf) {
     else { bin.count++; if (WORST[item.kind] > WORST[bin.item.kind]) bin.item = item; }
   }
   for (const [, { px, item, count }] of bins) {
-    const y = top(item), short = item.kind === 'good' ? .28 : item.kind === 'bad' ? 0 : .14;
+    const y = top(item), stands = ['bad', 'repeat'].includes(item.kind);
+    const short = item.kind === 'good' ? .28 : stands ? 0 : .14;
+    if (item.kind === 'repeat') make('circle', { cx: px, cy: y + height / 2, r: 3.5, class: 'repeat' }, parent);
     make('line', { x1: px, x2: px, y1: y + height * short, y2: y + height * (1 - short), class: item.kind,
-      'stroke-width': item.kind === 'bad' ? 2.5 : 1.5 }, parent);
+      'stroke-width': stands ? 2.5 : 1.5 }, parent);
     const more = count > 1 ? `\nand ${count - 1} more at this point: zoom in` : '';
     hover.push({ left: px - 3, right: px + 3, top: y, bottom: y + height, rank: 1 + WORST[item.kind],
       tip: `${seconds(item.t)} · ${clock(item.t)}\n${item.tip}${more}` });
@@ -115,6 +132,38 @@ function axis(parent) {
   }
 }
 
+// Writes the first of `texts` that fits between two pixels.
+function caption(parent, [left, right], y, cls, texts) {
+  const text = texts.find(text => text.length * 6.3 + 16 < right - left);
+  if (text) make('text', { x: left + 8, y, class: cls }, parent, text);
+}
+
+function nodeLane(parent, { node, states, leads, first_fires: firstFires }) {
+  const y = nodeY(node), tip = span => `node ${node} ${span.what}\n${seconds(span.from)} to ${seconds(span.to)}`;
+  make('text', { x: 8, y: y + ROLE + 12 }, chart, node ? `node ${node}` : 'unknown node');
+  for (const [offset, text] of [[DELIVERIES, 'deliveries'], [REQUESTS, 'requests']])
+    make('text', { x: LEFT - 8, y: y + offset + 12, 'text-anchor': 'end', class: 'faint' }, chart, text);
+  for (const span of states) bar(parent, span.from, span.to, y + ROLE, 3 * ROW, span.kind, tip(span));
+  for (const span of leads) {
+    const at = bar(parent, span.from, span.to, y + ROLE, ROW, span.kind, tip(span));
+    if (!at) continue;
+    hover.at(-1).rank = 1;
+    if (span.kind === 'no-lease') {
+      const texts = [`lease ended: ${span.turnedAway} requests refused or unanswered`, 'no lease'];
+      caption(parent, at, y + ROLE + 12, 'note', texts);
+    } else if (!firstFires.some(({ t }) => t <= span.to && Math.abs(x(t) - at[0]) < 90)) {
+      caption(parent, at, y + ROLE + 12, 'on-lead', [span.what]);
+    }
+  }
+  for (const { t, term } of firstFires.filter(({ t }) => inView(t, t))) {
+    const middle = y + ROLE + ROW / 2, until = leads.find(span => span.to >= t)?.to ?? t;
+    make('path', { d: `M${x(t)} ${middle - 6}l6 6l-6 6l-6 -6z`, class: 'first-fire' }, parent);
+    caption(parent, [x(t) + 2, x(until)], y + ROLE + 12, 'on-lead', [`first fire of term ${term}`]);
+    hover.push({ left: x(t) - 6, right: x(t) + 6, top: y + ROLE, bottom: y + ROLE + ROW, rank: 2,
+      tip: `${seconds(t)}\nthe first fire of node ${node} in term ${term}` });
+  }
+}
+
 function draw() {
   width = chart.clientWidth || 1000;
   chart.replaceChildren();
@@ -124,19 +173,14 @@ function draw() {
   make('rect', { x: LEFT, y: 0, width: width - LEFT - RIGHT, height: layout.bottom }, clip);
   const head = make('marker', { id: 'head', viewBox: '0 0 6 6', refX: 5, refY: 3, markerWidth: 6, markerHeight: 6, orient: 'auto' }, defs);
   make('path', { d: 'M0 0L6 3L0 6z', fill: 'currentColor' }, head);
+  const hatch = make('pattern', { id: 'hatch', width: 6, height: 6, patternUnits: 'userSpaceOnUse', patternTransform: 'rotate(45)' }, defs);
+  make('line', { x1: 3, x2: 3, y1: 0, y2: 6, 'stroke-width': 2.5, class: 'hatch' }, hatch);
   const group = make('g', { 'clip-path': 'url(#inside)' }, chart);
   const label = (y, text) => make('text', { x: 8, y }, chart, text.length > 22 ? text.slice(0, 21) + '…' : text);
 
   axis(group);
   if (data.faults.length) label(layout.faults + 14, 'faults');
-  for (const lane of data.nodes) {
-    const y = nodeY(lane.node);
-    label(y + 20, `node ${lane.node}`);
-    for (const s of lane.states) bar(group, s.from, s.to, y + 4, NODE - 8, s.kind,
-      `node ${lane.node} ${s.what}\n${seconds(s.from)} to ${seconds(s.to)}`);
-    for (const s of lane.leads) bar(group, s.from, s.to, y + NODE - 13, 9, 'leads',
-      `node ${lane.node} ${s.what}\n${seconds(s.from)} to ${seconds(s.to)}`);
-  }
+  for (const lane of data.nodes) nodeLane(group, lane);
   for (const fault of data.faults) {
     const y = layout.faults + fault.row * FAULT;
     const tip = `${fault.name}\n${seconds(fault.from)} to ${seconds(fault.to)}` +
@@ -147,10 +191,8 @@ function draw() {
     for (const node of fault.nodes) if (nodeY(node) >= layout.nodes && inView(fault.from, fault.to))
       make('rect', { x: x(fault.from), width: Math.max(x(fault.to) - x(fault.from), 1), y: nodeY(node), height: NODE, class: 'shade' }, group);
   }
-  label(layout.operations + 15, 'requests');
-  ticks(group, operations, () => layout.operations, TASK, () => 0);
-  label(layout.deliveries + 15, 'deliveries');
-  ticks(group, deliveries, () => layout.deliveries, TASK, () => 0);
+  ticks(group, deliveries, mark => nodeY(mark.node) + DELIVERIES, ROW, mark => mark.node);
+  ticks(group, operations, mark => nodeY(mark.node) + REQUESTS, ROW, mark => mark.node);
   for (let lane = 0; lane < shown; lane++) {
     const y = layout.tasks + lane * TASK;
     label(y + 15, laneName(lane));
@@ -167,6 +209,8 @@ function draw() {
       drawn.add(place);
       bar(group, from, to, y + 5, TASK - 10, `work-${kind}`, `${lane.name}\n${clock(from)} to ${clock(to)}\n${what}`);
     }
+    const repeats = lane.repeats.map(({ t, run }) => ({ t, kind: 'repeat', tip: `repeated delivery of run ${run}` }));
+    ticks(group, repeats, () => y, TASK, () => 0);
   });
 
   for (const m of data.messages) {
@@ -274,7 +318,9 @@ for (const v of data.violations.slice(0, 200)) {
   const [when, name] = [document.createElement('i'), document.createElement('b')];
   when.textContent = seconds(v.t) + '  ';
   name.textContent = v.invariant + '  ';
-  line.append(when, name, v.what);
+  const context = document.createElement('small');
+  context.textContent = `${v.promise} Active faults: ${v.faults.join('; ') || 'none'}.`;
+  line.append(when, name, v.what, context);
   line.onclick = () => look(v.t - 1.5e6, v.t + 1.5e6);
   el('violations').append(line);
   el('violations').hidden = false;
@@ -282,20 +328,19 @@ for (const v of data.violations.slice(0, 200)) {
 if (data.violations.length > 200) el('violations').append(`and ${data.violations.length - 200} more`);
 
 const legend = [
-  ['line', 'good', 'fired, delivered or done'], ['line', 'late', 'fired later than 1.5 s, or refused by the receiver'],
-  ['line', 'bad', 'failed, missed, early, or later than the bound'], ['line', 'quiet', 'skipped, paused or refused'],
-  ['line', 'unknown', 'outcome unknown'], ['rect', 'up', 'up'], ['rect', 'leads', 'acts as leader'],
-  ['rect', 'paused', 'paused'], ['rect', 'down', 'down'], ['rect', 'band', 'fault'],
+  ['rect', 'leads', 'leads with a lease'], ['rect', 'no-lease', 'still believes that it leads, without a lease'],
+  ['rect', 'up', 'up'], ['rect', 'paused', 'paused'], ['rect', 'down', 'down'], ['rect', 'band', 'fault'],
+  ['line', 'good', 'fired, delivered or done'], ['line', 'repeat', 'delivered again'],
+  ['line', 'late', 'refused by the receiver or an unavailable node, or fired over 1.5 s late'],
+  ['line', 'unknown', 'no answer'], ['line', 'quiet', 'skipped, or an invalid request'],
+  ['line', 'bad', 'violation, failed, missed or beyond the bound'],
 ];
 for (const [shape, cls, text] of legend) {
   const item = document.createElement('li');
-  const icon = document.createElementNS(SVG, 'svg');
-  icon.setAttribute('width', 16); icon.setAttribute('height', 14);
-  const fill = { up: '--up', leads: '--lead', paused: '--paused', down: '--down', band: '--fault',
-    good: '--good', late: '--late', bad: '--bad', quiet: '--quiet', unknown: '--unknown' }[cls];
-  make('rect', shape === 'rect' ? { x: 1, y: 2, width: 14, height: 10, style: `fill: var(${fill}); stroke: var(--line)` }
-    : { x: 7, y: 0, width: 2.5, height: 14, style: `fill: var(${fill})` }, icon);
-  item.append(icon, text);
+  const icon = make('svg', { width: 16, height: 14 }, item);
+  const geometry = shape === 'rect' ? { x: 1, y: 2, width: 14, height: 10 } : { x1: 8, x2: 8, y1: 0, y2: 14, 'stroke-width': 2.5 };
+  make(shape, { ...geometry, class: cls }, icon);
+  item.append(text);
   el('legend').append(item);
 }
 // `page.html#36-39` zooms to seconds 36 to 39.

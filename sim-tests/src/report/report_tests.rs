@@ -1,9 +1,10 @@
 //! Tests of the report formats, on small histories.
 
-use campanile_model::NodeId;
+use campanile_model::{Millis, NodeId};
 
 use super::*;
-use crate::history::{FORMAT, Header, Source};
+use crate::history::{Event, FORMAT, Header, Source, Timed};
+use crate::plan::{Fault, PlannedFault};
 use crate::report::{Case, RunDetails, junit};
 use crate::verdict::{Finding, Verdict, Violation};
 
@@ -31,14 +32,15 @@ fn history() -> History {
 }
 
 fn summary(history: &History, what: &str) -> Summary {
-    let violation = |t| Violation { invariant: "unique_fire".into(), t, what: what.into() };
-    let verdict = Verdict {
+    let violation = |t| Violation::new("unique_fire", t, what);
+    let mut verdict = Verdict {
         findings: vec![
             ("never_early", Finding::Held { checked: 9 }),
             ("unique_fire", Finding::Violated(vec![violation(2_000_000), violation(1_500_000)])),
             ("lease_exclusivity", Finding::NotApplicable { needs: "the log" }),
         ],
     };
+    verdict.explain(history);
     let facts = RunDetails {
         replay: Some("campanile-sim replay --seed 7".into()),
         simulated_ms: Some(60_000),
@@ -66,13 +68,26 @@ fn html_page_is_self_contained_and_escapes_names() {
 }
 
 #[test]
-fn text_sums_up_the_checkers_and_ends_with_the_replay_command() {
-    let history = history();
+fn text_begins_with_the_violations_and_ends_with_the_replay_command() {
+    let mut history = history();
+    let planned = PlannedFault { at: Millis(0), duration: None, fault: Fault::LeaderInMinority };
+    history.events = vec![
+        Timed { t: 1_000_000, event: Event::FaultBegins { id: 0, planned, nodes: vec![NodeId(1)] } },
+        Timed { t: 1_800_000, event: Event::FaultEnds { id: 0 } },
+    ];
     let text = text(&summary(&history, "fired twice"));
+    assert_eq!(
+        text.lines().skip(2).take(5).map(str::trim).collect::<Vec<_>>(),
+        [
+            "VIOLATED    unique_fire, 2 times. An occurrence becomes one run at most, and no attempt is sent twice.",
+            "at 1.500 s: fired twice",
+            "active faults: leader_in_minority on node 1 since 1.000 s",
+            "at 2.000 s: fired twice",
+            "active faults: none",
+        ]
+    );
     for line in [
         "held        never_early",
-        "VIOLATED    unique_fire, 2 times",
-        "at 1.500 s: fired twice",
         "skipped     1 of 3 checkers do not apply",
         "60.0 s simulated in 0.20 s, 300x real time",
         "VIOLATED: unique_fire, first unique_fire at 1.500 s.",

@@ -8,6 +8,7 @@ use campanile_definitions::sanitize;
 use super::{FindingLine, Judgement, Outcomes, Summary, tasks};
 use crate::history::{OmittedFault, Source};
 use crate::scenario::TimeScale;
+use crate::verdict::Violation;
 
 /// The maximum number of violations shown per checker. The rest are only counted.
 const MAX_SHOWN: usize = 5;
@@ -33,6 +34,7 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
         writeln!(out, "Coarse time scale: heartbeats, elections and leases are 1000 times slower than in production.")?;
     }
     writeln!(out)?;
+    write_violations(summary, out)?;
     write_findings(&summary.findings, out)?;
     if summary.findings.is_empty() {
         writeln!(out, "  no checks ran")?;
@@ -96,7 +98,28 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
     summary.facts.replay.as_ref().map_or(Ok(()), |replay| writeln!(out, "Replay: {replay}"))
 }
 
-/// Names the checkers that held, counts those that do not apply, and lists the violations.
+/// Lists the violations of each promise, beginning with the promise that was broken first.
+fn write_violations(summary: &Summary, out: &mut String) -> std::fmt::Result {
+    let mut violations: Vec<&Violation> = summary.violations().collect();
+    violations.sort_by_key(|violation| violation.t);
+    while let Some(&first) = violations.first() {
+        let alike: Vec<_> = violations.extract_if(.., |other| other.invariant == first.invariant).collect();
+        let times = if alike.len() == 1 { "once".to_owned() } else { format!("{} times", alike.len()) };
+        writeln!(out, "  VIOLATED    {}, {times}. {}", first.invariant, first.promise)?;
+        for violation in alike.iter().take(MAX_SHOWN) {
+            let faults = if violation.faults.is_empty() { "none".to_owned() } else { violation.faults.join("; ") };
+            writeln!(out, "              at {:.3} s: {}", violation.t as f64 / 1e6, violation.what)?;
+            writeln!(out, "                active faults: {faults}")?;
+        }
+        if alike.len() > MAX_SHOWN {
+            writeln!(out, "              and {} more", alike.len() - MAX_SHOWN)?;
+        }
+        writeln!(out)?;
+    }
+    Ok(())
+}
+
+/// Names the checkers that held, and counts those that do not apply.
 fn write_findings(findings: &[FindingLine], out: &mut String) -> std::fmt::Result {
     let held = findings.iter().filter(|line| matches!(line.judgement, Judgement::Held { .. }));
     let held: Vec<&str> = held.map(|line| line.name.as_str()).collect();
@@ -106,18 +129,6 @@ fn write_findings(findings: &[FindingLine], out: &mut String) -> std::fmt::Resul
     let idle = findings.iter().filter(|line| matches!(line.judgement, Judgement::NotApplicable { .. })).count();
     if idle > 0 {
         writeln!(out, "  skipped     {idle} of {} checkers do not apply; --json says why", findings.len())?;
-    }
-    for FindingLine { name, judgement } in findings {
-        let Judgement::Violated { violations } = judgement else { continue };
-        writeln!(out, "  VIOLATED    {name}, {} times", violations.len())?;
-        for violation in violations.iter().take(MAX_SHOWN) {
-            let prefix =
-                if violation.invariant == *name { String::new() } else { format!("{}: ", violation.invariant) };
-            writeln!(out, "              at {:.3} s: {prefix}{}", violation.t as f64 / 1e6, violation.what)?;
-        }
-        if violations.len() > MAX_SHOWN {
-            writeln!(out, "              and {} more", violations.len() - MAX_SHOWN)?;
-        }
     }
     Ok(())
 }

@@ -7,10 +7,11 @@ use campanile_model::{Kind, NodeId, RunId, RunState, TaskId};
 use serde::Serialize;
 
 use super::Summary;
+use super::node_lanes::{NodeLane, node_lanes};
 use super::work_lanes::{WorkLane, work_lanes};
 use crate::checks::Account;
 use crate::expectations::{fires, lateness_ms};
-use crate::history::{Action, ChangeOutcome, ClockStep, Event, History, NodeEvent, Outcome};
+use crate::history::{Action, ChangeOutcome, ClockStep, Event, FaultPeriod, History, Outcome};
 use crate::verdict::Violation;
 
 /// Messages are drawn for this many microseconds before and after the first violation.
@@ -30,7 +31,7 @@ pub struct Timeline<'h> {
     clock_steps: &'h [ClockStep],
     bound_ms: i64,
     violations: Vec<&'h Violation>,
-    nodes: Vec<Lane>,
+    nodes: Vec<NodeLane>,
     faults: Vec<Band>,
     /// Task names. Fires and lapses refer to a task by its index here.
     tasks: Vec<String>,
@@ -42,23 +43,6 @@ pub struct Timeline<'h> {
     messages: Vec<Message<'h>>,
     healed: Vec<u64>,
     converged: Vec<u64>,
-}
-
-/// A node's state and leadership over time.
-#[derive(Serialize)]
-struct Lane {
-    node: NodeId,
-    states: Vec<Span>,
-    leads: Vec<Span>,
-}
-
-#[derive(Clone, Serialize)]
-struct Span {
-    from: u64,
-    to: u64,
-    what: String,
-    /// `up`, `down`, `paused`, or `leads`.
-    kind: &'static str,
 }
 
 /// The period during which a fault was active.
@@ -83,6 +67,8 @@ struct Fire {
     /// The run's last state in the history.
     state: &'static str,
     attempts: u32,
+    /// Whether a violation is about this fire.
+    offends: bool,
 }
 
 /// Occurrences that did not fire.
@@ -102,6 +88,9 @@ struct DeliveryTick {
     run: RunId,
     attempt: u32,
     status: Option<u16>,
+    /// Whether the run had arrived before, and was not refused then.
+    repeats: bool,
+    offends: bool,
 }
 
 #[derive(Serialize)]
@@ -110,7 +99,7 @@ struct Operation {
     to: u64,
     node: NodeId,
     what: String,
-    /// `done`, `refused` or `unknown`.
+    /// `done`, `refused`, `unavailable` for a refusal with a 5xx status, or `unknown`.
     outcome: &'static str,
 }
 
@@ -128,6 +117,8 @@ impl<'h> Timeline<'h> {
         let end = history.end().max(1);
         let mut violations: Vec<&Violation> = summary.violations().collect();
         violations.sort_by_key(|violation| violation.t);
+        let offences = Offences::new(&violations);
+        let account = Account::new(history);
         let names = task_names(history);
         let task_index: BTreeMap<TaskId, usize> = names.keys().copied().zip(0..).collect();
         let mut timeline = Self {
@@ -139,12 +130,12 @@ impl<'h> Timeline<'h> {
             end,
             epoch_ms: history.header.epoch_ms,
             bound_ms: history.header.lateness_bound_ms,
-            nodes: lanes(history, end),
-            faults: bands(history, end),
+            nodes: node_lanes(history, end),
+            faults: history.fault_periods().into_iter().map(band).collect(),
             tasks: names.into_values().collect(),
-            fires: fire_ticks(history, &task_index),
+            fires: fire_ticks(history, &task_index, &offences),
             lapses: Vec::new(),
-            work: work_lanes(&Account::new(history)),
+            work: work_lanes(&account, &offences),
             clock_steps: &history.header.clock_steps,
             deliveries: Vec::new(),
             operations: operations(history, end),
@@ -172,6 +163,8 @@ impl<'h> Timeline<'h> {
                         run: delivery.run,
                         attempt: delivery.attempt,
                         status: None,
+                        repeats: account.repeats_of(delivery.run).any(|arrival| arrival.t == t),
+                        offends: offences.name(t, delivery.run),
                     });
                 }
                 Event::Answer { delivery, status, .. } => {
@@ -185,6 +178,24 @@ impl<'h> Timeline<'h> {
             }
         }
         timeline
+    }
+}
+
+/// The texts of the violations, by their times.
+pub struct Offences<'v>(BTreeMap<u64, Vec<&'v str>>);
+
+impl<'v> Offences<'v> {
+    fn new(violations: &[&'v Violation]) -> Self {
+        let mut by_time: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
+        for violation in violations {
+            by_time.entry(violation.t).or_default().push(&violation.what);
+        }
+        Self(by_time)
+    }
+
+    /// Returns whether a violation at time `t` names this run or occurrence.
+    pub fn name(&self, t: u64, id: impl ToString) -> bool {
+        self.0.get(&t).is_some_and(|texts| texts.iter().any(|text| text.contains(&id.to_string())))
     }
 }
 
@@ -211,7 +222,7 @@ fn task_names(history: &History) -> BTreeMap<TaskId, String> {
     names
 }
 
-fn fire_ticks(history: &History, task_index: &BTreeMap<TaskId, usize>) -> Vec<Fire> {
+fn fire_ticks(history: &History, task_index: &BTreeMap<TaskId, usize>, offences: &Offences) -> Vec<Fire> {
     let mut last: BTreeMap<RunId, (RunState, u32)> = BTreeMap::new();
     for timed in &history.events {
         match &timed.event {
@@ -231,104 +242,16 @@ fn fire_ticks(history: &History, task_index: &BTreeMap<TaskId, usize>) -> Vec<Fi
             node: row.owner,
             state: state.as_str(),
             attempts,
+            offends: offences.name(t, row.run) || offences.name(t, row.occurrence),
         }
     };
     fires(history).into_iter().map(tick).collect()
 }
 
-/// Builds each node's lane: when it was up, down or paused, and when it believed that it was the leader. During a
-/// partition, two nodes may believe that at once.
-fn lanes(history: &History, end: u64) -> Vec<Lane> {
-    #[derive(Default)]
-    struct LaneBuilder {
-        state: Option<(u64, &'static str, String)>,
-        leads: Option<(u64, u64)>,
-        states: Vec<Span>,
-        spans: Vec<Span>,
-    }
-    impl LaneBuilder {
-        fn set_state(&mut self, t: u64, state: Option<(&'static str, String)>) {
-            if let Some((from, kind, what)) = self.state.take() {
-                self.states.push(Span { from, to: t, what, kind });
-            }
-            self.state = state.map(|(kind, what)| (t, kind, what));
-        }
-        fn set_leader_term(&mut self, t: u64, term: Option<u64>) {
-            if self.leads.map(|(_, term)| term) == term {
-                return;
-            }
-            if let Some((from, term)) = self.leads.take() {
-                self.spans.push(Span { from, to: t, what: format!("leads term {term}"), kind: "leads" });
-            }
-            self.leads = term.map(|term| (t, term));
-        }
-    }
-    let has_raft = history.events.iter().any(|timed| matches!(timed.event, Event::Raft(_)));
-    let mut open: BTreeMap<NodeId, LaneBuilder> = BTreeMap::new();
-    for node in &history.header.nodes {
-        open.entry(*node).or_default().set_state(0, Some(("up", "up".into())));
-    }
-    for timed in &history.events {
-        let t = timed.t;
-        match &timed.event {
-            Event::Raft(raft) => open.entry(raft.node).or_default().set_leader_term(t, raft.leads.then_some(raft.term)),
-            Event::Node { node, what: NodeEvent::Leads { term } } => {
-                if !has_raft {
-                    open.values_mut().for_each(|other| other.set_leader_term(t, None));
-                }
-                open.entry(*node).or_default().set_leader_term(t, Some(*term));
-            }
-            Event::Node { node, what } => {
-                let (kind, label) = match what {
-                    // If the failure killed the process, a later event records that.
-                    NodeEvent::Crashed { how } => ("up", format!("failed: {how}")),
-                    NodeEvent::Started | NodeEvent::Resumed | NodeEvent::Leads { .. } => ("up", "up".to_string()),
-                    NodeEvent::Paused => ("paused", "paused".into()),
-                    NodeEvent::Killed => ("down", "killed".into()),
-                    NodeEvent::PowerCut => ("down", "power cut".into()),
-                    NodeEvent::Stopped { reason } => ("down", format!("stopped: {reason}")),
-                };
-                let lane = open.entry(*node).or_default();
-                if kind == "down" {
-                    lane.set_leader_term(t, None);
-                }
-                lane.set_state(t, Some((kind, label)));
-            }
-            _ => {}
-        }
-    }
-    let close = |(node, mut open): (NodeId, LaneBuilder)| {
-        open.set_state(end, None);
-        open.set_leader_term(end, None);
-        Lane { node, states: open.states, leads: open.spans }
-    };
-    open.into_iter().map(close).collect()
-}
-
-fn bands(history: &History, end: u64) -> Vec<Band> {
-    let mut bands: Vec<Band> = Vec::new();
-    let mut open: BTreeMap<usize, usize> = BTreeMap::new();
-    for timed in &history.events {
-        match &timed.event {
-            Event::FaultBegins { id, planned, nodes } => {
-                open.insert(*id, bands.len());
-                bands.push(Band {
-                    name: planned.fault.name(),
-                    from: timed.t,
-                    to: end,
-                    nodes: nodes.clone(),
-                    detail: serde_json::to_string(planned).unwrap_or_default(),
-                });
-            }
-            Event::FaultEnds { id } => {
-                if let Some(band) = open.remove(id) {
-                    bands[band].to = timed.t;
-                }
-            }
-            _ => {}
-        }
-    }
-    bands
+fn band(fault: FaultPeriod) -> Band {
+    let FaultPeriod { planned, nodes, from, to } = fault;
+    let detail = serde_json::to_string(planned).unwrap_or_default();
+    Band { name: planned.fault.name(), from, to, nodes: nodes.to_vec(), detail }
 }
 
 fn operations(history: &History, end: u64) -> Vec<Operation> {
@@ -346,7 +269,7 @@ fn operations(history: &History, end: u64) -> Vec<Operation> {
                     operation.to = timed.t;
                     match outcome {
                         Outcome::Refused { status, code } => {
-                            operation.outcome = "refused";
+                            operation.outcome = if *status >= 500 { "unavailable" } else { "refused" };
                             operation.what += &format!(" → {status} {code}");
                         }
                         Outcome::Unknown { reason } => operation.what += &format!(" → unknown: {reason}"),

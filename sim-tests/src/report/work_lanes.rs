@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::{RunState, StepState};
+use campanile_model::{RunId, RunState, StepState};
 use serde::Serialize;
 
+use super::timeline::Offences;
 use crate::checks::Account;
 use crate::history::{Owner, RunCause};
 use crate::scenario::jobs::step_label;
@@ -13,6 +14,14 @@ use crate::scenario::jobs::step_label;
 pub struct WorkLane {
     name: String,
     bars: Vec<Bar>,
+    repeats: Vec<Repeat>,
+}
+
+/// An arrival of a run that had arrived before, and was not refused then.
+#[derive(Serialize)]
+struct Repeat {
+    t: u64,
+    run: RunId,
 }
 
 #[derive(Serialize)]
@@ -25,8 +34,9 @@ struct Bar {
 }
 
 /// Returns the lanes in the order in which their work began.
-pub fn work_lanes(account: &Account) -> Vec<WorkLane> {
+pub fn work_lanes(account: &Account, offences: &Offences) -> Vec<WorkLane> {
     let mut lanes: BTreeMap<String, Vec<Bar>> = BTreeMap::new();
+    let mut repeats: BTreeMap<String, Vec<Repeat>> = BTreeMap::new();
     for (id, run) in &account.runs {
         let Some(task) = account.task_of(*id).filter(|task| task.created.owner != Owner::Clients) else { continue };
         let name = match (&run.started.cause, run.started.cause.step()) {
@@ -36,13 +46,18 @@ pub fn work_lanes(account: &Account) -> Vec<WorkLane> {
             _ => task.created.name.clone(),
         };
         let (to, state, error) = run.end.unwrap_or((account.history.end(), RunState::Running, ""));
+        let mut times = account.arrivals_of(*id).iter().map(|arrival| arrival.t).chain([run.t, to]);
+        let offends = times.any(|t| offences.name(t, id));
         let kind = match state {
+            _ if offends => "bad",
             RunState::Succeeded => "good",
             RunState::Cancelled => "quiet",
             RunState::Running => "unknown",
             _ => "bad",
         };
         let what = format!("run {id}: {}\n{error}", state.as_str());
+        let again = account.repeats_of(*id).map(|arrival| Repeat { t: arrival.t, run: *id });
+        repeats.entry(name.clone()).or_default().extend(again);
         lanes.entry(name).or_default().push(Bar { from: run.t, to, kind, what });
     }
     // Waits, and steps whose expressions failed, have no run.
@@ -65,7 +80,8 @@ pub fn work_lanes(account: &Account) -> Vec<WorkLane> {
             }
         }
     }
-    let mut lanes: Vec<WorkLane> = lanes.into_iter().map(|(name, bars)| WorkLane { name, bars }).collect();
+    let lane = |(name, bars)| WorkLane { repeats: repeats.remove(&name).unwrap_or_default(), name, bars };
+    let mut lanes: Vec<WorkLane> = lanes.into_iter().map(lane).collect();
     lanes.sort_by_cached_key(|lane| lane.bars.iter().map(|bar| bar.from).min());
     lanes
 }

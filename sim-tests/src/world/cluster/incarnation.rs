@@ -136,6 +136,10 @@ async fn poll(
         livelock::report_time(recorder.now());
         let status = replica.status();
         let leadership = *replica.leadership().borrow();
+        if leadership.is_leader {
+            // This records the leader's lease, also while it has nothing to deliver.
+            replica.may_deliver(status.applied);
+        }
         let view = replica.store().view();
         if let Some(time) = &fast_forward {
             // A node that has not looked at its clock for a week takes the difference for a mistake.
