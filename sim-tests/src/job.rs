@@ -17,6 +17,8 @@ pub struct SimJob {
     pub seed: u64,
     /// The name of the planted bug to enable.
     pub planted: Option<String>,
+    /// Whether the nodes' logs go to standard error.
+    pub prints_logs: bool,
 }
 
 /// The result of one simulation.

@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::case::{Case, commit};
 use super::child::{Simulator, Trial, TrialResult};
 use super::output::Output;
+use super::run::OutputFiles;
 use crate::exit::ExitOutcome;
 use crate::report::{self, Summary};
 
@@ -21,6 +22,8 @@ pub struct Replay {
     /// run
     #[arg(long, value_name = "COMMIT")]
     build: Option<String>,
+    #[command(flatten)]
+    files: OutputFiles,
 }
 
 #[derive(Serialize)]
@@ -45,7 +48,9 @@ impl Replay {
             planted: self.case.planted.as_deref(),
             ..Trial::default()
         };
-        let runs = [simulator.run(&trial)?, simulator.run(&trial)?];
+        let with_files =
+            Trial { history: self.files.history.as_deref(), report: self.files.report.as_deref(), ..trial };
+        let runs = [simulator.run(&with_files)?, simulator.run(&trial)?];
         let traces = runs.each_ref().map(|run| run.trace_hash().map(str::to_owned));
         let result = ReplayResult {
             // Crashes have no trace, so compare their messages too.
@@ -58,6 +63,9 @@ impl Replay {
                 _ => None,
             }),
         };
+        if let Some(verdict) = &result.verdict {
+            self.files.write_junit(verdict)?;
+        }
         out.print(&result, text)?;
         Ok(ExitOutcome::from_passed(result.same && result.held))
     }

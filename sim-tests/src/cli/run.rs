@@ -29,6 +29,9 @@ pub struct Run {
     /// Write the scenario with every generated fault and operation listed, so that you can edit and rerun it
     #[arg(long, value_name = "FILE")]
     scenario_out: Option<PathBuf>,
+    /// Print the nodes' logs to standard error, with simulated time; RUST_LOG chooses the level
+    #[arg(long)]
+    logs: bool,
     #[command(flatten)]
     files: OutputFiles,
 }
@@ -38,10 +41,10 @@ pub struct Run {
 pub struct OutputFiles {
     /// Write the history, as JSON lines
     #[arg(long, value_name = "FILE")]
-    history: Option<PathBuf>,
+    pub history: Option<PathBuf>,
     /// Write the timeline, as HTML
     #[arg(long, value_name = "FILE")]
-    report: Option<PathBuf>,
+    pub report: Option<PathBuf>,
     /// Write the verdict as JUnit XML, for CI
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
@@ -59,7 +62,7 @@ impl Run {
             write_file(file, &expanded.text()?)?;
         }
         let (started, cpu_at_start) = (Instant::now(), cpu_time());
-        let job = SimJob { scenario, seed, planted: self.case.planted.clone() };
+        let job = SimJob { scenario, seed, planted: self.case.planted.clone(), prints_logs: self.logs };
         let mut simulated = simulator::simulate(&job)?;
         let (real, cpu) = (started.elapsed(), cpu_time().saturating_sub(cpu_at_start));
         let facts = RunDetails {
@@ -109,6 +112,10 @@ impl OutputFiles {
         if let Some(file) = &self.report {
             write_file(file, &report::html(history, summary))?;
         }
+        self.write_junit(summary)
+    }
+
+    pub fn write_junit(&self, summary: &Summary) -> Result<()> {
         if let Some(file) = &self.junit {
             write_file(file, &report::junit(&suite_name(summary), &junit_cases(summary)))?;
         }

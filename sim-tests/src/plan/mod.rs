@@ -3,6 +3,7 @@
 
 pub mod action;
 pub mod paging;
+mod selector;
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,7 @@ use campanile_model::{Millis, NodeId};
 use serde::{Deserialize, Serialize};
 
 use action::Action;
+pub use selector::{Candidates, NodeRole, NodeSelector};
 
 /// All faults, operations and bounds of one run. They are explicit so that a subset can be run on its own.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -51,35 +53,17 @@ pub struct PlannedFault {
     pub fault: Fault,
 }
 
-/// Selects the node that a fault affects. A role is resolved when the fault begins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum NodeSelector {
-    Node(NodeId),
-    Role(NodeRole),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum NodeRole {
-    Leader,
-    /// The follower with the lowest id.
-    Follower,
-    /// A random running node.
-    Any,
-}
-
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Fault {
     /// The nodes of `side` and the other nodes cannot reach each other.
     Partition {
-        side: Vec<NodeId>,
+        side: Vec<NodeSelector>,
     },
     /// Messages from `from` do not reach `to`. The reverse direction works.
     OneWay {
-        from: Vec<NodeId>,
-        to: Vec<NodeId>,
+        from: Vec<NodeSelector>,
+        to: Vec<NodeSelector>,
     },
     /// One node is cut off from all other nodes. Clients and the webhook receiver stay connected to it.
     Isolate {
@@ -335,6 +319,11 @@ impl Fault {
             Self::ReceiverFlaky { .. } => "receiver_flaky",
         }
     }
+}
+
+/// Returns the links from one group of nodes to another.
+pub fn one_way(from: &[NodeId], to: &[NodeId]) -> Vec<(NodeId, NodeId)> {
+    from.iter().flat_map(|a| to.iter().filter(move |b| a != *b).map(move |b| (*a, *b))).collect()
 }
 
 /// Returns the links between two groups of nodes, in both directions.

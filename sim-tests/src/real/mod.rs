@@ -112,11 +112,13 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
         tokio::spawn(receiver::serve(listener, receiver.clone(), source_nodes.clone()));
     }
     progress("starting the nodes");
-    let cluster = ProcessCluster::start(sandbox.options(&job.binary, scenario.nodes)).await?;
+    let cluster = ProcessCluster::start(sandbox.options(&job.binary, &scenario)).await?;
     let machines = Machines::new(cluster, recorder.clone(), source_nodes);
     let apis = machines.apis();
     let monitor = Monitor::start(machines.clients(), &recorder);
 
+    let recovery_time = scenario.settings.extra_recovery_time();
+    let lateness_bound = Millis(LATENESS_BOUND.0 + recovery_time.0);
     let start = now();
     let mut plan = generate::plan(&scenario, start, job.seed);
     capabilities.prune(&mut plan, scenario.span);
@@ -124,7 +126,10 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
     let faults = plan.faults.clone();
     let mut nemesis = Nemesis::new(machines, &sandbox, monitor, receiver.clone(), recorder.clone(), faults, rng);
     let all: Vec<NodeId> = apis.keys().copied().collect();
-    ensure!(nemesis.converge(&all, START_TIMEOUT, progress).await?, "the nodes did not converge at the start");
+    ensure!(
+        nemesis.converge(&all, START_TIMEOUT + recovery_time.to_std(), progress).await?,
+        "the nodes did not converge at the start"
+    );
     recorder.record(Event::Converged);
 
     let nodes = u64::from(scenario.nodes);
@@ -155,7 +160,7 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
             pool.await??;
         }
         // Wait long enough for every due fire to appear and for every client to time out.
-        nemesis.wait(LATENESS_BOUND.to_std(), progress).await?;
+        nemesis.wait(lateness_bound.to_std(), progress).await?;
         // If the cluster is not idle or cannot be read, `Converged` is not recorded, and the checkers report that.
         if nemesis.converge(&healed, CONVERGE_TIMEOUT, progress).await?
             && read_final(&mut nemesis, &recorder, progress).await?
@@ -185,7 +190,7 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
         epoch_ms: epoch.as_millis(),
         nodes: all,
         clock_error_ms: clock_error_ms(&recorder, epoch),
-        lateness_bound_ms: LATENESS_BOUND.0.cast_signed(),
+        lateness_bound_ms: lateness_bound.0.cast_signed(),
         world: Default::default(),
         bounds: Default::default(),
         webhook_secret: None,

@@ -14,7 +14,7 @@ use super::machines::Machines;
 use super::monitor::Monitor;
 use super::sandbox::Sandbox;
 use crate::history::Event;
-use crate::plan::{Fault, NodeRole, NodeSelector, PlannedFault, both_ways};
+use crate::plan::{Candidates, Fault, NodeSelector, PlannedFault, both_ways, one_way};
 use crate::workload::operators::Operators;
 use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
@@ -205,18 +205,12 @@ impl<'s> Nemesis<'s> {
         self.machines.start(node)
     }
 
+    fn candidates(&self) -> Candidates {
+        Candidates { running: self.machines.running(), leader: self.leader() }
+    }
+
     fn resolve(&mut self, selector: NodeSelector) -> Option<NodeId> {
-        let running = self.machines.running();
-        match selector {
-            NodeSelector::Node(node) => running.contains(&node).then_some(node),
-            NodeSelector::Role(NodeRole::Leader) => self.leader().filter(|leader| running.contains(leader)),
-            NodeSelector::Role(NodeRole::Follower) => {
-                let leader = self.leader();
-                running.into_iter().find(|node| Some(*node) != leader)
-            }
-            NodeSelector::Role(NodeRole::Any) if running.is_empty() => None,
-            NodeSelector::Role(NodeRole::Any) => Some(running[self.rng.random_range(0..running.len())]),
-        }
+        self.candidates().one(selector, &mut self.rng)
     }
 
     fn begin(&mut self, id: usize) -> Result<()> {
@@ -249,14 +243,15 @@ impl<'s> Nemesis<'s> {
         let mut active = ActiveFault::default();
         match fault {
             Fault::Partition { side } => {
-                active.nodes = side.clone();
+                let Some([side]) = self.candidates().lists([side], &mut self.rng) else { return Ok(None) };
                 let rest: Vec<NodeId> = all.iter().copied().filter(|node| !side.contains(node)).collect();
-                active.links = both_ways(side, &rest);
+                active.links = both_ways(&side, &rest);
+                active.nodes = side;
             }
             Fault::OneWay { from, to } => {
-                active.nodes = from.clone();
-                let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
-                active.links = pairs.filter(|(from, to)| from != to).collect();
+                let Some([from, to]) = self.candidates().lists([from, to], &mut self.rng) else { return Ok(None) };
+                active.links = one_way(&from, &to);
+                active.nodes = from;
             }
             Fault::Isolate { node } => {
                 let Some(node) = self.resolve(*node) else { return Ok(None) };

@@ -101,12 +101,14 @@ impl Sandbox {
         self.network.as_ref().map_or(Ipv4Addr::LOCALHOST.into(), Network::host)
     }
 
-    pub fn options(&self, binary: &Path, nodes: u32) -> ClusterOptions {
+    pub fn options(&self, binary: &Path, scenario: &Scenario) -> ClusterOptions {
+        let nodes = scenario.nodes;
         let ids = (1..=u64::from(nodes)).map(NodeId);
         let places =
             self.network.as_ref().map_or_else(|_| Vec::new(), |network| ids.map(|id| network.placement(id)).collect());
         let mut serve_args: Vec<String> = SNAPSHOT_ARGS.map(str::to_owned).to_vec();
         serve_args.push("--exec-shell=true".to_owned());
+        serve_args.extend(scenario.settings.flags());
         if self.disks.is_ok() {
             serve_args.extend(Disks::serve_args());
         }

@@ -6,7 +6,7 @@ use campanile_seam::sim::{Bound, Mark};
 use campanile_server::check_definition;
 
 use super::validation::{ValidationError, check_task, describe, unknown_name};
-use super::{NODES_FROM_SEED, Scenario, TimeScale, Workload, faults, workflows};
+use super::{NODES_FROM_SEED, Scenario, TimeScale, Workload, faults, workflows, zones};
 use crate::plan::action::{Action, UNNAMED};
 use crate::plan::{Fault as Kind, NodeRole, NodeSelector, PlannedFault};
 
@@ -16,66 +16,9 @@ fn require(condition: bool, path: &[&str], message: impl FnOnce() -> String) -> 
     if condition { Ok(()) } else { Err(ValidationError::new(path, message())) }
 }
 
-/// Parses entry `i` of `[[faults]]`.
-pub fn parse_fault(i: usize, table: &toml::Table) -> Result<PlannedFault> {
-    let error_at = |field: Option<&str>, message: String| {
-        let mut path = vec!["faults".to_string(), i.to_string()];
-        path.extend(field.map(str::to_owned));
-        ValidationError { path, message }
-    };
-    let name = match table.get("fault") {
-        Some(toml::Value::String(name)) => name,
-        Some(_) => return Err(error_at(Some("fault"), "`fault` must be a string that names a fault".into())),
-        None => return Err(error_at(None, "this entry needs a `fault` key that names the fault".into())),
-    };
-    let kind = faults::by_name(name).ok_or_else(|| {
-        error_at(Some("fault"), unknown_name("fault", name, faults::KINDS.iter().map(|kind| kind.name)))
-    })?;
-    let known = || faults::COMMON_FIELDS.iter().chain(kind.fields).copied();
-    for field in table.keys() {
-        if !known().any(|name| name == field) {
-            return Err(error_at(
-                Some(field),
-                unknown_name(&format!("field of the fault {name}"), field, known().collect::<Vec<_>>()),
-            ));
-        }
-    }
-    for field in kind.fields.iter().chain(&["at"]) {
-        if !table.contains_key(*field) && !faults::OPTIONAL_FIELDS.contains(field) {
-            return Err(error_at(None, format!("the fault {name} needs `{field}`")));
-        }
-    }
-    if let Some(node) = table.get("node") {
-        let roles = ["leader", "follower", "any"];
-        match node {
-            toml::Value::Integer(0..) => {}
-            toml::Value::Integer(id) => return Err(error_at(Some("node"), format!("there is no node {id}"))),
-            toml::Value::String(role) if roles.contains(&role.as_str()) => {}
-            toml::Value::String(role) => return Err(error_at(Some("node"), unknown_name("role", role, roles))),
-            _ => {
-                return Err(error_at(
-                    Some("node"),
-                    "`node` must be a node id, or one of leader, follower and any".into(),
-                ));
-            }
-        }
-    }
-    // Parse the durations one by one first, so that an error points at its field.
-    for field in ["at", "for", "every", "sync", "min", "max", "by"] {
-        if let Some(value) = table.get(field) {
-            value.clone().try_into::<Millis>().map_err(|error| error_at(Some(field), error.message().into()))?;
-        }
-    }
-    toml::Value::Table(table.clone())
-        .try_into()
-        .map_err(|error: toml::de::Error| error_at(None, error.message().into()))
-}
-
 /// Validates a whole scenario.
 pub fn validate(scenario: &Scenario) -> Result {
     let Scenario { nodes, span, .. } = scenario;
-    let is_zone = scenario.preferred_zone.as_deref().is_none_or(|zone| ["east", "west"].contains(&zone));
-    require(is_zone, &["preferred_zone"], || "`preferred_zone` must be \"east\" or \"west\"".into())?;
     require(*nodes == NODES_FROM_SEED || (1..=7).contains(nodes), &["nodes"], || {
         format!("`nodes` is {nodes}; use 1 to 7, or \"drawn\"")
     })?;
@@ -95,7 +38,12 @@ pub fn validate(scenario: &Scenario) -> Result {
     require(!may_be_throttled || scenario.time_scale == TimeScale::Normal, &["time_scale"], || {
         "`throttle` and `random_worlds` cannot be combined with `time_scale = \"coarse\"`".into()
     })?;
+    require(scenario.settings.is_default() || scenario.time_scale == TimeScale::Normal, &["settings"], || {
+        "`settings` cannot be combined with `time_scale = \"coarse\"`, which sets the same timeouts".into()
+    })?;
+    scenario.settings.check()?;
     scenario.world.check(*nodes)?;
+    zones::check(scenario)?;
     check_workload(scenario)?;
     check_definitions(scenario)?;
     workflows::check(scenario)?;
@@ -300,8 +248,10 @@ fn check_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
         Kind::OneWay { from, to } => {
             check_side(scenario, "from", from)?;
             check_side(scenario, "to", to)?;
-            if let Some(node) = from.iter().find(|node| to.contains(node)) {
-                return Err(("to", format!("node {node} is on both sides")));
+            match from.iter().filter(|node| to.contains(node)).find(|node| is_one_node(node)) {
+                Some(NodeSelector::Node(node)) => return Err(("to", format!("node {node} is on both sides"))),
+                Some(_) => return Err(("to", "the leader is on both sides".into())),
+                None => {}
             }
         }
         Kind::Loss { per_mille: share } | Kind::Replay { per_mille: share } => per_mille(*share)?,
@@ -328,7 +278,12 @@ fn check_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
         Kind::ReceiverSlow { by } | Kind::SlowLookups { by } => positive("by", *by)?,
         _ => {}
     }
-    target_node(&planned.fault).map_or(Ok(()), |node| check_node(scenario, "node", node))
+    target_node(&planned.fault).map_or(Ok(()), |node| scenario.check_node(node).map_err(|message| ("node", message)))
+}
+
+/// Returns whether a selector stands for the same node wherever a fault has it.
+fn is_one_node(selector: &NodeSelector) -> bool {
+    matches!(selector, NodeSelector::Node(_) | NodeSelector::Role(NodeRole::Leader))
 }
 
 /// Returns the node that a fault targets by id, if any.
@@ -349,24 +304,13 @@ fn target_node(fault: &Kind) -> Option<NodeId> {
         Kind::RevertDisk { node } => node,
         _ => return None,
     };
-    match selector {
-        NodeSelector::Node(node) => Some(*node),
-        NodeSelector::Role(NodeRole::Leader | NodeRole::Follower | NodeRole::Any) => None,
-    }
+    selector.id()
 }
 
-/// Checks that a node id can exist: the ids are those of the initial nodes, plus one for each node that joins.
-fn check_node(scenario: &Scenario, field: &'static str, node: NodeId) -> FieldResult {
-    let joins = |planned: &&PlannedFault| planned.fault.adds_node();
-    let last = u64::from(scenario.nodes) + scenario.faults.iter().filter(joins).count() as u64;
-    match node.0 {
-        id if (1..=last).contains(&id) => Ok(()),
-        id => Err((field, format!("there is no node {id}; the nodes are 1 to {last}"))),
+fn check_side(scenario: &Scenario, field: &'static str, side: &[NodeSelector]) -> FieldResult {
+    for node in side.iter().filter_map(NodeSelector::id) {
+        scenario.check_node(node).map_err(|message| (field, message))?;
     }
-}
-
-fn check_side(scenario: &Scenario, field: &'static str, side: &[NodeId]) -> FieldResult {
-    side.iter().try_for_each(|node| check_node(scenario, field, *node))?;
     if side.is_empty() || side.len() >= scenario.nodes as usize {
         return Err((
             field,

@@ -157,7 +157,7 @@ pub const COMPONENTS: [&str; 42] = [
 ];
 
 /// The fields that every fault has.
-pub const COMMON_FIELDS: [&str; 3] = ["fault", "at", "for"];
+pub const COMMON_FIELDS: [&str; 4] = ["fault", "at", "for", "repeat"];
 
 /// Fields that may be omitted: `back` defaults to false, and `part` to a random component.
 pub const OPTIONAL_FIELDS: [&str; 2] = ["back", "part"];
@@ -218,7 +218,7 @@ mod tests {
     use std::fs;
     use std::path::PathBuf;
 
-    use campanile_model::{Millis, NodeId};
+    use campanile_model::Millis;
 
     use super::*;
     use crate::plan::{Fault, NodeRole, NodeSelector};
@@ -229,8 +229,8 @@ mod tests {
         let node = NodeSelector::Role(NodeRole::Any);
         let every = Millis(1);
         let all = vec![
-            Fault::Partition { side: vec![NodeId(1)] },
-            Fault::OneWay { from: vec![NodeId(1)], to: vec![NodeId(2)] },
+            Fault::Partition { side: vec![node] },
+            Fault::OneWay { from: vec![node], to: vec![node] },
             Fault::Isolate { node },
             Fault::InboundCut { node },
             Fault::OutboundCut { node },

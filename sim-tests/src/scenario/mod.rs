@@ -3,22 +3,26 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::{Millis, TaskSpec, Timestamp};
+use campanile_model::{Millis, NodeId, TaskSpec, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize};
 
+mod brief;
 mod check;
 pub mod definitions;
+mod fault_entries;
 pub mod faults;
 pub mod jobs;
 pub mod labels;
 pub(crate) mod nearest;
 mod read;
 pub mod receiver_paths;
+pub mod settings;
 #[cfg(test)]
 mod stories_tests;
 mod validation;
 pub mod workflows;
 pub mod world;
+pub mod zones;
 
 pub use nearest::nearest;
 pub use read::{ScenarioError, read, read_str};
@@ -40,7 +44,7 @@ pub struct Scenario {
     /// The cluster size: 1 to 7, or [`NODES_FROM_SEED`].
     #[serde(with = "size")]
     pub nodes: u32,
-    /// The zone in which the leader should be. Nodes with odd ids are in `east`, and the others in `west`.
+    /// The zone in which the leader should be.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preferred_zone: Option<String>,
     /// The true wall clock time at the start.
@@ -58,6 +62,10 @@ pub struct Scenario {
     pub random_worlds: u32,
     #[serde(skip_serializing_if = "world::World::is_default")]
     pub world: world::World,
+    #[serde(skip_serializing_if = "zones::Zones::is_empty")]
+    pub zones: zones::Zones,
+    #[serde(skip_serializing_if = "settings::Settings::is_default")]
+    pub settings: settings::Settings,
     pub workload: Workload,
     /// Explicitly listed faults.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -146,11 +154,19 @@ pub struct Workload {
     pub operations: Vec<PlannedOperation>,
 }
 
+impl Workload {
+    /// Returns the workload without the parts that a seed generates.
+    pub fn listed_only(&self) -> Self {
+        let Self { tasks, definitions, jobs, samples, fast_forward, workflows, operations, .. } = self.clone();
+        Self { tasks, definitions, jobs, samples, fast_forward, workflows, operations, ..Self::default() }
+    }
+}
+
 /// Configures the generated faults. Each seed enables a random subset of the kinds (swarm testing).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Swarm {
-    /// The names of the allowed fault kinds. Empty means all kinds.
+    /// The names of the allowed fault kinds. Empty means those of [`faults::GENERATED`].
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "non_empty")]
     pub kinds: Vec<String>,
     /// The average interval between faults.
@@ -214,6 +230,8 @@ impl Default for Scenario {
             seed: None,
             random_worlds: 0,
             world: world::World::default(),
+            zones: zones::Zones::default(),
+            settings: settings::Settings::default(),
             workload: Workload::default(),
             faults: Vec::new(),
             swarm: None,
@@ -260,6 +278,16 @@ impl Scenario {
             self.workload.random_restores,
         ];
         clients > 0 && self.swarm.is_some() && !shares.contains(&0)
+    }
+
+    /// Checks that a node id can exist: the ids are those of the initial nodes, plus one for each node that joins.
+    fn check_node(&self, node: NodeId) -> Result<(), String> {
+        let joins = self.faults.iter().filter(|planned| planned.fault.adds_node()).count();
+        let last = u64::from(self.nodes) + joins as u64;
+        match node.0 {
+            id if (1..=last).contains(&id) => Ok(()),
+            id => Err(format!("there is no node {id}; the nodes are 1 to {last}")),
+        }
     }
 
     /// Serializes the scenario as self-contained TOML, with the tasks from referenced files inlined.

@@ -11,12 +11,11 @@ use campanile_model::{Millis, TaskSpec, Timestamp};
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
-use super::check;
 use super::definitions::{Definitions, fits_a_scenario};
 use super::jobs::{Job, Samples};
 use super::validation::ValidationError;
 use super::workflows::Scripts;
-use super::{Expect, Scenario, Swarm, TimeScale, Workload, nearest};
+use super::{Expect, Scenario, Swarm, TimeScale, Workload, check, fault_entries, nearest};
 use crate::plan::{Bounds, PlannedOperation};
 
 #[derive(Debug, thiserror::Error)]
@@ -43,12 +42,6 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
     let parsed: File = toml::from_str(text).map_err(|error| source.error(&error))?;
     let locate = |error: ValidationError| source.at(position(&document, &error.path), error.message);
 
-    let faults = parsed
-        .faults
-        .iter()
-        .enumerate()
-        .map(|(i, table)| check::parse_fault(i, table).map_err(locate))
-        .collect::<Result<Vec<_>, _>>()?;
     let FileWorkload {
         tasks,
         definitions,
@@ -99,7 +92,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
 
     let default = Scenario::default();
     let stem = || file.file_stem().map_or_else(String::new, |stem| stem.to_string_lossy().into_owned());
-    let scenario = Scenario {
+    let mut scenario = Scenario {
         name: parsed.name.unwrap_or_else(stem),
         about: parsed.about,
         nodes: parsed.nodes.unwrap_or(default.nodes),
@@ -111,6 +104,8 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         seed: parsed.seed,
         random_worlds: parsed.random_worlds,
         world: parsed.world,
+        zones: parsed.zones,
+        settings: parsed.settings,
         workload: Workload {
             tasks,
             definitions: all,
@@ -136,13 +131,20 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
             deep,
             operations,
         },
-        faults,
+        faults: Vec::new(),
         swarm: parsed.swarm,
         bounds: parsed.bounds,
         final_phase: parsed.final_phase,
         expect: parsed.expect,
     };
-    check::validate(&scenario).map_err(locate)?;
+    // An error is reported at the entry that a fault comes from.
+    let mut entry_of_fault = Vec::new();
+    for (position, entry) in parsed.faults.iter().enumerate() {
+        let faults = fault_entries::parse(&scenario, position, entry).map_err(locate)?;
+        scenario.faults.extend(faults);
+        entry_of_fault.resize(scenario.faults.len(), position);
+    }
+    check::validate(&scenario).map_err(|error| locate(error.at_entry(&entry_of_fault)))?;
     Ok(scenario)
 }
 
@@ -165,6 +167,10 @@ struct File {
     random_worlds: u32,
     #[serde(default)]
     world: super::world::World,
+    #[serde(default)]
+    zones: super::zones::Zones,
+    #[serde(default)]
+    settings: super::settings::Settings,
     #[serde(default)]
     workload: FileWorkload,
     /// Parsed separately, because a flattened enum would lose the position of an error.

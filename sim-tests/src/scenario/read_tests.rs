@@ -52,7 +52,21 @@ fn errors_give_their_position_and_cause() {
         (fault("at = \"1x\"\nfault = \"kill\"\nnode = 1"), "5:1", "not a duration"),
         (fault("at = \"1s\"\nfor = \"0s\"\nfault = \"kill\"\nnode = 1"), "6:1", "`for` must be longer than 0"),
         (fault("at = \"1s\"\nfault = \"partition\"\nside = [1, 2, 3]"), "7:1", "3 of 3 nodes"),
-        (fault("at = \"1s\"\nfault = \"partition\"\nside = \"all\""), "4:1", ""),
+        (fault("at = \"1s\"\nfault = \"partition\"\nside = \"all\""), "7:1", "must be a list"),
+        (fault("at = \"1s\"\nfault = \"partition\"\nside = [\"est\"]"), "7:1", "did you mean \"east\"?"),
+        (fault("at = \"1s\"\nfault = \"one_way\"\nfrom = [\"leader\"]\nto = [\"leader\"]"), "8:1", "on both sides"),
+        (fault("at = \"1s\"\nfault = \"kill\"\nzone = \"north\""), "7:1", "expected one of east, west"),
+        (fault("at = \"1s\"\nfault = \"kill\"\nzone = \"east\"\nnode = 1"), "7:1", "not both"),
+        (fault("at = \"1s\"\nfault = \"add_node\"\nrepeat = \"9s\""), "7:1", "such as { every = "),
+        (fault("at = \"1s\"\nfault = \"add_node\"\nrepeat.every = \"1ms\""), "7:1", "1 to 10000"),
+        (fault("at = \"1s\"\nfault = \"add_node\"\nrepeat = { every = \"20s\", times = 4 }"), "7:1", "only 3 of the 4"),
+        (fault("at = \"1s\"\nfault = \"lose_node\"\nnode = \"any\"\nrepeat.every = \"9s\""), "6:1", "at most 1"),
+        (format!("{TASK}[zones]\na = [1]\nb = [2, 1]\n"), "6:1", "node 1 is listed twice"),
+        (format!("{TASK}[zones]\na = [4]\n"), "5:1", "there is no node 4"),
+        (format!("preferred_zone = \"east\"\n{TASK}[zones]\nnorth = [1]\n"), "1:1", "expected one of north"),
+        (format!("{TASK}[settings]\nelection_min = \"1s\"\n"), "4:2", "must be above `election_min`, 1s"),
+        (format!("{TASK}[settings]\nheartbeat = \"1s\"\n"), "4:2", "at least two heartbeats"),
+        (format!("{TASK}[settings]\nelection_mx = \"1s\"\n"), "5:1", "did you mean `election_max`?"),
         (fault("at = \"1s\"\nfault = \"one_way\"\nfrom = [1]\nto = [1]"), "8:1", "on both sides"),
         (fault("at = \"1s\"\nfault = \"loss\"\nper_mille = 1001"), "7:1", "1 to 1000"),
         (fault("at = \"1s\"\nfault = \"delay\"\nmin = \"2s\"\nmax = \"1s\""), "7:1", "more than max"),
@@ -119,6 +133,37 @@ fn every_section_is_parsed() {
     assert_eq!(scenario.expect.max_lateness, Some(Millis::from_secs(2)));
     // The scenario survives a round trip through TOML.
     assert_eq!(read_text(&scenario.text().unwrap()).unwrap(), scenario);
+}
+
+#[test]
+fn zones_and_repeats_stand_for_several_faults() {
+    let read = |faults: &str| {
+        let zones = "zones = { a = [1, 2], b = [3], c = [4, 5] }";
+        read_text(&format!("nodes = 5\n{zones}\nfaults = [{faults}]\n{TASK}")).unwrap()
+    };
+    for (short, long) in [
+        ("{ at = '1s', fault = 'partition', zone = 'a' }", "{ at = '1s', fault = 'partition', side = [1, 2] }"),
+        (
+            "{ at = '1s', fault = 'one_way', from = ['c', 3], to = ['leader'] }",
+            "{ at = '1s', fault = 'one_way', from = [4, 5, 3], to = ['leader'] }",
+        ),
+        (
+            "{ at = '1s', for = '2s', fault = 'kill', zone = 'c' }",
+            "{ at = '1s', for = '2s', fault = 'kill', node = 4 }, { at = '1s', for = '2s', fault = 'kill', node = 5 }",
+        ),
+        (
+            "{ at = '20s', fault = 'transfer_leader', repeat.every = '20s' }",
+            "{ at = '20s', fault = 'transfer_leader' }, { at = '40s', fault = 'transfer_leader' }",
+        ),
+        (
+            "{ at = '1s', fault = 'add_node', repeat = { every = '3s', times = 2 } }",
+            "{ at = '1s', fault = 'add_node' }, { at = '4s', fault = 'add_node' }",
+        ),
+    ] {
+        let scenario = read(short);
+        assert_eq!(scenario, read(long));
+        assert_eq!(read_text(&scenario.text().unwrap()).unwrap(), scenario);
+    }
 }
 
 #[test]

@@ -17,6 +17,17 @@ impl ValidationError {
     pub fn new(path: impl IntoIterator<Item = impl ToString>, message: impl Into<String>) -> Self {
         Self { path: path.into_iter().map(|step| step.to_string()).collect(), message: message.into() }
     }
+
+    /// Replaces the index of a fault in the path with that of the entry of `[[faults]]` which it comes from.
+    pub fn at_entry(mut self, entry_of_fault: &[usize]) -> Self {
+        if let [key, index, ..] = self.path.as_mut_slice()
+            && key == "faults"
+            && let Some(entry) = index.parse().ok().and_then(|index: usize| entry_of_fault.get(index))
+        {
+            *index = entry.to_string();
+        }
+        self
+    }
 }
 
 pub(super) fn unknown_name<'c>(what: &str, given: &str, known: impl IntoIterator<Item = &'c str> + Clone) -> String {

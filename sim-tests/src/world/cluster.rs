@@ -26,7 +26,9 @@ use super::keyring::Keyring;
 use super::observe::NodeIds;
 use crate::history::{AuthEvent, CATCH_UP_RATE, CONNECTIONS, CONNECTIONS_PER_HOST, Event, NodeEvent};
 use crate::scenario::TimeScale;
+use crate::scenario::settings::Settings;
 use crate::scenario::world::World;
+use crate::scenario::zones::Zones;
 use crate::workload::clients::MASTER_KEY;
 use crate::workload::definitions::FastForward;
 use crate::workload::recorder::Recorder;
@@ -76,9 +78,10 @@ fn programs(id: NodeId) -> Vec<String> {
 }
 
 /// Returns a node's labels.
-fn labels(id: NodeId, has_zones: bool) -> Labels {
-    let keys = [workers::ZONE_LABEL].into_iter().chain(has_zones.then_some(campanile_model::ZONE_LABEL));
-    keys.map(|key| (key.to_owned(), workers::zone(id).to_owned())).collect()
+fn labels(id: NodeId, zones: Option<&Zones>) -> Labels {
+    let zone = zones.and_then(|zones| zones.zone_of(id)).map(|zone| (campanile_model::ZONE_LABEL, zone));
+    let labels = zone.into_iter().chain([(workers::ZONE_LABEL, workers::zone(id))]);
+    labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
 /// Registers a handler that takes two seconds and sometimes panics on the first attempt.
@@ -169,6 +172,9 @@ pub struct Cluster {
     /// The secret with which nodes sign the webhooks of tasks that have none of their own.
     pub webhook_secret: Option<String>,
     pub preferred_zone: Option<String>,
+    /// `None` if the nodes have no zones.
+    pub zones: Option<Zones>,
+    pub settings: Settings,
     pub world: World,
     time_scale: TimeScale,
     recorder: Recorder,
@@ -229,6 +235,8 @@ impl Cluster {
                 founders,
                 webhook_secret: None,
                 preferred_zone: None,
+                zones: None,
+                settings: Settings::default(),
                 world: World::default(),
                 time_scale,
                 recorder,
@@ -371,6 +379,9 @@ impl Cluster {
         let limits = Limits::default();
         replica.limits.log_cache_bytes = knob!(LogCache, limits.log_cache_bytes);
         replica.limits.api_bytes = knob!(ApiLane, limits.api_bytes);
+        replica.timing.heartbeat = self.settings.heartbeat.to_std();
+        replica.timing.election_min = self.settings.election_min.to_std();
+        replica.timing.election_max = self.settings.election_max.to_std();
         if self.time_scale == TimeScale::Coarse {
             let slow = |span: Duration| span * 1000;
             replica.snapshots.interval = slow(replica.snapshots.interval);
@@ -413,7 +424,7 @@ impl Cluster {
             trusted_proxies: Vec::new(),
             host_checks_origin: false,
             requests_per_caller: Some(knob!(RequestsPerCaller, 0)).filter(|allowed| *allowed > 0),
-            labels: labels(id, self.preferred_zone.is_some()),
+            labels: labels(id, self.zones.as_ref()),
             commands: Some(CommandsConfig {
                 runner: Default::default(),
                 rules: Rules { programs: programs(id), ..Rules::default() },

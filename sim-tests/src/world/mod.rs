@@ -12,6 +12,7 @@ mod definition_log;
 mod event_log;
 mod keyring;
 mod livelock;
+mod logs;
 mod nemesis;
 mod network;
 mod observe;
@@ -72,10 +73,9 @@ const STACK_BYTES: usize = 64 << 20;
 /// that seed only in a thread that has not created a map yet.
 pub fn simulate(job: &SimJob) -> SimResult {
     let job = job.clone();
-    // Node logs go to standard error if `RUST_LOG` asks for them. They do not affect the trace. An existing subscriber
-    // is kept.
-    let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "off".into());
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).without_time().try_init().ok();
+    if job.prints_logs {
+        logs::print_to_stderr();
+    }
     // Generate the plan outside the simulation thread, so that the thread creates the same hash maps for a generated
     // plan as for an explicit one.
     let scenario = generate::resolve_scenario(&job.scenario, job.seed);
@@ -147,7 +147,7 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
 /// Returns the time within which a due occurrence must fire after the faults end.
 fn lateness_bound(scenario: &Scenario) -> Millis {
     match scenario.time_scale {
-        TimeScale::Normal => Millis(15_000 + scenario.world.commits(30).0),
+        TimeScale::Normal => Millis(15_000 + scenario.world.commits(30).0 + scenario.settings.extra_recovery_time().0),
         TimeScale::Coarse => Millis::from_secs(6000),
     }
 }
@@ -209,6 +209,9 @@ impl Simulation {
             Cluster::new(scenario.nodes, level, scenario.time_scale, recorder.clone(), names, shift);
         (cluster.webhook_secret, cluster.has_secrets) = (webhook_secret, has_secrets);
         cluster.preferred_zone.clone_from(&scenario.preferred_zone);
+        let has_zones = scenario.preferred_zone.is_some() || !scenario.zones.is_empty();
+        cluster.zones = has_zones.then(|| scenario.zones.clone());
+        cluster.settings = scenario.settings;
         cluster.world.clone_from(&scenario.world);
         cluster.has_host_names = plan
             .faults
@@ -227,7 +230,8 @@ impl Simulation {
         let mut nemesis = Nemesis::new(cluster, exits, receiver.clone(), recorder.clone(), plan.faults);
         let start_timeout_secs = if scenario.time_scale == TimeScale::Coarse { 6000 } else { 20 };
         let all: Vec<NodeId> = nemesis.cluster.running();
-        converge::wait(&mut nemesis, &all, Duration::from_secs(start_timeout_secs), &recorder).await;
+        let start_timeout = Duration::from_secs(start_timeout_secs) + scenario.settings.extra_recovery_time().to_std();
+        converge::wait(&mut nemesis, &all, start_timeout, &recorder).await;
 
         let reader = Handle::current().create_node().name("reader").ip(READER).build();
         create_namespace(&mut nemesis, &reader, namespace, &recorder).await;

@@ -18,7 +18,7 @@ use super::cluster::{Cluster, NodeExit};
 use super::network::Network;
 use super::{api_address, peer_address};
 use crate::history::{ClusterChange, Event, OmittedFault};
-use crate::plan::{Fault, NodeRole, NodeSelector, PlannedFault, both_ways, may_roll_back};
+use crate::plan::{Candidates, Fault, NodeSelector, PlannedFault, both_ways, may_roll_back};
 use crate::workload::operators::{Endpoint, Operators};
 use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
@@ -213,23 +213,12 @@ impl Nemesis {
         }
     }
 
+    fn candidates(&self) -> Candidates {
+        Candidates { running: self.cluster.running(), leader: self.cluster.leader() }
+    }
+
     fn resolve(&self, selector: NodeSelector) -> Option<NodeId> {
-        let running = self.cluster.running();
-        match selector {
-            NodeSelector::Node(node) => running.contains(&node).then_some(node),
-            NodeSelector::Role(NodeRole::Leader) => self.cluster.leader(),
-            NodeSelector::Role(NodeRole::Follower) => {
-                let leader = self.cluster.leader();
-                running.into_iter().find(|node| Some(*node) != leader)
-            }
-            NodeSelector::Role(NodeRole::Any) => {
-                if running.is_empty() {
-                    None
-                } else {
-                    Some(running[seam::rng().random_range(0..running.len())])
-                }
-            }
-        }
+        self.candidates().one(selector, &mut seam::rng())
     }
 
     fn begin(&mut self, id: usize) {

@@ -48,6 +48,8 @@ if has 'name = "story"' && [ "$seed" -lt 3 ]; then fails=true broken=marks; fi
 if has 'name = "wavering"'; then trace="$(printf '%016d' $$)"; fi
 # Fails if the scenario has a kill, a trigger and the task `needed`.
 if has 'name = "needle"' && has 'fault = "kill"' && has 'do = "trigger"' && has 'tasks.needed'; then fails=true; fi
+# Fails if the scenario has a trigger or a final phase.
+if has 'name = "hidden"' && { has 'do = "trigger"' || has 'final_phase = true'; }; then fails=true; fi
 # Fails if the scenario has a kill and enough load to fill the log.
 fills() { has 'tasks.standing-load' || [ "$(grep -c 'workload.operations]]' "$scenario")" -ge 25 ]; }
 if has 'name = "volume"' && has 'fault = "kill"' && fills; then fails=true; fi
@@ -81,7 +83,7 @@ fi
 cat <<JSON
 {"held":$held,"version":"0","source":"simulated","scenario":"fake","seed":$seed,"trace_hash":"$trace","simulated_ms":60000,
 "real_ms":100,"nodes":3,"observed_ms":60000,"fired":1,"lapsed":{},"deliveries":1,
-"operations":{"done":0,"refused":0,"unknown":0},"elections":1,"faults":{},
+"operations":{"done":0,"refused":0,"unknown":0},"elections":1,"worst_lateness_ms":$((seed % 100 * 100)),"faults":{},
 "marks":{"always_hit":2,"hit_by_seed_5":$mark},"findings":[$finding]}
 JSON
 $held || exit 1

@@ -62,6 +62,7 @@ fn shrink(file: &Path, seed: &str) -> (Scenario, Value) {
     let paths = [file, &smallest].map(|path| path.to_str().unwrap());
     let output = sim(&["shrink", paths[0], "--seed", seed, "--out", paths[1], "--json"]);
     assert_eq!(output.code, Some(0), "{}", output.stderr);
+    assert!(output.stderr.lines().filter(|line| line.starts_with("trial ")).count() > 2, "{}", output.stderr);
     (campanile_sim::scenario::read(&smallest).unwrap(), output.json())
 }
 
@@ -79,6 +80,13 @@ fn sweep_reports_failing_seeds_with_replay_commands() {
         json["failures"].as_array().unwrap().iter().map(|f| f["seed"].as_u64().unwrap()).collect();
     seeds.sort_unstable();
     assert_eq!(seeds, [4, 8]);
+    let rows = json["seeds"].as_array().unwrap();
+    let held: Vec<u64> =
+        rows.iter().filter(|row| row["held"] == true).map(|row| row["seed"].as_u64().unwrap()).collect();
+    assert_eq!(held, [1, 2, 3, 5, 6, 7, 9, 10]);
+    assert_eq!(json["held"], false);
+    let lateness = [&rows[2], &json["median"], &json["worst"]].map(|row| row["worst_lateness_ms"].as_u64());
+    assert_eq!(lateness, [Some(300), Some(600), Some(1000)]);
     assert_eq!(json["marks"], serde_json::json!({"always_hit": 20, "hit_by_seed_5": 1}));
     assert!(json["rechecked"].as_u64().unwrap() >= 2 && json["differing"] == serde_json::json!([]));
     assert!(output.stderr.contains(&format!("replay --seed 4 {file}")), "{}", output.stderr);
@@ -160,6 +168,26 @@ fn replay_prints_the_trace_hash() {
     assert!(output.stdout.contains("same trace: 0000000000000007"), "{}", output.stdout);
     let json = sim(&["replay", "--seed", "7", "--json"]).json();
     assert_eq!((&json["same"], &json["traces"][1]), (&true.into(), &"0000000000000007".into()));
+}
+
+#[test]
+fn replay_writes_the_files_of_a_run() {
+    let folder = tempfile::tempdir().unwrap();
+    let files = ["history", "report", "junit"].map(|name| folder.path().join(name));
+    let [history, report, junit] = files.each_ref().map(|file| file.to_str().unwrap());
+    let output = sim(&["replay", "--seed", "7", "--history", history, "--report", report, "--junit", junit]);
+    assert_eq!(output.code, Some(0), "{}", output.stderr);
+    assert!(files.iter().all(|file| file.exists()));
+}
+
+#[test]
+fn shrink_keeps_the_request_that_the_final_phase_could_stand_in_for() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = expanded_scenario(folder.path(), "hidden");
+    std::fs::write(&file, format!("final_phase = true\n{}", std::fs::read_to_string(&file).unwrap())).unwrap();
+    let (scenario, _) = shrink(&file, "9");
+    assert!(!scenario.final_phase);
+    assert_eq!(scenario.workload.operations.len(), 1);
 }
 
 #[test]

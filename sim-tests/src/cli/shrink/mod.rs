@@ -1,6 +1,7 @@
 //! The `shrink` command, which finds the smallest scenario that fails in the same way as a given seed.
 //!
-//! It first expands the seed into an explicit scenario. It then removes faults, operations, tasks and reduced bounds,
+//! It first expands the seed into an explicit scenario, and tries it without the work that such a scenario does not
+//! list. It then removes faults, operations, tasks and reduced bounds,
 //! and shortens the span, as long as one of the original checks still fails. Each trial runs a scenario file in a child
 //! process, and the last file that failed is the result.
 //!
@@ -31,6 +32,7 @@ use super::child::{Simulator, Trial, TrialResult};
 use super::output::{Output, write_file};
 use crate::exit::ExitOutcome;
 use crate::plan::{PlannedFault, PlannedOperation};
+use crate::scenario::world::World;
 use crate::scenario::{self, Scenario, TimeScale};
 use crate::workload::generate;
 use minimise::minimise;
@@ -93,6 +95,7 @@ impl Shrink {
         ));
         let mut search = Search {
             simulator,
+            out,
             scenario: &scenario,
             seed: self.seed,
             planted: self.case.planted.as_deref(),
@@ -111,13 +114,11 @@ impl Shrink {
         search.target_checks = result.failed_checks().into_iter().collect();
         let candidate = search.expand(&scenario)?;
         let events_before = candidate.events();
-        let candidate = search.shrink(candidate, |candidate, trials| {
-            out.progress(&format!("{} events of {events_before} after {trials} trials", candidate.events()));
-        })?;
+        let candidate = search.shrink(candidate)?;
         out.progress("");
 
         let Some(last) = search.last_failure else { bail!("no trial failed") };
-        let scenario = Scenario { seed: Some(search.seed), ..candidate.scenario() }.text()?;
+        let scenario = Scenario { seed: Some(search.seed), ..candidate.scenario() }.brief_text()?;
         let file = self.out.as_ref().map_or_else(|| "smallest.toml".into(), |file| file.display().to_string());
         let smallest = Case { scenario: Some(PathBuf::from(&file)), planted: self.case.planted.clone() };
         let shrunk = ShrinkResult {
@@ -224,6 +225,7 @@ fn replace_operations_with_load(scenario: &Scenario) -> Scenario {
 
 struct Search<'s> {
     simulator: &'s Simulator,
+    out: Output,
     /// The original scenario, from which other seeds generate their plans.
     scenario: &'s Scenario,
     /// The seed under which the smallest case so far failed.
@@ -244,44 +246,39 @@ struct Search<'s> {
 
 impl Search<'_> {
     /// Shrinks `candidate` until the search is stuck or the trials are used up.
-    fn shrink(&mut self, mut candidate: Candidate, mut progress: impl FnMut(&Candidate, u64)) -> Result<Candidate> {
+    fn shrink(&mut self, mut candidate: Candidate) -> Result<Candidate> {
+        candidate = self.drop_unlisted_work(candidate)?;
         let mut first_pass = true;
         loop {
             let before = (candidate.events(), candidate.span);
             // A shorter span makes every later trial cheaper.
             candidate = self.shorten_span(candidate)?;
-            progress(&candidate, self.trials);
             // Try the load task first: a failure that only needs a long log may otherwise keep hundreds of operations.
             if candidate.events() > LARGE_CASE_EVENTS && !candidate.operations.is_empty() {
                 let with_load = candidate.with_load_task();
                 if self.fails(&with_load, self.seeds.unwrap_or(TRIALS_PER_ROUND))? {
                     candidate = with_load;
-                    progress(&candidate, self.trials);
                 }
             }
             let current = candidate.clone();
             candidate.faults = minimise(&current.faults, |faults, chunks| {
                 self.fails_in_round(&Candidate { faults: faults.to_vec(), ..current.clone() }, chunks)
             })?;
-            progress(&candidate, self.trials);
             let current = candidate.clone();
             candidate.operations = minimise(&current.operations, |operations, chunks| {
                 let case = || Candidate { operations: operations.to_vec(), ..current.clone() };
                 Ok((!first_pass || chunks <= FIRST_PASS_CHUNKS) && self.fails_in_round(&case(), chunks)?)
             })?;
-            progress(&candidate, self.trials);
             if first_pass
                 && candidate.events() > LARGE_CASE_EVENTS
                 && let Some(other) = self.try_other_seeds()?
             {
                 candidate = other;
-                progress(&candidate, self.trials);
             }
             let current = candidate.clone();
             candidate.tasks = minimise(&current.tasks, |tasks, chunks| {
                 self.fails_in_round(&Candidate { tasks: tasks.to_vec(), ..current.clone() }, chunks)
             })?;
-            progress(&candidate, self.trials);
             let current = candidate.clone();
             candidate.bounds = minimise(&current.bounds, |bounds, chunks| {
                 self.fails_in_round(&Candidate { bounds: bounds.to_vec(), ..current.clone() }, chunks)
@@ -296,6 +293,24 @@ impl Search<'_> {
             };
             first_pass = false;
         }
+    }
+
+    /// Switches off the work that a scenario only names. Otherwise it could cause the failure while every listed
+    /// request is removed, and the result would show no cause.
+    fn drop_unlisted_work(&mut self, mut candidate: Candidate) -> Result<Candidate> {
+        let changes: [fn(&mut Scenario); 3] = [
+            |scenario| scenario.final_phase = false,
+            |scenario| scenario.workload = scenario.workload.listed_only(),
+            |scenario| scenario.world = World::default(),
+        ];
+        for change in changes {
+            let mut simpler = candidate.clone();
+            change(&mut simpler.base);
+            if simpler.base != candidate.base && self.fails(&simpler, STUCK_SEEDS)? {
+                candidate = simpler;
+            }
+        }
+        Ok(candidate)
     }
 
     /// Expands the current seed into an explicit scenario, and checks that it still fails.
@@ -340,7 +355,11 @@ impl Search<'_> {
 
     /// Returns whether a candidate reproduces the failure under one of `seeds` seeds.
     fn fails(&mut self, candidate: &Candidate, seeds: u64) -> Result<bool> {
-        self.scenario_fails(&candidate.scenario(), seeds)
+        let fails = self.scenario_fails(&candidate.scenario(), seeds)?;
+        if fails {
+            self.out.note(&format!("trial {}: {} events in {} fail", self.trials, candidate.events(), candidate.span));
+        }
+        Ok(fails)
     }
 
     /// Returns whether a scenario reproduces the failure under one of `seeds` seeds. An invalid scenario counts as
@@ -355,6 +374,7 @@ impl Search<'_> {
         let seeds: Vec<u64> = (0..count).map(|i| self.seed.wrapping_add(i)).collect();
         for seeds in seeds.chunks(self.jobs as usize) {
             self.trials += seeds.len() as u64;
+            self.out.progress(&format!("trial {}", self.trials));
             for (seed, result) in seeds.iter().zip(self.run_all(seeds)) {
                 let result = result?;
                 if result.failed_checks().iter().any(|name| self.target_checks.contains(name)) {

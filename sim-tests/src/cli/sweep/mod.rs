@@ -1,15 +1,17 @@
 //! The `sweep` command, which runs many seeds, each in its own process, and reruns some to check determinism.
 
+mod figures;
 mod pool;
 mod state;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::str::FromStr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::Args;
+use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::case::{Case, commit};
@@ -19,11 +21,14 @@ use super::names;
 use super::output::{Output, write_file};
 use crate::exit::ExitOutcome;
 use crate::report;
+use figures::{Figures, SeedRow};
 use pool::{Pool, SeedResult};
 use state::{Failure, Identity, State};
 
 /// A sweep that is not about coverage marks lists those that it missed only if they are this few.
 const MAX_LISTED_MARKS: usize = 5;
+/// How often the progress is saved. The file has a row for each seed, so it can be large.
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Args)]
 pub struct Sweep {
@@ -60,6 +65,16 @@ pub struct Sweep {
     /// Write the failing seeds as JUnit XML, for CI
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
+}
+
+/// What a sweep prints.
+#[derive(Serialize)]
+struct SweepResult<'s> {
+    held: bool,
+    median: Figures,
+    worst: Figures,
+    #[serde(flatten)]
+    state: &'s State,
 }
 
 /// A half-open range of seeds.
@@ -137,7 +152,7 @@ impl Sweep {
             total += follow_ups.len() as u64;
             state.seconds = earlier_seconds + started.elapsed().as_secs_f64();
             out.progress(&progress(&state, done_this_run, total, started));
-            if let Some(file) = self.resume.as_ref().filter(|_| saved.elapsed().as_secs() >= 1) {
+            if let Some(file) = self.resume.as_ref().filter(|_| saved.elapsed() >= SAVE_INTERVAL) {
                 state.write(file)?;
                 saved = Instant::now();
             }
@@ -155,14 +170,19 @@ impl Sweep {
         out.progress("");
         // Only the generated workloads are meant to exercise every checker, and a planted bug may leave one idle.
         let needs_all_checkers = self.case.planted.is_none() && scenario.final_phase && scenario.is_generated();
-        out.print(&state, |state| self.text(state, needs_all_checkers))?;
         let has_missed = state.never_hit().chain(state.never_written()).next().is_some();
         let marks_missed = self.require_marks && has_missed;
         let has_gap =
             needs_all_checkers && state.idle_checkers().next().is_some() || state.never_injected().count() > 0;
-        Ok(ExitOutcome::from_passed(
-            state.failures.is_empty() && state.differing.is_empty() && !marks_missed && !has_gap,
-        ))
+        let held = state.failures.is_empty() && state.differing.is_empty() && !marks_missed && !has_gap;
+        let result = SweepResult {
+            held,
+            median: Figures::median(&state.seeds),
+            worst: Figures::worst(&state.seeds),
+            state: &state,
+        };
+        out.print(&result, |result| self.text(result, needs_all_checkers))?;
+        Ok(ExitOutcome::from_passed(held))
     }
 
     /// Records a seed's result and returns the variants to run next. Prints a failure immediately, because the rest of
@@ -180,7 +200,9 @@ impl Sweep {
             ));
         }
         let mut next = Vec::new();
+        let mut figures = Figures::default();
         if let super::child::TrialResult::Completed(summary) = &result {
+            figures = Figures::of(summary);
             state.record_checked(&summary.findings);
             report::tasks::merge(&mut state.tasks, summary.tasks.clone());
             let absent = state.absent_faults.get_or_insert_with(|| summary.absent_faults.clone());
@@ -196,6 +218,7 @@ impl Sweep {
             next = state.reached.record(seed, marks);
             next.retain(|seed| !state.is_done(*seed));
         }
+        state.add_row(SeedRow { seed, held: result.passed(), figures });
         if !result.passed() {
             let (why, replay) = (result.describe(), self.case.replay_command(seed));
             let timeline = timeline.map_or_else(String::new, |file| format!("\n  {}", file.display()));
@@ -205,7 +228,8 @@ impl Sweep {
         next
     }
 
-    fn text(&self, state: &State, needs_all_checkers: bool) -> String {
+    fn text(&self, result: &SweepResult, needs_all_checkers: bool) -> String {
+        let state = result.state;
         let mut text = String::new();
         let mut push_line = |line: String| text += &(line + "\n");
         let (count, seconds) = (state.count(), state.seconds.max(0.001));
@@ -240,6 +264,7 @@ impl Sweep {
             .idle_checkers()
             .filter(|_| needs_all_checkers)
             .for_each(|name| push_line(format!("  checked nothing: {name}")));
+        push_line(format!("\n{}", figures::table(&result.median, &result.worst)));
         if !state.tasks.is_empty() {
             push_line(format!("\n{}", report::tasks::table(&state.tasks)));
         }

@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
+use super::figures::SeedRow;
 use crate::cli::corpus::Coverage;
 use crate::cli::output::write_file;
 use crate::report::tasks::TaskLine;
@@ -38,6 +39,9 @@ pub struct State {
     /// Finished seeds outside that range.
     beyond: BTreeSet<u64>,
     pub failures: Vec<Failure>,
+    /// A row for each finished seed, in the order of the seeds.
+    #[serde(default)]
+    pub seeds: Vec<SeedRow>,
     pub rechecked: u64,
     /// Seeds that ran differently the second time.
     pub differing: Vec<u64>,
@@ -88,6 +92,7 @@ impl State {
             through: first,
             beyond: BTreeSet::new(),
             failures: Vec::new(),
+            seeds: Vec::new(),
             rechecked: 0,
             differing: Vec::new(),
             marks: BTreeMap::new(),
@@ -134,6 +139,11 @@ impl State {
         while self.beyond.remove(&self.through) {
             self.through += 1;
         }
+    }
+
+    pub fn add_row(&mut self, row: SeedRow) {
+        let position = self.seeds.partition_point(|earlier| earlier.seed < row.seed);
+        self.seeds.insert(position, row);
     }
 
     /// Returns the number of finished seeds.

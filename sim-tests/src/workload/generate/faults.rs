@@ -205,15 +205,15 @@ pub fn node_losses(scenario: &Scenario, swarm: &Swarm, faults: &[PlannedFault], 
 }
 
 fn fault(name: &str, scenario: &Scenario, rng: &mut SmallRng) -> Fault {
-    let nodes: Vec<NodeId> = (1..=u64::from(scenario.nodes)).map(NodeId).collect();
+    let nodes: Vec<NodeSelector> = (1..=u64::from(scenario.nodes)).map(NodeId).map(NodeSelector::Node).collect();
     let node = match rng.random_range(0..3) {
         0 => NodeSelector::Role(NodeRole::Leader),
         1 => NodeSelector::Role(NodeRole::Follower),
         _ => NodeSelector::Role(NodeRole::Any),
     };
     // Picks a subset of the nodes that is neither empty nor complete.
-    let subset = |rng: &mut SmallRng| -> Vec<NodeId> {
-        let mut side: Vec<NodeId> = nodes.iter().copied().filter(|_| rng.random_bool(0.5)).collect();
+    let subset = |rng: &mut SmallRng| -> Vec<NodeSelector> {
+        let mut side: Vec<NodeSelector> = nodes.iter().copied().filter(|_| rng.random_bool(0.5)).collect();
         if side.is_empty() {
             side.push(nodes[0]);
         } else if side.len() == nodes.len() {

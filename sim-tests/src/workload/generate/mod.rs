@@ -396,7 +396,7 @@ mod tests {
             let faults = (0..500).flat_map(|seed| plan(&scenario, scenario.start, seed).faults);
             let links = faults.flat_map(|planned| match planned.fault {
                 Fault::OneWay { from, to } => {
-                    from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to))).collect()
+                    from.iter().flat_map(|from| to.iter().filter_map(move |to| from.id().zip(to.id()))).collect()
                 }
                 _ => Vec::new(),
             });

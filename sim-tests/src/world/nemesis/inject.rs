@@ -7,7 +7,7 @@ use rand::seq::SliceRandom;
 
 use super::{ActiveFault, NO_TARGET, Nemesis};
 use crate::history::ClusterChange;
-use crate::plan::{Fault, NodeSelector, PlannedFault, both_ways};
+use crate::plan::{Fault, NodeSelector, PlannedFault, both_ways, one_way};
 use crate::scenario::faults::COMPONENTS;
 use crate::world::api_address;
 
@@ -31,17 +31,15 @@ impl Nemesis {
         };
         match &planned.fault {
             Fault::Partition { side } => {
-                active.nodes = side.clone();
+                let [side] = self.candidates().lists([side], &mut seam::rng()).ok_or(NO_TARGET)?;
                 let rest = all.iter().filter(|node| !side.contains(node));
-                active.links = both_ways(side, &rest.copied().collect::<Vec<_>>());
+                active.links = both_ways(&side, &rest.copied().collect::<Vec<_>>());
+                active.nodes = side;
             }
             Fault::OneWay { from, to } => {
-                active.nodes = from.clone();
-                active.links = from
-                    .iter()
-                    .flat_map(|from| to.iter().map(move |to| (*from, *to)))
-                    .filter(|(a, b)| a != b)
-                    .collect();
+                let [from, to] = self.candidates().lists([from, to], &mut seam::rng()).ok_or(NO_TARGET)?;
+                active.links = one_way(&from, &to);
+                active.nodes = from;
             }
             Fault::Isolate { node } | Fault::Clog { node } => {
                 let node = select(self, *node)?;
