@@ -46,8 +46,6 @@ impl Allowance {
 pub const RESPONSE: Allowance = Allowance::ms(150).commits(12);
 /// A delete that cancels runs first shortens the task's ledger, in writes of its own.
 pub const STEPWISE_RESPONSE: Allowance = Allowance::ms(150).commits(24);
-/// A request is in the log about halfway to its response.
-pub const REQUEST_COMMITTED: Allowance = Allowance::ms(1000).commits(6);
 
 // Timers.
 
@@ -57,12 +55,6 @@ pub const FIRE: Allowance = Allowance::ms(30).commits(3);
 pub const FURTHER_FIRE: Allowance = Allowance::ms(10).commits(1);
 /// After a change of its calendar a task is armed again, in several steps if their size is made small.
 pub const FIRE_WITH_CALENDAR: Allowance = Allowance::ms(1000).commits(12);
-/// A retry is due like a fire, but the entry that armed its timer may still be in flight.
-pub const RETRY: Allowance = Allowance::ms(500).commits(4);
-/// The same holds for the release of a run at its rate slot.
-pub const RATE_SLOT: Allowance = Allowance::ms(400).commits(4);
-/// Expired data is removed late: a new leader first reads its tables, and collects garbage last, one step an entry.
-pub const REMOVAL: Allowance = Allowance::ms(8000).commits(20);
 
 // Webhooks.
 
@@ -92,19 +84,12 @@ pub const ACCEPT_GAP: u64 = 2 * 1_100;
 
 /// A waiting worker gets a run, or learns that it is paused. A worker on probation is served after the others.
 pub const CLAIM: Allowance = Allowance::ms(500).commits(12);
-/// The same for a worker that has started all its runs, before any fault can have lost a response. It is below the
-/// quarter second after which a node finds the run by polling, so a missed wake-up is detected.
-pub const TRUSTED_CLAIM: Allowance = Allowance::ms(100).commits(8);
+/// In the median, a new run wakes a waiting worker. A node would find the run by polling within a quarter second.
+pub const MEDIAN_CLAIM: Allowance = Allowance::ms(50).commits(8);
 
 // Nodes.
 
 /// An entry that is applied this soon after a disk fault began may have been written before it.
 pub const WRITTEN_BEFORE: Allowance = Allowance::ms(100).commits(2);
-/// A failover usually takes 0.7 to 0.9 s, and 0.5 s more after a failed election. Each election has four rounds.
-pub const FAILOVER: Allowance = Allowance::ms(3000).commits(8);
-/// What a slow world adds to a handover of leadership, which is one election.
-pub const SLOW_HANDOVER: Allowance = Allowance::ms(0).commits(4);
-/// Voters probe a candidate before they vote, so a node cannot be unreachable for this long and then be elected.
-pub const UNREACHABLE_CANDIDATE: Allowance = Allowance::ms(2000).commits(4);
 /// A leader is seen to step down at the next sample of its state, or after a stop.
 pub const STEP_DOWN_SEEN: Allowance = Allowance::ms(60).stops(1);

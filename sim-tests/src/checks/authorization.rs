@@ -110,7 +110,7 @@ pub fn check(facts: &Facts) -> Finding {
                 // cluster is calm.
                 let limit = u64::from(*allowed.max(nodes)) * (SECOND + took) / SECOND + u64::from(*nodes);
                 let within_limit =
-                    u64::from(*answered) <= limit || !facts.is_calm(timed.t.saturating_sub(*took), timed.t);
+                    u64::from(*answered) <= limit || !facts.is_undisturbed(timed.t.saturating_sub(*took), timed.t);
                 report.check(within_limit, timed.t, || {
                     format!(
                         "{nodes} nodes answered {answered} requests in {took} us; the limit is {allowed} per second"
@@ -119,7 +119,8 @@ pub fn check(facts: &Facts) -> Finding {
             }
             AuthEvent::WriteDuringBurst { waited, longest } => {
                 // The single write must go into one of the next entries, not behind the whole burst.
-                let is_fair = waited * 2 <= *longest || !facts.is_calm(timed.t.saturating_sub(*longest), timed.t);
+                let is_fair =
+                    waited * 2 <= *longest || !facts.is_undisturbed(timed.t.saturating_sub(*longest), timed.t);
                 report.check(is_fair, timed.t, || {
                     format!(
                         "a write took {waited} us during another namespace's burst, whose slowest write took \
@@ -157,7 +158,7 @@ pub fn check(facts: &Facts) -> Finding {
             }
             AuthEvent::PeerCall { node, to, outcome: result } => {
                 let from = timed.t.saturating_sub(REMOVAL_KNOWN_WITHIN);
-                let is_known = membership.knows_removed(*to, *node, from) && facts.is_calm(from, timed.t);
+                let is_known = membership.knows_removed(*to, *node, from) && facts.is_undisturbed(from, timed.t);
                 report.check(*result != AuthOutcome::Done || !is_known, timed.t, || {
                     format!("node {node} was removed, but node {to} still accepts its certificate")
                 });

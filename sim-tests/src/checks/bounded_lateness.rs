@@ -34,7 +34,7 @@ fn deadline(facts: &Facts, task: TaskId, due: u64) -> u64 {
     let is_caught_up = caught_up_at(facts, task).is_some_and(|since| due >= since);
     match facts.history.header.source {
         Source::Simulated if is_caught_up => usual.min(calm),
-        Source::Simulated if facts.is_calm(due, calm) => usual.min(calm + facts.clock_error()),
+        Source::Simulated if facts.is_undisturbed(due, calm) => usual.min(calm + facts.clock_error()),
         _ => usual,
     }
 }

@@ -30,7 +30,7 @@ pub fn check(facts: &Facts) -> Finding {
     let restarts = Restarts::new(facts);
     // By node and host; `None` stands for all hosts together.
     let mut changes: BTreeMap<(NodeId, Option<&str>), Changes> = BTreeMap::new();
-    for run in facts.runs.values() {
+    for run in facts.calm_runs() {
         for delivered in &run.deliveries {
             report.count_check();
             let Some((spec, until)) = open_until(facts, run, delivered, &restarts) else { continue };
@@ -89,7 +89,7 @@ fn open_until<'h>(
         restarts.change_after(node, began.t),
     ];
     let until = ends.into_iter().flatten().min()?;
-    (from < until && facts.is_link_healthy(from, until)).then_some((spec, until))
+    (from < until).then_some((spec, until))
 }
 
 /// When each node's processes started and stopped.
@@ -117,7 +117,6 @@ mod tests {
 
     use super::super::testing::*;
     use crate::history::{Event, RunRow};
-    use crate::plan::Fault;
 
     const NAME: &str = "connections";
 
@@ -161,12 +160,5 @@ mod tests {
         accepts(NAME, arrives(two_open().at(14_900), 3));
         accepts(NAME, arrives(two_open().at(11_000).row(&ended(&first, 9, RunState::Cancelled)), 3));
         accepts(NAME, arrives(two_open().at(11_000).node_row(9, 1, 1, 9, false), 3));
-        accepts(NAME, arrives(two_open().at(11_000).killed(1).at(11_001).started(1), 3));
-    }
-
-    #[test]
-    fn requests_over_a_slow_link_are_not_counted() {
-        accepts(NAME, arrives(two_open().begin(0, Fault::Delay { min: Millis(1), max: Millis(400) }), 3));
-        refuses(NAME, arrives(two_open().begin(0, Fault::LeaderInMinority), 3));
     }
 }

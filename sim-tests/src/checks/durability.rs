@@ -40,7 +40,7 @@ pub fn check(facts: &Facts) -> Finding {
             Outcome::Triggered { triggered } => {
                 check_run_present(facts, t, triggered.run, triggered.occurrence_id.task, &mut report);
             }
-            // The `reads` checker finds the run of a missed one-time occurrence in the log, by its ledger entry.
+            // A missed one-time occurrence is shown as a run, but has only a ledger entry.
             Outcome::Run { run } if is_unfired(run) => {}
             Outcome::Run { run } => {
                 check_run_present(facts, t, run.id, run.task_id, &mut report);
@@ -63,7 +63,7 @@ pub fn check(facts: &Facts) -> Finding {
                     }
                 }
             }
-            // Batch items are separate operations, and the `reads` checker covers ledger entries.
+            // Batch items are separate operations.
             Outcome::Batch { .. }
             | Outcome::Tasks { .. }
             | Outcome::Ledger { .. }

@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn last_event_matches_the_final_state() {
         let left = |ended| {
-            let (is_followed, caused_by, ended) = (false, None, Some(second(ended)));
-            WorkEvent::FinalRun { run: run(3), state: Succeeded, expects_successor: is_followed, caused_by, ended }
+            let ended = Some(second(ended));
+            WorkEvent::FinalRun { run: run(3), state: Succeeded, ended }
         };
         let watches = || Script::new().at(5000).work(WorkEvent::Subscribed);
         let end = |events: &[WorkEvent]| {

@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::{NodeId, RunId};
 
-use super::concurrency_order::effective_since;
 use super::index::{Delivered, Facts, RunFacts};
 use super::report::Report;
 use crate::verdict::Finding;
 use crate::workload::generate::DISPATCHER_BOUNDS;
+
+/// A point of priority counts as much as this much waiting.
+const WAIT_PER_PRIORITY_POINT_MS: i64 = 5000;
 
 /// A node learns of an attempt, and a receiver gets a sent request, within this many microseconds.
 const PROPAGATION: u64 = 500_000;
@@ -57,7 +59,7 @@ pub fn check(facts: &Facts) -> Finding {
                 Step::Leaves => drop(waiting.remove(&attempt)),
                 Step::Arrives => {
                     let Some((urgency, other, _)) = waiting.first().copied() else { continue };
-                    if waiting.len() < MAX_IN_MEMORY && facts.is_calm(t.saturating_sub(PROPAGATION), t) {
+                    if waiting.len() < MAX_IN_MEMORY && facts.is_calm(t.saturating_sub(PROPAGATION)) {
                         report.check(attempt.0 <= urgency, t, || {
                             format!("node {node} sent run {} before the more urgent run {other}", attempt.1)
                         });
@@ -74,7 +76,7 @@ fn wait_start_and_urgency(facts: &Facts, run: &RunFacts, delivered: &Delivered) 
     let row = run.row_for_token(delivered.event.token)?;
     let spec = facts.spec(row.value.occurrence.task, row.value.version)?;
     let since = row.value.last.as_ref().map_or(row.value.fired_at, |last| last.ended_at);
-    Some((row.t, effective_since(spec.priority, since)))
+    Some((row.t, since.as_millis() - i64::from(spec.priority) * WAIT_PER_PRIORITY_POINT_MS))
 }
 
 #[cfg(test)]

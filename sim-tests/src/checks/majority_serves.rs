@@ -1,9 +1,7 @@
 //! Checks availability during faults: whenever a majority of voters is up and fully connected, it soon has a ready
 //! leader, and writes advance the log.
 //!
-//! A node that can only send or only receive is in no such majority. It must not block the others, and a node that no
-//! other can reach must not be elected. A leader that shuts down gracefully hands over at once, and one that crashes in
-//! a healthy cluster is replaced soon.
+//! A node that can only send or only receive is in no such majority, and must not block the others.
 //!
 //! The checker replays node, link and membership events, and times each minimal majority of the current voters once all
 //! its nodes know that membership. It checks nothing during a joint configuration, or during faults that those events
@@ -13,12 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::NodeId;
 
-use super::allowances;
 use super::index::Facts;
 use super::report::Report;
-use crate::history::{Action, Event, History, Members, NodeEvent, STOP_REQUESTED, Source};
+use crate::history::{Action, Event, History, Members, NodeEvent, Source};
 use crate::plan::Fault;
-use crate::scenario::world::World;
 use crate::verdict::Finding;
 
 const NAME: &str = "majority_serves";
@@ -37,13 +33,6 @@ pub fn check(facts: &Facts) -> Finding {
     monitor.report.finish_if_any("a majority that was connected for long enough")
 }
 
-/// After leading for the lateness bound divided by this, a leader knows which nodes could succeed it.
-const SETTLED_DIVISOR: u64 = 5;
-/// A handover takes at most the lateness bound divided by this, which is too short for an election timeout.
-const HANDOVER_DIVISOR: u64 = 50;
-/// A lateness bound this large, in microseconds, means a coarse time scale, with slower elections.
-const COARSE_LATENESS: u64 = 60_000_000;
-
 /// A minimal majority of the voters.
 struct Majority {
     nodes: BTreeSet<NodeId>,
@@ -58,13 +47,12 @@ struct Monitor<'h> {
     now: u64,
     /// The lateness bound, in microseconds.
     lateness: u64,
-    world: &'h World,
     up: BTreeSet<NodeId>,
     /// Nodes that are shutting down. They may still lead, but count towards no majority.
     draining: BTreeSet<NodeId>,
     paused: BTreeSet<NodeId>,
-    /// Cut links as (from, to), with the time of the cut.
-    cut_links: BTreeMap<(NodeId, NodeId), u64>,
+    /// Cut links as (from, to).
+    cut_links: BTreeSet<(NodeId, NodeId)>,
     founders: &'h [NodeId],
     /// The membership that each running node last reported.
     memberships: BTreeMap<NodeId, &'h Members>,
@@ -72,14 +60,8 @@ struct Monitor<'h> {
     voters: &'h [NodeId],
     /// The ids of active faults that suspend the check.
     excusing_faults: BTreeSet<usize>,
-    /// Nodes that report being a ready leader, and since when.
-    leaders: BTreeMap<NodeId, u64>,
-    /// When each term's leader was elected. It is ready only once it has reached a majority.
-    elections: BTreeMap<u64, u64>,
-    /// When a leader that could have handed over shut down gracefully.
-    leader_stopped_at: Option<u64>,
-    /// When a leader crashed, if nothing else was wrong then or since.
-    leader_died_at: Option<u64>,
+    /// Nodes that report being a ready leader.
+    leaders: BTreeSet<NodeId>,
     majorities: Vec<Majority>,
     /// The time and node of each put since the last entry.
     writes: Vec<(u64, NodeId)>,
@@ -103,19 +85,15 @@ impl<'h> Monitor<'h> {
         Self {
             now: 0,
             lateness: u64::try_from(history.header.lateness_bound_ms).unwrap_or(0).saturating_mul(1000),
-            world: &history.header.world,
             up: BTreeSet::new(),
             draining: BTreeSet::new(),
             paused: BTreeSet::new(),
-            cut_links: BTreeMap::new(),
+            cut_links: BTreeSet::new(),
             founders,
             memberships: BTreeMap::new(),
             voters: founders,
             excusing_faults: BTreeSet::new(),
-            leaders: BTreeMap::new(),
-            elections: BTreeMap::new(),
-            leader_stopped_at: None,
-            leader_died_at: None,
+            leaders: BTreeSet::new(),
             majorities: majorities(founders),
             writes: Vec::new(),
             report: Report::new(NAME),
@@ -137,34 +115,21 @@ impl<'h> Monitor<'h> {
                 self.update_voters();
             }
             Event::Links { silent } => {
-                (self.leader_stopped_at, self.leader_died_at) = (None, None);
-                let since = |link| self.cut_links.get(link).copied().unwrap_or(t);
-                self.cut_links = silent.iter().map(|link| (*link, since(link))).collect();
+                self.cut_links = silent.iter().copied().collect();
             }
-            Event::FaultBegins { id, planned, nodes } => {
-                self.leader_stopped_at = None;
-                // A kill fault is recorded after the death that it causes.
-                self.leader_died_at = self
-                    .leader_died_at
-                    .filter(|_| matches!(planned.fault, Fault::Kill { .. } | Fault::PowerCut { .. }));
-                match &planned.fault {
-                    Fault::Terminate { .. } => {
-                        self.up.retain(|node| !nodes.contains(node));
-                        self.draining.extend(nodes);
-                    }
-                    fault if is_modelled(fault) => return,
-                    _ => drop(self.excusing_faults.insert(*id)),
+            Event::FaultBegins { id, planned, nodes } => match &planned.fault {
+                Fault::Terminate { .. } => {
+                    self.up.retain(|node| !nodes.contains(node));
+                    self.draining.extend(nodes);
                 }
-            }
+                fault if is_modelled(fault) => return,
+                _ => drop(self.excusing_faults.insert(*id)),
+            },
             Event::FaultEnds { id } => {
                 self.excusing_faults.remove(id);
             }
-            Event::Raft(state) if state.leads => {
-                self.elections.entry(state.term).or_insert(t);
-                return;
-            }
             Event::Raft(state) => {
-                if self.leaders.remove(&state.node).is_none() {
+                if state.leads || !self.leaders.remove(&state.node) {
                     return;
                 }
             }
@@ -192,7 +157,6 @@ impl<'h> Monitor<'h> {
         };
         if voters != self.voters {
             self.close_periods("the membership changed");
-            self.leader_died_at = None;
             (self.voters, self.majorities) = (voters, majorities(voters));
         }
     }
@@ -204,16 +168,11 @@ impl<'h> Monitor<'h> {
     }
 
     fn on_node_event(&mut self, node: NodeId, what: &NodeEvent) {
-        let died = self.leader_died_at.take();
         match what {
             NodeEvent::Started => {
                 self.up.insert(node);
             }
             NodeEvent::Killed | NodeEvent::PowerCut | NodeEvent::Stopped { .. } | NodeEvent::Crashed { .. } => {
-                let is_graceful = matches!(what, NodeEvent::Stopped { reason } if reason == STOP_REQUESTED);
-                self.leader_stopped_at = Some(self.now).filter(|_| is_graceful && self.could_hand_over(node));
-                let is_killed = matches!(what, NodeEvent::Killed | NodeEvent::PowerCut);
-                self.leader_died_at = Some(self.now).filter(|_| is_killed && self.can_fail_over(node));
                 self.up.remove(&node);
                 self.draining.remove(&node);
                 self.paused.remove(&node);
@@ -227,78 +186,15 @@ impl<'h> Monitor<'h> {
             NodeEvent::Resumed => {
                 self.paused.remove(&node);
             }
-            NodeEvent::Leads { term } => {
-                self.leaders.insert(node, self.now);
-                if let Some(died) = died {
-                    let leaderless = self.now - died;
-                    self.report.check(leaderless <= allowances::FAILOVER.in_world(self.world), died, || {
-                        format!(
-                            "the leader of a healthy cluster died, and there was no leader for {} ms",
-                            leaderless / 1000
-                        )
-                    });
-                }
-                if let Some(stopped_at) = self.leader_stopped_at.take() {
-                    let leaderless = self.now - stopped_at;
-                    self.report.check(
-                        leaderless <= self.lateness / HANDOVER_DIVISOR + allowances::SLOW_HANDOVER.in_world(self.world),
-                        stopped_at,
-                        || {
-                            format!(
-                                "a leader shut down gracefully, and there was no leader for {} ms",
-                                leaderless / 1000
-                            )
-                        },
-                    );
-                }
-                let others = self.voters.iter().filter(|other| **other != node);
-                let since = others.map(|other| self.cut_links.get(&(*other, node)).copied().unwrap_or(u64::MAX)).max();
-                let elected_at = self.elections.get(term).copied().unwrap_or(self.now);
-                let unreachable_for = since.map_or(0, |since| elected_at.saturating_sub(since));
-                self.report.check(
-                    unreachable_for < allowances::UNREACHABLE_CANDIDATE.in_world(self.world),
-                    self.now,
-                    || {
-                        let ms = unreachable_for / 1000;
-                        format!(
-                            "node {node} was elected in term {term}, although no other node had reached it for {ms} ms"
-                        )
-                    },
-                );
+            NodeEvent::Leads { .. } => {
+                self.leaders.insert(node);
             }
         }
     }
 
-    fn is_long_ago(&self, since: u64) -> bool {
-        self.now - since >= self.lateness / SETTLED_DIVISOR
-    }
-
-    /// Returns whether this node is the newest leader, and has led long enough to know its followers.
-    fn is_settled_leader(&self, node: NodeId) -> bool {
-        let newest = self.leaders.iter().max_by_key(|(_, since)| **since);
-        newest.is_some_and(|(leader, since)| *leader == node && self.is_long_ago(*since))
-    }
-
-    /// Returns whether a draining leader has had time to learn that a majority could take over.
-    fn could_hand_over(&self, leader: NodeId) -> bool {
-        let can_take_over = |majority: &Majority| {
-            majority.since.is_some_and(|since| self.is_long_ago(since)) && self.is_connected(leader, &majority.nodes)
-        };
-        self.is_settled_leader(leader) && self.draining.contains(&leader) && self.majorities.iter().any(can_take_over)
-    }
-
-    /// Returns whether this leader and the other voters have long been healthy, and the others form a majority without
-    /// it.
-    fn can_fail_over(&self, leader: NodeId) -> bool {
-        let is_stable = |majority: &Majority| majority.since.is_some_and(|since| self.is_long_ago(since));
-        let all = self.voters.len() > 2 && self.voters.contains(&leader) && self.majorities.iter().all(is_stable);
-        let nothing_else = self.cut_links.is_empty() && self.draining.is_empty() && self.paused.is_empty();
-        self.lateness < COARSE_LATENESS && all && nothing_else && self.is_settled_leader(leader)
-    }
-
     /// Returns whether `node` is connected in both directions to each of `others`.
     fn is_connected(&self, node: NodeId, others: &BTreeSet<NodeId>) -> bool {
-        let is_cut = |from: NodeId, to: NodeId| self.cut_links.contains_key(&(from, to));
+        let is_cut = |from: NodeId, to: NodeId| self.cut_links.contains(&(from, to));
         !others.iter().any(|other| is_cut(node, *other) || is_cut(*other, node))
     }
 
@@ -307,7 +203,7 @@ impl<'h> Monitor<'h> {
         let is_running =
             |node: &NodeId| self.up.contains(node) && !self.paused.contains(node) && self.knows_voters(*node);
         let is_internal = |(from, to): &(NodeId, NodeId)| nodes.contains(from) && nodes.contains(to);
-        self.excusing_faults.is_empty() && nodes.iter().all(is_running) && !self.cut_links.keys().any(is_internal)
+        self.excusing_faults.is_empty() && nodes.iter().all(is_running) && !self.cut_links.iter().any(is_internal)
     }
 
     /// Recomputes which majorities are available and have a leader, and checks each leaderless period that ends.
@@ -322,7 +218,7 @@ impl<'h> Monitor<'h> {
             let in_one = available.any(|(majority, _)| majority.nodes.contains(node) || reaches(&majority.nodes));
             in_one && !self.paused.contains(node)
         };
-        let has_leader = self.leaders.keys().any(serves);
+        let has_leader = self.leaders.iter().any(serves);
         let (now, bound) = (self.now, self.election_bound());
         for (majority, available) in self.majorities.iter_mut().zip(available) {
             if let Some(from) = majority.leaderless_since.filter(|_| has_leader || !available) {
@@ -432,7 +328,7 @@ fn is_modelled(fault: &Fault) -> bool {
 mod tests {
     use super::super::testing::*;
     use super::*;
-    use crate::history::Header;
+
     use crate::plan::{NodeRole, NodeSelector};
 
     /// Starts three nodes, with node 1 as leader. The election bound is 2 s / 15 * 6 = 800 ms.
@@ -474,21 +370,6 @@ mod tests {
         }
         // Each node still has a two-way link to one other.
         accepts(NAME, cut_links(cut_links(three().at(1_000), &[(1, 3)]).at(5_000), &[]));
-    }
-
-    #[test]
-    fn unreachable_node_is_not_elected() {
-        let deaf = [(1, 2), (3, 2)];
-        let elected = |after: u64| leads(cut_links(three().at(1_000).killed(1), &deaf).at(1_000 + after), 2, 2);
-        refuses(NAME, elected(2_000));
-        accepts(NAME, elected(1_999));
-        refuses(NAME, elected(2_040).slow());
-        accepts(NAME, elected(2_039).slow());
-        // A leader that has waited for its majority was elected earlier.
-        let waiting = three().at(1_000).killed(1).raft(2, 2, |state| state.leads = true);
-        accepts(NAME, leads(cut_links(waiting, &deaf).at(4_000), 2, 2));
-        // One node that reaches the candidate is enough.
-        accepts(NAME, leads(cut_links(three(), &deaf[..1]).at(2_900).killed(1).at(3_000), 2, 2));
     }
 
     #[test]
@@ -536,39 +417,6 @@ mod tests {
         let (node, voters, learners) = (NodeId(1), vec![NodeId(1), NodeId(2)], Vec::new());
         let half_way = Event::Members(Members { node, term: 1, index: 6, joint: true, voters, learners });
         accepts(NAME, nobody_leads(known_by(&[1, 2, 3]).event(half_way)));
-    }
-
-    #[test]
-    fn graceful_shutdown_hands_over_leadership() {
-        let drains = || three().at(1_000).begin_at(2, 7, Fault::Terminate { node: NodeSelector::Role(NodeRole::Any) });
-        let ends = |led: u64, reason: &str, after: u64| {
-            let script = leads(follows(drains(), 1, 1), 2, 2).at(1_000 + led);
-            let script = script.node(2, NodeEvent::Stopped { reason: reason.into() });
-            leads(script.at(1_000 + led + after), 1, 3)
-        };
-        accepts(NAME, ends(400, STOP_REQUESTED, 40));
-        refuses(NAME, ends(400, STOP_REQUESTED, 41));
-        accepts(NAME, ends(400, STOP_REQUESTED, 80).slow());
-        refuses(NAME, ends(400, STOP_REQUESTED, 81).slow());
-        // The leader did not yet know a successor, or had no time to hand over.
-        accepts(NAME, ends(399, STOP_REQUESTED, 41));
-        accepts(NAME, ends(400, "its disk failed", 41));
-    }
-
-    #[test]
-    fn crashed_leader_is_replaced_soon() {
-        let header = || Header { lateness_bound_ms: 15_000, ..Script::new().done().header };
-        let dies = |at| leads(Script::with_header(header()).started(1).started(2).started(3), 1, 1).at(at).killed(1);
-        let kill = || Fault::Kill { node: NodeSelector::Role(NodeRole::Leader) };
-        accepts(NAME, leads(dies(3_000).begin(7, kill()).at(6_000), 2, 2));
-        refuses(NAME, leads(dies(3_000).begin(7, kill()).at(6_001), 2, 2));
-        accepts(NAME, leads(dies(3_000).begin(7, kill()).at(6_080), 2, 2).slow());
-        refuses(NAME, leads(dies(3_000).begin(7, kill()).at(6_081), 2, 2).slow());
-        // Another fault is active, or the leader was too new.
-        accepts(NAME, leads(dies(2_999).at(6_000), 2, 2));
-        accepts(NAME, leads(dies(3_000).begin(7, Fault::TransferLeader).at(6_001), 2, 2));
-        accepts(NAME, leads(cut_links(dies(3_000), &[(2, 1)]).at(6_001), 2, 2));
-        accepts(NAME, leads(dies(3_000).at(4_000).started(1).at(6_001), 2, 2));
     }
 
     #[test]

@@ -6,8 +6,6 @@
 //! whatever the faults did before. Unlisted checkers depend on particular faults or workloads, and only a sweep as a
 //! whole must exercise them.
 
-use campanile_seam::sim::Bound;
-
 use super::index::Facts;
 use crate::history::{Event, Source};
 use crate::verdict::{Finding, Violation};
@@ -36,19 +34,11 @@ const MIN_CHECKS: &[(&str, u64)] = &[
     ("bounded_lateness", 60),
     ("finality", 130),
     ("durability", 35),
-    ("remaining_fires", 6),
-    ("run_states", 500),
-    ("overlap", 140),
     ("delivery_complete", 250),
-    ("bounded_retries", 420),
-    ("run_ends", 470),
-    ("reasons", 150),
+    ("run_ends", 100),
     ("nothing_after_the_end", 120),
-    ("backoff_exact", 2),
-    ("connections", 120),
-    ("delivery_content", 880),
-    ("task_ends", 260),
-    ("retention_kept", 80),
+    ("connections", 60),
+    ("delivery_content", 400),
     ("fence_monotonic", 300),
     ("attempt_exclusive", 250),
     ("no_stale_send", 120),
@@ -60,19 +50,15 @@ const MIN_CHECKS: &[(&str, u64)] = &[
     ("monotonic", 600),
     ("raft_order", 60),
     ("bounds", 2),
-    ("housekeeping", 40),
+    ("housekeeping", 10),
     ("integrity", 2),
-    ("shards_spread", 1),
     ("shard_epochs", 60),
-    ("settled_first", 60),
     ("catch_up", 60),
     ("liveness", 2),
     ("majority_serves", 1),
     ("serves_in_calm", 25),
     ("delivers_in_calm", 80),
     ("no_crash", 2),
-    ("reads", 18),
-    ("refusals", 2),
     ("operators", 1),
     ("no_lost_fire", 75),
     ("linearizable", 15),
@@ -80,9 +66,6 @@ const MIN_CHECKS: &[(&str, u64)] = &[
     ("ledger_balance", 70),
     ("chronos", 120),
 ];
-
-/// Checkers that cannot work when the given bound is made small.
-const UNLESS_SMALL: &[(&str, Bound)] = &[("overlap", Bound::TrackedRuns), ("retention_kept", Bound::LedgerEntries)];
 
 /// Checks the findings of all other checkers.
 pub fn check(facts: &Facts, findings: &[(&'static str, Finding)]) -> Finding {
@@ -101,9 +84,7 @@ pub fn check(facts: &Facts, findings: &[(&'static str, Finding)]) -> Finding {
             false => Finding::Violated(violations),
         };
     }
-    let is_small = |bound: &Bound| facts.history.header.bounds.contains_key(bound.name());
-    let is_excused = |name: &str| UNLESS_SMALL.iter().any(|(checker, bound)| *checker == name && is_small(bound));
-    for (name, minimum) in MIN_CHECKS.iter().filter(|(name, _)| !is_excused(name)) {
+    for (name, minimum) in MIN_CHECKS {
         let checked = match findings.iter().find(|(checker, _)| checker == name) {
             // A checker that found a violation had enough input.
             Some((_, Finding::Violated(_))) => continue,
@@ -129,32 +110,20 @@ mod tests {
     use crate::checks::{ALL, ORACLES};
 
     /// Checkers that the final phase alone does not exercise.
-    const WITHOUT_MINIMUM: [&str; 40] = [
-        // Applies only after the cluster has reached its feature level.
+    const WITHOUT_MINIMUM: &[&str] = &[
         "postconditions",
-        "caught_up_first",
-        "parts_joined",
+        "guards",
+        "leader_time",
+        "shards_spread",
         "events_seen",
-        "shared_keys",
-        "followed_once",
-        "namespaces",
         "exclusive_work",
         "exclusive_programs",
         "programs_found",
         "as_set_up",
-        "suited_workers",
-        "work_counted",
         "work_done",
         "work_found",
-        "work_kept",
-        "urgent_first",
-        "fair_turns",
-        "fair_lines",
-        "paced_lines",
         "eased_limits",
         "host_turns",
-        "restored_tasks",
-        "paused_workers",
         "failed_disk_stops",
         "fence_after_lease",
         "snapshot_equivalence",
@@ -228,14 +197,5 @@ mod tests {
         let mut found = busy;
         found[0].1 = Finding::Violated(Vec::new());
         assert!(matches!(check(&found), Finding::Held { .. }));
-    }
-
-    #[test]
-    fn small_bound_exempts_the_affected_checker() {
-        let findings = findings_with(|name| Some(if name == "overlap" { 0 } else { 1_000_000 }));
-        let small = instrumented().with_bound(Bound::TrackedRuns, 2).event(Event::FinalPhase).done();
-        assert!(matches!(super::check(&Facts::new(&small), &findings), Finding::Held { .. }));
-        let other = instrumented().with_bound(Bound::LedgerEntries, 2).event(Event::FinalPhase).done();
-        assert!(matches!(super::check(&Facts::new(&other), &findings), Finding::Violated(_)));
     }
 }

@@ -7,10 +7,15 @@
 //! The checkers in [`OUTSIDE`] judge all of a scenario's own tasks. The others judge the cluster, their own workloads,
 //! and the plain webhooks among those tasks.
 //!
+//! Under faults, a checker counts or compares. Bounds on time and the details of a delivery are judged in calm, and the
+//! detailed rules of a command by [`crate::postconditions`]. A checker that needs an excuse for a seed predicts too much:
+//! move its rule to one of those.
+//!
 //! Terms used throughout:
 //!
 //! - The *lateness bound* is how late a fire may be; each history declares it.
-//! - A cluster is *calm* when no node or link fault has been active for one lateness bound.
+//! - A cluster is *calm* from the time on after which no fault of a node or a link affects it: from the start if there
+//!   is none, and otherwise from the final phase, or one lateness bound after the faults have ended.
 //! - The *final phase* is a fault-free workload at the end of a simulation.
 //! - The *final state* is what the API returns when a history ends.
 
@@ -19,16 +24,12 @@ mod api_availability;
 mod as_set_up;
 mod attempt_exclusive;
 mod authorization;
-mod backoff_exact;
 mod bounded_lateness;
-mod bounded_retries;
 mod bounds;
 mod calendars;
 mod catch_up;
 mod catch_up_rate;
-mod caught_up_first;
 mod chronos;
-mod concurrency_order;
 mod connections;
 mod decided_once;
 mod delivery_availability;
@@ -43,7 +44,7 @@ mod failed_disk_stops;
 mod fence_after_lease;
 mod fence_monotonic;
 mod finality;
-mod followed_once;
+mod guards;
 mod host_fairness;
 mod housekeeping;
 mod idempotency;
@@ -53,6 +54,7 @@ mod integrity;
 mod jobs;
 mod leader_completeness;
 mod leader_lease;
+mod leader_time;
 mod leases;
 mod ledger_balance;
 mod linearizable;
@@ -62,7 +64,6 @@ mod machines;
 mod majority_serves;
 mod minimum_work;
 mod monotonic;
-mod namespaces;
 mod never_early;
 mod no_crash;
 mod no_deposed_fire;
@@ -72,47 +73,27 @@ mod nothing_after_the_end;
 mod operations;
 mod operators;
 mod outside;
-mod overlap;
-mod parts_joined;
-mod paused_workers;
 mod postconditions;
 mod programs_found;
 mod promises;
-mod queue_fairness;
 mod raft_order;
 mod raised_limits;
-mod rate_limit_order;
-mod reads;
-mod reasons;
 mod recovery;
-mod refusals;
-mod remaining_fires;
 mod replica_determinism;
 mod report;
-mod restored_tasks;
-mod retention_kept;
 mod run_ends;
-mod run_states;
 mod same_id;
-mod settled_first;
 mod shard_epochs;
 mod shards_spread;
-mod shared_keys;
 mod snapshot_equivalence;
 mod spans;
 mod support;
-mod tables;
-mod task_ends;
 #[cfg(test)]
 mod testing;
 mod triggers;
 mod unique_fire;
-mod urgent_first;
-mod work_counted;
 mod work_done;
 mod work_found;
-mod work_kept;
-mod worker_labels;
 mod workflows;
 
 use crate::history::History;
@@ -140,21 +121,12 @@ pub const ALL: &[(&str, Check)] = &[
     ("bounded_lateness", bounded_lateness::check),
     ("finality", finality::check),
     ("durability", durability::check),
-    ("reads", reads::check),
-    ("refusals", refusals::check),
-    ("remaining_fires", remaining_fires::check),
-    ("run_states", run_states::check),
-    ("overlap", overlap::check),
+    ("leader_time", leader_time::check),
     ("delivery_complete", delivery_complete::check),
-    ("bounded_retries", bounded_retries::check),
     ("run_ends", run_ends::check),
-    ("reasons", reasons::check),
     ("nothing_after_the_end", nothing_after_the_end::check),
-    ("backoff_exact", backoff_exact::check),
     ("connections", connections::check),
     ("delivery_content", delivery_content::check),
-    ("task_ends", task_ends::check),
-    ("retention_kept", retention_kept::check),
     ("fence_monotonic", fence_monotonic::check),
     ("attempt_exclusive", attempt_exclusive::check),
     ("no_stale_send", no_stale_send::check),
@@ -172,10 +144,9 @@ pub const ALL: &[(&str, Check)] = &[
     ("housekeeping", housekeeping::check),
     ("integrity", integrity::check),
     ("postconditions", postconditions::check),
+    ("guards", guards::check),
     ("shards_spread", shards_spread::check),
     ("shard_epochs", shard_epochs::check),
-    ("caught_up_first", caught_up_first::check),
-    ("settled_first", settled_first::check),
     ("idle_log", idle_log::check),
     ("failed_disk_stops", failed_disk_stops::check),
     ("catch_up", catch_up::check),
@@ -186,27 +157,14 @@ pub const ALL: &[(&str, Check)] = &[
     ("delivers_in_calm", delivery_availability::check),
     ("operators", operators::check),
     ("no_crash", no_crash::check),
-    ("namespaces", namespaces::check),
     ("exclusive_work", exclusive_work::check),
     ("exclusive_programs", exclusive_programs::check),
     ("programs_found", programs_found::check),
-    ("work_counted", work_counted::check),
     ("work_done", work_done::check),
     ("work_found", work_found::check),
-    ("work_kept", work_kept::check),
-    ("urgent_first", urgent_first::check),
-    ("fair_turns", queue_fairness::check),
-    ("fair_lines", concurrency_order::check),
-    ("paced_lines", rate_limit_order::check),
     ("eased_limits", raised_limits::check),
     ("host_turns", host_fairness::check),
-    ("restored_tasks", restored_tasks::check),
-    ("paused_workers", paused_workers::check),
-    ("suited_workers", worker_labels::check),
-    ("shared_keys", shared_keys::check),
     ("as_set_up", as_set_up::check),
-    ("followed_once", followed_once::check),
-    ("parts_joined", parts_joined::check),
     ("access_kept", authorization::check),
     ("events_seen", events_seen::check),
     ("workflows", workflows::check),
@@ -269,7 +227,7 @@ mod tests {
     use super::*;
 
     /// Checkers that have nothing to check in a short, calm history.
-    const IDLE_WHEN_CALM: [&str; 36] = [
+    const IDLE_WHEN_CALM: &[&str] = &[
         "same_id",
         "recovery",
         "jobs",
@@ -280,32 +238,22 @@ mod tests {
         "backfills",
         "rollbacks",
         "postconditions",
+        "guards",
         "access_kept",
-        "caught_up_first",
-        "parts_joined",
+        "leader_time",
+        "shards_spread",
+        "idle_log",
         "exclusive_programs",
         "programs_found",
         "as_set_up",
-        "suited_workers",
         "events_seen",
-        "shared_keys",
-        "followed_once",
         "catch_up_rate",
         "failed_disk_stops",
-        "namespaces",
         "exclusive_work",
-        "work_counted",
         "work_done",
         "work_found",
-        "work_kept",
-        "urgent_first",
-        "fair_turns",
-        "fair_lines",
-        "paced_lines",
         "eased_limits",
         "host_turns",
-        "restored_tasks",
-        "paused_workers",
     ];
 
     /// Runs all checkers except the oracles, because scripted tasks have no real schedule; see [`super::support::fixtures`].
@@ -320,6 +268,15 @@ mod tests {
             let has_work = !IDLE_WHEN_CALM.contains(&name);
             assert!(matches!(result, Finding::Held { checked } if checked > 0) == has_work, "{name}: {result:?}");
             assert!(!matches!(result, Finding::Violated(_)), "{name}: {result:?}");
+        }
+    }
+
+    #[test]
+    fn every_checker_and_expectation_has_a_promise() {
+        let of_facts = ALL.iter().map(|(name, _)| *name);
+        let others = ORACLES.iter().map(|(name, _)| *name).chain(OUTSIDE.iter().map(|(name, _)| *name));
+        for name in of_facts.chain(others).chain(crate::expectations::NAMES).chain([MINIMUM_WORK]) {
+            assert!(promise(name).is_some(), "{name}");
         }
     }
 

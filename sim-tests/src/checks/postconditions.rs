@@ -17,7 +17,7 @@ pub fn check(facts: &Facts) -> Finding {
             _ => {}
         }
     }
-    report.finish_if_any("postcondition results of applied commands")
+    report.finish_if_any("a rule seed")
 }
 
 #[cfg(test)]

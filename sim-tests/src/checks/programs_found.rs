@@ -41,7 +41,7 @@ fn capable_node(facts: &Facts, t: u64) -> Option<NodeId> {
         last.is_some_and(|row| row.up && row.t <= from)
     };
     let mut capable = facts.fences.iter().filter(|(node, rows)| has_exec_program(**node) && was_up(rows));
-    capable.next().map(|(node, _)| *node).filter(|_| facts.is_calm(from, to))
+    capable.next().map(|(node, _)| *node).filter(|_| facts.is_calm(from))
 }
 
 #[cfg(test)]

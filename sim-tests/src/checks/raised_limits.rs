@@ -33,9 +33,7 @@ pub fn check(facts: &Facts) -> Finding {
                     format!("{through} runs passed the limit of {gate}, which admits one")
                 });
             }
-            Some(since)
-                if since + RELEASED_WITHIN <= *counted_at && facts.is_calm(counted_at - RELEASED_WITHIN, timed.t) =>
-            {
+            Some(since) if since + RELEASED_WITHIN <= *counted_at && facts.is_calm(counted_at - RELEASED_WITHIN) => {
                 report.check(through >= runs, timed.t, || {
                     format!("only {through} of {runs} runs passed the limit of {gate}, which was lifted at {since} µs")
                 });

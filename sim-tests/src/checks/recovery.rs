@@ -138,7 +138,7 @@ fn follows_plan(lines: &[PlannedStep], step: &StepView, kept_items: u32) -> bool
         [line] if line.items.is_none() => !is_certain(line, "keep") && line.action != "skip",
         _ => {
             let least = lines.iter().filter(|line| is_certain(line, "keep")).map(items).sum();
-            let most = lines.iter().filter(|line| may_keep(line)).map(items).sum();
+            let most = lines.iter().filter(|line| !is_certain(line, "run")).map(items).sum();
             (least..=most).contains(&kept_items)
         }
     }

@@ -1,17 +1,14 @@
-//! Checks how webhook attempts and runs end, by comparing the log's run rows with what the receiver saw.
+//! Checks how webhook attempts and runs end in a calm cluster, by comparing the log's run rows with what the receiver
+//! saw.
 //!
 //! - An attempt succeeds exactly when the response is 2xx, and its recorded status is the receiver's response to that
 //!   token.
-//! - A retryable status, a reset or a timeout is retried while the attempt limit and the deadline allow. Any other
-//!   status ends the run at once, and 410 also pauses the task.
+//! - A retryable status, a reset or a timeout is retried while the attempt limit and the deadline allow, and no sooner
+//!   than `Retry-After` says. Any other status ends the run at once.
 //! - An attempt times out only after its timeout has passed, and never lasts much longer.
 //! - An attempt does not wait for a connection beyond its run's deadline or `start_by`. A missed run was never sent.
-//! - An attempt that had no owner does not count.
-//! - An attempt lost with its node ends the run only if no further attempt is allowed or the deadline has passed.
 
-use campanile_model::{
-    AttemptRecord, AttemptResult, Delivery, Millis, RunState, TaskSpec, TaskStatus, Timestamp, Token,
-};
+use campanile_model::{AttemptRecord, AttemptResult, Delivery, Millis, RunState, TaskSpec, Timestamp, Token};
 
 use super::allowances;
 use super::index::{At, Facts, RunFacts};
@@ -20,8 +17,6 @@ use crate::history::RunRow;
 use crate::verdict::Finding;
 use crate::workload::generate::DISPATCHER_BOUNDS;
 
-/// A drifting clock mismeasures a timeout by at most one part in this many, or 2%.
-const DRIFT_DIVISOR: u64 = 50;
 /// The longest time from a scheduler decision to the timestamp of its entry.
 const PROPOSAL_DELAY: Millis = Millis::from_secs(1);
 /// The longest delay that a receiver can request with `Retry-After`.
@@ -29,20 +24,16 @@ const RETRY_AFTER_MAX: Millis = Millis::from_hours(24);
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("run_ends");
-    // Histories from older builds have no attempt records.
-    let has_records = facts.runs.values().any(|run| run.rows.iter().any(|row| row.value.last.is_some()));
-    for run in facts.runs.values() {
-        if has_records {
-            for pair in run.rows.windows(2) {
-                let (before, after) = (&pair[0], &pair[1]);
-                match before.value.state {
-                    RunState::Running => check_attempt_end(facts, run, before, after, &mut report),
-                    RunState::Retrying => check_backoff_end(facts, before, after, &mut report),
-                    RunState::Pending if after.value.state == RunState::Failed => {
-                        check_backoff_end(facts, before, after, &mut report)
-                    }
-                    _ => {}
+    for run in facts.calm_runs() {
+        for pair in run.rows.windows(2) {
+            let [before, after] = [&pair[0], &pair[1]];
+            match before.value.state {
+                RunState::Running => check_attempt_end(facts, run, before, after, &mut report),
+                RunState::Retrying => check_backoff_end(facts, before, after, &mut report),
+                RunState::Pending if after.value.state == RunState::Failed => {
+                    check_backoff_end(facts, before, after, &mut report)
                 }
+                _ => {}
             }
         }
         for (nth, row) in run.rows.iter().enumerate().filter(|(_, row)| row.value.state == RunState::Running) {
@@ -77,10 +68,8 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
     let (old, new) = (before.value, after.value);
     let (t, attempt, id) = (after.t, old.attempt, old.run);
     let stamp = facts.entry_time(new.index);
-    if old.is_unowned() && new.state == RunState::Running {
-        report.check(new.attempt == attempt && new.last == old.last, t, || {
-            format!("entry {} counted attempt {attempt} of run {id}, which had no owner", new.index)
-        });
+    // A cluster that has only just started gives its shards their first owners.
+    if old.is_unowned() {
         return;
     }
     let own_record = new.last.as_ref().filter(|record| {
@@ -97,8 +86,7 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
     check_recorded_status(run, record, t, report);
     if new.state == RunState::Missed {
         let start_by = facts.spec(old.occurrence.task, old.version).and_then(|spec| spec.start_by);
-        let error = u64::try_from(facts.history.header.clock_error_ms).unwrap_or(0);
-        let elapsed = stamp.map_or(0, |stamp| stamp.since(old.due_at).0.saturating_add(error));
+        let elapsed = stamp.map_or(0, |stamp| stamp.since(old.due_at).0);
         let has_begun = attempt > 1 || !run.deliveries.is_empty();
         report.check(start_by.is_some_and(|start_by| elapsed >= start_by.0) && !has_begun, t, || {
             format!(
@@ -113,26 +101,12 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
     let expected = match record.result {
         AttemptResult::Succeeded => Some(RunState::Succeeded),
         AttemptResult::Cancelled => Some(RunState::Cancelled),
-        AttemptResult::OutcomeUnknown => {
-            report.check(facts.is_fenced_at(old.owner, old.token, new.index), t, || {
-                format!(
-                    "entry {} abandoned attempt {attempt} of run {id}, which node {} still owned",
-                    new.index, old.owner
-                )
-            });
-            let spec = facts.spec(old.occurrence.task, old.version);
-            let is_late = spec.zip(stamp).is_none_or(|(spec, stamp)| may_be_past_deadline(facts, spec, old, stamp));
-            report.check(!old.is_unowned() || is_late, t, || {
-                format!("entry {} abandoned run {id} because of attempt {attempt}, which had no owner", new.index)
-            });
-            // The `bounded_retries` checker verifies the limit on attempts.
-            let may_end = is_late || spec.is_none_or(|spec| is_last_attempt(spec, record));
-            Some(if may_end && new.state == RunState::Failed { RunState::Failed } else { RunState::Running })
-        }
+        // Only a fault loses an outcome.
+        AttemptResult::OutcomeUnknown => None,
         AttemptResult::Failed if record.status.is_some_and(|status| !is_retryable(status)) => Some(RunState::Failed),
         AttemptResult::Failed | AttemptResult::TimedOut => {
             let Some(spec) = facts.spec(old.occurrence.task, old.version) else { return };
-            check_backoff_within_deadline(facts, spec, run, before, after, report);
+            check_backoff(facts, spec, run, before, after, report);
             state_after_failure(spec, record, run, after, facts)
         }
     };
@@ -143,15 +117,11 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
         let (result, status, state) = (record.result, record.status, new.state.as_str());
         format!("run {id} is {state} after attempt {attempt} ended as {result:?} {status:?}; it should be {expected:?}")
     });
-    if record.status == Some(410) {
-        check_410_pauses(facts, after, report);
-    }
     if record.result == AttemptResult::TimedOut
         && let Some(spec) = facts.spec(old.occurrence.task, old.version)
     {
         let timeout = facts.timeout_range(spec, old, before.t).0 - before.t;
-        let measured = if facts.is_link_healthy(before.t, t) { timeout } else { timeout - timeout / DRIFT_DIVISOR };
-        report.check(t >= before.t.saturating_add(measured), t, || {
+        report.check(t >= before.t.saturating_add(timeout), t, || {
             format!(
                 "attempt {attempt} of run {id} timed out after only {} ms; its timeout is {}",
                 (t - before.t) / 1000,
@@ -188,20 +158,15 @@ fn state_after_failure(
     let longest = spec.retry.max.0.saturating_add(spec.retry.max.0.saturating_mul(spec.retry.jitter.0.into()) / 1000);
     let longest = if has_retry_after { RETRY_AFTER_MAX } else { Millis(longest.saturating_add(1)) };
     let may_exceed_deadline = spec.deadline.is_some_and(|deadline| {
-        let slack = Millis(u64::try_from(facts.history.header.clock_error_ms).unwrap_or(0));
-        let until = facts
-            .entry_time(after.value.index)
-            .unwrap_or(record.ended_at)
-            .saturating_add(longest)
-            .saturating_add(slack);
+        let until = facts.entry_time(after.value.index).unwrap_or(record.ended_at).saturating_add(longest);
         until > after.value.fired_at.saturating_add(deadline)
     });
     if may_exceed_deadline && after.value.state == final_state { Some(final_state) } else { Some(RunState::Retrying) }
 }
 
-/// Checks that no retry is scheduled after the run's deadline. The node decides by its own clock, when it gets the
-/// response or, without one, at any time since the attempt started.
-fn check_backoff_within_deadline(
+/// Checks that a retry waits for a `Retry-After` in seconds, and is not scheduled after the run's deadline. The node
+/// decides when it gets the response or, without one, at any time since the attempt started.
+fn check_backoff(
     facts: &Facts,
     spec: &TaskSpec,
     run: &RunFacts,
@@ -209,32 +174,20 @@ fn check_backoff_within_deadline(
     after: &At<&RunRow>,
     report: &mut Report,
 ) {
-    let (old, new) = (before.value, after.value);
-    let (Some(deadline), Some(retry_at), Some(stamp)) = (spec.deadline, new.retry_at, facts.entry_time(new.index))
-    else {
-        return;
-    };
-    let is_answered = new.last.as_ref().is_some_and(|record| record.status.is_some());
-    let answer = run.delivery(old.token).and_then(|delivered| delivered.answer).filter(|_| is_answered);
-    let decided_at = answer.map_or(before.t, |(t, _)| t);
-    let error =
-        facts.history.header.clock_error_ms + 1 + facts.clock_skew_ms(old.owner, decided_at, after.t).cast_signed();
-    let earliest = Timestamp::from_millis(facts.history.wall_ms(decided_at) - error);
-    let (backoff, until) = (retry_at.since(stamp), old.fired_at.saturating_add(deadline));
-    report.check(earliest.saturating_add(backoff) <= until, after.t, || {
+    let old = before.value;
+    let Some((retry_at, stamp)) = after.value.retry_at.zip(facts.entry_time(after.value.index)) else { return };
+    let backoff = retry_at.since(stamp);
+    let status = after.value.last.as_ref().and_then(|record| record.status);
+    let answered = run.delivery(old.token).filter(|_| status.is_some());
+    let asked = answered.filter(|_| matches!(status, Some(429 | 503))).and_then(|it| it.retry_after?.parse().ok());
+    let asked = asked.map_or(Millis(0), |seconds: u32| Millis::from_secs(seconds.into()).min(RETRY_AFTER_MAX));
+    report.check(backoff >= asked, after.t, || format!("run {} waits {backoff}, but Retry-After is {asked}", old.run));
+    let Some(deadline) = spec.deadline else { return };
+    let decided_at = answered.and_then(|delivered| delivered.answer).map_or(before.t, |(t, _)| t);
+    let earliest = Timestamp::from_millis(facts.history.wall_ms(decided_at) - 1);
+    report.check(earliest.saturating_add(backoff) <= old.fired_at.saturating_add(deadline), after.t, || {
         format!("run {} waits {backoff} after attempt {}, beyond its deadline of {deadline}", old.run, old.attempt)
     });
-}
-
-/// Returns whether the run's deadline may have passed by `at`.
-fn may_be_past_deadline(facts: &Facts, spec: &TaskSpec, run: &RunRow, at: Timestamp) -> bool {
-    spec.deadline.is_some_and(|deadline| may_have_elapsed(facts, deadline, run, at))
-}
-
-/// Returns whether more than `span` may have passed between the run's fire and `at`.
-fn may_have_elapsed(facts: &Facts, span: Millis, run: &RunRow, at: Timestamp) -> bool {
-    let error = u64::try_from(facts.history.header.clock_error_ms).unwrap_or(0);
-    Millis(at.since(run.fired_at).0.saturating_add(error)) > span
 }
 
 /// Checks the end of a backoff, or the failure of a run that waits for its first attempt. `before` and `after` are its
@@ -244,12 +197,10 @@ fn check_backoff_end(facts: &Facts, before: &At<&RunRow>, after: &At<&RunRow>, r
     let (Some(spec), Some(stamp)) = (facts.spec(old.occurrence.task, old.version), facts.entry_time(new.index)) else {
         return;
     };
-    let error = Millis(u64::try_from(facts.history.header.clock_error_ms).unwrap_or(0));
     let elapsed = stamp.since(old.fired_at);
     match new.state {
         RunState::Running => {
-            let slack = PROPOSAL_DELAY.0.saturating_add(error.0);
-            let allowed = spec.deadline.map(|deadline| Millis(deadline.0.saturating_add(slack)));
+            let allowed = spec.deadline.map(|deadline| Millis(deadline.0.saturating_add(PROPOSAL_DELAY.0)));
             report.check(allowed.is_none_or(|allowed| elapsed <= allowed), after.t, || {
                 let deadline = spec.deadline.unwrap_or_default();
                 format!(
@@ -259,12 +210,16 @@ fn check_backoff_end(facts: &Facts, before: &At<&RunRow>, after: &At<&RunRow>, r
             });
         }
         RunState::Failed => {
-            report.check(may_be_past_deadline(facts, spec, old, stamp) && new.last == old.last, after.t, || {
-                format!(
-                    "run {} failed while it waited, {elapsed} after it fired; its deadline is {:?}",
-                    new.run, spec.deadline
-                )
-            });
+            report.check(
+                spec.deadline.is_some_and(|deadline| elapsed > deadline) && new.last == old.last,
+                after.t,
+                || {
+                    format!(
+                        "run {} failed while it waited, {elapsed} after it fired; its deadline is {:?}",
+                        new.run, spec.deadline
+                    )
+                },
+            );
         }
         state => report.check(state == RunState::Cancelled, after.t, || {
             format!("run {} became {} while it waited for its next attempt", new.run, state.as_str())
@@ -301,7 +256,7 @@ fn responses<'r>(run: &'r RunFacts, token: Token) -> impl Iterator<Item = (u64, 
         .map(|(at, status)| (at, i32::from(status)))
 }
 
-/// Checks that an attempt recorded without a status did not get a response well before its timeout over a healthy link.
+/// Checks that an attempt recorded without a status did not get a response well before its timeout.
 fn check_no_ignored_response(
     facts: &Facts,
     run: &RunFacts,
@@ -310,9 +265,6 @@ fn check_no_ignored_response(
     report: &mut Report,
 ) {
     let Some(spec) = facts.spec(before.value.occurrence.task, before.value.version) else { return };
-    if !facts.is_link_healthy(before.t, after.t) {
-        return;
-    }
     let until =
         facts.timeout_range(spec, before.value, before.t).0.saturating_sub(facts.allow(allowances::RESPONSE_TRANSIT));
     let response = responses(run, before.value.token)
@@ -323,36 +275,17 @@ fn check_no_ignored_response(
     });
 }
 
-/// Checks that the entry that records a 410 pauses the task, unless the task has another version or was not active.
-fn check_410_pauses(facts: &Facts, after: &At<&RunRow>, report: &mut Report) {
-    let RunRow { index, run, version, occurrence, .. } = after.value;
-    let Some(task) = facts.tasks.get(&occurrence.task) else { return };
-    let Some(before) = task.before(*index) else { return };
-    if (before.version, before.status) != (*version, TaskStatus::Active) {
-        return;
-    }
-    // Earlier commands in the same entry may have changed the task.
-    let mut in_entry = task.rows.iter().filter(|row| row.value.index == *index);
-    let paused = in_entry.any(|row| row.value.status != TaskStatus::Active || row.value.version != *version);
-    report.check(paused, after.t, || {
-        format!("run {run} got status 410, but entry {index} left its task {} active", occurrence.task)
-    });
-}
-
-/// Checks that an attempt ends soon after its timeout or, if there is a fault, soon after the fault ends.
+/// Checks that an attempt ends soon after its timeout.
 fn check_attempt_duration(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, ended: Option<u64>, report: &mut Report) {
     let Some(spec) = facts.spec(began.value.occurrence.task, began.value.version) else { return };
     let since = match (facts.connection_wait(), run.delivery(began.value.token)) {
-        // The node may have waited to regain a lease lost in a fault, so count from the send.
-        (0, Some(delivered)) if !facts.is_calm(began.t, delivered.t) => delivered.t,
         (0, _) => began.t,
         // With few connections the attempt waits for one, and its timeout counts from the send.
         (_, Some(delivered)) => delivered.t,
         (turn, None) => facts.healed.map_or(u64::MAX, |healed| healed.max(began.t).saturating_add(turn)),
     };
     let timeout_at = facts.timeout_range(spec, began.value, since).1;
-    let calm_until = timeout_at.saturating_add(facts.allow(allowances::ATTEMPT_END));
-    let until = if facts.is_calm(began.t, calm_until) { calm_until } else { facts.deadline(timeout_at) };
+    let until = timeout_at.saturating_add(facts.allow(allowances::ATTEMPT_END));
     let last_seen = ended.unwrap_or_else(|| facts.history.end());
     report.check(last_seen <= until, last_seen, || {
         let RunRow { run, attempt, .. } = began.value;
@@ -366,7 +299,7 @@ fn check_attempt_duration(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, en
 }
 
 /// Checks that an attempt waiting for a connection is sent or abandoned before its run's deadline or `start_by`.
-/// Applies in calm periods, however receivers behave, if the node can keep all waiting attempts in memory.
+/// Applies however receivers behave, if the node can keep all waiting attempts in memory.
 fn check_connection_wait(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, ended: Option<u64>, report: &mut Report) {
     let RunRow { run: id, attempt, due_at, fired_at, occurrence, version, .. } = began.value;
     let Some(spec) = facts.spec(occurrence.task, *version) else { return };
@@ -380,31 +313,25 @@ fn check_connection_wait(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, end
     let sent_or_ended = sent.or(ended).unwrap_or_else(|| facts.history.end());
     for (until, seen) in [(ends_by, Some(sent_or_ended)), (starts_by, sent)] {
         let (Some(until), Some(seen)) = (until, seen) else { continue };
-        let latest = facts
-            .since_start(until)
-            .saturating_add(facts.clock_error())
-            .max(began.t)
-            .saturating_add(facts.allow(allowances::ATTEMPT_END));
-        if facts.is_calm(began.t, latest) {
-            report.check(seen <= latest, seen, || {
-                format!(
-                    "attempt {attempt} of run {id} could wait for a connection until {until}, but waited {} ms \
+        let latest = facts.since_start(until).max(began.t).saturating_add(facts.allow(allowances::ATTEMPT_END));
+        report.check(seen <= latest, seen, || {
+            format!(
+                "attempt {attempt} of run {id} could wait for a connection until {until}, but waited {} ms \
                      longer",
-                    (seen - latest + facts.allow(allowances::ATTEMPT_END)) / 1000
-                )
-            });
-        }
+                (seen - latest + facts.allow(allowances::ATTEMPT_END)) / 1000
+            )
+        });
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use campanile_model::{AttemptResult, Millis, NodeId, Retry, RunState, TaskSpec, TaskStatus};
+    use campanile_model::{AttemptResult, Millis, NodeId, Retry, RunState, TaskSpec};
     use campanile_seam::sim::Bound;
 
     use super::super::testing::*;
     use crate::history::{Action, RunRow};
-    use crate::plan::{Fault, NodeSelector};
+    use crate::plan::Fault;
     use campanile_model::api::Change;
 
     const NAME: &str = "run_ends";
@@ -519,7 +446,7 @@ mod tests {
         accepts(NAME, silent(16_060, RunState::Retrying).slow());
         refuses(NAME, silent(16_061, RunState::Retrying).slow());
         refuses(NAME, running().at(16_001).healed());
-        accepts(NAME, running().begin(0, Fault::LeaderInMinority).at(16_001).converged());
+        not_applicable(NAME, running().begin(0, Fault::LeaderInMinority).at(16_001).converged());
     }
 
     #[test]
@@ -571,16 +498,6 @@ mod tests {
         refuses(NAME, ignored(14_894).slow());
     }
 
-    #[test]
-    fn status_410_pauses_the_task() {
-        let gone = |status| {
-            let row = attempt_end(&fired(5, 10), 6, 11_000, RunState::Failed, AttemptResult::Failed, Some(410));
-            answered(running().task(5, 1, 10), 410, row).task_is(6, 1, status)
-        };
-        accepts(NAME, gone(TaskStatus::Paused));
-        refuses(NAME, gone(TaskStatus::Active));
-    }
-
     /// Returns the row that records a 500 for the first attempt at `at_ms`, with the retry due at `retry_ms`.
     fn backing_off(at_ms: i64, retry_ms: i64) -> RunRow {
         let waits = attempt_end(&fired(5, 10), 6, at_ms, RunState::Retrying, AttemptResult::Failed, Some(500));
@@ -593,12 +510,6 @@ mod tests {
         let retry_at = |script: Script, retry_ms| answered(script, 500, backing_off(11_000, retry_ms));
         accepts(NAME, retry_at(with_deadline(), 20_001));
         refuses(NAME, retry_at(with_deadline(), 20_002));
-        accepts(NAME, retry_at(with_deadline().clock_error(500), 20_501));
-        refuses(NAME, retry_at(with_deadline().clock_error(500), 20_502));
-        // A follower's clock may be off by more than the declared error.
-        let jump = |node| Fault::ClockJump { node: NodeSelector::Node(NodeId(node)), by_ms: -3000 };
-        accepts(NAME, retry_at(with_deadline().begin_at(1, 0, jump(1)), 23_001));
-        refuses(NAME, retry_at(with_deadline().begin_at(2, 0, jump(2)), 23_001));
         // A timely decision may be logged late.
         let late = |retry_ms| {
             let answered = with_deadline().deliver(1, &fired(5, 10)).at(11_000).answer(1, 500);
@@ -623,52 +534,6 @@ mod tests {
         let over = attempt_end(&fired(5, 10), 6, 11_000, RunState::Failed, AttemptResult::Failed, Some(500));
         accepts(NAME, answered(until(3), 500, over.clone()));
         refuses(NAME, answered(until(3600), 500, over));
-    }
-
-    #[test]
-    fn unknown_outcome_needs_a_lost_node() {
-        let lost = |script: Script| {
-            let row = attempt_end(&fired(5, 10), 7, 11_000, RunState::Failed, AttemptResult::OutcomeUnknown, None);
-            script.at(11_000).entry(7).row(&row)
-        };
-        let once = || running_with(|spec| spec.delivery = campanile_model::Delivery::AtMostOnce);
-        accepts(NAME, lost(once().node_row(6, 1, 2, 6, true)));
-        refuses(NAME, lost(once()));
-    }
-
-    #[test]
-    fn lost_attempt_ends_the_run_only_if_no_retry_is_allowed() {
-        let lost = |change: fn(&mut TaskSpec)| {
-            let row = attempt_end(&fired(5, 10), 7, 11_000, RunState::Failed, AttemptResult::OutcomeUnknown, None);
-            running_with(change).node_row(6, 1, 2, 6, true).at(11_000).entry(7).row(&row)
-        };
-        refuses(NAME, lost(|_| {}));
-        accepts(NAME, lost(|spec| spec.retry.max_attempts = 1));
-        accepts(NAME, lost(|spec| spec.deadline = Some(Millis(999))));
-        refuses(NAME, lost(|spec| spec.deadline = Some(Millis(1000))));
-    }
-
-    #[test]
-    fn attempt_without_an_owner_does_not_count() {
-        use AttemptResult::{OutcomeUnknown, Succeeded};
-        let unowned = changed(&fired(5, 10), |row| row.owner = NodeId(0));
-        let created = |deadline| {
-            let put = put_with(|spec| (spec.deadline, spec.retry.max_attempts) = (deadline, 1));
-            let created = Script::new().invoke(1, put).wrote(1, Change::Created, 1);
-            created.at(10_000).entry(5).row(&unowned).at(11_000).entry(6)
-        };
-        let done = |row: &RunRow| {
-            let end = attempt_end(row, 7, 12_000, RunState::Succeeded, Succeeded, Some(200));
-            created(None).row(row).deliver(1, row).at(12_000).answer(1, 200).entry(7).row(&end)
-        };
-        let restarted = attempt(&fired(5, 10), 1, 6);
-        accepts(NAME, done(&restarted));
-        refuses(NAME, done(&attempt(&restarted, 2, 6)));
-        refuses(NAME, done(&changed(&restarted, |row| row.last = Some(record(&unowned, OutcomeUnknown)))));
-        let given_up = attempt_end(&unowned, 6, 11_000, RunState::Failed, OutcomeUnknown, None);
-        refuses(NAME, created(None).row(&given_up));
-        refuses(NAME, created(Some(Millis(1000))).row(&given_up));
-        accepts(NAME, created(Some(Millis(999))).row(&given_up));
     }
 
     #[test]

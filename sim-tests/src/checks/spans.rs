@@ -50,13 +50,6 @@ impl Spans {
         quiet
     }
 
-    /// Returns when the gap that contains `t` began, or `None` if `t` is in a span.
-    pub fn quiet_since(&self, t: u64) -> Option<u64> {
-        let began = self.0.partition_point(|span| span.from <= t);
-        let last = began.checked_sub(1).map(|last| self.0[last].to);
-        last.map_or(Some(0), |to| (to < t).then_some(to))
-    }
-
     /// Returns whether any span overlaps `from..=to`.
     pub fn overlaps(&self, from: u64, to: u64) -> bool {
         let first = self.0.partition_point(|span| span.to < from);
@@ -89,14 +82,6 @@ mod tests {
             [(0, 5, 0), (0, 10, 30), (12, 5, 30), (12, 20, 60), (31, 10, 31), (60, 5, 60), (61, 30, u64::MAX)]
         {
             assert_eq!(spans.first_quiet(t, duration), quiet, "from {t} for {duration}");
-        }
-    }
-
-    #[test]
-    fn quiet_since_returns_the_start_of_the_gap() {
-        let spans = spans();
-        for (t, since) in [(5, Some(0)), (10, None), (30, None), (31, Some(30)), (70, Some(60)), (95, None)] {
-            assert_eq!(spans.quiet_since(t), since, "at {t}");
         }
     }
 

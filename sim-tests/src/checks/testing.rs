@@ -329,32 +329,8 @@ impl Script {
         self.task_row(index, version, TaskStatus::Active, 0, Some(due_s))
     }
 
-    /// Appends a row in which the task is decided until second `until_s` and has this tally.
-    pub fn task_counted(self, index: u64, until_s: i64, tally: Tally) -> Self {
-        let mut script = self.task(index, 1, until_s);
-        if let Some(Timed { event: Event::Task(row), .. }) = script.history.events.last_mut() {
-            row.tally = tally;
-        }
-        script
-    }
-
     pub fn task_is(self, index: u64, version: u32, status: TaskStatus) -> Self {
         self.task_row(index, version, status, 0, None)
-    }
-
-    /// Appends a row, written by entry `index`, for a task other than the default one.
-    pub fn other_task(self, number: u64, name: &str, index: u64, status: TaskStatus) -> Self {
-        self.event(Event::Task(TaskRow {
-            index,
-            task: TaskId(TASK.0 + number),
-            name: name.into(),
-            version: 1,
-            status,
-            next: None,
-            decided_until: second(0),
-            remaining: None,
-            tally: Tally::default(),
-        }))
     }
 
     /// Returns the API view of a task's last row.
@@ -654,14 +630,6 @@ impl Script {
         self.event(Event::Work(work))
     }
 
-    /// Modifies the last event, if it is a workload event.
-    pub fn edit_last(mut self, change: impl FnOnce(&mut WorkEvent)) -> Self {
-        if let Some(Timed { event: Event::Work(work), .. }) = self.history.events.last_mut() {
-            change(work);
-        }
-        self
-    }
-
     /// Appends a worker's claim, sent at `asked_ms`, of a run of task `a` in queue `mail`. The lease lasts one second.
     pub fn claimed(self, worker: &str, fire: u64, index: u64, attempt: u32, asked_ms: u64) -> Self {
         self.claimed_of("a", worker, fire, index, attempt, asked_ms)
@@ -684,11 +652,10 @@ impl Script {
         }))
     }
 
-    /// Appends a move of a run in queue `mail`, made at the current time.
-    pub fn moved(self, fire: u64, priority: i8, to: RunStage) -> Self {
-        let (run, queue, at) = (run(fire), "mail".into(), millis((self.t / 1000) as i64));
-        let since = (to == RunStage::Queue).then_some(at);
-        self.work(WorkEvent::StageChanged(StageChange { run, queue, priority, at, to, since }))
+    /// Appends a move of a run in a key-limited queue.
+    pub fn moved(self, fire: u64, to: RunStage) -> Self {
+        let queue = crate::workload::workers::KEY_LIMITED_QUEUES[0].into();
+        self.work(WorkEvent::StageChanged { run: run(fire), queue, to })
     }
 
     pub fn heartbeat(self, fire: u64, index: u64, asked_ms: u64, response: HeartbeatOutcome) -> Self {
@@ -705,7 +672,7 @@ impl Script {
         response: CompletionOutcome,
     ) -> Self {
         let (run, token, asked) = (run(fire), Token(log_position(index)), asked_ms * 1000);
-        self.work(WorkEvent::Completed { run, token, sent_at: asked, result, outcome: response, output: None })
+        self.work(WorkEvent::Completed { run, token, sent_at: asked, result, outcome: response })
     }
 
     pub fn bound(self, name: &str, most: u64, limit: u64) -> Self {

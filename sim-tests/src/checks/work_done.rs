@@ -288,10 +288,8 @@ mod tests {
     #[test]
     fn final_state_matches_the_responses_to_workers() {
         let left = |script: Script, state| {
-            let (is_followed, caused_by, ended) = (false, None, None);
-            script
-                .work(WorkEvent::FinalRun { run: run(9), state, expects_successor: is_followed, caused_by, ended })
-                .work(WorkEvent::Finished)
+            let ended = None;
+            script.work(WorkEvent::FinalRun { run: run(9), state, ended }).work(WorkEvent::Finished)
         };
         let done = |response| claimed().completed(9, 20, 1000, Succeed, response);
         accepts(NAME, left(done(CompletionOutcome::Accepted), RunState::Succeeded));

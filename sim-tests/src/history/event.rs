@@ -392,6 +392,12 @@ pub enum Event {
         index: u64,
         what: String,
     },
+    /// The generator of a rule seed sent this invalid input. The answer is recorded if it was not the right refusal.
+    Guard {
+        input: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        wrong_answer: Option<String>,
+    },
     /// How many postconditions of commands have held.
     #[serde(rename = "met")]
     PostconditionsHeld {

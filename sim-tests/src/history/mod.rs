@@ -42,8 +42,7 @@ pub use order::OrderEvent;
 pub use restore::RestoreEvent;
 pub use rows::*;
 pub use work::{
-    Claimed, CompletionOutcome, FanOutResult, HeartbeatOutcome, LateCompletion, ProcessAttempt, RunStage, StageChange,
-    WorkEvent,
+    Claimed, CompletionOutcome, FanOutResult, HeartbeatOutcome, LateCompletion, ProcessAttempt, RunStage, WorkEvent,
 };
 pub use workflow::{RunRequest, WorkflowEvent};
 

@@ -3,8 +3,8 @@
 //! An event is stamped with the time of its response. `sent_at` is when the request was sent, in microseconds since the
 //! start; a worker counts its lease from then.
 
-use campanile_model::api::{PartsView, Why, WorkResult};
-use campanile_model::{NodeId, QueueSettings, RunId, RunState, TaskId, Timestamp, Token};
+use campanile_model::api::{PartsView, WorkResult};
+use campanile_model::{QueueSettings, RunId, RunState, TaskId, Timestamp, Token};
 use serde::{Deserialize, Serialize};
 
 /// An observation by a worker, producer, operator or subscriber of the worker workload.
@@ -17,53 +17,12 @@ pub enum WorkEvent {
     /// From now on this queue has these settings.
     #[serde(rename = "ruled")]
     QueueConfigured { queue: String, settings: QueueSettings },
-    /// Runs enter this queue when their limit keys admit them, and not when they fire.
-    #[serde(rename = "lined")]
-    KeyLimitedQueue { queue: String },
     /// A run of a key-limited queue moved to another stage.
     #[serde(rename = "moved")]
-    StageChanged(StageChange),
-    /// This task sets the concurrency limit of the runs that wait to enter a key-limited queue.
-    #[serde(rename = "width")]
-    TaskLimit { task: TaskId, queue: String, limit: u32 },
-    /// This worker has the label that the labeled task requires.
-    #[serde(rename = "equipped")]
-    HasRequiredLabel { worker: String },
-    /// A trigger of the task that deduplicates by payload returned this run for the payload `number`.
-    #[serde(rename = "posted")]
-    PayloadDedupTrigger {
-        run: RunId,
-        number: u64,
-        #[serde(rename = "asked")]
-        sent_at: u64,
-    },
-    /// A trigger of a task with dedup mode `reject` or `extend` returned this run. The key lasts from the run's
-    /// creation, or with `is_extended` from the last trigger.
-    #[serde(rename = "ticket")]
-    DedupTrigger {
-        run: RunId,
-        is_extended: bool,
-        #[serde(rename = "asked")]
-        sent_at: u64,
-        deduplicated: bool,
-    },
-    /// The final state of a run with dedup mode `replace`: when it fired, in log time, and which run replaced it, if
-    /// any.
-    #[serde(rename = "reserved")]
-    ReplaceableRun { run: RunId, at: Timestamp, state: RunState, replaced_by: Option<RunId> },
-    /// A request that yielded `run` was repeated under a key that lasts `lasts_ms`, and yielded `returned`.
-    #[serde(rename = "again")]
-    RepeatedRequest {
-        run: RunId,
-        #[serde(rename = "told")]
-        returned: RunId,
-        lasts_ms: u64,
-    },
+    StageChanged { run: RunId, queue: String, to: RunStage },
     /// A trigger, retry or replay returned this run.
     #[serde(rename = "ordered")]
     Triggered { run: RunId },
-    /// The API explained the state of a run in this queue.
-    Explained { run: RunId, queue: String, why: Why },
     /// Of the `runs` runs of the task `task`, its limits had admitted `admitted`. `raised_at` is when the limits were
     /// raised, if they were.
     #[serde(rename = "counted")]
@@ -84,8 +43,6 @@ pub enum WorkEvent {
     /// The final state of `run` says that `to` replaced it.
     #[serde(rename = "gave_way")]
     Replaced { run: RunId, to: RunId },
-    /// A run's priority is about to be changed.
-    Prioritized { run: RunId },
     /// The pause of this worker was acknowledged at `since`, and the operator is about to resume it.
     Paused { worker: String, since: u64 },
     /// A worker's claim returned no runs.
@@ -95,15 +52,8 @@ pub enum WorkEvent {
         #[serde(rename = "asked")]
         sent_at: u64,
     },
-    /// A whole claim or heartbeat was rejected with this error code.
-    Refused { worker: String, code: String },
     /// A claim returned a run.
     Claimed(Claimed),
-    /// The log shows that a claim with `confirm` has confirmed this lease. Its response may get lost.
-    ConfirmedByClaim { run: RunId, token: Token },
-    /// A worker claimed a successor run, whose payload names the parent run and its final state.
-    #[serde(rename = "reported")]
-    SuccessorClaimed { run: RunId, outcome: Option<(RunId, RunState)> },
     /// A worker sent a heartbeat for a run.
     #[serde(rename = "beat")]
     Heartbeat {
@@ -117,9 +67,6 @@ pub enum WorkEvent {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         saves: bool,
     },
-    /// A heartbeat's response said that the run is cancelled, and how long the worker has to stop it.
-    #[serde(rename = "to_stop")]
-    CancelNotified { run: RunId, lasts_ms: u64 },
     /// A worker sent a completion.
     Completed {
         run: RunId,
@@ -130,8 +77,6 @@ pub enum WorkEvent {
         result: WorkResult,
         #[serde(rename = "told")]
         outcome: CompletionOutcome,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        output: Option<u64>,
     },
     /// A node began to execute a run, or finished at `ended`.
     #[serde(rename = "ran")]
@@ -166,18 +111,6 @@ pub enum WorkEvent {
     },
     /// An attempt of a command ended, by the log's clock. It takes `takes_ms`, and is set up to succeed or to fail.
     Attempted { run: RunId, ended: Timestamp, takes_ms: u64, succeeded: bool, should_succeed: bool },
-    /// A worker failed this attempt at `sent_at` and requested a retry after `wait_ms`. The completion was accepted.
-    #[serde(rename = "deferred")]
-    RetryDeferred {
-        run: RunId,
-        token: Token,
-        #[serde(rename = "asked")]
-        sent_at: u64,
-        wait_ms: u64,
-    },
-    /// An operator is about to end a run's wait for its next attempt.
-    #[serde(rename = "hurried")]
-    RetryNowRequested { run: RunId },
     /// A token that was created at `since` was used well after its expiry.
     UsedExpired { since: u64, accepted: bool },
     /// How a webhook has ended, and whether it is a dead letter.
@@ -189,16 +122,9 @@ pub enum WorkEvent {
     /// The progress of a callback to an address that never responds.
     #[serde(rename = "called")]
     Callback { run: RunId, state: RunState, attempt: u32 },
-    /// This node made an attempt of a run that is restricted to one zone.
-    #[serde(rename = "stood")]
-    ZoneAttempt { run: RunId, node: NodeId },
     /// The final state of a fan-out run.
     #[serde(rename = "joined")]
     FanOut(FanOutResult),
-    /// The final counts of a fan-out in which only the first child run was completed, possibly twice through a manual
-    /// retry.
-    #[serde(rename = "copied")]
-    RetriedChild { run: RunId, parts: PartsView },
     /// The subscriber begins to receive all events, or does so again after [`Self::EventsMissed`].
     #[serde(rename = "watches")]
     Subscribed,
@@ -217,56 +143,27 @@ pub enum WorkEvent {
     FinalRun {
         run: RunId,
         state: RunState,
-        /// Whether the run must have a successor.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        #[serde(rename = "is_followed")]
-        expects_successor: bool,
-        /// The parent run, if this is a successor.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        caused_by: Option<RunId>,
         /// When the run ended, in log time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ended: Option<Timestamp>,
     },
-    /// The final output of a successful run.
-    Output { run: RunId, output: Option<u64> },
-    /// The final number of runs of a restored task whose due occurrences were all decided before.
-    Restored { runs: u32 },
     /// The final state of every run has been recorded.
     #[serde(rename = "closed")]
     Finished,
-}
-
-/// A run's move to another stage, at the time of the log entry that caused it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StageChange {
-    pub run: RunId,
-    pub queue: String,
-    pub priority: i8,
-    pub at: Timestamp,
-    pub to: RunStage,
-    /// Since when the run has waited in its queue. A released run keeps its position.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub since: Option<Timestamp>,
+    /// An event in a stored history that no checker of this build reads.
+    #[serde(other)]
+    Retired,
 }
 
 /// Where a run is on its way to a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunStage {
-    /// In the wait queue of a limit key, for a permit or a rate slot.
-    #[serde(rename = "line")]
-    WaitQueue,
-    /// Needs both a permit and a rate slot, and waits for the slot. It blocks no other run meanwhile.
-    #[serde(rename = "slowed")]
-    RateWait,
     /// Claimable by any worker.
     Queue,
-    /// Leased to a worker.
-    Worker,
-    /// Finished, or waiting for a time such as that of its retry.
-    #[serde(rename = "away")]
-    Inactive,
+    /// Waiting for a limit or a time, leased, or finished.
+    #[serde(other)]
+    Elsewhere,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,5 @@
 //! Checks admission under shared limits: a run proceeds at once if its limits have capacity, and otherwise joins a wait
-//! queue. The `fair_lines` and `paced_lines` checkers cover the order and timing of wait queues.
+//! queue. [`super::order`] checks who leaves it first.
 
 use campanile_model::{IdempotencyRow, Millis, RateLimit, Run, RunPolicyState, RunState, WaitQueue};
 use campanile_store::schema::{self, IDEM, NAMES, Subspace, TtlKeyKind};
@@ -23,8 +23,8 @@ pub(super) fn check(step: &Step) {
     // An ordered run keeps its permit between attempts.
     let asks_again = |before: &Run| before.state == RunState::Retrying && !flow.flow.is_ordered();
     let has_arrived = step.before.runs.get(&run.id).is_none_or(asks_again);
-    // For an older version, the limits may differ from those that the run fired under.
-    let is_current = step.task(run.task).is_some_and(|task| task.version == run.version);
+    // For an older version, the limits may differ from those that the run fired under. A part follows its parent's task.
+    let is_current = step.task(run.task).is_some_and(|task| task.version == run.version) && run.part().is_none();
     if has_arrived && is_current && (is_admitted || run.waits_for_limit()) {
         check_admission(step, run, flow, is_admitted);
     }

@@ -1,6 +1,6 @@
 //! Postconditions of delayed jobs. A job has no run until it is due or cancelled, and then gets exactly one.
 
-use campanile_model::{Command, Reply, RunState, Timestamp, limits};
+use campanile_model::{Command, Reply, RunSource, RunState, Timestamp, limits};
 use campanile_store::schema::{self, IDEM};
 
 use super::stored::PARTITION;
@@ -8,15 +8,22 @@ use super::{Step, Tracker, Writes, keys};
 
 pub(super) fn check(step: &Step) {
     if let Command::StartRun(start) = step.command {
+        // The retry of a job that was cancelled before it was due waits for that time.
+        let of_original = match start.what {
+            RunSource::Task(_) => None,
+            RunSource::Again(run) | RunSource::Letter(run) | RunSource::Forced(run) => step.old_rows().ended_run(run),
+        };
         let asked = start.options.as_ref().and_then(|options| options.due).map(|due| due.resolve(step.time));
+        let asked = asked.or(of_original.map(|run| run.due_at).filter(|due_at| *due_at > step.time));
         let granted = if let Reply::Delayed(_, due_at) = step.reply { Some(*due_at) } else { None };
         // A job that is due now may have to wait behind one that is overdue.
         let is_behind = granted == Some(step.time)
             && asked.is_none_or(|due_at| due_at == step.time)
             && step.before.delayed.values().any(|due_at| *due_at <= step.time);
+        let are_jobs = step.written.runs.keys().all(|run| step.before.delayed.contains_key(run));
         step.require_all([
             ("the job is delayed as asked", granted == asked.filter(|due_at| *due_at > step.time) || is_behind),
-            ("a delayed job changes no run", granted.is_none() || step.written.runs.is_empty()),
+            ("a delayed job changes no run, but may replace a job", granted.is_none() || are_jobs),
         ]);
     }
     for run in step.new_runs() {
@@ -37,7 +44,10 @@ impl Tracker {
     pub(super) fn track_jobs(&mut self, time: Timestamp, command: &Command, reply: &Reply, written: &Writes) {
         match (command, reply) {
             // A repeated request writes nothing.
-            (_, Reply::Delayed(job, due_at)) if !written.tasks.is_empty() => _ = self.delayed.insert(job.run, *due_at),
+            (_, Reply::Delayed(job, due_at)) if let Some(task) = written.tasks.last() => {
+                self.delayed.insert(job.run, *due_at);
+                self.task_of_job.insert(job.run, task.id);
+            }
             (Command::RescheduleRun { run, due, .. }, Reply::Run(_)) => {
                 _ = self.delayed.insert(*run, due.resolve(time))
             }

@@ -30,7 +30,8 @@ pub(super) fn check(step: &Step) {
             ),
         ]);
     }
-    step.new_runs().for_each(|run| check_dedup_key(step, run));
+    // Steps take and free keys by rules of their own, several in one entry.
+    step.new_runs().filter(|run| run.step().is_none()).for_each(|run| check_dedup_key(step, run));
     if let Reply::Deduplicated(earlier) = step.reply {
         check_deduplicated(step, earlier);
     }

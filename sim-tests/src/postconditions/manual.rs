@@ -75,6 +75,9 @@ fn check_started(step: &Step, run: &Run) {
         _ => return,
     };
     let triggers = step.before.tasks.get(&run.task).map_or(0, |task| task.triggers) + 1;
+    let original = retry_of.and_then(|original| step.old_rows().ended_run(original));
+    let has_later_parts = original.is_some_and(|it| it.details.retried_as.is_some()) && run.retry_of > retry_of;
+    let names_original = run.retry_of == retry_of || has_later_parts;
     // A retry without a payload inherits that of the original run.
     let stored_payload = step.new_rows().run_blob(run.id, RunBlob::Payload);
     let payload_matches = run.own_payload == stored_payload.is_some()
@@ -90,7 +93,7 @@ fn check_started(step: &Step, run: &Run) {
             ("the run has its task's next manual trigger number", run.origin == Origin::Manual(triggers)),
             ("the task has counted the trigger", step.task(run.task).is_some_and(|task| task.triggers == triggers)),
             ("the run is due now", (run.scheduled_at, run.due_at) == (step.time, step.time)),
-            ("the run names the run that it retries", run.retry_of == retry_of),
+            ("the run names the run that it retries, or a later retry of that fan-out", names_original),
             (
                 "the retried run has finished",
                 retry_of
@@ -146,7 +149,10 @@ fn check_changed(step: &Step, before: &Run, run: &Run) {
             ("the run is in its task's queue, and keeps its state", is_moved && run.state == before.state)
         }
         Command::PrioritizeRun { priority, .. } => {
-            ("the run has the requested priority", run.priority().is_none_or(|actual| actual == *priority))
+            let queued = run.work.as_ref().map(|work| work.route.priority);
+            // Priorities do not reorder an ordered key.
+            let limited = run.flow.as_deref().filter(|it| !it.flow.is_ordered()).map(|it| it.flow.priority);
+            ("the run has the requested priority", queued.into_iter().chain(limited).all(|it| it == *priority))
         }
         Command::RetryNow { .. } => {
             let deadline = step.spec(run.task, run.version).and_then(|spec| spec.deadline);

@@ -1,7 +1,8 @@
 //! Postconditions of each command in the log, over the rows that it wrote, its reply and its effects.
 //!
 //! The invariants read a history, which has only a few fields of one namespace's rows. This module tracks all rows
-//! except timers in full. That is too much for a history, so it checks each entry while the first node applies it.
+//! except timers in full. That is too much for a history, so it checks each entry while the node of a rule seed
+//! applies it.
 //!
 //! A postcondition states the result, never how it is computed: this module must not become a second `apply`. It must
 //! not panic, whatever a planted bug writes.
@@ -19,15 +20,21 @@ mod manual;
 mod namespaces;
 mod nodes;
 mod on_end;
+mod order;
+mod overlap;
 mod queues;
 mod rejections;
 mod retention;
+mod retries;
 mod runs;
 mod stored;
+mod task_ends;
 mod tasks;
 #[cfg(test)]
 mod tests;
 mod work;
+#[cfg(madsim)]
+pub mod workflows;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,8 +73,12 @@ pub struct Tracker {
     postponed: BTreeMap<RunId, Timestamp>,
     /// When each delayed job is due.
     delayed: BTreeMap<RunId, Timestamp>,
+    /// The task of each job that has been delayed.
+    task_of_job: BTreeMap<RunId, TaskId>,
     /// The stored idempotency keys that asked for a long life.
     long_keys: BTreeSet<Vec<u8>>,
+    /// The check of a claim updates this, run by run.
+    turns: RefCell<order::Turns>,
 }
 
 /// The result of checking one log entry.
@@ -239,16 +250,20 @@ impl Step<'_> {
         }
         keys::check(self);
         tasks::check(self);
+        task_ends::check(self);
+        overlap::check(self);
         calendars::check(self);
         runs::check(self);
         effects::check(self);
         attempts::check(self);
+        retries::check(self);
         manual::check(self);
         jobs::check(self);
         journals::check(self);
         work::check(self);
         queues::check(self);
         admission::check(self);
+        order::check(self);
         on_end::check(self);
         retention::check(self);
         namespaces::check(self);

@@ -20,7 +20,8 @@ pub(super) fn check(step: &Step) {
     for (id, rows) in &step.written.runs {
         let Some((before, parent)) = step.before.runs.get(id).zip(rows.last()) else { continue };
         check_child_counts(step, before, parent, &processed);
-        if before.shards() == Some((0, 0)) && before.state == RunState::Running {
+        // A retry also has the workers of the run that it retries.
+        if before.shards() == Some((0, 0)) && before.state == RunState::Running && before.retry_of.is_none() {
             check_broadcast(step, parent);
         }
     }
@@ -52,7 +53,10 @@ fn check_successors(step: &Step, run: &Run) {
             .is_some_and(|policy| policy.concurrency.is_some() || policy.rate.is_some() || policy.dedup.is_some());
         !has_keys && task.overlap != Overlap::BufferAll && (quota.live_runs, quota.tasks) == (None, None)
     };
-    let has_run = |task: &&TaskState| !is_unlimited(task) || started.iter().any(|run| run.task == task.id);
+    // A successor that cannot start becomes a dead letter.
+    let written = || step.new_runs().filter_map(|run| step.run(run.id)).chain(&step.written.ended);
+    let all = || started.iter().copied().chain(written().filter(|run| run.details.error.is_some()));
+    let has_run = |task: &&TaskState| !is_unlimited(task) || all().any(|run| run.task == task.id);
     let has_outcome_and_trace = |other: &&Run| other.own_payload && trace(other) == trace(run);
     let has_callback = match callback.and_then(|task| step.spec(task, 1)) {
         Some(call) => open.is_some() && is_callback_of(call, run, spec),

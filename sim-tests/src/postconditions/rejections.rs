@@ -2,8 +2,8 @@
 //! Otherwise a valid command could be rejected forever without any checker noticing.
 
 use campanile_model::{
-    Code, Command, EventAction, FanOut, Json, PutMode, Role, RunId, RunSource, RunState, Secret, TaskId, TaskState,
-    TaskStatus, WorkflowAction, limits, parse_private_queue,
+    Code, Command, EventAction, FanOut, Json, Overlap, PutMode, Role, RunId, RunSource, RunState, Secret, TaskId,
+    TaskState, TaskStatus, WorkflowAction, limits, parse_private_queue,
 };
 use campanile_store::RunBlob;
 use campanile_store::schema::{NAMESPACES, Subspace, TtlKeyKind};
@@ -11,7 +11,10 @@ use campanile_store::schema::{NAMESPACES, Subspace, TtlKeyKind};
 use super::{Step, access, keys, namespaces, queues, retention};
 
 pub(super) fn check(step: &Step, code: Code) {
-    step.require(step.written.is_audit_only(), || "the command was rejected but wrote rows".to_owned());
+    // A retry meets the quota last, when it has updated the task of a part or has extended a `dedup` key.
+    let is_late = code == Code::QuotaExceeded && target_run(step.command).is_some();
+    let is_unchanged = if is_late { step.written.runs.is_empty() } else { step.written.is_audit_only() };
+    step.require(is_unchanged, || format!("{:?} was rejected but wrote rows", step.command));
     let causes = [run_cause, task_cause, namespace_cause, access_cause];
     let has_cause = causes.iter().find_map(|cause| cause(step, code)).unwrap_or(true);
     step.require(has_cause, || format!("the command was rejected with {code:?} without a cause: {:?}", step.command));
@@ -27,6 +30,7 @@ fn run_cause(step: &Step, code: Code) -> Option<bool> {
     Some(match (code, step.command) {
         (Code::RunFinished, _) => live.is_none() && !is_delayed,
         (Code::RunLive, Command::RescheduleRun { .. }) => live.is_some(),
+        (Code::RunLive, _) if is_delayed => true,
         (Code::RunNotFound, _) => {
             let task = live.or(ended.as_ref()).and_then(|run| step.task(run.task));
             let is_hidden = task.is_none_or(|task| task.namespace != namespace || task.status == TaskStatus::Deleted);
@@ -36,12 +40,18 @@ fn run_cause(step: &Step, code: Code) -> Option<bool> {
         (Code::RunLive, Command::PrioritizeRun { .. }) => {
             live.is_some_and(|run| run.state == RunState::Running && run.work.is_none())
         }
-        // A part may be live, and so may the steps of a workflow run after a forced cancel.
-        (Code::RunLive, _) => {
+        // A part of the run or of its retry may be live, and so may the steps of a workflow run after a forced cancel.
+        (Code::RunLive, command) => {
+            let is_replay = matches!(command, Command::StartRun(start) if matches!(start.what, RunSource::Letter(_)));
+            let would_cancel = ended.as_ref().and_then(|run| step.task(run.task)).is_some_and(|task| {
+                !task.live.is_empty() && matches!(task.overlap, Overlap::CancelOther | Overlap::BufferOne)
+            });
             live.is_some()
-                || is_delayed
+                || (is_replay && would_cancel)
                 || step.before.open_workflows.contains(&run)
-                || ended.is_some_and(|run| run.shards().is_some() || step.old_rows().has_open_steps(&run))
+                || ended.is_some_and(|run| {
+                    run.shards().is_some() || run.details.retried_as.is_some() || step.old_rows().has_open_steps(&run)
+                })
         }
         (Code::AlreadyRetried, _) => ended.is_some_and(|run| {
             run.details.retried_as.or(run.retry_of).is_some()
@@ -162,7 +172,12 @@ fn is_over_quota(step: &Step, namespace: &str) -> bool {
             is_too_long(&put.spec.payload) || (task.is_none() && is_over(row.counts.tasks, 1, row.quota().tasks))
         }
         Command::TriggerTask(_) => task.is_some_and(exceeds_quota),
-        Command::StartRun(start) => is_too_long(&start.payload) || task.or(retried_task).is_some_and(exceeds_quota),
+        Command::StartRun(start) => {
+            let delayed = step.before.delayed.len() as u64;
+            is_too_long(&start.payload)
+                || is_over(delayed, 1, row.quota().delayed_runs)
+                || task.or(retried_task).is_some_and(exceeds_quota)
+        }
         Command::RetryRun(retry) => is_too_long(&retry.payload) || retried_task.is_some_and(exceeds_quota),
         Command::Workflow(command) if let WorkflowAction::Retry(retry) = &command.action => {
             is_too_long(&retry.payload) || task_of(command.run).is_some_and(exceeds_quota)

@@ -97,6 +97,12 @@ fn check_expiry(step: &Step, id: TaskId, max_lines: u32) {
         return step
             .require_all([("the task remains until it is due for removal, with a timer armed for then", waits)]);
     };
+    if step.before.delayed.keys().any(|job| step.before.task_of_job.get(job) == Some(&id)) {
+        let is_checked_again =
+            step.written.effects.iter().any(|it| matches!(it, Hint::ExpiryArmed(of, _) if *of == id));
+        let remains = step.written.removed_tasks.is_empty() && is_checked_again;
+        return step.require_all([("a task with a delayed job remains, and is checked again later", remains)]);
+    }
     let done = check_trim(step, task, Timestamp::from_millis(i64::MAX), max_lines);
     let has_entries = !step.new_rows().keys(LEDGER, &schema::task_key(id)).is_empty();
     let is_needed = has_entries || task.one_shot_run.is_some_and(|(_, run)| is_needed(step, task, run));
@@ -172,7 +178,24 @@ fn check_compaction(step: &Step, task: &TaskState, entries: &[(Timestamp, Origin
         }
     }
     step.require_all([("exactly the named entries that are not needed are removed", removed == expected)]);
+    removed.iter().for_each(|key| check_beyond_retention(step, task, key));
     removed.len()
+}
+
+/// Checks that a removed run is neither among its task's last `runs` nor younger than `age`. The leader may have chosen
+/// it under an earlier version, and the bound on a ledger's length comes before both.
+fn check_beyond_retention(step: &Step, task: &TaskState, key: &[u8]) {
+    let rows = step.old_rows().rows::<LedgerRow>(LEDGER, &schema::task_key(task.id));
+    let has_run = rows.iter().any(|(other, row)| *other == key && row.run().is_some());
+    let max_entries = knob!(LedgerEntries, limits::LEDGER_LINES);
+    let is_bounded = max_entries < limits::LEDGER_LINES;
+    let Some(entry) = schema::parse_ledger_key(key).filter(|_| has_run && !is_bounded) else { return };
+    let later_runs = rows.iter().filter(|(other, row)| *other > key && row.run().is_some()).count();
+    let mut versions = step.before.specs.range((task.id, 0)..=(task.id, u32::MAX)).map(|(_, spec)| spec.retention);
+    let age = step.time.since(entry.scheduled_at);
+    step.require(versions.any(|kept| later_runs >= kept.runs as usize && age >= kept.age), || {
+        format!("the run of {entry:?} was removed after {age}, with {later_runs} later runs, from {task:?}")
+    });
 }
 
 /// Checks that a trim removes the oldest ledger entries that end before `before` and are not needed. Returns how many
@@ -202,6 +225,11 @@ fn queue_of(run: &Run) -> &str {
     run.work.as_ref().map_or(HTTP_QUEUE, |work| &work.route.queue)
 }
 
+/// Returns whether a run has failed, and is neither a parent nor work of a workflow or a function.
+fn has_failed_by_itself(run: &Run) -> bool {
+    has_failed(run) && !run.is_parent() && run.owned_step().is_none() && run.details.called_by.is_none()
+}
+
 pub(super) fn is_dead_letter(state: RowView, namespace: &str, run: &Run) -> bool {
     state.bytes(NAMES, &schema::dead_letter_key(&key_of(Subspace::Queue, namespace, queue_of(run)), run.id)).is_some()
 }
@@ -219,8 +247,7 @@ fn check_dead_letters(step: &Step) {
         has_quota && ended.iter().any(|run| namespace(run) == name && (has_failed(run) || run.retry_of.is_some()))
     };
     for run in &ended {
-        let has_failed =
-            has_failed(run) && !run.is_parent() && run.owned_step().is_none() && run.details.called_by.is_none();
+        let has_failed = has_failed_by_itself(run);
         let is_listed = is_dead_letter(new_rows, namespace(run), run);
         step.require_of_run(
             run,
@@ -237,7 +264,7 @@ fn check_dead_letters(step: &Step) {
     if let Command::ForgetDead { namespace: purged_namespace, runs } = step.command {
         let own =
             runs.iter().filter_map(|run| old_rows.ended_run(*run)).filter(|run| namespace(run) == purged_namespace);
-        let failed = own.filter(|run| has_failed(run) && run.shards().is_none());
+        let failed = own.filter(has_failed_by_itself);
         resolved = failed.map(|run| run.id).collect();
         step.require_all([("the reply counts the permanently failed runs", step.reply_counts(resolved.len()))]);
     } else if let Reply::Run(reply) = step.reply

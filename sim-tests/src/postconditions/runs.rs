@@ -92,6 +92,7 @@ fn check_new_run(step: &Step, run: &Run) {
             let retried = retried.and_then(|retried| step.old_rows().ended_run(retried));
             step.task(run.task).is_some_and(|task| task.version == run.version)
                 || retried.is_some_and(|retried| retried.version == run.version)
+                || is_for_undos(run)
         }
     };
     step.require_of_run(
@@ -108,15 +109,24 @@ fn check_new_run(step: &Step, run: &Run) {
     }
 }
 
+/// Returns whether a parent has started this run to undo the results of a child workflow's earlier runs.
+fn is_for_undos(run: &Run) -> bool {
+    run.is_workflow() && run.retry_of.is_some() && run.step().is_some_and(|link| link.key.is_undo())
+}
+
 fn check_against_spec(step: &Step, run: &Run, spec: &TaskSpec) {
     let is_fan_out = spec.shards.is_some() || spec.broadcast.is_some();
     let route = run.work.as_ref().map(|work| &work.route);
     let flow = run.flow.as_deref().map(|flow| flow.flow.clone()).unwrap_or_default();
     let keys = [flow.concurrency.is_some(), flow.rate.is_some(), flow.dedup.is_some()];
-    // A delayed job or a successor that ends as soon as it has a run takes no `dedup` key.
+    // A delayed job or a successor that ends as soon as it has a run takes no `dedup` key, nor does a backfill.
     let is_dropped = (run.details.submitted_at.is_some() || run.details.error.is_some())
         && step.run(run.id).is_some_and(|run| run.state.is_finished());
-    let expected_keys = [spec.concurrency.is_some(), spec.rate_limit.is_some(), spec.dedup.is_some() && !is_dropped];
+    let expected_keys = [
+        spec.concurrency.is_some(),
+        spec.rate_limit.is_some(),
+        spec.dedup.is_some() && !is_dropped && !run.is_backfill(),
+    ];
     // Priorities do not reorder an ordered key.
     let priority = if flow.is_ordered() && route.is_none() { 0 } else { run.details.priority.unwrap_or(spec.priority) };
     step.require_of_run(
@@ -128,13 +138,13 @@ fn check_against_spec(step: &Step, run: &Run, spec: &TaskSpec) {
                 route.map(|route| route.queue.clone()) == spec.target.queue().filter(|_| !is_fan_out),
             ),
             (
-                "the run has its trigger's or its task's priority",
-                run.priority().is_none_or(|actual| actual == priority),
+                "a run that is no part has its trigger's or its task's priority",
+                run.priority().is_none_or(|actual| actual == priority) || run.part().is_some(),
             ),
             ("the run has its task's deadline", route.is_none_or(|route| route.deadline == spec.deadline)),
             ("the run is assigned to its task's worker", route.is_none_or(|route| route.worker == spec.for_worker)),
             ("the run has its task's `start_by`", flow.start_by == spec.start_by),
-            ("the run has the keys that its task names", keys == expected_keys),
+            ("the run has the keys that its task names", keys == expected_keys || is_for_undos(run)),
         ],
     );
 }
@@ -157,6 +167,10 @@ fn check_transition(step: &Step, before: &Run, run: &Run) {
         run,
         [
             ("a finished run never changes", !before.state.is_finished()),
+            ("only a running run succeeds", run.state != RunState::Succeeded || was_running),
+            ("only a run that had an attempt waits for a retry", run.state != RunState::Retrying || run.attempt > 0),
+            ("a new attempt has a higher token", !is_new_attempt || run.token > before.token),
+            ("attempts are counted one by one", run.attempt.abs_diff(before.attempt) <= 1),
             ("the fields set at the fire never change", fixed(before) == fixed(run)),
             ("a new attempt has a new fencing token", !is_new_attempt || run.token.index() == step.index),
             ("an ended attempt is recorded", !is_over || is_recorded),

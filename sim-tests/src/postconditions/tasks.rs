@@ -29,7 +29,8 @@ pub(super) fn check(step: &Step) {
         moved += u32::from(before.next != task.next);
     }
     for ((task, version), spec) in &step.written.specs {
-        if let Some(part) = spec.part.filter(|_| !step.before.specs.contains_key(&(*task, *version))) {
+        // The retry of a part gives it a later version, from the definition that its parent's task has then.
+        if let Some(part) = spec.part.filter(|_| *version == 1 && !step.before.specs.contains_key(&(*task, 1))) {
             check_child_spec(step, part, spec);
         }
     }
@@ -92,7 +93,7 @@ fn check_new_version(step: &Step, before: Option<&TaskState>, task: &TaskState) 
         let policies =
             (task.remaining, task.overlap, task.pause_on_failure, task.retention, task.on_finish, task.grace);
         let grace = spec.catch_up.grace;
-        // The `task_ends` checker judges when a version keeps the count.
+        // `task_ends` judges when a version keeps the count.
         let is_kept = before.is_some() && task.remaining < spec.remaining;
         let remaining = if is_kept && task.remaining.is_some() { task.remaining } else { spec.remaining };
         policies == (remaining, spec.overlap, spec.pause_on_failure, spec.retention, spec.on_finish, grace)
@@ -106,6 +107,8 @@ fn check_new_version(step: &Step, before: Option<&TaskState>, task: &TaskState) 
 fn check_child_spec(step: &Step, part: Part, spec: &TaskSpec) {
     let Some(run) = step.run(part.of) else { return };
     let Some(parent) = step.spec(run.task, run.version) else { return };
+    let inherited =
+        TaskSpec { priority: run.flow.as_deref().map_or(parent.priority, |it| it.flow.priority), ..parent.clone() };
     let policies = |spec: &'_ TaskSpec| {
         let keys = (spec.concurrency.clone(), spec.rate_limit.clone());
         // Priorities do not reorder an ordered key.
@@ -125,7 +128,7 @@ fn check_child_spec(step: &Step, part: Part, spec: &TaskSpec) {
     step.require_of_run(
         run,
         [
-            ("child tasks have the parent's policies", policies(spec) == policies(parent)),
+            ("child tasks have the parent's policies", policies(spec) == policies(&inherited)),
             ("child tasks have the parent's `start_by` and deadline", deadlines_match),
             ("child tasks have the parent's payload", run.own_payload || spec.payload == parent.payload),
             (

@@ -232,9 +232,13 @@ fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, befor
         return step.require_of_run(before, [("only the lease holder ends an attempt", is_untouched)]);
     };
     let Some(run) = step.first_write(item.run) else {
+        let waits_for_steps = reply == CompleteReply::HasOpenSteps && step.old_rows().has_open_steps(before);
         return step.require_of_run(
             before,
-            [("the lease holder's completion takes effect", !is_lease_holder(before, caller, item.token))],
+            [(
+                "the lease holder's completion takes effect",
+                !is_lease_holder(before, caller, item.token) || waits_for_steps,
+            )],
         );
     };
     step.require_of_run(run, [("the reply has the run's new state", reply == CompleteReply::Taken(run.state))]);
@@ -288,8 +292,8 @@ fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, befor
                     let is_armed = step.written.effects.contains(&Hint::RunTimerArmed(run.id, run.token, until));
                     let waits = run.state == RunState::Pending && !run.is_in_queue() && run.retry_at == Some(until);
                     (
-                        "the run waits for its delay, and the attempt does not count",
-                        waits && is_armed && run.attempt + 1 == before.attempt,
+                        "the run waits for its delay or its deadline, and the attempt does not count",
+                        ((waits && is_armed) || until < step.time) && run.attempt + 1 == before.attempt,
                     )
                 }
                 (None, false) => {

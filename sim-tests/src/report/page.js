@@ -132,10 +132,11 @@ function axis(parent) {
   }
 }
 
-// Writes the first of `texts` that fits between two pixels.
+// Writes the first of `texts` that fits between two pixels, and returns it.
 function caption(parent, [left, right], y, cls, texts) {
   const text = texts.find(text => text.length * 6.3 + 16 < right - left);
   if (text) make('text', { x: left + 8, y, class: cls }, parent, text);
+  return text;
 }
 
 function nodeLane(parent, { node, states, leads, first_fires: firstFires }) {
@@ -149,14 +150,17 @@ function nodeLane(parent, { node, states, leads, first_fires: firstFires }) {
     if (!at) continue;
     hover.at(-1).rank = 1;
     if (span.kind === 'no-lease') {
-      const texts = [`lease ended: ${span.turnedAway} requests refused or unanswered`, 'no lease'];
-      caption(parent, at, y + ROLE + 12, 'note', texts);
+      const texts = [`lease ended: ${span.turnedAway} requests refused or unanswered`, 'lease ended'];
+      const next = leads.find(other => other.from >= span.to)?.from ?? view.to;
+      if (!caption(parent, at, y + ROLE + 12, 'note', texts.slice(0, 1)))
+        caption(parent, [at[1], x(next)], y + ROLE + 12, 'note', texts);
     } else if (!firstFires.some(({ t }) => t <= span.to && Math.abs(x(t) - at[0]) < 90)) {
       caption(parent, at, y + ROLE + 12, 'on-lead', [span.what]);
     }
   }
   for (const { t, term } of firstFires.filter(({ t }) => inView(t, t))) {
-    const middle = y + ROLE + ROW / 2, until = leads.find(span => span.to >= t)?.to ?? t;
+    const middle = y + ROLE + ROW / 2;
+    const until = leads.find(span => span.to >= t && span.kind !== 'no-lease')?.to ?? t;
     make('path', { d: `M${x(t)} ${middle - 6}l6 6l-6 6l-6 -6z`, class: 'first-fire' }, parent);
     caption(parent, [x(t) + 2, x(until)], y + ROLE + 12, 'on-lead', [`first fire of term ${term}`]);
     hover.push({ left: x(t) - 6, right: x(t) + 6, top: y + ROLE, bottom: y + ROLE + ROW, rank: 2,

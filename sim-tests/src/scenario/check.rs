@@ -98,6 +98,7 @@ fn check_workload(scenario: &Scenario) -> Result {
         && workload.operations.is_empty()
         && !workload.workers
         && !workload.auth
+        && !workload.rules
         && !has_workflows
         && shares.iter().all(|(_, percentage)| *percentage == 0);
     require(!is_empty, &["workload"], || {
@@ -112,16 +113,24 @@ fn check_workload(scenario: &Scenario) -> Result {
     require(workload.random_confirms <= 100, &path("random_confirms"), || {
         "`random_confirms` is a percentage of the seeds; use 0 to 100".into()
     })?;
-    require(workload.random_deep <= 100, &path("random_deep"), || {
-        "`random_deep` is a percentage of the seeds; use 0 to 100".into()
-    })?;
     let is_open = scenario.swarm.is_some() && scenario.faults.is_empty() && scenario.time_scale == TimeScale::Normal;
-    require(workload.random_deep == 0 || is_open, &path("random_deep"), || {
-        "`random_deep` chooses the faults of its seeds; it needs a `swarm`, no [[faults]] and the normal `time_scale`"
+    for (field, percentage) in [("random_deep", workload.random_deep), ("random_rules", workload.random_rules)] {
+        require(percentage <= 100, &path(field), || format!("`{field}` is a percentage of the seeds; use 0 to 100"))?;
+        require(percentage == 0 || is_open, &path(field), || {
+            format!(
+                "`{field}` chooses the faults of its seeds; it needs a `swarm`, no [[faults]] and the normal `time_scale`"
+            )
+        })?;
+        require(percentage == 0 || scenario.expect == super::Expect::default(), &path(field), || {
+            format!("the seeds of `{field}` replace the workload that [expect] is about; remove one of the two")
+        })?;
+    }
+    let is_one_healthy_node = scenario.nodes == 1 && scenario.swarm.is_none() && scenario.faults.is_empty();
+    let is_local =
+        !workload.auth && workload.clients == 0 && workload.operations.is_empty() && workload.random_restores == 0;
+    require(!workload.rules || (is_one_healthy_node && is_local && !scenario.final_phase), &path("rules"), || {
+        "`rules` needs `nodes = 1`, and no faults, `final_phase`, `clients`, `operations`, `auth` or `random_restores`"
             .into()
-    })?;
-    require(workload.random_deep == 0 || scenario.expect == super::Expect::default(), &path("random_deep"), || {
-        "deep seeds replace the workload that [expect] is about; remove one of the two".into()
     })?;
     for (what, percentage) in shares {
         let field = format!("random_{what}");

@@ -32,6 +32,9 @@ use crate::plan::{Bounds, Plan, PlannedFault, PlannedOperation};
 /// The scenario that is used when none is given.
 pub const DEFAULT: &str = include_str!("../../scenarios/default.toml");
 
+/// The scenario that takes the place of another in its rule seeds.
+pub const RULES: &str = include_str!("../../scenarios/rules.toml");
+
 /// The value of `nodes` that lets the seed choose the cluster size. A file writes it as `"drawn"`.
 pub const NODES_FROM_SEED: u32 = 0;
 
@@ -149,6 +152,11 @@ pub struct Workload {
     /// strand runs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub deep: bool,
+    /// The percentage of seeds that run [`RULES`] instead.
+    pub random_rules: u32,
+    /// Makes every seed a rule seed. See [`crate::workload::rules`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub rules: bool,
     /// Explicit operations, written by hand or by `shrink`. If there are any, the seed generates no plan.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<PlannedOperation>,
@@ -157,8 +165,8 @@ pub struct Workload {
 impl Workload {
     /// Returns the workload without the parts that a seed generates.
     pub fn listed_only(&self) -> Self {
-        let Self { tasks, definitions, jobs, samples, fast_forward, workflows, operations, .. } = self.clone();
-        Self { tasks, definitions, jobs, samples, fast_forward, workflows, operations, ..Self::default() }
+        let Self { tasks, definitions, jobs, samples, fast_forward, workflows, rules, operations, .. } = self.clone();
+        Self { tasks, definitions, jobs, samples, fast_forward, workflows, rules, operations, ..Self::default() }
     }
 }
 
@@ -276,6 +284,7 @@ impl Scenario {
             self.workload.random_machines,
             self.workload.random_functions,
             self.workload.random_restores,
+            self.workload.random_rules,
         ];
         clients > 0 && self.swarm.is_some() && !shares.contains(&0)
     }

@@ -67,6 +67,8 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         random_definitions,
         random_deep,
         deep,
+        random_rules,
+        rules,
         operations,
     } = parsed.workload;
     let folder = file.parent().unwrap_or(Path::new(""));
@@ -129,6 +131,8 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
             random_definitions,
             random_deep,
             deep,
+            random_rules,
+            rules,
             operations,
         },
         faults: Vec::new(),
@@ -212,6 +216,8 @@ struct FileWorkload {
     random_definitions: u32,
     random_deep: u32,
     deep: bool,
+    random_rules: u32,
+    rules: bool,
     operations: Vec<PlannedOperation>,
 }
 

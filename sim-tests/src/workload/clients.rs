@@ -10,8 +10,8 @@ use campanile_client::{Client, Condition, DeleteTask, Error, ErrorKind, NamedTas
 use campanile_model::api::BatchLine;
 use campanile_model::{Millis, NodeId, RunId, RunState, TaskSpec, TaskStatus};
 
-use super::pages;
 use super::recorder::Recorder;
+use super::{in_process, pages};
 use crate::history::{Action, Event, LedgerFilter, Outcome, Paging, UNNAMED};
 use crate::plan::PlannedOperation;
 
@@ -215,6 +215,9 @@ impl Clients {
 
 /// Builds a client that talks to one node and never retries.
 pub fn connect(address: &str, namespace: &str) -> Result<Client, Error> {
+    if let Some(client) = in_process::client(namespace) {
+        return Ok(client);
+    }
     Client::builder([address])
         .namespace(namespace)
         .token(MASTER_KEY)?

@@ -10,6 +10,7 @@ pub mod definitions;
 pub mod events;
 pub mod final_state;
 pub mod generate;
+pub mod in_process;
 pub mod jobs;
 pub mod machines;
 pub mod namespace_churn;
@@ -22,6 +23,8 @@ mod receiver_responses;
 pub mod recorder;
 pub mod recovery;
 pub mod restore;
+#[cfg(madsim)]
+pub mod rules;
 pub mod unfired;
 pub mod workers;
 pub mod workflows;

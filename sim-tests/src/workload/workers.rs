@@ -7,10 +7,8 @@
 
 mod dead_letters;
 mod event_subscriber;
-mod limit_changes;
 mod limit_raising;
 mod limited_runs;
-mod queue_probes;
 mod shared_limits;
 mod worker;
 
@@ -24,22 +22,17 @@ use std::time::Duration;
 use campanile_client::{Client, Condition, Error, ErrorKind, RunQuery};
 use campanile_model::api::{Page, RunView};
 use campanile_model::{
-    Delivery, HTTP_QUEUE, Millis, QueueSettings, QueueTarget, Retention, Retry, RunId, RunState, Schedule, Target,
-    TaskId, TaskSpec, limits,
+    Delivery, HTTP_QUEUE, Millis, QueueSettings, QueueTarget, Retention, Retry, RunId, Schedule, Target, TaskId,
+    TaskSpec, limits,
 };
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-use self::limit_changes::Probes;
-pub use self::limit_changes::{
-    COMBINED_LIMITS_QUEUE, DEDUP_START_BY, DEDUP_TTL, LIMIT_REMOVAL_QUEUE, REORDER_QUEUE, REORDER_SPACING,
-};
 use self::limit_raising::LimitRaiser;
 pub use self::limited_runs::{
     COLLISIONS_FILE, EAST, FIRST_CHILD_ERROR, HANDLER_MS, HANDLER_TASK, KEY_LIMITED_QUEUES, LABELED_TASK,
     PROCESS_QUEUE, SHARED_RATE_SPACING, WORKER_BROADCAST_TASK, ZONE_LABEL, handler_ended_ago, has_exec_program, zone,
 };
-pub use self::queue_probes::BURST_QUEUE;
 use self::worker::Worker;
 use super::nodes::{Nodes, RETRY_DELAY, is_transient};
 use super::recorder::Recorder;
@@ -80,8 +73,6 @@ const SETTLED_BATCH: usize = 16;
 const URGENT_PRIORITY: i8 = 10;
 /// The page size for listing runs.
 const PAGE_SIZE: usize = 100;
-/// How many successful runs of each task have their output read.
-const OUTPUTS_READ: usize = 2;
 
 /// The phase of the worker workload: producing, draining, or over.
 #[derive(Default)]
@@ -144,7 +135,9 @@ pub async fn run(
     let names: Vec<String> = workers.iter().map(Worker::name).collect();
     let workers: Vec<_> = workers.into_iter().map(|worker| tokio::spawn(worker.run())).collect();
     let subscriber = tokio::spawn(event_subscriber::run(nodes.clone(), window.clone(), recorder.clone()));
-    let (mut last_run, mut last_replaceable, mut one_shots, mut probes) = (None, None, Vec::new(), Probes::default());
+    let mut last_run = None;
+    let mut last_replaceable = None;
+    let mut one_shots = Vec::new();
     let mut limit_raiser = LimitRaiser::new(&mut rng);
     while window.is_producing() {
         dead_letters::step(&mut nodes, &names, last_run, &mut rng, &recorder).await;
@@ -152,7 +145,6 @@ pub async fn run(
         limited_runs::trigger_batch(&mut nodes, &window, &mut last_replaceable, &mut rng, &recorder).await;
         window.has_produced.store(true, Ordering::Relaxed);
         one_shots.extend(limited_runs::create_failing_one_shot(&mut nodes, &window, &mut rng).await);
-        probes.step(&mut nodes, &window, &recorder).await;
         if cfg!(madsim) {
             limit_raiser.step(&mut nodes, &recorder).await;
         }
@@ -177,11 +169,8 @@ pub async fn run(
         // Propagate panics, so that the workload is not reported as complete.
         handle.await.expect("a worker or the event subscriber panicked");
     }
-    if paused.is_ok() && record_final_state(&mut nodes, &probes, &one_shots, &recorder).await.is_ok() {
+    if paused.is_ok() && record_final_state(&mut nodes, &one_shots, &recorder).await.is_ok() {
         recorder.record(Event::Work(WorkEvent::Finished));
-        if cfg!(madsim) {
-            limited_runs::replay_dead_letters_twice(&mut nodes, &recorder).await;
-        }
     }
     // A rejection means that the namespace is already gone.
     let _ = nodes.call_with_retry(|client| async move { client.delete_namespace(NAMESPACE, true).await }).await;
@@ -197,12 +186,9 @@ async fn set_up(nodes: &mut Nodes, locks: Option<&Path>, recorder: &Recorder) {
     // Long enough to survive any clock fault. The feature level that accepts this keeps failed webhooks as dead
     // letters.
     let long_retention = QueueSettings { retention: Some(limits::DEAD_KEPT_MAX), ..QueueSettings::default() };
-    let bursty =
-        QueueSettings { rate: Some(queue_probes::BURST_RATE.parse().expect("a rate")), ..QueueSettings::default() };
-    let (empty, paused) = (QueueSettings::default(), QueueSettings { paused: true, ..QueueSettings::default() });
-    let for_workers = [(CONCURRENCY_QUEUE, low_concurrency), (RATE_QUEUE, low_rate), (EMPTY_QUEUE, empty)];
-    let others = [(HTTP_QUEUE, long_retention), (BURST_QUEUE, bursty), (queue_probes::PAUSED_QUEUE, paused)];
-    for (queue, settings) in for_workers.into_iter().chain(others) {
+    let for_workers =
+        [(CONCURRENCY_QUEUE, low_concurrency), (RATE_QUEUE, low_rate), (EMPTY_QUEUE, QueueSettings::default())];
+    for (queue, settings) in for_workers.into_iter().chain([(HTTP_QUEUE, long_retention)]) {
         let put =
             nodes.call_with_retry(|client| async move { client.put_queue(queue, &settings).await.map(drop) }).await;
         if put.is_ok() {
@@ -308,7 +294,6 @@ async fn trigger_settled_batch(nodes: &mut Nodes, recorder: &Recorder) {
         }
     }
     if let Some(run) = last {
-        recorder.record(Event::Work(WorkEvent::Prioritized { run }));
         let _ = nodes.call_once(|client| async move { client.prioritize_run(run, URGENT_PRIORITY).await }).await;
     }
 }
@@ -348,34 +333,16 @@ async fn wait_until_drained(nodes: &mut Nodes, recorder: &Recorder) -> bool {
 }
 
 /// Records the final state of every run.
-async fn record_final_state(
-    nodes: &mut Nodes,
-    probes: &Probes,
-    one_shots: &[TaskId],
-    recorder: &Recorder,
-) -> Result<(), Error> {
+async fn record_final_state(nodes: &mut Nodes, one_shots: &[TaskId], recorder: &Recorder) -> Result<(), Error> {
     for task in [SCHEDULED_TASK, BULK_TASK, SINGLE_TASK].into_iter().chain(limited_runs::WORKER_TASKS) {
-        let mut succeeded = Vec::new();
-        for RunView { id: run, state, caused_by, replaced_by, finished_at: ended, .. } in runs_of(nodes, task).await? {
+        for RunView { id: run, state, replaced_by, finished_at: ended, .. } in runs_of(nodes, task).await? {
             replaced_by.into_iter().for_each(|to| recorder.record(Event::Work(WorkEvent::Replaced { run, to })));
-            let expects_successor = limited_runs::expects_successor(task, state);
-            recorder.record(Event::Work(WorkEvent::FinalRun { run, state, expects_successor, caused_by, ended }));
-            succeeded.extend((state == RunState::Succeeded).then_some(run));
-        }
-        for run in succeeded.into_iter().take(OUTPUTS_READ) {
-            // A run that retention has removed meanwhile has no output.
-            if let Ok(view) = nodes.call_with_retry(|client| async move { client.get_run(run).await }).await {
-                recorder.record(Event::Work(WorkEvent::Output {
-                    run,
-                    output: view.output.as_ref().map(worker::parse_number),
-                }));
-            }
+            recorder.record(Event::Work(WorkEvent::FinalRun { run, state, ended }));
         }
     }
     for task in limited_runs::EXTERNAL_TASKS.iter().chain([&limited_runs::UNRUNNABLE_TASK]) {
         for run in runs_of(nodes, task).await? {
             recorder.record(Event::Work(limited_runs::external_run_event(&run)));
-            limited_runs::zone_attempts(&run).for_each(|attempt| recorder.record(Event::Work(attempt)));
         }
     }
     if cfg!(madsim) {
@@ -387,7 +354,7 @@ async fn record_final_state(
             limited_runs::record_fan_out(nodes, &run, recorder).await?;
         }
     }
-    probes.record_final_state(nodes, recorder).await
+    Ok(())
 }
 
 /// Lists all retained runs of a task.

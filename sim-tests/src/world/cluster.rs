@@ -192,6 +192,8 @@ pub struct Cluster {
     /// Whether nodes have keys to encrypt secrets with, even without authentication.
     pub has_secrets: bool,
     pub has_definitions: bool,
+    /// Whether the workloads call the only node directly, and not over the network.
+    pub is_in_process: bool,
     /// Whether the initial nodes know each other by host names.
     pub has_host_names: bool,
     pub fast_forward: Option<FastForward>,
@@ -249,6 +251,7 @@ impl Cluster {
                 auth_enabled: false,
                 has_secrets: false,
                 has_definitions: false,
+                is_in_process: false,
                 has_host_names: false,
                 fast_forward: None,
                 connector: None,
@@ -402,7 +405,7 @@ impl Cluster {
         NodeConfig {
             handler_slots: 1024,
             slots_by_handler: Default::default(),
-            listen: Some(api),
+            listen: (!self.is_in_process).then_some(api),
             replica,
             catch_up_rate: knob!(CatchUpRate, CATCH_UP_RATE as u32),
             delivery_weight: if id.0.is_multiple_of(2) { 100 } else { knob!(DeliveryWeight, 100) },

@@ -48,7 +48,7 @@ pub fn measure(workload: CostWorkload) -> Result<Measurement> {
 async fn run(workload: CostWorkload) -> Result<Measurement> {
     let recorder = Recorder::since(tokio::time::Instant::now());
     let names = NodeIds::default();
-    observe::start(recorder.clone(), names.clone(), None);
+    observe::start(recorder.clone(), names.clone(), None, None);
     let shift = START.as_millis() - wall_ms();
     let (mut cluster, exits) =
         Cluster::new(NODES.len() as u32, Level::NEWEST, TimeScale::Normal, recorder.clone(), names, shift);

@@ -51,9 +51,11 @@ use crate::workload::definitions::{Brokers, FastForward, Setup, StandIns};
 use crate::workload::events::Broker;
 use crate::workload::final_state;
 use crate::workload::generate;
+use crate::workload::in_process;
 use crate::workload::namespace_churn;
 use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
+use crate::workload::rules::LateCommands;
 use crate::workload::workers::{self, ActiveWindow};
 
 use cluster::Cluster;
@@ -202,7 +204,8 @@ impl Simulation {
         let stand_ins = StandIns::new(setup, recorder.clone());
         campanile_runner::set_stand_in(stand_ins.clone());
         let definition_log = DefinitionLog::new(&scenario, namespace, stand_ins.clone());
-        let gauges = observe::start(recorder.clone(), names.clone(), definition_log);
+        let late_commands = scenario.workload.rules.then(LateCommands::default);
+        let gauges = observe::start(recorder.clone(), names.clone(), definition_log, late_commands.clone());
         let shift = scenario.start.as_millis() - wall_ms();
         let level = generate::first_level(&plan);
         let (mut cluster, exits) =
@@ -212,6 +215,7 @@ impl Simulation {
         let has_zones = scenario.preferred_zone.is_some() || !scenario.zones.is_empty();
         cluster.zones = has_zones.then(|| scenario.zones.clone());
         cluster.settings = scenario.settings;
+        cluster.is_in_process = scenario.workload.rules;
         cluster.world.clone_from(&scenario.world);
         cluster.has_host_names = plan
             .faults
@@ -254,8 +258,9 @@ impl Simulation {
         let restore = WorkloadMachine::restore(&scenario, seed, &nemesis.cluster, &recorder);
         let machines = WorkloadMachine::machines(&scenario, seed, &recorder);
         let functions = WorkloadMachine::functions(&scenario, seed, &recorder);
+        let rules = late_commands.and_then(|late| WorkloadMachine::rules(&scenario, seed, late, &recorder));
         let others: Vec<_> =
-            [calendars, events, jobs, recovery, restore, machines, functions].into_iter().flatten().collect();
+            [calendars, events, jobs, recovery, restore, machines, functions, rules].into_iter().flatten().collect();
         let definitions =
             WorkloadMachine::definitions(&scenario, stand_ins, receiver, nemesis.cluster.fast_forward.clone());
         let load = clients.perform(operations, founders);
@@ -336,6 +341,7 @@ impl Simulation {
             };
             events.push(Timed { t, event });
         }
+        in_process::stop();
         let marks =
             sim::marks().into_iter().map(|(mark, count)| Event::Sometimes { mark: mark.name().to_owned(), count });
         events.extend(marks.map(|event| Timed { t, event }));

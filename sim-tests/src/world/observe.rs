@@ -21,8 +21,9 @@ use super::workflow_log::WorkflowLog;
 use crate::history::{Event, Message, NodeEvent, RunRow, TaskRow, WorkEvent};
 use crate::postconditions::{CheckResult, Tracker};
 use crate::workload::recorder::Recorder;
+use crate::workload::rules::LateCommands;
 use crate::workload::{
-    auth, calendars, definitions, events, jobs, machines, namespace_churn, recovery, workers, workflows,
+    auth, calendars, definitions, events, jobs, machines, namespace_churn, recovery, rules, workers, workflows,
 };
 
 /// A leader's own lease is recorded again only after it has been extended by this many microseconds.
@@ -93,8 +94,13 @@ impl Gauges {
     }
 }
 
-/// Installs the hooks that record events from now on.
-pub fn start(recorder: Recorder, node_ids: NodeIds, mut definition_log: Option<DefinitionLog>) -> Gauges {
+/// Installs the hooks that record events from now on. Only a rule seed has `late_commands`, and postconditions.
+pub fn start(
+    recorder: Recorder,
+    node_ids: NodeIds,
+    mut definition_log: Option<DefinitionLog>,
+    late_commands: Option<LateCommands>,
+) -> Gauges {
     watch_panics(recorder.clone(), node_ids.clone());
     watch_messages(recorder.clone(), node_ids.clone());
     let gauges = Gauges::default();
@@ -123,10 +129,13 @@ pub fn start(recorder: Recorder, node_ids: NodeIds, mut definition_log: Option<D
             calendar_log.record_changes(&recorder, &applied);
             event_log.record_changes(&recorder, &applied);
             definition_log.iter_mut().for_each(|log| log.record_changes(&recorder, &applied));
-            let CheckResult { held, violations } =
-                tracker.check_entry(index, applied.entry, applied.replies, applied.rows);
-            counters.postconditions.fetch_add(held, Ordering::Relaxed);
-            violations.into_iter().for_each(|what| recorder.record(Event::PostconditionFailed { index, what }));
+            if let Some(late_commands) = &late_commands {
+                late_commands.keep(applied.entry);
+                let CheckResult { held, violations } =
+                    tracker.check_entry(index, applied.entry, applied.replies, applied.rows);
+                counters.postconditions.fetch_add(held, Ordering::Relaxed);
+                violations.into_iter().for_each(|what| recorder.record(Event::PostconditionFailed { index, what }));
+            }
         }
         recorder.record(Event::Apply { node, index, hash });
     });
@@ -205,6 +214,8 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut B
                     recovery::NAMESPACE,
                     recovery::functions::NAMESPACE,
                     definitions::NAMESPACE,
+                    rules::NAMESPACES[0],
+                    rules::NAMESPACES[1],
                 ]
                 .contains(&task.namespace.as_str()) =>
             {

@@ -16,7 +16,8 @@ use crate::workload::events::Broker;
 use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
 use crate::workload::recovery::Kind;
-use crate::workload::{calendars, events, generate, jobs, machines, recovery};
+use crate::workload::rules::LateCommands;
+use crate::workload::{calendars, events, generate, in_process, jobs, machines, recovery, rules};
 
 pub struct WorkloadMachine {
     pub name: &'static str,
@@ -82,6 +83,13 @@ impl WorkloadMachine {
                 stop,
             )
         }))
+    }
+
+    /// Starts the generator of `apply`, if the seed is a rule seed.
+    pub fn rules(scenario: &Scenario, seed: u64, late: LateCommands, recorder: &Recorder) -> Option<Self> {
+        let rng = generate::rules_rng(scenario, seed)?;
+        let replica = in_process::replica()?;
+        Some(Self::start("rules", "10.0.8.21", |stop| rules::run(replica, late, rng, recorder.clone(), stop)))
     }
 
     /// Starts the restore workload, if the seed has it. Its nodes have the settings of those of `cluster`.

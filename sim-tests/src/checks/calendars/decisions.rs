@@ -28,7 +28,7 @@ pub fn check(facts: &Facts) -> Finding {
         }
         if let CalendarEvent::Decided { at, task, first, reason: None, .. } = event {
             let late = at.since(*first);
-            let is_excused = || !facts.is_calm(t.saturating_sub(late.0 * 1000), t);
+            let is_excused = || !facts.is_undisturbed(t.saturating_sub(late.0 * 1000), t);
             report.check(
                 at >= first && (late.0 * 1000 <= facts.allow(allowances::FIRE_WITH_CALENDAR) || is_excused()),
                 t,

@@ -5,11 +5,10 @@ use std::ops::Range;
 
 use campanile_model::{NodeId, RunId};
 
-use super::{At, ClockFault, Delivered, EntryFact, Facts, FenceFact, Operation, ReplicaEvent};
+use super::{At, Delivered, EntryFact, Facts, FenceFact, Operation, ReplicaEvent};
 use crate::checks::operations;
 use crate::checks::spans::Span;
 use crate::history::{Action, Event, FinalRead, NodeEvent, Outcome};
-use crate::plan::Fault;
 
 impl<'h> Facts<'h> {
     pub(super) fn add_event(&mut self, t: u64, event: &'h Event, builder: &mut IndexBuilder) {
@@ -58,18 +57,10 @@ impl<'h> Facts<'h> {
                     run.deliveries[*position].retry_after = retry_after.as_deref();
                 }
             }
-            Event::FaultBegins { id, planned, nodes } => {
+            Event::FaultBegins { id, planned, .. } => {
                 builder.faults.insert(*id, (t, planned.fault.name()));
-                let fault = &planned.fault;
-                if matches!(fault, Fault::ClockJump { .. } | Fault::ClockDrift { .. } | Fault::ClockFreeze { .. }) {
-                    builder.clocks.insert(*id, self.clock_faults.len());
-                    self.clock_faults.push(ClockFault { nodes, fault, begun: t, ended: u64::MAX });
-                }
             }
             Event::FaultEnds { id } => {
-                if let Some(position) = builder.clocks.get(id) {
-                    self.clock_faults[*position].ended = t;
-                }
                 if let Some((from, name)) = builder.faults.remove(id) {
                     self.add_fault(name, Span { from, to: t });
                 }
@@ -130,6 +121,7 @@ impl<'h> Facts<'h> {
             | Event::CommandCount { .. }
             | Event::PostconditionFailed { .. }
             | Event::PostconditionsHeld { .. }
+            | Event::Guard { .. }
             | Event::Sometimes { .. }
             | Event::Message { .. } => {}
         }
@@ -248,7 +240,5 @@ pub(super) struct IndexBuilder {
     operations: BTreeMap<u64, Range<usize>>,
     deliveries: BTreeMap<u64, (RunId, usize)>,
     faults: BTreeMap<usize, (u64, &'static str)>,
-    /// The position of each clock fault in `Facts::clock_faults`, by fault id.
-    clocks: BTreeMap<usize, usize>,
     down: BTreeMap<NodeId, u64>,
 }

@@ -8,14 +8,13 @@ mod builder;
 use std::collections::BTreeMap;
 
 use campanile_model::api::{LedgerView, RunView, TaskView};
-use campanile_model::{AttemptRecord, LogPosition, NodeId, OccurrenceId, RunId, TaskId, TaskSpec, Timestamp, Token};
+use campanile_model::{LogPosition, NodeId, OccurrenceId, RunId, TaskId, TaskSpec, Timestamp, Token};
 use campanile_seam::sim::Bound;
 
 use super::allowances::Allowance;
 use super::operations;
 use super::spans::Spans;
-use crate::history::{Action, Delivery, FinalRead, History, Outcome, RaftState, RunRow, Source, TaskRow};
-use crate::plan::Fault;
+use crate::history::{Action, Delivery, Event, FinalRead, History, Outcome, RaftState, Rows, RunRow, Source, TaskRow};
 use builder::IndexBuilder;
 
 /// A value and the time at which it was observed.
@@ -70,13 +69,6 @@ impl<'h> RunFacts<'h> {
     /// Returns whether a retry-now request may have taken effect in the entry observed at `t`.
     pub fn had_retry_now(&self, t: u64) -> bool {
         self.retry_now_requests.iter().any(|request| (request.invoked..=request.latest_effect()).contains(&t))
-    }
-
-    /// Returns whether an attempt failed on a stale keep-alive connection, without a response. Such an attempt is
-    /// retried at once.
-    pub fn hit_stale_connection(&self, record: &AttemptRecord) -> bool {
-        let is_answered = self.delivery(record.token).is_some_and(|delivered| delivered.answer.is_some());
-        record.error.contains("stale pooled connection") && !is_answered
     }
 }
 
@@ -188,31 +180,6 @@ pub enum ReplicaEvent<'h> {
     Raft(&'h RaftState),
 }
 
-/// A clock fault on some nodes.
-#[derive(Clone, Copy, Debug)]
-struct ClockFault<'h> {
-    nodes: &'h [NodeId],
-    fault: &'h Fault,
-    begun: u64,
-    /// `u64::MAX` if the fault never ends.
-    ended: u64,
-}
-
-impl ClockFault<'_> {
-    /// Returns the largest wall clock error that the fault causes between `from` and `to`.
-    fn error_ms(&self, from: u64, to: u64) -> u64 {
-        if to < self.begun || from > self.ended {
-            return 0;
-        }
-        let lasted_ms = to.min(self.ended).saturating_sub(self.begun).div_ceil(1000);
-        match self.fault {
-            Fault::ClockJump { by_ms, .. } => by_ms.unsigned_abs(),
-            Fault::ClockDrift { ppm, .. } => lasted_ms * u64::from(ppm.unsigned_abs()) / 1_000_000 + 1,
-            _ => lasted_ms,
-        }
-    }
-}
-
 /// The index over a history.
 pub struct Facts<'h> {
     pub history: &'h History,
@@ -238,7 +205,6 @@ pub struct Facts<'h> {
     /// Periods in which traffic between nodes and receivers may be delayed or lost, or a node's clock mismeasures
     /// durations.
     pub link_faults: Spans,
-    clock_faults: Vec<ClockFault<'h>>,
     pub healed: Option<u64>,
     pub converged: Option<u64>,
     /// When the final phase began. It has no faults.
@@ -267,7 +233,6 @@ impl<'h> Facts<'h> {
             failures: Spans::default(),
             receiver_faults: Spans::default(),
             link_faults: Spans::default(),
-            clock_faults: Vec::new(),
             healed: None,
             converged: None,
             final_phase: None,
@@ -319,12 +284,6 @@ impl<'h> Facts<'h> {
         }
     }
 
-    /// Returns the largest error, in milliseconds, that faults caused in a node's wall clock between `from` and `to`.
-    pub fn clock_skew_ms(&self, node: NodeId, from: u64, to: u64) -> u64 {
-        let of_node = self.clock_faults.iter().filter(|fault| fault.nodes.contains(&node));
-        of_node.map(|fault| fault.error_ms(from, to)).sum()
-    }
-
     /// Returns when work that is due at `due` must be done: at the end of the first undisturbed lateness bound, plus
     /// the clock error.
     pub fn deadline(&self, due: u64) -> u64 {
@@ -334,21 +293,39 @@ impl<'h> Facts<'h> {
 
     /// Returns whether the cluster and its links were undisturbed in this period, and for one lateness bound before it.
     /// Receiver faults do not count.
-    pub fn is_calm(&self, from: u64, to: u64) -> bool {
+    pub fn is_undisturbed(&self, from: u64, to: u64) -> bool {
         let from = from.saturating_sub(self.lateness_bound());
         !self.disruptions.overlaps(from, to) && !self.link_faults.overlaps(from, to)
     }
 
-    /// Like [`Self::is_calm`], but allows membership changes and leadership transfers.
+    /// Returns whether the cluster is calm at `t`, and so from then on.
+    pub fn is_calm(&self, t: u64) -> bool {
+        let after_faults = self.healed.map(|healed| healed + self.lateness_bound() + self.clock_error());
+        let has_faults = self.disruptions.overlaps(0, u64::MAX) || self.link_faults.overlaps(0, u64::MAX);
+        !has_faults || after_faults.into_iter().chain(self.final_phase).any(|from| from <= t)
+    }
+
+    /// Returns the runs that began in calm.
+    pub fn calm_runs(&self) -> impl Iterator<Item = &RunFacts<'h>> {
+        let began = |run: &RunFacts| {
+            run.rows.first().map(|row| row.t).or(run.final_view.map(|view| self.since_start(view.value.fired_at)))
+        };
+        self.runs.values().filter(move |run| self.is_calm(began(run).unwrap_or(0)))
+    }
+
+    /// Returns the last row counts of the newest leader, if the cluster was calm by then.
+    pub fn settled_rows(&self) -> Option<At<&'h Rows>> {
+        let all = self.history.events.iter().filter_map(|timed| match &timed.event {
+            Event::Rows(rows) => Some(At { t: timed.t, value: rows }),
+            _ => None,
+        });
+        all.max_by_key(|rows| rows.value.index).filter(|rows| self.is_calm(rows.t))
+    }
+
+    /// Like [`Self::is_undisturbed`], but allows membership changes and leadership transfers.
     pub fn is_healthy(&self, from: u64, to: u64) -> bool {
         let from = from.saturating_sub(self.lateness_bound());
         !self.failures.overlaps(from, to) && !self.link_faults.overlaps(from, to)
-    }
-
-    /// Returns whether traffic between nodes and receivers was prompt in this period, and clocks measured durations
-    /// correctly.
-    pub fn is_link_healthy(&self, from: u64, to: u64) -> bool {
-        !self.link_faults.overlaps(from.saturating_sub(self.lateness_bound()), to)
     }
 
     /// Returns how long an attempt may wait for a connection after the faults end. With small connection limits, hung

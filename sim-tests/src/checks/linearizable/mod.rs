@@ -1,5 +1,5 @@
 //! Checks that the requests about each task name are linearizable: some order consistent with their send and response
-//! times explains every response.
+//! times explains every response. Each item of a list counts as a read of its task.
 //!
 //! The search is Wing and Gong's, with Lowe's memoization. Each name is checked separately, which keeps the histories
 //! short. An unanswered request may take effect at any time after it was sent, or never. A task may also change on its
@@ -17,7 +17,6 @@ use super::operations::{Operation, operations, same_response};
 use super::{finding, violation};
 use crate::history::{Action, Event, History, Outcome};
 use crate::verdict::Finding;
-pub(super) use model::same_spec;
 use model::{Model, State};
 
 pub const NAME: &str = "linearizable";
@@ -32,6 +31,11 @@ pub fn check(history: &History) -> Finding {
             by_name.entry(name).or_default().push(operation);
         }
     }
+    let listed = listed_tasks(history);
+    for (list, name, read) in &listed {
+        by_name.entry(name).and_modify(|operations| operations.push(Operation { outcome: Some(read), ..*list }));
+    }
+    by_name.values_mut().for_each(|operations| operations.sort_by_key(|operation| operation.id));
     if by_name.is_empty() {
         return Finding::NotApplicable { needs: "requests about tasks" };
     }
@@ -63,6 +67,21 @@ pub fn check(history: &History) -> Finding {
     finding(checked, violations)
 }
 
+/// Returns each item of a list that did not ask for a stale read: the list, the task's name, and a read of that task.
+fn listed_tasks(history: &History) -> Vec<(Operation<'_>, &str, Outcome)> {
+    let mut listed = Vec::new();
+    for list in operations(history) {
+        if let (Action::ListTasks { filter, .. }, Some(Outcome::Tasks { items, .. })) = (list.action, list.outcome)
+            && !filter.stale
+        {
+            listed.extend(
+                items.iter().map(|task| (list, task.name.as_str(), Outcome::Read { task: Box::new(task.clone()) })),
+            );
+        }
+    }
+    listed
+}
+
 fn last_answer(operations: &[Operation]) -> u64 {
     operations.iter().filter_map(|operation| operation.returned).max().unwrap_or(0)
 }
@@ -85,7 +104,7 @@ fn min_key_ttl(history: &History) -> u64 {
 }
 
 /// Turns the requests about one name into calls. Repeats under an idempotency key merge into one call. Requests that
-/// reveal nothing about the task's state are dropped; [`super::refusals`] checks whether their refusal was justified.
+/// reveal nothing about the task's state are dropped, so a refused write that had an effect leaves no order.
 fn calls<'h>(operations: &[Operation<'h>], key_ttl: u64) -> Vec<Call<'h>> {
     let mut calls: Vec<Call> = Vec::new();
     // The indexes in `calls` of the calls made under each key.

@@ -284,7 +284,7 @@ fn verb_unanswered(state: &State, action: &Action) -> Option<State> {
 }
 
 /// Returns whether two definitions are equal apart from secrets, which reads redact.
-pub fn same_spec(a: &TaskSpec, b: &TaskSpec) -> bool {
+fn same_spec(a: &TaskSpec, b: &TaskSpec) -> bool {
     without_secret(a) == without_secret(b)
 }
 

@@ -5,6 +5,7 @@ use campanile_model::api::{Change, TaskView, Warning};
 
 use super::*;
 use crate::checks::support::fixtures::*;
+use crate::plan::paging::{Paging, TaskFilter};
 
 fn put_of(spec: TaskSpec, if_version: Option<u32>, create_only: bool) -> Action {
     Action::Put {
@@ -217,4 +218,23 @@ fn long_histories_are_quick() {
         operations.push((t + 1, t + 7, get(), read(7, version, every, Active)));
     }
     assert!(holds(&operations));
+}
+
+#[test]
+fn a_list_is_a_read_of_each_task_unless_it_may_be_stale() {
+    let listed = |stale: bool, version, every| {
+        let Outcome::Read { task } = read(7, version, every, Active) else { unreachable!() };
+        let list = Action::ListTasks {
+            filter: TaskFilter { stale, ..TaskFilter::default() },
+            page: Paging { limit: None, pages: 1, rest: campanile_model::Millis(0), follows: None },
+        };
+        holds(&[
+            (1, 2, put("1m"), written(7, 1, Change::Created)),
+            (3, 4, put("2m"), written(7, 2, Change::Updated)),
+            (5, 6, list, Outcome::Tasks { items: vec![*task], next_page_token: None }),
+        ])
+    };
+    assert!(listed(false, 2, "2m"));
+    assert!(!listed(false, 1, "1m"));
+    assert!(listed(true, 1, "1m"));
 }

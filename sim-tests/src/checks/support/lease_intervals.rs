@@ -24,7 +24,6 @@ pub struct Completion<'h> {
     pub sent_at: u64,
     pub result: WorkResult,
     pub response: &'h CompletionOutcome,
-    pub output: Option<u64>,
 }
 
 impl Completion<'_> {
@@ -103,28 +102,17 @@ impl<'h> WorkerLease<'h> {
     }
 }
 
-/// The response to a trigger with a deduplication key, `number`, and a shared rate limit key.
-#[derive(Clone, Copy, Debug)]
-pub struct KeyedTrigger {
-    pub t: u64,
-    pub number: u64,
-    pub sent_at: u64,
-}
-
 /// Everything that the history records about the runs of the worker workload.
 #[derive(Default)]
 pub struct WorkerRuns<'h> {
     /// Each run's leases by token, which is log order.
     pub runs: BTreeMap<RunId, BTreeMap<Token, WorkerLease<'h>>>,
-    /// The leases that claims have confirmed, whether or not a worker learned of them.
-    pub confirmed_by_claim: BTreeSet<(RunId, Token)>,
     /// When each run's trigger was acknowledged.
     pub triggered: BTreeMap<RunId, u64>,
     /// When a client was about to cancel each run.
     pub cancel_requested: BTreeMap<RunId, u64>,
     /// The runs that were replaced, each with its replacement.
     pub replaced_by: BTreeMap<RunId, RunId>,
-    pub prioritized: BTreeSet<RunId>,
     /// Workers that were paused, and when.
     pub pauses: Vec<(&'h str, Span)>,
     /// Each queue's concurrency limit.
@@ -152,21 +140,10 @@ pub struct WorkerRuns<'h> {
     pub callbacks: Vec<(RunId, RunState, u32)>,
     /// Fan-out runs.
     pub fan_outs: Vec<&'h FanOutResult>,
-    /// Workers that have the label that the workload's selector requires.
-    pub labelled_workers: BTreeSet<&'h str>,
-    /// Queues whose runs may wait for a limit between firing and entering the queue.
-    pub limited_queues: BTreeSet<&'h str>,
-    pub keyed_triggers: BTreeMap<RunId, Vec<KeyedTrigger>>,
     /// The final state of each run for workers.
     pub final_states: BTreeMap<RunId, RunState>,
     /// When those runs ended, by log time.
     pub ended: BTreeMap<RunId, Timestamp>,
-    /// The runs among them that should have a successor.
-    pub expect_successor: Vec<RunId>,
-    /// For each successor, the run that caused it.
-    pub predecessors: BTreeMap<RunId, RunId>,
-    /// For each successful run, when its output was read at the end, and the output.
-    pub outputs: BTreeMap<RunId, (u64, Option<u64>)>,
     /// When the workload finished recording the final states.
     pub closed: Option<u64>,
     /// How much earlier than promised a worker may lose a lease: the clock error beyond the server's allowance.
@@ -209,8 +186,6 @@ impl<'h> WorkerRuns<'h> {
             WorkEvent::Paused { worker, since } => self.pauses.push((worker, Span { from: *since, to: t })),
             WorkEvent::CancelRequested { run } => drop(self.cancel_requested.insert(*run, t)),
             WorkEvent::Replaced { run, to } => drop(self.replaced_by.insert(*run, *to)),
-            WorkEvent::Prioritized { run } => drop(self.prioritized.insert(*run)),
-            WorkEvent::ConfirmedByClaim { run, token } => drop(self.confirmed_by_claim.insert((*run, *token))),
             WorkEvent::Claimed(claimed) => {
                 let lease =
                     self.runs.entry(claimed.run).or_default().entry(claimed.token).or_insert_with(|| WorkerLease {
@@ -237,7 +212,7 @@ impl<'h> WorkerRuns<'h> {
                     HeartbeatOutcome::Unknown => {}
                 }
             }
-            WorkEvent::Completed { run, token, sent_at: asked, result: said, outcome: response, output } => {
+            WorkEvent::Completed { run, token, sent_at: asked, result: said, outcome: response } => {
                 let Some(lease) = self.lease_mut(*run, *token) else { return };
                 if matches!(response, CompletionOutcome::Refused { code } if code == "lease_lost" || code == "run_finished")
                 {
@@ -245,18 +220,11 @@ impl<'h> WorkerRuns<'h> {
                 }
                 // A worker stops working before it reports a result.
                 lease.end(*asked);
-                lease.completions.push(Completion { t, sent_at: *asked, result: *said, response, output: *output });
+                lease.completions.push(Completion { t, sent_at: *asked, result: *said, response });
             }
-            WorkEvent::HasRequiredLabel { worker } => drop(self.labelled_workers.insert(worker)),
-            WorkEvent::KeyLimitedQueue { queue } => drop(self.limited_queues.insert(queue)),
-            WorkEvent::PayloadDedupTrigger { run, number, sent_at: asked } => {
-                self.keyed_triggers.entry(*run).or_default().push(KeyedTrigger { t, number: *number, sent_at: *asked });
-            }
-            WorkEvent::FinalRun { run, state, expects_successor: is_followed, caused_by, ended } => {
+            WorkEvent::FinalRun { run, state, ended } => {
                 self.final_states.insert(*run, *state);
                 self.ended.extend(ended.map(|at| (*run, at)));
-                self.expect_successor.extend(is_followed.then_some(*run));
-                self.predecessors.extend(caused_by.map(|before| (*run, before)));
             }
             // See [`crate::checks::events_seen`].
             WorkEvent::NodeExecuted { run, token, ended } => {
@@ -289,32 +257,16 @@ impl<'h> WorkerRuns<'h> {
                 }
                 self.fan_outs.push(joined);
             }
-            WorkEvent::Output { run, output } => drop(self.outputs.insert(*run, (t, *output))),
             WorkEvent::Subscribed
             | WorkEvent::EventReceived { .. }
             | WorkEvent::EventsMissed
-            | WorkEvent::PositionAhead => {}
-            // See [`crate::checks::work_found`], [`crate::checks::concurrency_order`] and [`crate::checks::restored_tasks`].
-            WorkEvent::EmptyClaim { .. }
-            | WorkEvent::StageChanged(_)
-            | WorkEvent::TaskLimit { .. }
-            | WorkEvent::Restored { .. } => {}
-            // See [`crate::checks::worker_labels`], [`crate::checks::shared_keys`], [`crate::checks::followed_once`] and [`crate::checks::work_counted`].
-            WorkEvent::ZoneAttempt { .. }
-            | WorkEvent::DedupTrigger { .. }
-            | WorkEvent::ReplaceableRun { .. }
-            | WorkEvent::RepeatedRequest { .. } => {}
-            // See [`crate::checks::refusals`], [`crate::checks::parts_joined`] and [`crate::checks::reasons`].
-            WorkEvent::Refused { .. }
-            | WorkEvent::RetriedChild { .. }
-            | WorkEvent::Explained { .. }
-            | WorkEvent::AdmittedCount { .. } => {}
-            WorkEvent::SuccessorClaimed { .. } | WorkEvent::CancelNotified { .. } => {}
-            // See [`crate::checks::as_set_up`].
-            WorkEvent::Attempted { .. }
-            | WorkEvent::RetryDeferred { .. }
-            | WorkEvent::RetryNowRequested { .. }
-            | WorkEvent::UsedExpired { .. } => {}
+            | WorkEvent::PositionAhead
+            | WorkEvent::EmptyClaim { .. }
+            | WorkEvent::StageChanged { .. }
+            | WorkEvent::AdmittedCount { .. }
+            | WorkEvent::Attempted { .. }
+            | WorkEvent::UsedExpired { .. }
+            | WorkEvent::Retired => {}
             WorkEvent::Finished => self.closed = Some(t),
         }
     }

@@ -12,16 +12,8 @@ use crate::cli::output::write_file;
 use crate::report::tasks::TaskLine;
 use crate::report::{FindingLine, Judgement};
 
-/// Commands that no seed is expected to write to the log, each with the reason.
-const NEVER_WRITTEN: [(&str, &str); 7] = [
-    ("By", "the command that it wraps is counted instead"),
-    ("TrimLedger", "only the logs of old releases have it"),
-    ("PostponeTimer", "no simulated node meets a definition that it cannot use"),
-    ("DeleteSecret", "secrets are deleted only with their namespace"),
-    ("NodeRemoved", "the log already knows every node that a simulation removes"),
-    ("ReplaceFileToken", "the workloads share the one token of the nodes' file; tests with real nodes replace it"),
-    ("ResumeCluster", "only the second cluster of `restore.toml` gets it, and its log is not counted"),
-];
+/// The command that wraps another, which is counted instead.
+const WRAPPER: &str = "By";
 
 /// Coverage marks that no seed is expected to hit, each with the reason. A story hits each of them.
 const NEVER_HIT: [(&str, &str); 1] = [("nobodys_attempt", "clients start only after the nodes are up")];
@@ -184,11 +176,10 @@ impl State {
         missing.filter(move |mark| !is_excepted(mark))
     }
 
-    /// Returns the commands that no seed has written to the log, except those in `NEVER_WRITTEN`.
+    /// Returns the commands that no seed has written to the log.
     pub fn never_written(&self) -> impl Iterator<Item = &str> {
-        let is_excepted = |command: &str| NEVER_WRITTEN.iter().any(|(name, _)| *name == command);
         let missing = self.commands.iter().filter(|(_, count)| **count == 0).map(|(command, _)| command.as_str());
-        missing.filter(move |command| !is_excepted(command))
+        missing.filter(|command| *command != WRAPPER)
     }
 }
 
@@ -232,12 +223,9 @@ mod tests {
     #[test]
     fn unwritten_command_is_reported() {
         let mut state = State::new(identity("a"), 1);
-        let counts = [("Fire", 7), ("PutTask", 0), ("DeleteSecret", 0)];
+        let counts = [("Fire", 7), ("PutTask", 0), (WRAPPER, 0)];
         state.commands.extend(counts.map(|(name, count)| (name.to_owned(), count)));
         assert_eq!(state.never_written().collect::<Vec<_>>(), ["PutTask"]);
-        for (name, _) in NEVER_WRITTEN {
-            assert!(campanile_model::Command::names().contains(&name), "there is no command {name}");
-        }
     }
 
     #[test]

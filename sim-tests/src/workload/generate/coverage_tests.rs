@@ -265,7 +265,8 @@ const CALENDAR_WORKLOAD_FIELDS: [&str; 4] =
 const EVENT_WORKLOAD_FIELDS: [&str; 2] = ["triggers", "target.publish"];
 
 /// Prefixes of task fields that the worker workload does not use either, each with the reason.
-const UNUSED_FIELDS: [(&str, &str); 16] = [
+const UNUSED_FIELDS: [(&str, &str); 17] = [
+    ("dedup.mode=reject", "the generator of `apply` sets it"),
     ("target.exec.vars", "they change only the environment of a real process"),
     ("target.backup", "a backup needs real files"),
     ("target.plugin", "the simulated build has no sandbox"),

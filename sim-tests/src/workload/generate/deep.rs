@@ -1,7 +1,7 @@
 //! Turns some seeds into deep ones. A seed with every feature spends too little time on each to reach its rare states.
 //!
 //! - An *order seed* runs only the recovery and function workloads, under the seed's usual faults.
-//! - A *graph seed* runs only generated workflows and machines, and compares each retry with its plan.
+//! - A *graph seed* runs only generated workflows and machines.
 //! - A *repair seed* repairs the only follower that has acknowledged writes, from the follower that lacks them, while the
 //!   leader stays down. A repair that drops the log then loses those writes.
 
@@ -63,8 +63,9 @@ mod tests {
         let seeds = |is_kind: fn(&scenario::Scenario) -> bool| -> Vec<u64> {
             (1..=16).filter(|seed| is_kind(&resolve_scenario(&full, *seed))).collect()
         };
-        assert_eq!(seeds(|it| it.workload.deep && it.workload.random_recovery > 0), [2, 9, 10]);
-        assert_eq!(seeds(|it| it.workload.deep && it.workload.random_workflows > 0), [11]);
+        assert_eq!(seeds(|it| it.workload.deep && it.workload.random_recovery == 100), [2, 9, 10]);
+        assert_eq!(seeds(|it| it.workload.deep && it.workload.random_workflows == 100), [11]);
+        assert_eq!(seeds(|it| it.workload.rules), [4, 5, 13, 14]);
         assert_eq!(seeds(|it| it.faults.iter().any(|planned| planned.fault.name() == "repair_state")), [3]);
     }
 
@@ -72,6 +73,7 @@ mod tests {
     fn a_scenario_that_does_not_ask_has_no_deep_seeds() {
         let mut own = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
         own.workload.random_deep = 0;
+        own.workload.random_rules = 0;
         assert!((0..100).map(|seed| resolve_scenario(&own, seed)).all(|it| !it.workload.deep && it.faults.is_empty()));
     }
 }

@@ -24,7 +24,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::history::Action;
 use crate::plan::{Bounds, Fault, Plan, PlannedOperation};
-use crate::scenario::{NODES_FROM_SEED, Scenario, TimeScale};
+use crate::scenario::{self, NODES_FROM_SEED, Scenario, TimeScale};
 pub use faults::clock_error_ms;
 pub use final_phase::final_phase_operations;
 pub use spec::{HIDDEN_HEADER, SECRETS};
@@ -86,7 +86,12 @@ pub fn nodes(scenario: &Scenario, seed: u64) -> u32 {
 
 /// Returns the scenario with the cluster size, start time, world and definitions that the seed selects.
 pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Scenario {
+    if is_rule_seed(scenario, seed) {
+        let rules = scenario::read_str(scenario::RULES, "rules.toml".as_ref()).expect("the scenario is valid");
+        return Scenario { name: scenario.name.clone(), start: start(scenario, seed), ..rules };
+    }
     let mut resolved = Scenario { start: start(scenario, seed), nodes: nodes(scenario, seed), ..scenario.clone() };
+    resolved.workload.random_rules = 0;
     deep::apply(&mut resolved, scenario.nodes == NODES_FROM_SEED, seed);
     if let Some(world) = world::draw(std::mem::take(&mut resolved.random_worlds), resolved.nodes, seed) {
         resolved.world = world;
@@ -97,6 +102,16 @@ pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Scenario {
         (workload.definitions, workload.jobs) = definitions::definitions(*start, *span, &mut rng);
     }
     resolved
+}
+
+fn is_rule_seed(scenario: &Scenario, seed: u64) -> bool {
+    // This factor spreads the seeds evenly, and leaves the deep seeds among the first 16 as they are.
+    (world_seed(seed) * 11 + 60) % 100 < u64::from(scenario.workload.random_rules)
+}
+
+/// Returns the random stream of the generator of `apply`, if the scenario has it.
+pub fn rules_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
+    scenario.workload.rules.then(|| faults::variant_stream(seed, *b"rules---"))
 }
 
 /// Returns the nodes' signing secret for tasks that have none of their own. One seed in three has one.
@@ -126,12 +141,14 @@ pub fn auth_workload_rng(scenario: &Scenario, namespace: &str, seed: u64) -> Opt
     (scenario.workload.auth || is_selected).then_some(rng)
 }
 
-/// Returns the random stream of the worker workload, if that runs: when the scenario requests it, and for most seeds
-/// with a dedicated client namespace.
+/// Returns the random stream of the worker workload, if that runs: when the scenario requests it, for most seeds
+/// with a dedicated client namespace, and for some rule seeds.
 pub fn worker_workload_rng(scenario: &Scenario, namespace: &str, seed: u64) -> Option<SmallRng> {
     let mut rng = faults::world_stream(seed, *b"workshop");
-    let is_selected =
-        rng.random_bool(0.75) && namespace != DEFAULT_NAMESPACE && scenario.time_scale == TimeScale::Normal;
+    let is_selected = match scenario.workload.rules {
+        true => rng.random_bool(0.35),
+        false => rng.random_bool(0.75) && namespace != DEFAULT_NAMESPACE && scenario.time_scale == TimeScale::Normal,
+    };
     (scenario.workload.workers || is_selected).then_some(rng)
 }
 
@@ -227,7 +244,7 @@ pub fn plan(scenario: &Scenario, start: Timestamp, seed: u64) -> Plan {
 /// have almost none and others most. Each bound has its own stream, so adding a bound changes no other.
 fn bounds(scenario: &Scenario, seed: u64) -> Bounds {
     let mut bounds = Bounds::new();
-    if scenario.swarm.is_some() && scenario.time_scale == TimeScale::Normal {
+    if (scenario.swarm.is_some() || scenario.workload.rules) && scenario.time_scale == TimeScale::Normal {
         let share = faults::world_stream(seed, *b"bounds--").random_range(0.05..0.65);
         for bound in Bound::ALL {
             let name = bound.name();

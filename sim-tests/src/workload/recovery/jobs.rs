@@ -76,6 +76,7 @@ impl Driver {
             }
             1 => {
                 if job.task == TEXT {
+                    drop(self.books.close(job.order, id));
                     self.record(OrderEvent::Excused { order: job.order, pieces: job.pieces() });
                 }
                 self.force(id, &RetryRequest::default()).await

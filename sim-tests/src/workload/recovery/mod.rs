@@ -88,7 +88,8 @@ impl Driver {
         self.set_up(namespace, &tasks, clients).await?;
         let mut shop = None;
         if kind == Kind::Functions {
-            let client = Client::builder(addresses).namespace(namespace).token(MASTER_KEY)?.build()?;
+            let remote = || Client::builder(addresses).namespace(namespace).token(MASTER_KEY)?.build();
+            let client = super::in_process::client(namespace).map_or_else(remote, Ok)?;
             let Self { rng, recorder, books, stop, .. } = self.fork();
             let worker = shop::worker(client, world, rng, recorder, books, stop)?;
             shop = Some(worker.handle());

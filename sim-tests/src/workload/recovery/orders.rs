@@ -77,6 +77,7 @@ impl Driver {
     ) -> Result<Option<RunId>, Error> {
         let newest = chain[chain.len() - 1];
         if request.force {
+            drop(self.books.close(order.number, newest));
             // Work that has an undo is undone before it is repeated.
             self.record(OrderEvent::Excused { order: order.number, pieces: order.repeated_by_force() });
             return self.force(newest, request).await;

@@ -6,6 +6,7 @@ use campanile_model::{RunId, StepState};
 
 use super::is_refusal;
 use crate::history::{Event, OrderEvent};
+use crate::workload::in_process;
 use crate::workload::nodes::Nodes;
 use crate::workload::recorder::Recorder;
 
@@ -15,7 +16,8 @@ pub struct Plan(Vec<PlannedStep>);
 
 impl Plan {
     pub async fn read(nodes: &mut Nodes, run: RunId, request: &RetryRequest) -> Result<Self, Error> {
-        if request.from == Some(RetryFrom::Undo) {
+        // A plan predicts details, so it is compared only in rule seeds, which have no faults.
+        if request.from == Some(RetryFrom::Undo) || in_process::replica().is_none() {
             return Ok(Self::default());
         }
         match nodes.call_with_retry(|client| async move { client.plan_retry(run, request).await }).await {

@@ -63,7 +63,6 @@ pub(super) async fn step(
         }
         4 => {
             let (Some(run), priority) = (last_run, if rng.random_bool(0.5) { 2 } else { -2 }) else { return };
-            recorder.record(Event::Work(WorkEvent::Prioritized { run }));
             // The run may already have finished.
             let _ = nodes.call_once(|client| async move { client.prioritize_run(run, priority).await }).await;
             Vec::new()
@@ -74,7 +73,6 @@ pub(super) async fn step(
         }
         6 => {
             let Some(run) = last_run else { return };
-            recorder.record(Event::Work(WorkEvent::RetryNowRequested { run }));
             // This usually fails, because few runs are waiting for a retry at this moment.
             let _ = nodes.call_once(|client| async move { client.retry_run_now(run).await }).await;
             Vec::new()

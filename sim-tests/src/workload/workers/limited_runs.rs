@@ -1,19 +1,18 @@
 //! Tasks with shared limits, successors and callbacks, and tasks that nodes execute: commands, handlers, webhooks and
 //! fan-outs.
 //!
-//! Three tasks share one concurrency limit of 1, which [`super::limit_changes`] raises to 2 at times. Two others share
-//! a rate limit: one deduplicates triggers with the same payload, and the other replaces its previous run unless that
-//! has started.
+//! Three tasks share one concurrency limit of 1. Two others share a rate limit: one deduplicates triggers with the same
+//! payload, and the other replaces its previous run unless that has started.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use campanile_client::{Client, Condition, Error, NamedTask, SubmitOptions, TaskQuery};
-use campanile_model::api::{DeadRequest, DeadRun, JobRequest, Page, RunView, TaskView};
+use campanile_model::api::{JobRequest, Page, RunView, TaskView};
 use campanile_model::{
     Broadcast, CatchUp, Dedup, DedupMode, ExecTarget, HTTP_QUEUE, HandlerTarget, HttpMethod, HttpTarget, Json, Labels,
-    Millis, NodeId, QueueTarget, RateLimit, Ratio, Retry, RunId, RunState, Schedule, Target, TaskId, TaskSpec, limits,
+    Millis, NodeId, QueueTarget, RateLimit, Ratio, Retry, RunId, Schedule, Target, TaskId, TaskSpec,
 };
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -88,8 +87,6 @@ const WEST: &str = "west";
 pub const EAST: &str = "east";
 /// The file in which a command reports that another process is executing the same run.
 pub const COLLISIONS_FILE: &str = "complaints";
-/// How many dead letters are replayed at the end.
-const REPLAYED_DEAD_LETTERS: u32 = 3;
 /// The prefix of the error of an attempt that no node could execute.
 const UNRUNNABLE_ERROR: &str = "no node can run it";
 
@@ -151,9 +148,6 @@ pub(super) fn tasks(locks: Option<&Path>) -> Vec<(&'static str, TaskSpec)> {
         ..queue_task(Vec::new(), SHARED_RATE_QUEUE, None)
     };
     let mut tasks = Vec::from(shared_limit_tasks(1));
-    tasks.extend(super::limit_changes::dedup_tasks());
-    tasks.push(super::limit_changes::started_replace_task());
-    tasks.extend(super::queue_probes::tasks());
     tasks.extend([
         (PAYLOAD_DEDUP_TASK, rate_limited("letter-{{ payload }}", DedupMode::Extend)),
         (REPLACEABLE_TASK, rate_limited("draft", DedupMode::Replace)),
@@ -196,9 +190,6 @@ pub(super) async fn set_up(nodes: &mut Nodes, locks: Option<&Path>, recorder: &R
             queue: SHARED_LIMIT_QUEUE.to_owned(),
             concurrency: MAX_SHARED_LIMIT,
         }));
-        for queue in KEY_LIMITED_QUEUES {
-            recorder.record(Event::Work(WorkEvent::KeyLimitedQueue { queue: queue.to_owned() }));
-        }
     }
     if all_created && cfg!(madsim) {
         // Make a broadcast the first thing that any node executes here. Then trigger the longest command, and those
@@ -275,14 +266,6 @@ fn labeled_task() -> TaskSpec {
     TaskSpec { target, on_success: Some(SUCCESSOR_TASK.to_owned()), ..queue_task(Vec::new(), CONCURRENCY_QUEUE, None) }
 }
 
-/// Returns whether a run of this task that ends in this state must have a successor.
-pub(super) fn expects_successor(task: &str, state: RunState) -> bool {
-    let has_failed = matches!(state, RunState::Failed | RunState::TimedOut | RunState::Missed);
-    task == ON_END_TASK
-        || (task == START_BY_TASK && has_failed)
-        || (task == LABELED_TASK && state == RunState::Succeeded)
-}
-
 /// Triggers a random selection of this module's tasks, and cancels some of the runs.
 pub(super) async fn trigger_batch(
     nodes: &mut Nodes,
@@ -315,10 +298,8 @@ pub(super) async fn trigger_batch(
     for _ in 0..rng.random_range(0..4) {
         let number = rng.random_range(0..1_000_000_000_u64);
         for _ in 0..2 {
-            let sent_at = recorder.now();
             let payload = Some(Json::from_value(&number.into()));
-            let Some(run) = trigger(nodes, window, PAYLOAD_DEDUP_TASK, payload, rng, recorder).await else { break };
-            recorder.record(Event::Work(WorkEvent::PayloadDedupTrigger { run, number, sent_at }));
+            trigger(nodes, window, PAYLOAD_DEDUP_TASK, payload, rng, recorder).await;
         }
     }
     if rng.random_bool(0.4) {
@@ -326,12 +307,6 @@ pub(super) async fn trigger_batch(
         last_replaceable.iter().for_each(|run| recorder.record(Event::Work(WorkEvent::CancelRequested { run: *run })));
         *last_replaceable = trigger(nodes, window, REPLACEABLE_TASK, None, rng, recorder).await.or(*last_replaceable);
     }
-}
-
-/// Returns an event with the node of each attempt, if this is a run of `ZONE_TASK`.
-pub(super) fn zone_attempts(view: &RunView) -> impl Iterator<Item = WorkEvent> {
-    let attempts = view.attempts.iter().filter(move |_| view.task.as_deref() == Some(ZONE_TASK));
-    attempts.map(move |attempt| WorkEvent::ZoneAttempt { run: view.id, node: attempt.node })
 }
 
 /// Sometimes creates a one-shot task whose webhook goes to an address that never responds. The run fails permanently,
@@ -416,27 +391,6 @@ pub(super) async fn record_commands(nodes: &mut Nodes, recorder: &Recorder) -> R
     Ok(())
 }
 
-/// Replays some dead letters, and then the same ones again, as a client would after a lost response.
-pub(super) async fn replay_dead_letters_twice(nodes: &mut Nodes, recorder: &Recorder) {
-    let request = DeadRequest { max: REPLAYED_DEAD_LETTERS, ..DeadRequest::default() };
-    let replayed = nodes.call_once(|client| async move { client.replay_dead(HTTP_QUEUE, &request).await }).await;
-    let replayed = replayed.map(|response| response.runs).unwrap_or_default();
-    let same =
-        DeadRequest { runs: Some(replayed.iter().map(|dead_run| dead_run.run).collect()), ..DeadRequest::default() };
-    let again = nodes.call_once(|client| async move { client.replay_dead(HTTP_QUEUE, &same).await }).await;
-    let again = again.map(|response| response.runs).unwrap_or_default();
-    for DeadRun { run: dead_run, replayed_as, .. } in replayed {
-        let second = again.iter().find(|again| again.run == dead_run).and_then(|again| again.replayed_as);
-        if let Some((run, returned)) = replayed_as.zip(second) {
-            recorder.record(Event::Work(WorkEvent::RepeatedRequest {
-                run,
-                returned,
-                lasts_ms: limits::DEAD_KEPT_MAX.0,
-            }));
-        }
-    }
-}
-
 async fn list_tasks(nodes: &mut Nodes, query: &TaskQuery) -> Result<Page<TaskView>, Error> {
     let list = |client: Client| {
         let query = query.clone();
@@ -493,15 +447,8 @@ pub(super) async fn record_fan_out(nodes: &mut Nodes, parent: &RunView, recorder
             // Later runs are manual retries, which do not count toward the parent.
             let first = runs.iter().map(|run| run.id).min();
             for run in &runs {
-                let (expects_successor, caused_by) = (false, None);
                 recorder.record(Event::Work(if parent.task.as_deref() == Some(WORKER_BROADCAST_TASK) {
-                    WorkEvent::FinalRun {
-                        run: run.id,
-                        state: run.state,
-                        expects_successor,
-                        caused_by,
-                        ended: run.finished_at,
-                    }
+                    WorkEvent::FinalRun { run: run.id, state: run.state, ended: run.finished_at }
                 } else {
                     external_run_event(run)
                 }));

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use campanile_client::{Error, ErrorKind};
 use campanile_model::api::{
-    BeatRequest, BeatRun, ClaimRequest, ClaimedAttempt, CompleteRequest, EndedRun, Held, Holding, RetryAsked,
-    RunReport, WorkResult,
+    BeatRequest, BeatRun, ClaimRequest, ClaimedAttempt, CompleteRequest, Held, Holding, RetryAsked, RunReport,
+    WorkResult,
 };
 use campanile_model::{Json, LEASE_CLOCK_MARGIN, Millis, Ratio, RunId, limits};
 use rand::rngs::SmallRng;
@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
 use super::limited_runs::worker_labels;
-use super::shared_limits::{SHARED_LIMIT_QUEUE, SHARED_RATE_QUEUE, SUCCESSOR_TASK};
+use super::shared_limits::{SHARED_LIMIT_QUEUE, SHARED_RATE_QUEUE};
 use super::{
     ActiveWindow, BULK_TASK, CONCURRENCY_QUEUE, EMPTY_QUEUE, GRACE, Nodes, RATE_QUEUE, RETRY_DELAY, SINGLE_TASK, cancel,
 };
@@ -94,9 +94,6 @@ pub(super) fn create_workers(
         nodes.rotate();
         let name = format!("{behavior:?}").to_lowercase();
         let has_required_label = behavior == Diligent || rng.random_bool(0.5);
-        if has_required_label {
-            recorder.record(Event::Work(WorkEvent::HasRequiredLabel { worker: name.clone() }));
-        }
         workers.push(Worker {
             name,
             behavior,
@@ -239,7 +236,7 @@ impl Worker {
         };
         let sent_at = self.recorder.now();
         let response = self.nodes.call_once(|client| async move { client.claim(&request).await }).await;
-        let response = response.inspect_err(|error| self.record_rejection(error)).ok()?;
+        let response = response.ok()?;
         self.is_confirmed = response.runs.iter().all(|run| run.confirmed);
         let lasts = |run: &ClaimedAttempt| {
             if run.confirmed { run.expires_in } else { run.expires_in.min(response.beat_within) }
@@ -261,14 +258,6 @@ impl Worker {
                 part_of: run.part.map(|part| part.of),
                 checkpoint: run.checkpoint.as_ref().map(parse_number),
             }));
-            if run.task == SUCCESSOR_TASK {
-                let payload =
-                    run.payload.as_ref().and_then(|payload| serde_json::from_str::<EndedRun>(payload.as_str()).ok());
-                self.record(WorkEvent::SuccessorClaimed {
-                    run: run.run,
-                    outcome: payload.map(|ended| (ended.run, ended.state)),
-                });
-            }
         }
         Some(response.runs.iter().map(|run| Held { run: run.run, token: run.token }).collect())
     }
@@ -310,21 +299,13 @@ impl Worker {
                     {
                         *ends = lease_expiry(expires_in);
                     }
-                    for run in response.runs.iter().filter(|run| run.state == Holding::Cancel) {
-                        if let Some(Millis(lasts_ms)) = run.expires_in {
-                            self.record(WorkEvent::CancelNotified { run: run.run, lasts_ms });
-                        }
-                    }
                     let outcomes = response.runs.iter().map(|run| match (run.state, run.expires_in) {
                         (Holding::Ok, Some(expires_in)) => HeartbeatOutcome::Renewed { lasts_ms: expires_in.0 },
                         _ => HeartbeatOutcome::Over,
                     });
                     outcomes.collect()
                 }
-                Err(error) if is_without_effect(&error) => {
-                    self.record_rejection(&error);
-                    return runs;
-                }
+                Err(error) if is_without_effect(&error) => return runs,
                 Err(_) => vec![HeartbeatOutcome::Unknown; runs.len()],
             };
         for (Held { run, token }, outcome) in runs.iter().copied().zip(&outcomes) {
@@ -360,7 +341,6 @@ impl Worker {
             retry,
             ..RunReport::new(held.run, held.token, result)
         };
-        let first_sent_at = self.recorder.now();
         for _ in 0..COMPLETION_TRIES {
             let request = CompleteRequest { worker: self.name.clone(), runs: runs.iter().map(item).collect() };
             let sent_at = self.recorder.now();
@@ -380,22 +360,12 @@ impl Worker {
                 Err(_) => vec![CompletionOutcome::Unknown; runs.len()],
             };
             for (Held { run, token }, outcome) in runs.iter().copied().zip(outcomes) {
-                if let (Some(RetryAsked::After(Millis(wait_ms))), CompletionOutcome::Accepted) = (retry, &outcome) {
-                    self.record(WorkEvent::RetryDeferred { run, token, sent_at: first_sent_at, wait_ms });
-                }
-                self.record(WorkEvent::Completed { run, token, sent_at, result, outcome, output });
+                self.record(WorkEvent::Completed { run, token, sent_at, result, outcome });
             }
             if response.is_ok() {
                 return;
             }
             tokio::time::sleep(RETRY_DELAY).await;
-        }
-    }
-
-    /// Records the rejection of a whole request.
-    fn record_rejection(&self, error: &Error) {
-        if let Some(problem) = error.problem() {
-            self.record(WorkEvent::Refused { worker: self.name.clone(), code: problem.code.clone() });
         }
     }
 

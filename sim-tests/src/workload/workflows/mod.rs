@@ -129,14 +129,16 @@ impl Driver {
         self.finished_runs(name, script).await?;
         if let Some(request) = &script.retry {
             unless("run_not_found", self.read(run).await)?;
-            let plan = if self.is_deep {
-                unless("run_not_found", Plan::read(&mut self.nodes, run, request).await)?
-            } else {
-                None
-            };
+            let plan = unless("run_not_found", Plan::read(&mut self.nodes, run, request).await)?;
             let retry = |client: Client| async move { client.retry_run(run, request, None).await };
             // The request is invalid if nothing has failed.
-            let retried = unless("invalid_field", self.nodes.call_with_retry(retry).await);
+            let mut retried = self.nodes.call_with_retry(retry).await;
+            // After a forced cancel, the runs of its steps end later than the run.
+            while retried.as_ref().is_err_and(|error| error.code() == Some("run_live")) {
+                sleep(POLL_INTERVAL).await;
+                retried = self.nodes.call_with_retry(retry).await;
+            }
+            let retried = unless("invalid_field", retried);
             let retried = unless("already_retried", unless("run_not_found", unless("retry_refused", retried)))?;
             self.finished_runs(name, script).await?;
             if let Some((plan, retry)) = plan.zip(retried.flatten().flatten().flatten()) {

@@ -15,6 +15,7 @@ use campanile_store::{RowCounts, StoreResult, View};
 use super::{Incarnation, NodeExit, NodeSummary};
 use crate::history::{Event, Members, NodeEvent, RaftState, Rows, STOP_REQUESTED, TaskRows};
 use crate::workload::definitions::{self, FastForward};
+use crate::workload::in_process;
 use crate::workload::recorder::Recorder;
 use crate::world::livelock;
 
@@ -44,6 +45,9 @@ pub(super) async fn run_node(mut incarnation: Incarnation) {
             Err(error) => (error.to_string(), false),
             Ok(running) => {
                 incarnation.recorder.record(Event::Node { node, what: NodeEvent::Started });
+                if incarnation.config.listen.is_none() {
+                    in_process::serve(&running);
+                }
                 let poller = tokio::spawn(poll(
                     running.replica().clone(),
                     incarnation.recorder.clone(),
