@@ -182,7 +182,7 @@ fn check_compaction(step: &Step, task: &TaskState, entries: &[(Timestamp, Origin
     removed.len()
 }
 
-/// Checks that a removed run is neither among its task's last `runs` nor younger than `age`. The leader may have chosen
+/// Checks that a removed run leaves its task `runs` others, and is no younger than `age`. The leader may have chosen
 /// it under an earlier version, and the bound on a ledger's length comes before both.
 fn check_beyond_retention(step: &Step, task: &TaskState, key: &[u8]) {
     let rows = step.old_rows().rows::<LedgerRow>(LEDGER, &schema::task_key(task.id));
@@ -190,11 +190,12 @@ fn check_beyond_retention(step: &Step, task: &TaskState, key: &[u8]) {
     let max_entries = knob!(LedgerEntries, limits::LEDGER_LINES);
     let is_bounded = max_entries < limits::LEDGER_LINES;
     let Some(entry) = schema::parse_ledger_key(key).filter(|_| has_run && !is_bounded) else { return };
-    let later_runs = rows.iter().filter(|(other, row)| *other > key && row.run().is_some()).count();
+    let left = step.new_rows().rows::<LedgerRow>(LEDGER, &schema::task_key(task.id));
+    let other_runs = left.iter().filter(|(_, row)| row.run().is_some()).count();
     let mut versions = step.before.specs.range((task.id, 0)..=(task.id, u32::MAX)).map(|(_, spec)| spec.retention);
     let age = step.time.since(entry.scheduled_at);
-    step.require(versions.any(|kept| later_runs >= kept.runs as usize && age >= kept.age), || {
-        format!("the run of {entry:?} was removed after {age}, with {later_runs} later runs, from {task:?}")
+    step.require(versions.any(|kept| other_runs >= kept.runs as usize && age >= kept.age), || {
+        format!("the run of {entry:?} was removed after {age}, with {other_runs} other runs, from {task:?}")
     });
 }
 

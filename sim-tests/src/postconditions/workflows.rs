@@ -73,7 +73,10 @@ fn of_any_run(run: &Run, workflow: &WorkflowRun, pieces: &[Piece]) -> Conditions
 fn of_ended_run(view: &View, run: &Run, workflow: &WorkflowRun, pieces: &[Piece]) -> StoreResult<Conditions> {
     let has_succeeded = run.state == RunState::Succeeded;
     let mut conditions = vec![
-        ("the run ends with its outcome", workflow.outcome == Some(run.state)),
+        (
+            "the run ends with its outcome, unless it was ended from outside",
+            workflow.forced || workflow.outcome == Some(run.state),
+        ),
         (
             "a run has an error exactly if it has not succeeded",
             workflow.forced || workflow.error.is_empty() == has_succeeded,
