@@ -20,7 +20,7 @@ pub struct Violation {
     /// The promise that was broken. [`Verdict::explain`] fills in this field and the next.
     #[serde(default)]
     pub promise: String,
-    /// The faults that were active at `t`.
+    /// The faults that were active at `t`, or shortly before.
     #[serde(default)]
     pub faults: Vec<String>,
 }
@@ -66,17 +66,19 @@ impl Verdict {
         })
     }
 
-    /// Adds to each violation what a reader needs: its task's name, its promise and the active faults.
+    /// Adds to each violation what a reader needs: its task's name, its promise and the recent faults.
     pub fn explain(&mut self, history: &History) {
         if self.holds() {
             return;
         }
         self.name_tasks(history);
+        // A fire that a fault has held up is late just after that fault. In microseconds.
+        const AFTERMATH: u64 = 5_000_000;
         let faults = history.fault_periods();
         for violation in self.violations_mut() {
             violation.promise = promise(&violation.invariant).unwrap_or_default().to_owned();
-            let active = faults.iter().filter(|fault| (fault.from..=fault.to).contains(&violation.t));
-            violation.faults = active.map(ToString::to_string).collect();
+            let recent = faults.iter().filter(|fault| (fault.from..=fault.to + AFTERMATH).contains(&violation.t));
+            violation.faults = recent.map(ToString::to_string).collect();
         }
     }
 

@@ -124,6 +124,7 @@ pub fn check(facts: &Facts) -> Finding {
 /// Judges a step that has succeeded or was skipped. A line that gives a reason may depend on what has yet to run, and a
 /// late result may make work that was to be sent again.
 fn follows_plan(lines: &[PlannedStep], step: &StepView, kept_items: u32) -> bool {
+    const LOST: &str = "another step was first";
     let is_certain = |line: &PlannedStep, action: &str| line.action == action && line.why.is_empty();
     let may_keep = |line: &PlannedStep| matches!(line.action.as_str(), "keep" | "resend");
     let items = |line: &PlannedStep| line.items.unwrap_or(0);
@@ -131,8 +132,8 @@ fn follows_plan(lines: &[PlannedStep], step: &StepView, kept_items: u32) -> bool
     let is_child = step.run.is_some() && step.work_id.is_none();
     match lines {
         [] => false,
-        // Of two needs of `join: first` whose results are kept, one wins.
-        _ if step.why.as_deref() == Some("another step was first") => true,
+        // No plan knows which need of `join: first` wins.
+        _ if step.why.as_deref() == Some(LOST) || lines.iter().any(|line| line.why == LOST) => true,
         _ if step.state == StepState::Skipped => !lines.iter().any(|line| is_certain(line, "keep")),
         [line] if line.items.is_none() && step.kept => may_keep(line) || is_child,
         [line] if line.items.is_none() => !is_certain(line, "keep") && line.action != "skip",

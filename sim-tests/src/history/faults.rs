@@ -24,7 +24,8 @@ impl fmt::Display for FaultPeriod<'_> {
             1 => format!(" on node {}", nodes[0]),
             _ => format!(" on nodes {}", nodes.join(", ")),
         };
-        write!(out, "{}{place} since {:.3} s", self.planned.fault.name(), self.from as f64 / 1e6)
+        let seconds = |t: u64| t as f64 / 1e6;
+        write!(out, "{}{place} from {:.3} to {:.3} s", self.planned.fault.name(), seconds(self.from), seconds(self.to))
     }
 }
 

@@ -302,10 +302,9 @@ fn check_dead_letters(step: &Step) {
     let is_evicted_or_expired = |run: Run| may_evict(namespace(&run)) || new_rows.has_lost_journal(&run);
     // The retry of a fan-out resolves the earlier parts as it creates its own.
     let is_part_of_retried = |run: RunId| {
-        let parent = old_rows.ended_run(run).and_then(|run| old_rows.ended_run(run.part()?.of));
-        let is_retry = |run: &Run| run.retry_of.is_some() && parent.as_ref().is_some_and(|it| it.task == run.task);
-        parent.as_ref().is_some_and(|it| it.details.retried_as.is_some())
-            && step.written.runs.values().flatten().any(is_retry)
+        let is_retried_fan_out = |run: &Run| run.retry_of.is_some() && run.shards().is_some();
+        old_rows.ended_run(run).is_some_and(|run| run.part().is_some())
+            && step.written.runs.values().flatten().any(is_retried_fan_out)
     };
     let had_cause = |run: RunId| {
         resolved.contains(&run) || is_part_of_retried(run) || new_rows.ended_run(run).is_none_or(is_evicted_or_expired)

@@ -323,7 +323,7 @@ for (const v of data.violations.slice(0, 200)) {
   when.textContent = seconds(v.t) + '  ';
   name.textContent = v.invariant + '  ';
   const context = document.createElement('small');
-  context.textContent = `${v.promise} Active faults: ${v.faults.join('; ') || 'none'}.`;
+  context.textContent = `${v.promise} Recent faults: ${v.faults.join('; ') || 'none'}.`;
   line.append(when, name, v.what, context);
   line.onclick = () => look(v.t - 1.5e6, v.t + 1.5e6);
   el('violations').append(line);

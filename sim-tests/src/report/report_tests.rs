@@ -81,9 +81,9 @@ fn text_begins_with_the_violations_and_ends_with_the_replay_command() {
         [
             "VIOLATED    unique_fire, 2 times. An occurrence becomes one run at most, and no attempt is sent twice.",
             "at 1.500 s: fired twice",
-            "active faults: leader_in_minority on node 1 since 1.000 s",
+            "recent faults: leader_in_minority on node 1 from 1.000 to 1.800 s",
             "at 2.000 s: fired twice",
-            "active faults: none",
+            "recent faults: leader_in_minority on node 1 from 1.000 to 1.800 s",
         ]
     );
     for line in [

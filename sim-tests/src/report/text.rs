@@ -109,7 +109,7 @@ fn write_violations(summary: &Summary, out: &mut String) -> std::fmt::Result {
         for violation in alike.iter().take(MAX_SHOWN) {
             let faults = if violation.faults.is_empty() { "none".to_owned() } else { violation.faults.join("; ") };
             writeln!(out, "              at {:.3} s: {}", violation.t as f64 / 1e6, violation.what)?;
-            writeln!(out, "                active faults: {faults}")?;
+            writeln!(out, "                recent faults: {faults}")?;
         }
         if alike.len() > MAX_SHOWN {
             writeln!(out, "              and {} more", alike.len() - MAX_SHOWN)?;

@@ -269,7 +269,7 @@ fn operations(history: &History, end: u64) -> Vec<Operation> {
                     operation.to = timed.t;
                     match outcome {
                         Outcome::Refused { status, code } => {
-                            operation.outcome = if *status >= 500 { "unavailable" } else { "refused" };
+                            operation.outcome = if (400..500).contains(status) { "refused" } else { "unavailable" };
                             operation.what += &format!(" → {status} {code}");
                         }
                         Outcome::Unknown { reason } => operation.what += &format!(" → unknown: {reason}"),

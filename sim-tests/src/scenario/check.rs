@@ -1,6 +1,8 @@
 //! Validates a parsed scenario: faults and nodes must exist, numbers must be in range, and expectations must be
 //! achievable.
 
+use std::collections::BTreeMap;
+
 use campanile_model::{Code, Millis, NodeId, Target, TaskSpec};
 use campanile_seam::sim::{Bound, Mark};
 use campanile_server::check_definition;
@@ -333,10 +335,20 @@ fn check_side(scenario: &Scenario, field: &'static str, side: &[NodeSelector]) -
     Ok(())
 }
 
-/// Checks that a majority survives the `lose_node` faults. Otherwise the cluster could never converge after the faults
+/// Checks that a majority survives the `lose_node` and `wipe_disk` faults. Otherwise the cluster could never converge after the faults
 /// end.
 fn check_lost_nodes(scenario: &Scenario) -> Result {
     let max_lost = (scenario.nodes.max(1) as usize - 1) / 2;
+    let wipes = scenario.faults.iter().enumerate().filter(|(_, planned)| planned.fault.name() == "wipe_disk");
+    let mut wiped_at: BTreeMap<Millis, usize> = BTreeMap::new();
+    for (i, planned) in wipes {
+        let together = wiped_at.entry(planned.at).or_default();
+        *together += 1;
+        if *together > max_lost.max(1) {
+            let message = format!("wipe_disk: {together} of {} disks at once leave no majority", scenario.nodes);
+            return Err(ValidationError::new(["faults", &i.to_string(), "fault"], message));
+        }
+    }
     let mut losses = scenario.faults.iter().enumerate().filter(|(_, planned)| planned.fault.name() == "lose_node");
     match losses.nth(max_lost) {
         None => Ok(()),

@@ -74,6 +74,7 @@ fn errors_give_their_position_and_cause() {
         (fault("at = \"1s\"\nfault = \"rolling_upgrade\"\nevery = \"0s\""), "7:1", "must not be 0"),
         (fault("at = \"1s\"\nfault = \"receiver_flaky\"\nper_mille = 0"), "7:1", "1 to 1000"),
         (fault("at = \"1s\"\nfor = \"9s\"\nfault = \"lose_node\"\nnode = 1"), "6:1", "never comes back"),
+        (fault("at = \"1s\"\nfault = \"wipe_disk\"\nzone = \"east\""), "6:1", "leave no majority"),
         (fault("at = \"1s\"\nfault = \"lose_node\"\nnode = 4"), "7:1", "there is no node 4"),
         (
             fault(

@@ -154,6 +154,16 @@ fn lateness_bound(scenario: &Scenario) -> Millis {
     }
 }
 
+/// Returns how far the listed jumps of clocks can have put the log's time ahead. Nothing new fires until it is reached.
+fn time_ahead(scenario: &Scenario) -> Millis {
+    const MAX_WAIT: Millis = Millis::from_secs(600);
+    let jumps = scenario.faults.iter().filter_map(|planned| match planned.fault {
+        Fault::ClockJump { by_ms, .. } => u64::try_from(by_ms).ok(),
+        _ => None,
+    });
+    Millis(jumps.max().unwrap_or(0)).min(MAX_WAIT)
+}
+
 /// The address of the machine that reads the final state.
 const READER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 6, 1));
 /// The number of attempts to read the final state, and the delay between them. The leader may change during a read.
@@ -300,7 +310,9 @@ impl Simulation {
         // There is a leader, but a clock that was just corrected needs time to be trusted again.
         if has_final_phase {
             let settle_time = if generate::has_host_backlog(&plan.bounds) { LONG_SETTLE_TIME } else { SETTLE_TIME };
-            nemesis.wait(settle_time + scenario.world.commits(20).to_std()).await;
+            let longer_by =
+                [scenario.world.commits(20), scenario.settings.extra_recovery_time(), time_ahead(&scenario)];
+            nemesis.wait(settle_time + longer_by.into_iter().map(Millis::to_std).sum::<Duration>()).await;
         }
         let final_phase = has_final_phase.then(|| {
             recorder.record(Event::FinalPhase);

@@ -5,6 +5,8 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from support.simulator import SIMULATOR, TICK, scenario, sim
 
 RULES = Path(__file__).parents[2] / "scenarios/rules.toml"
@@ -57,3 +59,22 @@ def test_logs_have_the_simulated_time_and_the_node():
 def test_rule_seeds_write_every_command():
     result = json.loads(sim("sweep", RULES, "--seeds", 4, "--json"))
     assert [command for command, count in result["commands"].items() if count == 0] == ["By"]
+
+
+@pytest.mark.parametrize(
+    ("more", "fault"),
+    [
+        ('settings = { election_min = "3s", election_max = "6s" }', 'fault = "pause", node = "leader"'),
+        ("", 'for = "5s", fault = "clock_jump", zone = "east", by_ms = 30000'),
+    ],
+)
+def test_the_final_phase_waits_until_a_fault_has_worn_off(more, fault):
+    faults = f'{{ at = "10s", {fault} }}'
+    assert sweep(scenario(TICK, faults=faults, expect="", more=f"final_phase = true\n{more}", span="20s"))["held"]
+
+
+def test_a_removal_of_the_last_node_never_takes_place():
+    removals = '{ at = "2s", fault = "remove_node", node = "follower", repeat = { every = "4s", times = 2 } }'
+    last = '{ at = "12s", fault = "remove_node", node = "leader" }'
+    verdict = sim("run", scenario(TICK, faults=f"{removals}, {last}", expect="", span="15s"))
+    assert "remove_node at 12s never took place" in verdict

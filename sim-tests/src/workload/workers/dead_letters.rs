@@ -12,6 +12,7 @@ use rand::rngs::SmallRng;
 use super::limited_runs::EXEC_TASK;
 use super::{BULK_TASK, CONCURRENCY_QUEUE, Nodes, RATE_QUEUE};
 use crate::history::{Event, WorkEvent};
+use crate::workload::in_process;
 use crate::workload::recorder::Recorder;
 
 /// The caller's name when authentication is off.
@@ -93,7 +94,8 @@ pub(super) async fn resume_worker(nodes: &mut Nodes, worker: &str) {
 async fn release_foreign_runs(nodes: &mut Nodes) {
     let identity = nodes.call_once(|client| async move { client.whoami().await }).await;
     let is_authenticated = identity.is_ok_and(|identity| identity.name != ANONYMOUS);
-    if !is_authenticated {
+    // In a rule seed, every caller is the node itself.
+    if !is_authenticated || in_process::replica().is_some() {
         return;
     }
     for task in [BULK_TASK, EXEC_TASK] {

@@ -176,8 +176,13 @@ impl Nemesis {
                 active.down.push(node);
             }
             Fault::WipeDisk { node } | Fault::RemoveNode { node } => {
+                let is_replaced = planned.fault.name() == "wipe_disk";
+                // The last member cannot be removed.
+                if !is_replaced && self.cluster.members().len() == 1 {
+                    return Err(NO_TARGET);
+                }
                 let node = select(self, *node)?;
-                self.replace(node, planned.fault.name() == "wipe_disk");
+                self.replace(node, is_replaced);
             }
             Fault::RevertDisk { node } => {
                 let node = select(self, *node)?;
