@@ -71,6 +71,8 @@ pub struct Nemesis {
     sequence: u64,
     /// Nodes that are never restarted.
     lost: BTreeSet<NodeId>,
+    /// The nodes whose removal has been requested.
+    removed: BTreeSet<NodeId>,
     /// Nodes whose disks have gone back to a copy.
     reverted: BTreeSet<NodeId>,
     /// The blocked links, as last recorded.
@@ -105,6 +107,7 @@ impl Nemesis {
             pending,
             sequence,
             lost,
+            removed: BTreeSet::new(),
             reverted: BTreeSet::new(),
             blocked_links,
             omitted,
@@ -218,7 +221,13 @@ impl Nemesis {
     }
 
     fn resolve(&self, selector: NodeSelector) -> Option<NodeId> {
-        self.candidates().one(selector, &mut seam::rng())
+        let mut candidates = self.candidates();
+        // A removed node goes on running, but has no role.
+        if selector.id().is_none() {
+            let members = self.cluster.members();
+            candidates.running.retain(|node| !self.removed.contains(node) || members.contains(node));
+        }
+        candidates.one(selector, &mut seam::rng())
     }
 
     fn begin(&mut self, id: usize) {
@@ -376,6 +385,7 @@ impl Nemesis {
 
     /// Removes a node from the cluster. If its disk was wiped, adds a new node first.
     fn replace(&mut self, node: NodeId, wiped: bool) {
+        self.removed.insert(node);
         let replacement = wiped.then(|| self.cluster.next_id());
         if wiped {
             self.cluster.discard(node);

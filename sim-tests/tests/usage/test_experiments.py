@@ -37,7 +37,9 @@ def test_faults_name_roles_and_zones():
     events = [json.loads(line) for line in Path("history.jsonl").read_text().splitlines()]
     begun = {event["planned"]["fault"]: event for event in events if "planned" in event}
     assert begun["kill"]["nodes"] == [3]
-    assert len(set(begun["one_way"]["nodes"])) == 2
+    [[follower, leader]] = next(event["silent"] for event in events if event.get("silent"))
+    assert follower != leader
+    assert {"node": leader, "leads": True}.items() <= next(event for event in events if event.get("leads")).items()
 
 
 def test_a_failed_verdict_begins_with_the_broken_promise():
@@ -53,7 +55,7 @@ def test_a_failed_verdict_begins_with_the_broken_promise():
 def test_logs_have_the_simulated_time_and_the_node():
     command = [SIMULATOR, "run", scenario(TICK), "--logs"]
     logs = subprocess.run(command, capture_output=True, text=True, check=True).stderr
-    assert re.search(r"^ *1\d\.\d+ s +node [123] .*leader", logs, re.MULTILINE)
+    assert re.search(r"^ *1\d\.\d+ s +node-[123] .*scheduler started term=2", logs, re.MULTILINE)
 
 
 def test_rule_seeds_write_every_command():
