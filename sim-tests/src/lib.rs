@@ -13,6 +13,7 @@ pub mod job;
 pub mod oracle;
 pub mod plan;
 pub mod postconditions;
+mod promises;
 #[cfg(not(madsim))]
 pub mod real;
 pub mod regressions;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use campanile_model::{RunId, TaskId};
 use serde::{Deserialize, Serialize};
 
-use crate::checks::promise;
 use crate::history::{Event, History};
+use crate::promises::promise;
 
 /// A broken invariant or expectation, with the evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

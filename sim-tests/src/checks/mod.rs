@@ -75,7 +75,6 @@ mod operators;
 mod outside;
 mod postconditions;
 mod programs_found;
-mod promises;
 mod raft_order;
 mod raised_limits;
 mod recovery;
@@ -103,7 +102,6 @@ pub use index::Facts;
 pub use leases::Leases;
 pub use minimum_work::NAME as MINIMUM_WORK;
 pub use outside::{Account, OwnRun, OwnTask};
-pub use promises::promise;
 #[cfg(test)]
 use support::fixtures;
 
@@ -276,7 +274,7 @@ mod tests {
         let of_facts = ALL.iter().map(|(name, _)| *name);
         let others = ORACLES.iter().map(|(name, _)| *name).chain(OUTSIDE.iter().map(|(name, _)| *name));
         for name in of_facts.chain(others).chain(crate::expectations::NAMES).chain([MINIMUM_WORK]) {
-            assert!(promise(name).is_some(), "{name}");
+            assert!(crate::promises::promise(name).is_some(), "{name}");
         }
     }
 

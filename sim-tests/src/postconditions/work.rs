@@ -288,12 +288,14 @@ fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, befor
                 ),
                 (None, false) if let Some(delay) = item.result.delay() => {
                     let until = step.time.saturating_add(delay);
-                    let until = run.ends_by().map_or(until, |deadline| until.min(deadline.saturating_add(Millis(1))));
+                    let until = run
+                        .ends_by()
+                        .map_or(until, |deadline| until.min(deadline.max(step.time).saturating_add(Millis(1))));
                     let is_armed = step.written.effects.contains(&Hint::RunTimerArmed(run.id, run.token, until));
                     let waits = run.state == RunState::Pending && !run.is_in_queue() && run.retry_at == Some(until);
                     (
                         "the run waits for its delay or its deadline, and the attempt does not count",
-                        ((waits && is_armed) || until < step.time) && run.attempt + 1 == before.attempt,
+                        waits && is_armed && run.attempt + 1 == before.attempt,
                     )
                 }
                 (None, false) => {

@@ -2,6 +2,7 @@
 
 mod html;
 mod node_lanes;
+mod offences;
 mod summary;
 pub mod tasks;
 mod text;

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::Summary;
 use super::node_lanes::{NodeLane, node_lanes};
+use super::offences::Offences;
 use super::work_lanes::{WorkLane, work_lanes};
 use crate::checks::Account;
 use crate::expectations::{fires, lateness_ms};
@@ -178,24 +179,6 @@ impl<'h> Timeline<'h> {
             }
         }
         timeline
-    }
-}
-
-/// The texts of the violations, by their times.
-pub struct Offences<'v>(BTreeMap<u64, Vec<&'v str>>);
-
-impl<'v> Offences<'v> {
-    fn new(violations: &[&'v Violation]) -> Self {
-        let mut by_time: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
-        for violation in violations {
-            by_time.entry(violation.t).or_default().push(&violation.what);
-        }
-        Self(by_time)
-    }
-
-    /// Returns whether a violation at time `t` names this run or occurrence.
-    pub fn name(&self, t: u64, id: impl ToString) -> bool {
-        self.0.get(&t).is_some_and(|texts| texts.iter().any(|text| text.contains(&id.to_string())))
     }
 }
 

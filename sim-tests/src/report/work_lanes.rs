@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use campanile_model::{RunId, RunState, StepState};
 use serde::Serialize;
 
-use super::timeline::Offences;
+use super::offences::Offences;
 use crate::checks::Account;
 use crate::history::{Owner, RunCause};
 use crate::scenario::jobs::step_label;
