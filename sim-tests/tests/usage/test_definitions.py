@@ -78,9 +78,8 @@ def test_repeats_are_counted_at_the_receiver_and_kept_with_the_history():
     slow = '{ at = "1s", for = "25s", fault = "receiver_slow", by = "3s" }'
     file = scenario({**TICK, "schedules": [{"every": "5s"}], "timeout": "1s"}, faults=slow, expect="no_repeats = true")
     sim("sweep", file, "--seeds", 1, "--keep", "kept", status=1)
-    assert re.search(
-        r'no_repeats: run r\d+ of task "tick" arrived \d times', sim("check", "kept/seed-1.jsonl", status=1)
-    )
+    verdict = sim("check", "kept/seed-1.jsonl", status=1)
+    assert re.search(r'VIOLATED +no_repeats.*\n +at [\d.]+ s: run r\d+ of task "tick" arrived \d times', verdict), verdict
 
 
 def test_arrival_has_a_bound_of_its_own():
