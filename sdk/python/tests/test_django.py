@@ -247,7 +247,6 @@ def test_a_results_times_come_from_the_node_and_a_late_success_is_signalled(proj
 def test_a_dropped_result_sends_no_signal_of_success(project):
     run = project.client.trigger("shop.tasks.overrun")["run"]
     assert project.ended(run)["state"] == "timed_out"
-    project.database.query("INSERT INTO shop_order (email) VALUES ('proceed') RETURNING id")
     # These two jobs need both slots.
     project.outputs("meet", 2)
     assert project.signals(run) == ["RUNNING"]

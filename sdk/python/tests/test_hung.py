@@ -1,10 +1,13 @@
-"""Handlers that keep running after their attempt has ended."""
+"""Handlers that keep running after their timeout, a cancel, or the end of their attempt."""
 
+import asyncio
+import math
 import threading
 
 from sdk_support import Case, wait
 from support.harness import DEADLINE_SECONDS, wait_for
 
+ONE_KEY = {"key": "one", "limit": 1}
 ONE_SHORT_ATTEMPT = {"timeout": "1s", "retry": {"max_attempts": 1}}
 
 HANGING_WORKER = """
@@ -78,7 +81,7 @@ class Hung(Case):
 
     def test_a_run_does_not_start_while_its_earlier_attempt_executes(self):
         url, requests = self.proxy()
-        worker, events, proceed = self.worker(url, concurrency=8), [], threading.Event()
+        worker, events, proceed = self.worker(url, concurrency=8, hung_after=0.2), [], threading.Event()
 
         @worker.default
         def handle(job):
@@ -89,7 +92,106 @@ class Hung(Case):
         self.start(worker)
         self.addCleanup(proceed.set)
         run = self.submit(timeout="2s")
-        wait_for("a completion", lambda: any(path.endswith("completions") for path, _ in requests))
+        wait_for("the release of the retry", lambda: "'result': 'release'" in str(requests))
         proceed.set()
         self.assertEqual([attempt["result"] for attempt in self.ended(run)["attempts"]], ["timed_out", "succeeded"])
         self.assertEqual(events, [("start", 1), ("end", 1), ("start", 2), ("end", 2)])
+
+    def test_a_hung_handlers_last_attempt_is_reported_dead_once(self):
+        worker = self.worker(hung_after=0.2)
+        worker.default(lambda job: wait(proceed))
+        self.start(worker)
+        proceed = self.gate()
+        with self.assertLogs("campanile") as logs:
+            run = self.ended(self.submit(**ONE_SHORT_ATTEMPT), "timed_out")
+            wait_for("the report", lambda: "failed for good" in str(logs.output))
+            proceed.set()
+            wait_for("the handler's end", lambda: "has ended now" in str(logs.output))
+        self.assertEqual(run["attempts"][0]["error"], "the attempt has reached its timeout of 1 s")
+        self.assertEqual([record.levelname for record in logs.records], ["ERROR", "ERROR", "WARNING"])
+
+
+class Stopping(Case):
+    """The first attempt is slow to stop, and a second worker has a free slot."""
+
+    def setUp(self):
+        super().setUp()
+        self.events = []
+        self.is_told = threading.Event()
+        self.proceed = threading.Event()
+
+    def plain(self, job):
+        self.events.append("start")
+        if not self.is_told.is_set():
+            job.wait_cancelled()
+            self.is_told.set()
+            wait(self.proceed)
+        self.events.append("end")
+
+    def plain_that_raises(self, job):
+        self.plain(job)
+        job.raise_if_cancelled()
+
+    async def coroutine(self, job):
+        self.events.append("start")
+        try:
+            if not self.is_told.is_set():
+                await asyncio.Event().wait()
+        finally:
+            self.is_told.set()
+            await asyncio.to_thread(wait, self.proceed)
+            self.events.append("end")
+
+    def serve(self, handler, lease=2, hung_after=math.inf):
+        url, self.requests = self.proxy()
+        for _ in range(2):
+            worker = self.worker(url, lease=lease, hung_after=hung_after)
+            worker.default(handler)
+            self.start(worker)
+        self.addCleanup(self.proceed.set)
+
+    def check_lease_is_kept(self, run):
+        """Lets the handler stop after more heartbeats than one lease has."""
+
+        def heartbeats():
+            return sum(path.endswith("heartbeats") for path, _ in self.requests)
+
+        wait(self.is_told)
+        target = heartbeats() + 5
+        wait_for("heartbeats", lambda: heartbeats() >= target)
+        self.assertEqual((self.client.get_run(run)["state"], self.events), ("running", ["start"]))
+        self.proceed.set()
+
+    def check_timeout(self, handler):
+        self.serve(handler)
+        run = self.submit(timeout=1)
+        self.check_lease_is_kept(run)
+        self.assertEqual([attempt["result"] for attempt in self.ended(run)["attempts"]], ["timed_out", "succeeded"])
+        self.assertEqual(self.events, ["start", "end"] * 2)
+
+    def test_a_retry_waits_for_the_thread_that_has_timed_out(self):
+        self.check_timeout(self.plain)
+
+    def test_a_retry_waits_for_the_coroutine_that_has_timed_out(self):
+        self.check_timeout(self.coroutine)
+
+    def test_a_keys_next_job_waits_for_the_handler_that_was_cancelled(self):
+        self.serve(self.plain_that_raises)
+        run = self.submit(concurrency=ONE_KEY)
+        wait_for("the handler", lambda: self.events)
+        following = self.client.trigger("job")["run"]
+        self.client.cancel_run(run)
+        self.check_lease_is_kept(run)
+        self.ended(run, "cancelled")
+        self.ended(following)
+        self.assertEqual(self.events, ["start", "end"] * 2)
+
+    def test_a_coroutine_is_interrupted_in_time_to_report_within_its_grace_period(self):
+        self.proceed.set()
+        self.serve(self.coroutine, lease=9)
+        run = self.submit()
+        wait_for("the handler", lambda: self.events)
+        self.client.cancel_run(run, grace=7)
+        self.ended(run, "cancelled")
+        self.assertEqual(self.events, ["start", "end"])
+        self.assertIn("CancelledError", str(self.requests))

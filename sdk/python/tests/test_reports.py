@@ -52,13 +52,14 @@ ONCE = {"max_attempts": 1}
 
 class Sentry(Case):
     def start_sink(self):
-        """Returns a DSN, and the list of the events that are sent to it."""
+        """Returns a DSN, and the list of the events that are sent to it, except those about hung handlers."""
         events = []
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self):
                 body = gzip.decompress(self.rfile.read(int(self.headers["content-length"])))
-                if event := Envelope.deserialize(body).get_event():
+                event = Envelope.deserialize(body).get_event()
+                if event and "is hung" not in event["logentry"]["message"]:
                     events.append(event)
                 self.send_response_only(200)
                 self.end_headers()
@@ -71,7 +72,7 @@ class Sentry(Case):
     def check(self, option, causes):
         (self.directory / "jobs.py").write_text(SENTRY_APP)
         sink, events = self.start_sink()
-        worker = self.spawn("-m", "campanile", "worker", "jobs:app", "--sync", "--hung-after=1h", option, SINK=sink)
+        worker = self.spawn("-m", "campanile", "worker", "jobs:app", "--sync", "--hung-after=1s", option, SINK=sink)
         wait_for("the tasks", lambda: len(self.client.list_tasks()["items"]) == len(CAUSES) + 1)
         self.ended(self.client.trigger("recovers")["run"])
         for task, cause in causes.items():

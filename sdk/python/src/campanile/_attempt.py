@@ -20,11 +20,11 @@ from ._times import seconds
 from .types import ClaimedRun
 
 MIN_HEARTBEAT_INTERVAL = 0.25
-"""Near an attempt's timeout each renewal grants a shorter lease, which must not speed up heartbeats without limit."""
+"""Near a lease's limit each renewal grants a shorter lease, which must not speed up heartbeats without limit."""
 INTERRUPT_DELAY = 2.0
-"""How long a cancelled async handler has to end by itself."""
+"""How long a cancelled async handler has to end by itself, and at the end of a grace period to clean up."""
 SHORTEST_LEASE = 1.0
-"""The cluster grants less only just before the attempt's timeout."""
+"""The cluster grants less only just before the lease's limit, such as the run's deadline."""
 
 Failure: TypeAlias = Literal["error", "refused", "unknown", "stopped"]
 """What a failure says about the work: its own code failed, it never began, it may have had its effect, or the SDK ended
@@ -62,11 +62,17 @@ class Completion(NamedTuple):
 
 
 class Attempt:
-    """Occupies one of the worker's slots until its completion has been sent, or its handler is hung."""
+    """Occupies one of the worker's slots until its completion has been sent, or dropped."""
 
     log: LogBuffer | None = None
     """Made for the first line."""
+    timeout = math.inf
+    """The task's, which the worker enforces. The lease outlasts it, so that no retry starts beside the handler."""
+    times_out_at = math.inf
+    has_overrun = False
+    """The handler still ran at `times_out_at`, so the attempt is reported as timed out whatever it returns."""
     has_timed_out = False
+    """It has overrun, or its lease has ended at its limit."""
     may_be_carried = True
     """False once its completion was refused. Each claim that carried it again would take another run for its slot."""
     failure: Failure = "refused"
@@ -152,18 +158,26 @@ class Attempt:
         # Timers fire late, and a handler needs time to stop.
         self.expires_at = sent_at + lease * 0.9
 
+    def start_timeout(self, timeout: float) -> None:
+        self.timeout = timeout
+        self.times_out_at = time.monotonic() + timeout
+
     def is_cancelled(self) -> bool:
         """Reads the clock itself, because a handler may be the first thread to run after a suspension."""
-        if not self.is_expired and time.monotonic() >= self.expires_at:
+        now = time.monotonic()
+        if now >= self.times_out_at and not self.has_overrun and self.ended_at == math.inf:
+            self.has_overrun = self.has_timed_out = True
+            self.cancel(timeout_reason(self.timeout), 0)
+        if not self.is_expired and now >= self.expires_at:
             self.is_expired = True
             self.cancel(self.cancel_reason or self._why_expired(), 0)
-        return self.is_expired or self.cancel_reason is not None
+        return self.is_expired or self.has_overrun or self.cancel_reason is not None
 
     def has_lease_ended(self) -> bool:
         return self.is_cancelled() and (self.is_lost or self.is_expired)
 
     def _why_expired(self) -> str:
-        """No lease reaches beyond the timeout, so the last one shows how long that is."""
+        """No lease reaches beyond the run's deadline, so the last one shows how long the attempt had."""
         lasted = self.expires_at + self.lease * 0.1 - self.started_at
         limit = seconds(self.run.get("times_out_in") or math.inf)
         if self.lease >= SHORTEST_LEASE and limit > lasted + 0.5:

@@ -3,7 +3,7 @@
 import traceback
 from pathlib import Path
 
-from ._attempt import Completion, Failure
+from ._attempt import Attempt, Completion, Failure, timeout_reason
 from ._job import PermanentError, Release, RetryLater, UnreadablePayload, encode_value
 from ._times import duration
 
@@ -54,6 +54,14 @@ def error_completion(error: BaseException, failure: Failure) -> Completion:
 
 def failure_completion(failure: Failure, message: str, retry: str) -> Completion:
     return Completion("fail").adding(failure=failure, error=shorten(message), retry=retry)
+
+
+def timeout_completion(attempt: Attempt, returned: Completion | None = None) -> Completion:
+    """Keeps the stack of what the handler has `returned`, which shows where the timeout has stopped it."""
+    completion = failure_completion("unknown", timeout_reason(attempt.timeout), "timed_out")
+    if returned and "stack" in returned.fields:
+        return completion._replace(fields=completion.fields | {"stack": returned.fields["stack"]})
+    return completion
 
 
 def replace_rejected(completion: Completion, reason: str | None) -> Completion | None:

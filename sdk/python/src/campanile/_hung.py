@@ -1,4 +1,4 @@
-"""Tracks hung handlers: those that keep running long after their worker has lost the run. Python cannot stop them."""
+"""Tracks hung handlers: those that keep running long after their timeout or their lease. Python cannot stop them."""
 
 import asyncio
 import math
@@ -29,7 +29,9 @@ class HungHandlers:
     def check(self, attempt: Attempt, draining_since: float) -> bool:
         """Returns true, once, when a running handler has become hung. Also names a handler that holds up a drain."""
         now = time.monotonic()
-        if now >= attempt.lost_at + self._hung_after:
+        if attempt in self.attempts:
+            return False
+        if now >= min(attempt.lost_at, attempt.times_out_at) + self._hung_after:
             self.attempts.add(attempt)
             message = "the handler of %s is hung: it still runs %g s after its attempt ended (%s). Its slot is freed%s"
             log.error(message, attempt, self._hung_after, attempt.cancel_reason, _where(attempt))

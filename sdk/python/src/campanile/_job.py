@@ -139,11 +139,14 @@ class Job:
     def cancelled(self) -> bool:
         """Whether the handler should stop.
 
-        It becomes true in four cases:
+        It becomes true in five cases:
 
-        - The run was cancelled or timed out, or the lease is lost. An async handler gets `CancelledError` after 2 s,
-          and the handler's result is dropped.
-        - The run was cancelled with a grace period. An async handler gets `CancelledError` just before the period ends.
+        - The attempt has reached its timeout. An async handler gets `CancelledError` at once. The attempt counts as
+          timed out, whatever the handler returns.
+        - The run was cancelled, or the lease is lost. An async handler gets `CancelledError` after 2 s, and the
+          handler's result is dropped.
+        - The run was cancelled with a grace period. One that holds a permit, such as of a concurrency key, always has
+          one: the worker's `hung_after` and 5 s. An async handler gets `CancelledError` 2 s before the period ends.
           The result is reported, so a return value makes the run succeed.
         - No heartbeat has succeeded for nine tenths of the lease. An async handler gets `CancelledError` at once. The
           result is dropped, and the run is retried when its lease ends.
@@ -210,7 +213,8 @@ class Job:
     def save_checkpoint(self, value: Any) -> None:
         """Stores a JSON value for the next attempt, and waits until the cluster has it.
 
-        Raises `Cancelled` if the lease ends first, and `ValueError` for a value that cannot be stored.
+        Raises `Cancelled` if the timeout or the lease's end comes first, and `ValueError` for a value that cannot be
+        stored.
         """
         self._check_stored(self._send_checkpoint(value).result())
 

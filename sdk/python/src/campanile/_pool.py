@@ -204,10 +204,10 @@ class ProcessPool:
             process.send("interrupt")
             asyncio.get_running_loop().call_later(CLEANUP_SECONDS, self.kill, attempt, attempt.cancel_reason)
 
-    def kill(self, attempt: Attempt, reason: str | None, completion: Completion = RELEASE) -> None:
+    def kill(self, attempt: Attempt, reason: str | None) -> None:
         if process := self._running(attempt):
             process.kill()
-            process.completion = completion
+            process.completion = RELEASE
             attempt.has_noticed = True
             log.info("the worker kills process %d with %s: %s", process.pid, attempt, reason)
 
@@ -230,7 +230,7 @@ class ProcessPool:
         return None if not process or process.is_ending else process
 
     def _on_cancel(self, attempt: Attempt) -> None:
-        if attempt.is_lost or attempt.is_expired:
+        if attempt.is_lost or attempt.is_expired or attempt.has_overrun:
             self.kill(attempt, attempt.cancel_reason)
         elif process := self._running(attempt):
             process.send("cancel", attempt.cancel_reason)

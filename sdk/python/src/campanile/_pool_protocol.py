@@ -6,23 +6,24 @@ the worker's death would then fail must not be confirmed before a process is fre
 """
 
 import asyncio
+import math
 import time
 from collections import deque
 from contextlib import suppress
 from typing import Any
 
-from ._attempt import Attempt, Completion, timeout_reason
-from ._completion import DECLINE, failure_completion
+from ._attempt import Attempt, Completion
+from ._completion import DECLINE
 from ._encode import encode_json
 from ._errors import CampanileError
 from ._handlers import Handler
 from ._pool import PoolOptions, ProcessPool
-from ._protocol import CLAIM_WAIT, Protocol
+from ._protocol import CLAIM_WAIT, Protocol, timeouts_of
 from ._times import duration, seconds
 from .types import BeatenRun, Claimed, ClaimedRun
 
 GRACE = "5s"
-"""The lease outlasts the timeout by this much, so the timeout can count from the handler's start."""
+"""How long the lease outlasts a timeout or a cancel. It covers the kill and the report, because no process hangs."""
 SHORT_JOB = 0.02
 AHEAD_SECONDS = 0.04
 """The worker claims ahead as many runs as it has finished short jobs in this time."""
@@ -48,7 +49,6 @@ class PoolProtocol(Protocol):
             self._slot_freed.set,
         )
         self._short_exits: deque[float] = deque(maxlen=MAX_AHEAD)
-        self._timeouts: dict[Attempt, float] = {}
         self._has_open_claim = False
         self._watch: asyncio.Task[None] | None = None
 
@@ -62,10 +62,6 @@ class PoolProtocol(Protocol):
     def _check_deadlines(self) -> None:
         super()._check_deadlines()
         now = time.monotonic()
-        for attempt, timeout in self._timeouts.items():
-            if now >= attempt.started_at + timeout:
-                reason = timeout_reason(timeout)
-                self._pool.kill(attempt, reason, failure_completion("unknown", reason, "timed_out"))
         if self._control.drain_until is None:
             self._pool.fill()
         else:
@@ -115,8 +111,7 @@ class PoolProtocol(Protocol):
             self._has_open_claim = False
 
     async def _begin(self, work: list[tuple[ClaimedRun, Handler]], claimed: Claimed) -> None:
-        granted = zip(claimed["runs"], claimed.get("timeouts", ()), strict=False)
-        timeouts = {run["run"]: seconds(timeout) for run, timeout in granted}
+        timeouts = timeouts_of(claimed)
         beat_within = seconds(claimed["beat_within"])
         unconfirmed = deque(work)
         confirmed = await self._confirm_next(unconfirmed, beat_within, timeouts)
@@ -127,10 +122,8 @@ class PoolProtocol(Protocol):
             starting = [confirmed.popleft() for _ in range(min(len(confirmed), len(self._pool.idle)))]
             for attempt, _ in starting:
                 attempt.heartbeat_at = min(attempt.heartbeat_at, attempt.started_at + HEARTBEAT_INTERVAL)
-                if timeout := timeouts.get(attempt.run["run"]):
-                    attempt.started_at = time.monotonic()
-                    self._timeouts[attempt] = timeout
-            self._start(starting)
+                attempt.started_at = time.monotonic()
+            self._start(starting, timeouts)
             if not (confirmed or unconfirmed) or time.monotonic() >= hold_until:
                 break
             if not self._pool.idle:
@@ -149,7 +142,7 @@ class PoolProtocol(Protocol):
         turn: list[tuple[ClaimedRun, Handler]] = []
         while unconfirmed:
             run, _ = unconfirmed[0]
-            if len(turn) >= len(self._pool.idle) and not _may_wait(run, timeouts.get(run["run"])):
+            if len(turn) >= len(self._pool.idle) and not _may_wait(run, timeouts.get(run["run"], math.inf)):
                 break
             turn.append(unconfirmed.popleft())
         if not turn:
@@ -167,19 +160,18 @@ class PoolProtocol(Protocol):
 
     def _on_exit(self, attempt: Attempt, completion: Completion) -> None:
         now = time.monotonic()
-        timeout = self._timeouts.pop(attempt, None)
         is_short = now < attempt.started_at + SHORT_JOB and completion.result == "succeed"
-        if is_short and _may_wait(attempt.run, timeout):
+        if is_short and _may_wait(attempt.run, attempt.timeout):
             self._short_exits.append(now)
         self._exits.append((attempt, completion))
         self._collect_exits()
         self._slot_freed.set()
 
 
-def _may_wait(run: ClaimedRun, timeout: float | None) -> bool:
+def _may_wait(run: ClaimedRun, timeout: float) -> bool:
     """Whether the run can afford to lose an attempt that never began. A workflow would take its step for started.
 
     An `at_most_once` attempt is always the last.
     """
-    is_far_from_deadline = timeout is not None and seconds(run.get("times_out_in") or 0) >= timeout
+    is_far_from_deadline = seconds(run.get("times_out_in") or 0) >= timeout
     return is_far_from_deadline and not run.get("last_attempt") and not run.get("workflow")

@@ -1,8 +1,8 @@
 """The worker protocol: claims and heartbeats, one call of each kind at a time, and the end of each attempt.
 
 It runs on the heartbeat thread's own event loop. It must never start a run that no claim or heartbeat has confirmed,
-report a run whose handler still runs, run two attempts of one run at once, or stop because the cluster is unreachable.
-Nor may it abandon a claim with `confirm`, whose runs would lose an attempt.
+report a run whose handler still runs and is not hung, run two attempts of one run at once, or stop because the cluster
+is unreachable. Nor may it abandon a claim with `confirm`, whose runs would lose an attempt.
 """
 
 import asyncio
@@ -15,9 +15,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ._attempt import SHORTEST_LEASE, Attempt, Completion, run_item
+from ._attempt import INTERRUPT_DELAY, SHORTEST_LEASE, Attempt, Completion, run_item
 from ._call import Call, build_call, random_key
-from ._completion import DECLINE, RELEASE, UNHANDLED, release
+from ._completion import DECLINE, RELEASE, UNHANDLED, release, timeout_completion
 from ._completion_sender import ATTACHED_BYTES, CompletionSender, completion_items, mark_reporting
 from ._encode import encode_json
 from ._errors import REJECTED_BODY, CampanileError
@@ -198,7 +198,7 @@ class Protocol:
                 attempt.is_overdue = True
                 attempt.cancel("the worker is shutting down")
             if attempt.is_cancelled():
-                if attempt.is_expired:
+                if attempt.is_expired or attempt.has_overrun:
                     attempt.refuse_checkpoints()
                     self._announce_completions()
                 if now >= attempt.interrupt_at:
@@ -211,7 +211,11 @@ class Protocol:
         for attempt in list(self._attempts.values()):
             if self._executing.get(attempt.run["run"]) is attempt and self._hung.check(attempt, self._draining_since):
                 self._executor.interrupt(attempt)
-                self._remove(attempt)
+                if attempt.is_lost:
+                    self._remove(attempt)
+                else:
+                    attempt.completion = _note_failure(attempt, timeout_completion(attempt))
+                    self._announce_completions()
         was_stalled = self._hung.stall
         self._hung.update_stall()
         if was_stalled and not self._hung.stall:
@@ -394,7 +398,7 @@ class Protocol:
             await self._begin(work, claimed)
 
     async def _begin(self, work: list[tuple[ClaimedRun, Handler]], claimed: Claimed) -> None:
-        self._start(await self._confirm(work, seconds(claimed["beat_within"])))
+        self._start(await self._confirm(work, seconds(claimed["beat_within"])), timeouts_of(claimed))
 
     def _give_back(self, run: ClaimedRun, claimed: Claimed, completion: Completion) -> None:
         # The cluster does not take back a confirmed run, and a repeated claim does not say which those are.
@@ -438,8 +442,9 @@ class Protocol:
             if result["state"] == "ok"
         ]
 
-    def _start(self, confirmed: list[tuple[Attempt, Handler]]) -> None:
+    def _start(self, confirmed: list[tuple[Attempt, Handler]], timeouts: dict[str, float]) -> None:
         for attempt, _ in confirmed:
+            attempt.start_timeout(timeouts.get(attempt.run["run"]) or math.inf)
             self._attempts[attempt.run["run"], attempt.run["token"]] = self._executing[attempt.run["run"]] = attempt
         if self._control.drain_until is None and not self._hung.stall:
             self._executor.start(confirmed)
@@ -498,11 +503,14 @@ class Protocol:
             return
         if state == "lost" or not expires_in:
             return self._on_lost(attempt, reason or "the worker has lost the lease", has_ended_run=state == "cancel")
-        attempt.renew(sent_at, seconds(expires_in))
+        lease = seconds(expires_in)
+        is_last_lease = lease < attempt.lease
+        attempt.renew(sent_at, lease)
         if state == "cancel":
-            # The handler has the grace period, which ends with the lease.
+            # The handler has the grace period, which ends with the last lease. It must have stopped by then.
             attempt.has_grace = True
-            attempt.cancel(reason or "the run was cancelled", math.inf)
+            interrupt_in = max(lease - INTERRUPT_DELAY, lease / 2) if is_last_lease else math.inf
+            attempt.cancel(reason or "the run was cancelled", interrupt_in)
         if checkpoint_count:
             rejection = ValueError(f"the checkpoint was rejected: {reason}") if result.get("code") else None
             attempt.settle_checkpoints(checkpoint_count, rejection or True)
@@ -518,7 +526,7 @@ class Protocol:
         # A pending completion is still sent, because its response says whether it came too late.
         if attempt.verdict_until < math.inf:
             self.drop(attempt, attempt.cancel_reason)
-        elif attempt.ended_at == math.inf:
+        elif attempt.ended_at == math.inf and attempt not in self._hung.attempts:
             self._reports.lost(attempt)
 
     def _post_exit(self, attempt: Attempt, completion: Completion) -> None:
@@ -543,19 +551,21 @@ class Protocol:
                 log.debug(
                     "%s ended after %.3f s: %s", attempt, attempt.ended_at - attempt.started_at, completion.result
                 )
+            if attempt.has_overrun:
+                completion = timeout_completion(attempt, completion)
             if completion.result == "fail":
-                attempt.failed_with = completion
-                if attempt.log:
-                    completion = completion.adding(output_tail=attempt.log.tail)
+                completion = _note_failure(attempt, completion)
             if attempt.log:
                 self._logs.end(attempt, attempt.log)
             if attempt in self._hung.attempts:
                 self._hung.attempts.remove(attempt)
                 self._reports.dropped(attempt, "its handler was hung, and has ended now")
                 continue
+            if attempt.has_overrun and not attempt.is_lost:
+                attempt.completion = completion
             # A handler that knew of its cancellation may have returned with its work half done.
-            if attempt.is_lost or (attempt.has_noticed and attempt.is_expired):
-                # Heartbeats would renew a lease that has not reached the timeout.
+            elif attempt.is_lost or (attempt.has_noticed and attempt.is_expired):
+                # Heartbeats would renew a lease that has not reached its limit.
                 self._give_up(attempt, attempt.cancel_reason, may_ask=attempt.has_timed_out)
             elif attempt.has_noticed and attempt.is_overdue:
                 attempt.completion = RELEASE
@@ -599,3 +609,15 @@ class Protocol:
         attempt.completion, attempt.verdict_until = None, math.inf
         del self._attempts[attempt.run["run"], attempt.run["token"]]
         self._slot_freed.set()
+
+
+def timeouts_of(claimed: Claimed) -> dict[str, float]:
+    """In seconds, by run."""
+    granted = zip(claimed["runs"], claimed.get("timeouts", ()), strict=False)
+    return {run["run"]: seconds(timeout) for run, timeout in granted}
+
+
+def _note_failure(attempt: Attempt, failure: Completion) -> Completion:
+    """Keeps the failure for the worker's own log, and returns it with the end of the attempt's log."""
+    attempt.failed_with = failure
+    return failure.adding(output_tail=attempt.log.tail) if attempt.log else failure

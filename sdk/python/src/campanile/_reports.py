@@ -58,7 +58,7 @@ class Reports:
         """The handler has ended, and no node is known to have accepted its completion."""
         if attempt.is_dead and not attempt.is_reported_dead:
             self._log_dead(attempt, reason)
-        elif attempt.is_dead is None and attempt.has_expired_as_last:
+        elif attempt.is_dead is None and attempt.has_expired_as_last and not attempt.is_reported_dead:
             self._log(logging.ERROR, attempt, "the result of %s is dropped, and no attempt is left: %s", reason)
         else:
             self._log(logging.WARNING, attempt, "the result of %s is dropped: %s", reason)

@@ -37,6 +37,10 @@ from .types import ClaimRequest
 H = TypeVar("H", bound=Handler)
 M = TypeVar("M", bound=Middleware[Job])
 
+REPORT_MARGIN = 5.0
+"""How much longer than `hung_after` a lease outlasts the timeout, so that the worker can report a hung handler."""
+LONGEST_GRACE = 3600.0
+"""The cluster's limit."""
 _QUEUE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/-]*")
 
 
@@ -45,9 +49,13 @@ class Worker:
 
     It prefers earlier queues. With `weights`, the queues take turns; one that is not named has the weight 1.
     `lease` is how many seconds the worker keeps a run without a successful heartbeat. `drain_timeout` is how many
-    seconds handlers have after SIGTERM before they are cancelled; by default they finish. A handler that still runs
-    `hung_after` seconds after its attempt has ended is logged, and loses its slot. `name` must be unique among running
-    workers; by default each `run()` makes one. The other options are those of `Client`.
+    seconds handlers have after SIGTERM before they are cancelled; by default they finish. `name` must be unique among
+    running workers; by default each `run()` makes one. The other options are those of `Client`.
+
+    A handler that has timed out keeps its lease until it stops, so its retry and the next job of its concurrency key
+    wait for it. So does one that was cancelled while its run holds a permit. They wait for about `hung_after` seconds,
+    and at most an hour. A handler that still runs `hung_after` seconds after its timeout, or after its lease has ended,
+    is logged and loses its slot.
 
     There may be 1 to 16 queues, which need not exist yet. A weight is from 1 to 100, `concurrency` at most 1,000, and
     `lease` from 1 to 60. With `labels`, the worker also gets the runs of tasks that require them.
@@ -109,6 +117,7 @@ class Worker:
             "worker": name or "",
             "queues": list(dict.fromkeys(queues)),
             "lease": duration(lease),
+            "grace": duration(min(self._hung_after + REPORT_MARGIN, LONGEST_GRACE)),
             "max": concurrency,
             "capacity": concurrency,
             "labels": dict(labels or {}),

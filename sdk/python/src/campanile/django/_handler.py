@@ -131,7 +131,9 @@ class _Attempt:
     def _finish(self, **fields: Any) -> None:
         update(self._result, finished_at=timezone.now(), **fields)
         attempt = self._job._attempt
-        may_be_dropped = attempt.has_lease_ended() or (attempt.is_overdue and attempt.has_noticed)
+        may_be_dropped = (
+            attempt.has_lease_ended() or attempt.has_overrun or (attempt.is_overdue and attempt.has_noticed)
+        )
         is_success = self._result.status == TaskResultStatus.SUCCESSFUL
         # After the last attempt, a dropped failure is a failure all the same.
         if may_be_dropped and (is_success or not self._job.is_last_attempt):

@@ -1,6 +1,5 @@
 import functools
 import threading
-import time
 
 from asgiref.sync import sync_to_async
 from django import VERSION
@@ -80,8 +79,7 @@ def ordered():
 
 @task
 def overrun():
-    while not Order.objects.filter(email="proceed").exists():
-        time.sleep(0.05)
+    current_job.get().wait_cancelled()
 
 
 @task(takes_context=True)
