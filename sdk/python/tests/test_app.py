@@ -125,8 +125,17 @@ class Apps(Case):
         delayed = move.enqueue(Booking(date(2030, 1, 1)), delay="1d")
         first, second = (move.enqueue(Booking(date(2030, 1, 1))) for _ in range(2))
         self.assertEqual((first.deduplicated, second.deduplicated, second.id), (False, True, first.id))
+        self.assertEqual((first.state, second.state), (None, "pending"))
         delayed.reschedule(at=datetime(2020, 1, 1, tzinfo=timezone.utc))
         self.assertRaisesRegex(RunFailedError, f"cancelled: run {first.id} had the same dedup key", delayed.result)
+
+    def test_a_run_says_that_its_key_is_repeated(self):
+        app, move = self.app()
+        app.sync()
+        first = move.enqueue(Booking(date(2030, 1, 1)), idempotency_key="k")
+        first.cancel()
+        second = move.enqueue(Booking(date(2030, 1, 1)), idempotency_key="k")
+        self.assertEqual((first.repeated, second.repeated, second.state, second), (False, True, "cancelled", first))
 
     def test_a_batch_has_a_key_for_each_payload(self):
         app, move = self.app()

@@ -11,6 +11,11 @@ from campanile._times import seconds
 from sdk_support import DROP, Case, problem
 
 
+def as_repeated(*jobs):
+    """Returns the answers that repeats get while these jobs wait."""
+    return [{**job, "repeated": True, "state": "pending"} for job in jobs]
+
+
 class Jobs(Case):
     def setUp(self):
         super().setUp()
@@ -53,12 +58,49 @@ class Jobs(Case):
         states = [run["state"] for run in self.client.list_runs("welcome")["items"]]
         self.assertCountEqual(states, ["succeeded", "cancelled", "cancelled"])
 
+    def test_a_repeated_key_says_so_and_warns_if_its_run_has_ended_without_success(self):
+        async def trigger_async():
+            async with AsyncClient(self.endpoint, **self.options) as client:
+                return await client.trigger("job", idempotency_key="k")
+
+        with self.assertNoLogs("campanile"):
+            first = self.client.trigger("job", idempotency_key="k")
+            second = self.client.trigger("job", idempotency_key="k")
+        self.assertNotIn("repeated", first)
+        self.assertEqual((second["repeated"], second["state"]), (True, "pending"))
+        self.client.cancel_run(first["run"])
+        with self.assertLogs("campanile") as logs:
+            single = self.client.trigger("job", idempotency_key="k")
+            line, _ = self.client.trigger_many("job", [{"key": "k"}, {"key": "new"}])
+            answers = [single, line, asyncio.run(trigger_async())]
+        self.assertEqual([(answer["repeated"], answer["state"]) for answer in answers], [(True, "cancelled")] * 3)
+        self.assertEqual(len(logs.output), 3)
+        for warning in logs.output:
+            self.assertRegex(warning, f"nothing new will run.*{first['run']}.*idempotency key.*cancelled")
+
+    def test_the_resend_of_a_random_key_is_repeated_without_a_warning(self):
+        def rule(path, body, forward):
+            status, answer = forward()
+            if answer.get("repeated"):
+                return status, answer
+            self.client.cancel_run(answer["run"])
+            return DROP
+
+        with self.assertNoLogs("campanile"):
+            job = self.connect(self.proxy(rule)[0]).trigger("job")
+        self.assertEqual((job["repeated"], job["state"], self.count()), (True, "cancelled", 1))
+
+    def test_a_queues_pause_stays_until_a_write_names_it(self):
+        self.client.put_queue("q", {"paused": True})
+        self.assertIs(self.client.put_queue("q", {"concurrency": 2})["paused"], True)
+        self.assertIs(self.client.put_queue("q", {"paused": False})["paused"], False)
+
     def test_a_trigger_can_wait_and_a_repeated_key_gets_the_same_run(self):
         self.serve(lambda job: job.payload * 2)
         options = {"wait": timedelta(minutes=1), "idempotency_key": "k", "idempotency_ttl": timedelta(days=30)}
         first, second = (self.client.trigger("job", 21, **options) for _ in range(2))
         self.assertEqual((first["state"], first["output"]), ("succeeded", 42))
-        self.assertEqual(second, first)
+        self.assertEqual(second, {**first, "repeated": True})
         self.assertRaises(ApiError, self.client.trigger, "job", idempotency_ttl=timedelta(days=31))
 
     def test_many_waiting_callers_hold_up_no_other(self):
@@ -90,7 +132,8 @@ class Jobs(Case):
         self.assertEqual([len(body) for _, body in requests], [3, 3, 3, 1, 3, 1])
         self.assertEqual(self.payloads(jobs), [0, 1, 0, 1, 0, 1, 0])
         self.assertEqual(
-            self.client.trigger_many("job", [{"payload": n % 2} for n in range(7)], idempotency_key="import"), jobs
+            self.client.trigger_many("job", [{"payload": n % 2} for n in range(7)], idempotency_key="import"),
+            as_repeated(*jobs),
         )
         self.assertEqual(self.count(), 7)
         self.assertEqual(self.client.trigger_many("job", []), [])
@@ -100,14 +143,15 @@ class Jobs(Case):
         with self.assertRaises(BatchError) as caught:
             self.client.trigger_many("job", [{"payload": to} for to in "abccc"], idempotency_key="news")
         error = caught.exception
-        self.assertEqual((error.results[1:4], list(error.errors), error.code), (first, [0], "idempotency_mismatch"))
+        self.assertEqual(error.results[1:4], as_repeated(*first))
+        self.assertEqual((list(error.errors), error.code), ([0], "idempotency_mismatch"))
         self.assertEqual((self.payloads(error.results[4:]), self.count()), (["c"], 4))
 
     def test_only_a_callers_key_gives_content_keys(self):
         url, requests = self.proxy()
         client, jobs = self.connect(url), [{"payload": {"b": 1, "a": 2}}, {"payload": {"a": 2, "b": 1}}]
         stored = client.trigger_many("job", jobs, idempotency_key="k")
-        self.assertEqual(client.trigger_many("job", jobs, idempotency_key="k"), stored)
+        self.assertEqual(client.trigger_many("job", jobs, idempotency_key="k"), as_repeated(*stored))
         client.trigger_many("job", [{"key": "own"}], idempotency_key="k")
         client.trigger_many("job", jobs)
         prefix, digest = (hashlib.sha256(text).hexdigest()[:32] for text in (b"k", b'{"payload":{"a":2,"b":1}}'))
@@ -147,7 +191,7 @@ class Jobs(Case):
         self.assertEqual((faults, self.count()), ([], 2))
 
     def test_a_lines_key_is_the_key_of_a_single_trigger(self):
-        single = self.client.trigger("job", 1, delay=60, idempotency_key="k")
+        [single] = as_repeated(self.client.trigger("job", 1, delay=60, idempotency_key="k"))
         self.assertEqual(self.client.trigger_many("job", [{"payload": 1, "delay": 60, "key": "k"}]), [single])
         self.assertEqual(self.client.trigger_batch("job", [{"payload": 1, "delay": 60, "key": "k"}])[0]["job"], single)
 
@@ -177,7 +221,7 @@ class Jobs(Case):
         self.assertEqual((sorted(error.errors), error.retryable), ([2, 3, 4], True))
         self.assertIsInstance(error.errors[2], OutcomeUnknownError)
         stored = self.client.trigger_many("job", jobs, idempotency_key=error.idempotency_key)
-        self.assertEqual((stored[:2], self.count()), (error.results[:2], 5))
+        self.assertEqual((stored[:2], self.count()), (as_repeated(*error.results[:2]), 5))
 
     def test_cancelling_by_filter_goes_through_all_pages(self):
         jobs = self.client.trigger_many("job", [{"delay": "1h", "labels": {"shop": "eu"}}] * 1001)

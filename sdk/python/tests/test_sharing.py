@@ -52,7 +52,9 @@ class Sharing(Case):
         answers = self.gather(url, 0, keyed, {}, keyed)
         self.assertEqual((batches(requests), len(requests)), ([["ü\n", None, "ü\n"]], 2))
         self.assertEqual(self.payloads(answers), [0, "ü\n", None, "ü\n"])
-        self.assertEqual([self.client.trigger("job", **keyed)] * 2, answers[1::2])
+        repeat = self.client.trigger("job", **keyed)
+        self.assertEqual([{**answer, "repeated": True, "state": "pending"} for answer in answers[1::2]], [repeat] * 2)
+        self.assertCountEqual([answer.get("repeated") for answer in answers[1::2]], [None, True])
 
     @mock.patch("campanile._sharing.GROUP_JOBS", 3)
     @mock.patch.multiple("campanile._sender", PATIENCE=DEADLINE_SECONDS, ABANDON_AFTER=DEADLINE_SECONDS)

@@ -64,7 +64,9 @@ def test_every_form_of_enqueue_is_captured(app):
         for other_call in (run.cancel, run.result, lambda: asyncio.run(run.cancel_async())):
             with pytest.raises(RuntimeError, match="capture_jobs has no cluster"):
                 other_call()
-    assert send() == send()
+    first = send()
+    second = send()
+    assert (first.repeated, second.repeated, second) == (False, True, first)
     assert [(job.task, job.payload) for job in jobs] == [("book", "2030-01-01")] * 6
     assert [job.options for job in jobs[:3]] == [{"delay": "1h"}, {"priority": 1}, {}]
     assert (jobs[2].idempotency_key, app.client) == ("2030-01-01", client)

@@ -62,11 +62,12 @@ class _Recorder:
         payload, key = options.pop("payload", None), key_or_random(options.pop("key", None), default_key)
         # This raises what a real client would.
         body = json.loads(encode_json(trigger_body(payload, options) or {}))
-        if (name, key) not in self._answers:
-            self.jobs.append(CapturedJob(name, body.get("payload"), options, key))
-            number = len(self.jobs)
-            occurrence = f"t0-{time.time_ns() // 1_000_000}-m{number}"
-            self._answers[name, key] = {"run": f"captured-{number}", "occurrence_id": occurrence}
+        if first := self._answers.get((name, key)):
+            return {**first, "repeated": True, "state": "pending"}
+        self.jobs.append(CapturedJob(name, body.get("payload"), options, key))
+        number = len(self.jobs)
+        occurrence = f"t0-{time.time_ns() // 1_000_000}-m{number}"
+        self._answers[name, key] = {"run": f"captured-{number}", "occurrence_id": occurrence}
         return self._answers[name, key]
 
 

@@ -8,7 +8,7 @@ from typing_extensions import Self, Unpack
 from . import types
 from ._call import APP_HEADER, trigger_call
 from ._definition import TaskOptions, definition, warn_of_lost_work
-from ._jobs import BatchJob, JobOptions, Jobs, Key, RunFilter, key_or_random, trigger_body
+from ._jobs import BatchJob, JobOptions, Jobs, Key, RunFilter, key_or_random, trigger_body, warn_if_nothing_runs
 from ._operations import AsyncOperations, Operations
 from ._sender import AsyncSender, Sender
 from ._settings import ClientOptions, Endpoints, Settings
@@ -105,23 +105,26 @@ class Client(Operations):
         node refuses the job if the task belongs to an app of another name.
 
         The options are `delay` or `at`, `priority` and `labels`. The cluster remembers `idempotency_key` for 10
-        minutes, or for `idempotency_ttl`, at most 30 days.
+        minutes, or for `idempotency_ttl`, at most 30 days, and in any case while its run is live.
+
+        If the answer has `repeated` or `deduplicated`, nothing new was stored, and `state` is that of the run that
+        stands. A warning is logged if that run has ended without success. The client's own resend after a lost answer
+        is `repeated` too.
 
         Concurrent calls share a request, of up to 512 KiB, if they have the same trace context, `app` and
         `idempotency_ttl`, and no `wait`. After a 403, 404 or 405 for such a request, they go alone for five minutes.
         """
-        body, key = trigger_body(payload, options), key_or_random(idempotency_key)
+        body = trigger_body(payload, options)
+        key = key_or_random(idempotency_key)
         if wait is None:
             call = trigger_call(self._sender.settings.namespace, name, body, key, idempotency_ttl, app)
-            return cast("types.Triggered", self._sender.send(call))
-        return self.trigger_task(
-            name,
-            body,
-            wait=wait,
-            idempotency_key=key,
-            idempotency_ttl=idempotency_ttl,
-            headers={APP_HEADER: app} if app else None,
-        )
+            job = cast("types.Triggered", self._sender.send(call))
+        else:
+            headers = {APP_HEADER: app} if app else None
+            job = self.trigger_task(
+                name, body, wait=wait, idempotency_key=key, idempotency_ttl=idempotency_ttl, headers=headers
+            )
+        return warn_if_nothing_runs(name, job, has_own_key=idempotency_key is not None)
 
     def trigger_many(
         self,
@@ -211,18 +214,17 @@ class AsyncClient(AsyncOperations):
         With `wait`, at most a minute, the answer has the run's `state` at its end or after that time. With `app`, the
         node refuses the job if the task belongs to an app of another name.
         """
-        body, key = trigger_body(payload, options), key_or_random(idempotency_key)
+        body = trigger_body(payload, options)
+        key = key_or_random(idempotency_key)
         if wait is None:
             call = trigger_call(self._sender.settings.namespace, name, body, key, idempotency_ttl, app)
-            return cast("types.Triggered", await self._sender.send(call))
-        return await self.trigger_task(
-            name,
-            body,
-            wait=wait,
-            idempotency_key=key,
-            idempotency_ttl=idempotency_ttl,
-            headers={APP_HEADER: app} if app else None,
-        )
+            job = cast("types.Triggered", await self._sender.send(call))
+        else:
+            headers = {APP_HEADER: app} if app else None
+            job = await self.trigger_task(
+                name, body, wait=wait, idempotency_key=key, idempotency_ttl=idempotency_ttl, headers=headers
+            )
+        return warn_if_nothing_runs(name, job, has_own_key=idempotency_key is not None)
 
     async def trigger_many(
         self,

@@ -17,6 +17,7 @@ from ._call import APP_HEADER, NDJSON, build_call, key_text, random_key
 from ._encode import encode_json
 from ._errors import ApiError, CampanileError, OutcomeUnknownError, api_error, batch_error
 from ._failover import BACK_OFFS, KINDS, Kind, back_off
+from ._log import log
 from ._sender import Calls
 from ._settings import Settings
 from ._times import Duration, Time, convert_times
@@ -27,6 +28,7 @@ Key: TypeAlias = str | int | UUID
 CHUNK_LINES = 1000
 CHUNK_BYTES = 4 * 1024 * 1024
 
+_UNSUCCESSFUL = ("failed", "timed_out", "cancelled", "missed")
 _NAMESPACE = "/v1/namespaces/{}/"
 _encode_sorted = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_keys=True).encode
 
@@ -80,10 +82,13 @@ class Jobs:
         key = key_or_random(given_key)
         prefix = hashlib.sha256(key.encode()).hexdigest()[:32]
         # An invalid job raises before any is sent.
-        lines, digests = [], []
+        lines = []
+        digests = []
+        has_own_key = []
         for index, job in enumerate(jobs):
             lines.append(_line(index, job, f"{prefix}-{index}"))
             digests.append(job.digest if isinstance(job, JobWithDigest) else None)
+            has_own_key.append(given_key is not None or job.get("key") is not None)
         if given_key is not None:
             lines = list(_with_content_keys(lines, digests, prefix))
         batch = _Batch(len(lines))
@@ -98,6 +103,9 @@ class Jobs:
                     if not batch.results[index]:
                         batch.errors.setdefault(index, error)
                 break
+        for answer, is_own in zip(batch.results, has_own_key, strict=True):
+            if answer:
+                warn_if_nothing_runs(name, answer, has_own_key=is_own)
         if batch.errors:
             failure = batch_error(batch.results, batch.errors)
             failure.idempotency_key = key
@@ -178,6 +186,16 @@ class _Batch:
         if kind is Kind.INDETERMINATE or isinstance(earlier, OutcomeUnknownError):
             self.errors[index] = OutcomeUnknownError(f"the job may be stored: {error}", error.problem, error.status)
         return kind is not None
+
+
+def warn_if_nothing_runs(task: str, job: types.Triggered, *, has_own_key: bool) -> types.Triggered:
+    """A random key is repeated only after a lost answer, and the run that stands is then the caller's new job."""
+    is_deduplicated = job.get("deduplicated")
+    if job.get("state") in _UNSUCCESSFUL and (is_deduplicated or (has_own_key and job.get("repeated"))):
+        key = "dedup key" if is_deduplicated else "idempotency key"
+        message = "the task %r: nothing new will run, because run %s has the job's %s, and has ended as %s"
+        log.warning(message, task, job["run"], key, job["state"])
+    return job
 
 
 def key_or_random(key: Key | None, default: str | None = None) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, Generic, Protocol, TypeVar, overload
 
@@ -70,6 +70,10 @@ class Run(Generic[R]):
     id: str
     deduplicated: bool = False
     """The task's `dedup` key was taken, and this is the run that holds it."""
+    repeated: bool = field(default=False, compare=False)
+    """The idempotency key was used before, perhaps by a resend after a lost answer, and this is the run that has it."""
+    state: types.RunState | None = field(default=None, compare=False)
+    """With `deduplicated` or `repeated`: the run's state at the enqueue, unless retention has removed the run."""
 
     def result(self, timeout: Duration | None = None) -> R:
         """Waits for the run's end. Raises `RunFailedError`, or `TimeoutError`, after which the run continues."""
@@ -167,7 +171,8 @@ class Task(Generic[P, R]):
     def enqueue(self, payload: Any = NO_PAYLOAD, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
         """Stores one job. The options are those of `Client.trigger`.
 
-        If the run's `deduplicated` is true, it is the run that holds the task's `dedup` key.
+        If the run's `deduplicated` or `repeated` is true, nothing new was stored: it is the run that holds the task's
+        `dedup` key, or the idempotency key. A warning is logged if it has ended without success.
 
         The payload is compared, at any depth, with what the function would get. A dictionary for a class, or text for a
         date, is converted. `TypeError` is raised for a wrong type, and for:
@@ -387,7 +392,7 @@ class Task(Generic[P, R]):
         return clients
 
     def _run(self, job: types.Triggered) -> Run[R]:
-        return Run(self, job["run"], job.get("deduplicated", False))
+        return Run(self, job["run"], bool(job.get("deduplicated")), bool(job.get("repeated")), job.get("state"))
 
     def _runs(self, call: EnqueueCall, jobs: list[Any]) -> list[Run[R]]:
         """A job that a batch has refused is None, and stays so."""
