@@ -1,8 +1,10 @@
 """`App.sync` beside other apps, and across deploys that move, rename and remove tasks."""
 
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
 from unittest import mock
 
-from campanile import ApiError, App
+from campanile import ApiError, App, PermanentError
 from sdk_support import DROP, Case, problem
 from support.harness import wait_for
 
@@ -25,7 +27,8 @@ class Sync(Case):
     def sync(self, app, **options):
         """Returns the changes and the warnings, which a dry run must have foretold."""
         before = self.tasks("version"), self.tasks("state")
-        foretold = self.logged(app, dry_run=True, **options)
+        changes, warnings = self.logged(app, dry_run=True, **options)
+        foretold = changes, warnings.replace(", unless it has dead letters or other unfinished work", "")
         self.assertEqual((self.tasks("version"), self.tasks("state")), before)
         self.assertEqual(self.logged(app, **options), foretold)
         return foretold
@@ -107,12 +110,63 @@ class Sync(Case):
         self.client.complete({"worker": "w", "runs": [failure]})
         self.ended(dead["run"], "failed")
         self.app(dead={}).sync()
-        self.app(new={}).sync(removed="prune")
+        warnings = self.logged(self.app(new={}), removed="prune")[1]
+        self.assertRegex(warnings, "'dead'.*paused, because the cluster refuses to delete it: .*dead letter")
+        self.assertNotRegex(warnings, "'dead'.*sync deletes it")
         paused = dict.fromkeys(("delayed", "held", "dead"), "paused")
         self.assertEqual(self.tasks("state"), {**paused, **dict.fromkeys(("new", "unnamed", "applied"), "active")})
         self.client.cancel_matching(task="delayed")
         self.assertRegex(self.logged(self.app(new={}), removed="prune", dry_run=True)[1], "'delayed'.*deletes")
         self.assertIn("delayed", self.tasks("state"))
+
+    def finish_a_one_time_task(self):
+        app = self.app(once={"schedules": [{"at": datetime.now(timezone.utc) + timedelta(seconds=1)}]})
+        app.sync()
+        [run] = wait_for("the run", lambda: self.client.list_runs("once")["items"])
+        return app, run["id"]
+
+    def test_a_finished_task_stays_and_does_not_fire_again_until_it_is_pruned(self):
+        app, run = self.finish_a_one_time_task()
+        self.start(app.worker())
+        self.ended(run)
+        self.assertEqual(self.sync(app), ({"once": "unchanged"}, ""))
+        self.assertEqual((self.tasks("state"), self.tasks("tally")["once"]["fired"]), ({"once": "finished"}, 1))
+        self.assertRegex(self.sync(self.app(new={}), removed="pause")[1], "'once'.*finished and cannot be paused")
+        self.app(new={}).sync(removed="prune")
+        self.assertEqual(self.tasks("state"), {"new": "active"})
+
+    def test_pruning_leaves_a_finished_task_that_has_a_dead_letter(self):
+        _, run = self.finish_a_one_time_task()
+        worker = self.worker()
+        worker.default(mock.Mock(side_effect=PermanentError("no")))
+        self.start(worker)
+        self.ended(run, "failed")
+        warnings = self.logged(self.app(new={}), removed="prune")[1]
+        self.assertRegex(warnings, "^.*'once'.*finished and cannot be paused.*dead letter.*$")
+        self.assertEqual(self.tasks("state"), {"once": "finished", "new": "active"})
+
+    @mock.patch("campanile._failover.BACK_OFFS", 0)
+    @mock.patch("campanile._sync.OVERLOADED_DELAY", 0)
+    def test_a_write_waits_while_the_cluster_is_overloaded(self):
+        refusals = [problem(503, "overloaded")] * 20
+        url, _ = self.proxy(lambda path, body, forward: refusals.pop() if body and refusals else forward())
+        app = self.app(endpoint=url, mail={})
+        with mock.patch("campanile._sync.OVERLOADED_SECONDS", 0):
+            self.assertRaisesRegex(ApiError, "'mail'.*overloaded", app.sync)
+        warning = "sync waits up to 10 minutes to write the task 'mail': injected overloaded"
+        self.assertEqual(self.logged(app), ({"mail": "created"}, warning))
+
+    def test_a_task_is_created_again_during_its_deletion(self):
+        app = self.app(mail={})
+        app.sync()
+        self.client.trigger_many("mail", [{}] * 5000)
+        before = self.tasks("id")
+        with ThreadPoolExecutor(1) as thread:
+            deletion = thread.submit(self.client.delete_task, before["mail"], runs="cancel")
+            wait_for("the deletion's start", lambda: not self.tasks("id"))
+            self.assertEqual(app.sync(), {"mail": "created"})
+            deletion.result()
+        self.assertNotEqual(self.tasks("id")["mail"], before["mail"])
 
     def test_removing_needs_a_name_and_a_task(self):
         self.assertRaisesRegex(ValueError, "named app", self.app(None, a={}).sync, removed="pause")

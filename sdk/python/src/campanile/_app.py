@@ -9,14 +9,14 @@ from typing import Any, Protocol, TypeVar, overload
 from typing_extensions import TypedDict, Unpack
 
 from ._client import AsyncClient, Client
-from ._definition import HandlerOptions, definition, queue_of
+from ._definition import APP_LABEL, HandlerOptions, definition, queue_of
 from ._enqueue_call import EnqueueCall
 from ._function import check_changed
 from ._job import Job
 from ._log import log
 from ._middleware import Middleware, checked_middleware
 from ._settings import ClientOptions, Endpoints
-from ._sync import APP_LABEL, NAME_LABEL, Change, Removed, Sync
+from ._sync import NAME_LABEL, Change, Removed, Sync
 from ._task import Task
 from ._times import Seconds
 from ._worker import Worker
@@ -173,7 +173,8 @@ class App:
         `apply`. `move` brings live runs to their task's new queue. With `removed`, a named app pauses or prunes its
         tasks that are no longer in the code. `dry_run` writes nothing.
 
-        It also warns of a recurring task whose function needs a payload that the task does not have.
+        It also warns of a recurring task whose function needs a payload that the task does not have. While the cluster
+        answers `overloaded`, as it does until the deletion of a task of the same name ends, it waits up to 10 minutes.
         """
         sync = Sync(self.client, self._name, force, dry_run, move, removed)
         return sync.run(list(self._tasks.values()), {self._queue, *self.queues})

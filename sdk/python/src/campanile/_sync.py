@@ -4,6 +4,7 @@ It must never take another app's task unasked, delete a task that has work, or u
 may sync at the same time, and any may stop between two writes.
 """
 
+import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, islice
@@ -11,7 +12,7 @@ from typing import Any, Literal, TypeAlias, TypeVar
 
 from . import types
 from ._client import Client
-from ._definition import calls_of, queue_of, warn_of_lost_work
+from ._definition import APP_LABEL, calls_of, queue_of, warn_of_lost_work
 from ._errors import ApiError, CampanileError, OutcomeUnknownError, api_error
 from ._log import log
 from ._task import Task
@@ -20,8 +21,6 @@ T = TypeVar("T")
 Change: TypeAlias = types.Change | Literal["skipped"]
 Removed: TypeAlias = Literal["keep", "pause", "prune"]
 
-APP_LABEL = "campanile/app"
-"""Marks the tasks that `sync` may replace."""
 NAME_LABEL = "campanile/app-name"
 RENAMED_LABEL = "campanile/app-renamed-to"
 """Names the task that has taken over the schedules of a former one."""
@@ -30,11 +29,15 @@ SET_LABEL = "campanile/set"
 PAUSE_REASON = "the task is no longer in its app's code"
 """Marks a pause as a sync's, so that a rollback ends it."""
 ATTEMPTS = 5
+OVERLOADED_SECONDS = 600.0
+"""How long a task's write waits for the cluster, which may still be deleting a task of that name."""
+OVERLOADED_DELAY = 1.0
 COUNTED_RUNS = 10_000
-_LOST_RACE = ("task_exists", "task_not_found", "version_mismatch", "conflict")
+_LOST_RACE = ("task_exists", "task_not_found", "task_finished", "version_mismatch", "conflict")
 _LIVE = ("pending", "running", "retrying")
-_UNREPORTED = ("runs_keep_old_version", "runs_cancelled")
-"""Every deploy with live runs gets the first warning, and `warn_of_lost_work` has logged the second."""
+_UNREPORTED = "runs_keep_old_version"
+"""Every deploy with live runs gets this warning."""
+_DELETES = "the task %r is no longer in the code, and sync deletes it"
 _FIRING_FIELDS = ("schedules", "triggers", "start_at", "end_at", "remaining")
 
 
@@ -66,7 +69,7 @@ class Sync:
         changes = {}
         for task in _callees_first(tasks):
             try:
-                changes[task.name] = _repeat_after_races(self._sync_task, task)
+                changes[task.name] = self._sync_when_possible(task)
             except ApiError as error:
                 error.args = (f"the task {task.name!r}: {error}",)
                 raise
@@ -77,6 +80,21 @@ class Sync:
                 raise
             self._warn("sync cannot look for tasks that are no longer in the code: %s", error)
         return changes
+
+    def _sync_when_possible(self, task: Task[Any, Any]) -> Change:
+        give_up_at = time.monotonic() + OVERLOADED_SECONDS
+        is_waiting = False
+        while True:
+            try:
+                return _repeat_after_races(self._sync_task, task)
+            except CampanileError as error:
+                if error.code != "overloaded" or time.monotonic() >= give_up_at:
+                    raise
+                if not is_waiting:
+                    minutes = OVERLOADED_SECONDS / 60
+                    self._warn("sync waits up to %g minutes to write the task %r: %s", minutes, task.name, error.detail)
+                is_waiting = True
+            time.sleep(OVERLOADED_DELAY)
 
     def _sync_task(self, task: Task[Any, Any]) -> Change:
         current = self._read(task.name)
@@ -121,7 +139,7 @@ class Sync:
         if APP_LABEL in labels and SET_LABEL not in labels and labels.get(NAME_LABEL, self.app) == self.app:
             self._pause(successor)
             self._rolled_back.add(name)
-            self._warn_of_removed(successor, "Sync leaves it paused")
+            self._warn_of_removed(successor, _left_as(successor))
 
     def _pause(self, task: types.TaskView) -> None:
         if task["state"] == "active":
@@ -139,11 +157,12 @@ class Sync:
 
     def _read(self, name: str) -> types.TaskView | None:
         try:
-            return self.client.get_task(name)
+            task = self.client.get_task(name)
         except ApiError as error:
             if error.code != "task_not_found":
                 raise
             return None
+        return None if task["state"] == "deleted" else task
 
     def _may_write(self, task: types.TaskView) -> bool:
         labels = task.get("labels", {})
@@ -169,8 +188,8 @@ class Sync:
         before = self._before.setdefault(name, current)
         try:
             written = self._put(name, fields, current)
-        except ApiError as error:
-            if not is_repeat and error.code in _LOST_RACE:
+        except ApiError:
+            if not is_repeat:
                 del self._before[name]
             raise
         self._report(written, before or fields, queue_of(fields))
@@ -210,7 +229,7 @@ class Sync:
                     self._move_runs(name)
                 else:
                     self._warn("the task %r: %s. sync(move=True) moves them", name, warning["message"].rstrip("."))
-            elif warning["code"] not in _UNREPORTED:
+            elif warning["code"] != _UNREPORTED:
                 self._warn("the task %r: %s", name, warning["message"])
 
     def _move_runs(self, name: str) -> None:
@@ -249,14 +268,30 @@ class Sync:
         # Also before a prune, so that it cannot fire once its runs are counted.
         self._pause(task)
         if self.removed == "pause":
-            self._warn_of_removed(task, "Sync leaves it paused")
-        elif self._count_runs(name, *_LIVE, *_LIVE) or self._has_dead_letters(task):
-            self._warn_of_removed(task, "Sync leaves it paused, and prunes it once it has no live run or dead letter")
+            self._warn_of_removed(task, _left_as(task))
+        elif self._count_runs(name, *_LIVE, *_LIVE):
+            self._warn_of_removed(task, f"{_left_as(task)}, and prunes it once it has no live run")
+        elif self.dry_run:
+            self._warn(f"{_DELETES}, unless it has dead letters or other unfinished work", name)
         else:
-            # The answer to the deletion may get lost.
-            self._warn("the task %r is no longer in the code, and sync deletes it", name)
-            if not self.dry_run and (late := self.client.delete_task(id, if_match=_version(task)).get("live_runs")):
-                self._warn("the task %r got runs just before its deletion, which still wait: %s", name, late)
+            self._delete(task)
+
+    def _delete(self, task: types.TaskView) -> None:
+        name = task["name"]
+        try:
+            deleted = self.client.delete_task(task["id"], if_match=_version(task))
+        except OutcomeUnknownError:
+            # The repeat may find the task gone, and would then log nothing.
+            self._warn(_DELETES, name)
+            raise
+        except ApiError as error:
+            if error.code != "run_live":
+                raise
+            self._warn_of_removed(task, f"{_left_as(task)}, because the cluster refuses to delete it: {error.detail}")
+            return
+        self._warn(_DELETES, name)
+        if late := deleted.get("live_runs"):
+            self._warn("the task %r got runs just before its deletion, which still wait: %s", name, late)
 
     def _warn_of_removed(self, task: types.TaskView, advice: str) -> None:
         fires = task["state"] == "active" and (task.get("next") or task.get("triggers"))
@@ -275,12 +310,11 @@ class Sync:
         lists = (self.client.paginate(self.client.list_runs, name, state=state, limit=1000) for state in states)
         return len({run["id"] for run in islice(chain.from_iterable(lists), COUNTED_RUNS)})
 
-    def _has_dead_letters(self, task: types.TaskView) -> bool:
-        """They may be in a queue that the task had earlier."""
-        return any(
-            any(self.client.paginate(self.client.list_dead, queue["name"], task=task["name"]))
-            for queue in self.client.paginate(self.client.list_queues)
-        )
+
+def _left_as(task: types.TaskView) -> str:
+    if task["state"] == "finished":
+        return "It has finished and cannot be paused, so sync leaves it as it is"
+    return "Sync leaves it paused"
 
 
 def _callees_first(tasks: Collection[Task[Any, Any]]) -> Iterator[Task[Any, Any]]:
@@ -301,7 +335,7 @@ def _repeat_after_races(write: Callable[[Any], T], argument: object) -> T:
         try:
             return write(argument)
         except (ApiError, OutcomeUnknownError) as error:
-            if isinstance(error, ApiError) and error.code not in _LOST_RACE:
+            if error.code == "overloaded" or (isinstance(error, ApiError) and error.code not in _LOST_RACE):
                 raise
     return write(argument)
 
