@@ -7,9 +7,10 @@ Start a worker with `python -m campanile worker messages:app --sync`, and send a
 from datetime import timedelta
 from itertools import count
 
-from campanile import App, Job, WaitTimedOut
+from campanile import ApiError, App, Job, WaitTimedOut
 
 app = App(name="messages", queue="messages")
+QUIET = timedelta(weeks=1)
 effects: dict[str, str] = {}
 """Stands in for a payment provider, a mail server and a warehouse."""
 
@@ -45,13 +46,26 @@ def remind(approver: str, job: Job) -> None:
 
 @app.task(durable=True)
 def inbox(job: Job) -> None:
-    """Answers each signal `message` in order, until a week has passed without one. Senders give each a `key`."""
+    """Answers each signal `message` in order, until a week has passed without one. Senders use `deliver`."""
     for number in count(1):
         try:
-            text = job.steps.wait(f"message-{number}", signal="message", timeout=timedelta(weeks=1))
+            text = job.steps.wait(f"message-{number}", signal="message", timeout=QUIET)
         except WaitTimedOut:
             return
         job.steps.run(f"answer-{number}", do, f"answer {text}")
+
+
+def deliver(run_id: str, text: str, key: str) -> str:
+    """Sends a message to an inbox, or to a new one if that takes no more. Returns the run for the next message."""
+    while True:
+        try:
+            app.client.signal_step(run_id, "message", {"output": text, "key": key})
+            return run_id
+        except ApiError as error:
+            if error.code != "signal_refused":
+                raise
+        # All senders that this run has refused get the same new one.
+        run_id = inbox.enqueue(idempotency_key=f"inbox-after-{run_id}").id
 
 
 @app.task(durable=True)

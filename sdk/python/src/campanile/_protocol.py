@@ -585,6 +585,8 @@ class Protocol:
         if answer["status"] == 200:
             if answer.get("state") != "succeeded" or attempt.on_accepted:
                 self._reports.accepted(attempt, answer.get("state"))
+            if untaken := answer.get("untaken_messages"):
+                self._reports.untaken(attempt, untaken)
             self._remove(attempt)
         elif attempt.completion and attempt.completion.result == "decline":
             self._remove(attempt)

@@ -47,6 +47,11 @@ class Reports:
         elif failure and not (state == "cancelled" and attempt.has_noticed):
             self._log_failed(attempt, failure)
 
+    def untaken(self, attempt: Attempt, messages: int) -> None:
+        """A durable function has succeeded without taking all the messages that their senders saw acknowledged."""
+        message = "run %s (%s) has succeeded, but no wait has taken %s of its messages"
+        self._add(partial(log.warning, message, attempt.run["run"], attempt.run["task"], messages))
+
     def lost(self, attempt: Attempt) -> None:
         """The cluster has ended an attempt whose handler still runs, and may never end."""
         if attempt.is_dead:
