@@ -6,7 +6,8 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 
-from sdk_support import Case, problem
+from campanile import App
+from sdk_support import Case, guide_example, problem
 from support.harness import DEADLINE_SECONDS, wait_for
 
 ONCE = {"max_attempts": 1}
@@ -73,6 +74,31 @@ class AroundHandlers(Case):
             self.ended(run)
         self.assertEqual("".join(order), "babbabaa")
         self.assertRaisesRegex(ValueError, "not one of the worker's queues", self.worker, weights={"b": 1})
+
+    def test_the_guides_tenant_reaches_a_call_and_a_successor(self):
+        app = App(self.endpoint, queue="q", **self.options)
+        self.enterContext(app.client)
+        guide = {"app": app}
+        exec(guide_example("def pass_tenant"), guide)
+        tenant = guide["tenant"]
+        seen = {}
+
+        def note(job):
+            seen[job.task] = tenant.get()
+
+        called = app.task("called")(note)
+        app.task("successor")(note)
+
+        @app.task(durable={"calls": [called]}, on_success="successor")
+        def function(job):
+            job.steps.call("call", called)
+
+        app.sync()
+        self.start(app.worker())
+        tenant.set("acme")
+        function.enqueue()
+        wait_for("both jobs", lambda: len(seen) == 2)
+        self.assertEqual(seen, {"called": "acme", "successor": "acme"})
 
     def test_a_timeout_is_named(self):
         worker = self.worker()
