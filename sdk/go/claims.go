@@ -31,6 +31,7 @@ type claimRequest struct {
 	Max         int               `json:"max"`
 	Capacity    int               `json:"capacity"`
 	Lease       duration          `json:"lease"`
+	Grace       duration          `json:"grace"`
 	Wait        duration          `json:"wait,omitzero"`
 	Labels      map[string]string `json:"labels,omitempty"`
 	Handlers    string            `json:"handlers,omitempty"`
@@ -49,6 +50,7 @@ type claimedRun struct {
 
 type claimResponse struct {
 	Runs       []*claimedRun `json:"runs"`
+	Timeouts   []duration    `json:"timeouts"`
 	BeatWithin duration      `json:"beat_within"`
 	Cancelled  []struct{}    `json:"cancelled"`
 	Order      string        `json:"order"`
@@ -61,11 +63,12 @@ type claimResponse struct {
 	sentAt time.Time // Of the request.
 }
 
-func (r *claimResponse) isComplete() bool { return r.Runs != nil }
+func (r *claimResponse) isComplete() bool { return r.Runs != nil && len(r.Timeouts) == len(r.Runs) }
 
 func (s *session) newClaim(slots int) claimRequest {
 	request := claimRequest{Worker: s.Name, ID: rand.Text(), Queues: s.turns.next(), Max: slots}
 	request.Capacity, request.Lease, request.Labels = s.Concurrency, duration(s.Lease), s.Labels
+	request.Grace = duration(hungAfter + reportMargin)
 	request.Handlers = s.handlersID
 	request.Durable = s.durable != nil
 	return request
@@ -188,10 +191,11 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 	beatWithin := time.Duration(claimed.BeatWithin)
 	now := time.Now()
 	elapsed := now.Sub(claimed.sentAt)
-	for _, run := range claimed.Runs {
+	for index, run := range claimed.Runs {
 		job := &run.Job
 		l := newLease(s, job, now.Add(beatWithin))
 		l.deadline = claimed.sentAt.Add(time.Duration(run.TimesOutIn))
+		l.latestDeadline = now.Add(time.Duration(claimed.Timeouts[index]))
 		handler, runs := s.find(job)
 		switch {
 		case run.Journal == nil:
@@ -203,8 +207,6 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 		}
 		l.handler = handler
 		left := time.Duration(run.ExpiresIn) - elapsed
-		// After a wait, only a heartbeat tells exactly when a short timeout ends.
-		knowsDeadline := run.TimesOutIn > run.ExpiresIn || elapsed <= deadlineMargin
 		switch {
 		case s.draining.Err() != nil:
 			s.addResult(l, completion{Result: "decline"})
@@ -214,7 +216,7 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 		case handler == nil:
 			s.report("worker %q has no handler for %s, and leaves its runs to other workers", s.Name, runs)
 			s.addResult(l, completion{Result: "decline", Unhandled: true})
-		case run.Confirmed && left >= s.Lease/2 && knowsDeadline:
+		case run.Confirmed && left >= s.Lease/2:
 			s.gatherUntil = now.Add(gatherTime)
 			s.begin(l, now, duration(left))
 		default:
@@ -256,7 +258,7 @@ func (s *session) confirm(leases []*lease, beatWithin time.Duration) {
 func (s *session) begin(l *lease, from time.Time, length duration) {
 	l.settleDeadline(from, time.Duration(length))
 	l.renew(from, length)
-	if s.draining.Err() != nil || s.executing[l.Run] != nil || l.hasExpired() {
+	if s.draining.Err() != nil || s.executing[l.Run] != nil || l.hasExpired() || l.hasTimedOut() {
 		s.addResult(l, completion{Result: "decline"})
 		return
 	}
@@ -275,27 +277,31 @@ func (s *session) execute(ctx context.Context, l *lease) {
 		if !hasReturned {
 			result, end = resultOfAttempt(ctx, l, nil, newPanicError(recover(), "handler"))
 		}
+		if l.hasTimedOut() {
+			result = l.timedOut(result.Stack)
+			end = ending{failure: because(l.timeout, end.failure)}
+		}
 		l.cancel(nil)
 		l.stopDeadline()
+		l.hung.Stop()
 		s.logs.flush(&l.log)
 		if result.Result == "fail" {
-			result.Failure = l.failure.Load().(failureKind)
+			result.Failure = cmp.Or(result.Failure, l.failure.Load().(failureKind))
 			result.OutputTail = s.logs.tail(&l.log)
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		l.expiry.Stop()
 		delete(s.executing, l.Run)
+		if l.isHung {
+			return // Its timeout has been reported.
+		}
 		l.ending.failure, l.ending.isExpected = end.failure, end.isExpected
 		switch {
 		case l.isLost:
 			s.forget(l)
 		case result.Result != "":
 			s.addResult(l, result)
-		case l.isAtDeadline():
-			// The heartbeats go on, because one of them tells whether the run has ended.
-			l.awaitsVerdict = true
-			s.freeSlot(l)
 		default:
 			l.noteLoss(errExpired, false)
 			s.forget(l)
@@ -309,7 +315,8 @@ func (s *session) execute(ctx context.Context, l *lease) {
 	hasReturned = true
 }
 
-// notingFailure returns a handler that notes how far this one got. It goes inside the middleware.
+// notingFailure returns a handler that notes how far this one got, and fails if a stop has interrupted it. It goes
+// inside the middleware.
 func notingFailure(handler Handler) Handler {
 	return func(ctx context.Context, job *Job) (any, error) {
 		l := job.lease
@@ -317,20 +324,23 @@ func notingFailure(handler Handler) Handler {
 			return handler(ctx, job)
 		}
 		// Middleware may stop waiting for the handler, or call it again after a success.
-		if l.failure.Swap(failureUnknown) == failureUnknown {
-			return handler(ctx, job)
-		}
+		isRepeat := l.failure.Swap(failureUnknown) == failureUnknown
 		kind := failureError
 		defer func() {
+			if isRepeat {
+				return
+			}
 			if l.journal != nil {
 				kind = cmp.Or(l.journal.failure, kind)
 			}
 			l.failure.Store(kind)
 		}()
-		output, err := handler(ctx, job)
+		watched := l.watch(ctx)
+		output, err := handler(watched, job)
 		var requested *outcome
 		if err == nil {
-			kind = failureUnknown // The work is done, whatever fails later.
+			kind = failureUnknown // The work may be done, whatever fails later.
+			err = watched.interruption()
 		} else if errors.Is(err, errNotDurable) || errors.As(err, &requested) && requested.isUnreadable {
 			kind = failureRefused
 		}
@@ -384,7 +394,6 @@ func resultOfAttempt(ctx context.Context, l *lease, output any, err error) (comp
 	case errors.Is(stopped, ErrShutdown):
 		return completion{Result: "release"}, ending{failure: stopped, isExpected: true}
 	case errors.Is(stopped, ErrLeaseLost):
-		// A lease also ends at the attempt's timeout, and only the cluster knows which it was.
 		return completion{}, ending{failure: because(stopped, err)}
 	}
 	end.isExpected = stopped != nil

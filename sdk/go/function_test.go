@@ -230,3 +230,19 @@ func TestAKeyDoesNotDependOnGoTypes(t *testing.T) {
 	want := `{"A":{"a":0,"b":100},"M":"` + "\u2028" + `\\u2028","Z":9223372036854775809}`
 	(&fixture{T: t}).equal(must(canonicalJSON(input)), want)
 }
+
+func TestABodyThatReturnsNoErrorAfterItSawADrainHasNotSucceeded(t *testing.T) {
+	f := setUp(t)
+	started := make(chan struct{})
+	drain := f.startFunction(&Worker{DrainTimeout: time.Millisecond}, func(ctx context.Context, _ string) (any, error) {
+		return RunStep(ctx, "export", func(ctx context.Context, _ int, _ string) (string, error) {
+			close(started)
+			<-ctx.Done()
+			return "half", nil
+		}, 1)
+	})
+	id := f.enqueue("")
+	receive(f, started)
+	drain()
+	f.equal([]any{f.get(id).State, f.steps(id)[0].IsInDoubt}, []any{"pending", true})
+}

@@ -17,8 +17,12 @@ import (
 // The deadline of ctx is the attempt's timeout, at which the cause also wraps [context.DeadlineExceeded].
 //
 // If it then returns an ordinary error: after [ErrCancelled], the run ends as the cluster has decided. After
-// [ErrLeaseLost], which means that no node has renewed the lease or that the attempt has reached its timeout, the
-// worker reports nothing, and the cluster ends the attempt with the lease. After [ErrShutdown], the run is released.
+// [ErrLeaseLost], the worker reports nothing, and the cluster ends the attempt with the lease. After [ErrShutdown], the
+// run is released. Returning no error counts as returning the cause, unless the handler cannot have seen the stop: it
+// never asked for ctx.Done, not even through another call, and ctx.Err never gave it an error.
+//
+// An attempt that outlasts its timeout has timed out, however it ends. After a timeout or a cancel, the retry and the
+// next job of its concurrency key wait up to 10 seconds for the handler to return.
 type Handler func(ctx context.Context, job *Job) (any, error)
 
 // Typed returns a handler that decodes the payload first. A payload that does not fit P is left to the queue's other

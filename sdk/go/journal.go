@@ -40,7 +40,6 @@ type claimedJournal struct {
 // A journal is the state of a function during one claim.
 type journal struct {
 	lease   *lease
-	attempt context.Context // The handler may give its steps a context that does not end with the lease.
 	changed []string
 
 	once    sync.Once // Runs the handler, whose result follows.
@@ -278,7 +277,10 @@ func (j *journal) mayStart(step *checkedStep) bool {
 	isCancelled := j.isCancelled
 	j.mu.Unlock()
 	s := j.lease.session
-	switch cause := context.Cause(j.attempt); {
+	// The handler may give its steps a context that does not end with the lease.
+	switch cause := context.Cause(j.lease.ctx); {
+	case cause == j.lease.timeout:
+		return j.halt(stepError(step.name, "%w", cause))
 	case errors.Is(cause, ErrLeaseLost) || !s.holds(j.lease):
 		s.abandon(j.lease, errExpired)
 		return j.halt(stepError(step.name, "%w", cmp.Or(cause, errExpired)))
@@ -361,7 +363,11 @@ func (j *journal) runBody(ctx context.Context, step *checkedStep) {
 			doubt(newPanicError(recover(), "body"))
 		}
 	}()
-	result, err := step.body(ctx, step.key)
+	watched := j.lease.watch(ctx)
+	result, err := step.body(watched, step.key)
+	if err == nil {
+		err = watched.interruption()
+	}
 	switch {
 	case err == nil:
 		j.warnOfChangedInput(step)

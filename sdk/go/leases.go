@@ -2,7 +2,7 @@ package campanile
 
 // The cluster counts a lease from the arrival of a heartbeat, and the worker from its sending. The lease therefore ends
 // on the worker first. Heartbeats continue until the result is reported or the run is lost, even for a handler that was
-// told to stop.
+// told to stop. The lease outlasts the attempt's timeout by the claim's grace, so the worker reports the timeout.
 
 import (
 	"context"
@@ -18,11 +18,12 @@ const (
 	retryDelay     = 250 * time.Millisecond // Also the least time between two renewals.
 	deadlineMargin = 50 * time.Millisecond  // How long before its timeout a handler is told to stop.
 	minBeatTimeout = 500 * time.Millisecond
+	reportMargin   = 2 * time.Second // How long a lease outlasts a hung handler's time, so that the worker can report it.
 )
 
 const heartbeatsPath = "heartbeats"
 
-// hungAfter is the time that a handler has to return once its run is lost. Tests shorten it.
+// hungAfter is the time that a handler has to return once its attempt has timed out or is lost. Tests shorten it.
 var hungAfter = 10 * time.Second
 
 var errExpired = fmt.Errorf("%w: the attempt has timed out, or no node has renewed its lease", ErrLeaseLost)
@@ -57,9 +58,12 @@ type lease struct {
 	failure  atomic.Value // What a failure would say now. It is not kept in the error, which middleware may replace.
 
 	// These do not change once the handler has started.
-	deadline     time.Time
-	timeout      timeoutError
-	stopDeadline context.CancelFunc
+	ctx            context.Context
+	hung           *time.Timer
+	deadline       time.Time
+	latestDeadline time.Time // The task's timeout after the claim's response.
+	timeout        timeoutError
+	stopDeadline   context.CancelFunc
 
 	// The session's lock guards the rest. Only an attempt whose handler has started has cancel and expiry.
 	cancel               context.CancelCauseFunc
@@ -70,7 +74,7 @@ type lease struct {
 	hasSlot              bool
 	isLost, isForgotten  bool
 	hasGrace             bool // The run was cancelled with a grace period, whose end is no timeout.
-	awaitsVerdict        bool // The handler has ended at its timeout, which the cluster has yet to record.
+	isHung               bool // The timeout was reported before the handler had returned.
 	ending               ending
 
 	// These belong to the goroutine that reports results, once the attempt is in session.results.
@@ -87,9 +91,10 @@ func newLease(s *session, job *Job, expiresAt time.Time) *lease {
 	return l
 }
 
-// settleDeadline corrects the claim's deadline, which may be a second early, by the first lease, which never outlasts it.
+// settleDeadline corrects the claim's deadline, which may be a second early, by the first lease. That never outlasts the
+// run's deadline, but may outlast the timeout.
 func (l *lease) settleDeadline(sentAt time.Time, length time.Duration) {
-	left := max(l.deadline.Sub(sentAt), length)
+	left := min(max(l.deadline.Sub(sentAt), length), l.latestDeadline.Sub(sentAt))
 	l.timeout = timeoutError(left)
 	l.deadline = sentAt.Add(left - min(left/10, deadlineMargin))
 }
@@ -100,10 +105,36 @@ func (l *lease) start() context.Context {
 	ctx, l.stopDeadline = context.WithDeadlineCause(ctx, l.deadline, l.timeout)
 	ctx, l.cancel = context.WithCancelCause(ctx)
 	l.expiry = time.AfterFunc(time.Until(l.expiresAt), func() { l.stop(errExpired) })
-	if l.journal != nil {
-		l.journal.attempt = ctx
-	}
+	l.hung = time.AfterFunc(time.Until(l.deadline)+hungAfter, func() { l.session.giveUpHung(l) })
+	l.ctx = ctx
 	return ctx
+}
+
+// timedOut returns the completion of an attempt that has outlasted its timeout.
+func (l *lease) timedOut(stack string) completion {
+	result := failure(l.timeout.Error(), "timed_out")
+	result.Failure = failureUnknown
+	result.Stack = stack
+	return result
+}
+
+// giveUpHung reports an attempt's timeout without waiting for its handler any longer.
+func (s *session) giveUpHung(l *lease) {
+	result := l.timedOut("")
+	result.OutputTail = s.logs.tail(&l.log)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.executing[l.Run] != l || l.isLost {
+		return
+	}
+	l.isHung = true
+	l.ending.failure = l.timeout
+	s.reportHung(l, l.timeout)
+	s.addResult(l, result)
+}
+
+func (s *session) reportHung(l *lease, cause error) {
+	s.report("the handler of run %s ignores its context, so the worker continues without it: %w", l.Run, cause)
 }
 
 // stop ends the handler's context, unless its deadline is about to, which says more than a lease that has ended.
@@ -133,6 +164,8 @@ func (l *lease) isAtDeadline() bool {
 	return time.Until(l.deadline) <= deadlineMargin
 }
 
+func (l *lease) hasTimedOut() bool { return !time.Now().Before(l.deadline) }
+
 func (l *lease) hasExpired() bool { return !time.Now().Before(l.expiresAt) }
 
 // forget ends the worker's part in an attempt. The caller holds the lock.
@@ -142,17 +175,13 @@ func (s *session) forget(l *lease) {
 	}
 	l.isForgotten = true
 	delete(s.renewing, l)
-	s.freeSlot(l)
-	s.reportEnd(l)
-	s.held.Done()
-}
-
-func (s *session) freeSlot(l *lease) {
 	if l.hasSlot {
 		l.hasSlot = false
 		s.freeSlots++
 		s.slotFreed.notify()
 	}
+	s.reportEnd(l)
+	s.held.Done()
 }
 
 // lose stops the handler of a run that the worker no longer holds. The caller holds the lock.
@@ -161,10 +190,7 @@ func (s *session) lose(l *lease, cause error, hasRunEnded bool) {
 	l.isLost = true
 	l.stop(cause)
 	delete(s.renewing, l)
-	if l.awaitsVerdict {
-		s.forget(l)
-	}
-	if s.executing[l.Run] != l {
+	if s.executing[l.Run] != l || l.isHung {
 		return
 	}
 	if l.isAtDeadline() {
@@ -174,7 +200,7 @@ func (s *session) lose(l *lease, cause error, hasRunEnded bool) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if !l.isForgotten {
-			s.report("the handler of run %s ignores its context, so the worker continues without it: %w", l.Run, cause)
+			s.reportHung(l, cause)
 			s.forget(l)
 		}
 	})
@@ -228,7 +254,7 @@ func (s *session) nextRenewal() (leases []*lease, shortest, dueIn time.Duration)
 	shortest, dueIn = s.Lease, s.Lease
 	for l := range s.renewing {
 		// A new leader may still renew an expired lease, but a drain does not wait for that.
-		if (isDraining || l.awaitsVerdict) && s.isOverdue(l) {
+		if isDraining && s.isOverdue(l) {
 			s.lose(l, errExpired, false)
 			continue
 		}

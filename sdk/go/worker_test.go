@@ -180,6 +180,43 @@ func TestAnAttemptEndsAtItsTimeout(t *testing.T) {
 	f.waitForError("the attempt has timed out after")
 }
 
+func TestAHandlerThatReturnsNoErrorAfterADrainIsReleasedIfItCanHaveSeenIt(t *testing.T) {
+	f := setUp(t)
+	ways := map[string]func(ctx context.Context, stopped <-chan struct{}) any{
+		"done":   func(ctx context.Context, _ <-chan struct{}) any { return <-ctx.Done() },
+		"err":    func(ctx context.Context, stopped <-chan struct{}) any { <-stopped; return ctx.Err() != nil },
+		"cause":  func(ctx context.Context, stopped <-chan struct{}) any { <-stopped; return context.Cause(ctx) != nil },
+		"unseen": func(ctx context.Context, stopped <-chan struct{}) any { <-stopped; return ctx.Value(jobKey{}) != nil },
+	}
+	started := make(chan struct{}, len(ways))
+	handler := Typed(func(ctx context.Context, job *Job, way string) (any, error) {
+		started <- struct{}{}
+		return ways[way](ctx, job.lease.ctx.Done()), nil
+	})
+	drain := f.start(&Worker{Concurrency: len(ways), DrainTimeout: time.Millisecond, Default: handler})
+	runs := map[string]string{}
+	for way := range ways {
+		runs[way] = f.enqueue(way)
+		receive(f, started)
+	}
+	drain()
+	states := map[string]string{}
+	for way, id := range runs {
+		states[way] = f.get(id).State
+	}
+	f.equal(states, map[string]string{"done": "pending", "err": "pending", "cause": "pending", "unseen": "succeeded"})
+}
+
+func TestASuccessAfterTheTimeoutIsATimeout(t *testing.T) {
+	f := setUp(t)
+	f.putTask("job", Definition{Queue: "jobs", Timeout: 2 * time.Second, MaxAttempts: 1})
+	f.start(&Worker{Default: func(_ context.Context, job *Job) (any, error) {
+		<-job.lease.ctx.Done()
+		return "late", nil
+	}})
+	f.contains(f.ended(f.enqueue(nil), "timed_out").Attempts[0].Error, "the attempt has timed out after")
+}
+
 func TestAHandlerThatIgnoresItsContextLosesItsSlot(t *testing.T) {
 	f := setUp(t)
 	hung, following := f.enqueue("hang"), f.enqueue(nil)
