@@ -133,10 +133,14 @@ func (b batchCall) send(ctx context.Context, task string, settings []jobSettings
 	stopped := b.client.triggerAll(ctx, to, jobs)
 
 	stored, errs := make([]*Triggered, len(jobs)), make([]error, len(jobs))
+	var withoutRun []*Triggered
 	for index, job := range jobs {
 		switch {
 		case job.stored != nil:
 			stored[index] = job.stored
+			if job.stored.willNotRun(settings[index].hasCallersKey) {
+				withoutRun = append(withoutRun, job.stored)
+			}
 		case job.maybeApplied:
 			errs[index] = outcomeUnknown(job.failure, job.key)
 		case job.failure != nil:
@@ -145,6 +149,7 @@ func (b batchCall) send(ctx context.Context, task string, settings []jobSettings
 			errs[index] = notSent(stopped)
 		}
 	}
+	warnOfNoRun(ctx, task, withoutRun...)
 	if cmp.Or(errs...) != nil {
 		return stored, &BatchError{errs, b.key}
 	}

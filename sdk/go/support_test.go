@@ -52,6 +52,10 @@ var anyJob = Task[any, any]{Name: "job"}
 
 func setUp(t *testing.T) *fixture {
 	t.Parallel()
+	return newFixture(t)
+}
+
+func newFixture(t *testing.T) *fixture {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
 	t.Cleanup(cancel)
 	f := &fixture{T: t, ctx: ctx, namespace: strings.ToLower(rand.Text())}

@@ -6,8 +6,10 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 )
@@ -26,6 +28,26 @@ type Triggered struct {
 	DueAt time.Time `json:"due_at"`
 	// Deduplicated means that nothing started: RunID is another run, which holds the task's "dedup" key.
 	Deduplicated bool `json:"deduplicated"`
+	// Repeated means that nothing new was stored: the idempotency key was used before, perhaps by the client's own resend.
+	Repeated bool `json:"repeated"`
+	// State is set with Deduplicated or Repeated, unless retention has removed the run. If the run has ended without
+	// success, the client logs a warning with [slog].
+	State string `json:"state"`
+}
+
+// willNotRun reports whether the job added no run, and the run that stands has ended without success. Only the client's
+// own resend repeats a random key, and that is no surprise to the caller.
+func (t *Triggered) willNotRun(hasCallersKey bool) bool {
+	addedNoRun := t.Deduplicated || t.Repeated && hasCallersKey
+	return addedNoRun && slices.Contains([]string{"failed", "timed_out", "cancelled", "missed"}, t.State)
+}
+
+// warnOfNoRun warns once for all the jobs of a call that will not run, and names the run of the first.
+func warnOfNoRun(ctx context.Context, task string, jobs ...*Triggered) {
+	const message = "campanile: nothing new will run, because the job's key belongs to a run that has ended without success"
+	if len(jobs) > 0 {
+		slog.WarnContext(ctx, message, "task", task, "run", jobs[0].RunID, "state", jobs[0].State, "jobs", len(jobs))
+	}
 }
 
 func (t *Triggered) isComplete() bool { return t.RunID != "" }
@@ -59,7 +81,11 @@ func (c *Client) enqueue(ctx context.Context, task string, settings *jobSettings
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	return c.triggerShared(ctx, destination{task, settings.keyTTL}, job)
+	stored, err := c.triggerShared(ctx, destination{task, settings.keyTTL}, job)
+	if err == nil && stored.willNotRun(settings.hasCallersKey) {
+		warnOfNoRun(ctx, task, stored)
+	}
+	return stored, err
 }
 
 // Result waits until a run has ended, and returns its output. Unless the run has succeeded, the error is a [RunError].
@@ -115,10 +141,14 @@ func WithLabel(key, value string) Option {
 // key returns the first run. [Task.EnqueueMany] makes each job's key from this one and its index. A job that
 // has moved to another index gets its first run too.
 func WithKey(key string) Option {
-	return func(s *jobSettings) { s.key = key }
+	return func(s *jobSettings) {
+		s.key = key
+		s.hasCallersKey = s.hasCallersKey || key != ""
+	}
 }
 
-// WithKeyTTL makes the cluster remember the key for up to 30 days instead of 10 minutes.
+// WithKeyTTL makes the cluster remember the key for up to 30 days instead of 10 minutes. A key also lasts while its run
+// is live.
 func WithKeyTTL(ttl time.Duration) Option {
 	return func(s *jobSettings) { s.keyTTL = duration(ttl) }
 }
@@ -144,6 +174,8 @@ type jobSettings struct {
 	key     string
 	keyTTL  duration
 	each    func(index int) []Option
+
+	hasCallersKey bool // The key is, or is made from, one of WithKey.
 }
 
 func (s *jobSettings) apply(options []Option) {

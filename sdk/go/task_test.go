@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"log"
 	"math"
 	"net/http"
 	"strings"
@@ -13,6 +14,17 @@ import (
 	"testing"
 	"time"
 )
+
+// runIDs has an empty id for a job that was not accepted.
+func runIDs(jobs ...*Triggered) []string {
+	ids := make([]string, len(jobs))
+	for index, job := range jobs {
+		if job != nil {
+			ids[index] = job.RunID
+		}
+	}
+	return ids
+}
 
 func TestATypedJobGivesATypedResult(t *testing.T) {
 	f := setUp(t)
@@ -31,6 +43,27 @@ func TestATypedJobGivesATypedResult(t *testing.T) {
 	_, err = add.Result(f.ctx, f.client, invalid)
 	f.contains(err, "ended as failed: invalid payload")
 	f.equal(len(f.get(invalid).Attempts), 1)
+}
+
+func TestARepeatedKeyShowsItsRunsStateAndWarnsIfNothingWillRun(t *testing.T) {
+	// The default logger belongs to the process, so this test does not run in parallel.
+	var logged strings.Builder
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&logged)
+	f := newFixture(t)
+	enqueue := func() *Triggered { return must(anyJob.Enqueue(f.ctx, f.client, 1, WithKey("one"))) }
+	enqueueMany := func() []*Triggered { return must(anyJob.EnqueueMany(f.ctx, f.client, []any{1, 2}, WithKey("many"))) }
+	shown := func(job *Triggered) string { return fmt.Sprint(job.Repeated, " ", job.State) }
+
+	first := enqueue()
+	batch := enqueueMany()
+	f.equal([]string{shown(first), shown(enqueue()), logged.String()}, []string{"false ", "true pending", ""})
+	must(f.client.CancelRun(f.ctx, first.RunID))
+	must(f.client.CancelRun(f.ctx, batch[1].RunID))
+	f.equal([]string{shown(enqueue()), shown(enqueueMany()[1])}, []string{"true cancelled", "true cancelled"})
+	f.contains(&logged, "run="+first.RunID+" state=cancelled")
+	f.contains(&logged, "run="+batch[1].RunID+" state=cancelled jobs=1")
+	f.equal((&Triggered{Repeated: true, State: "failed"}).willNotRun(false), false)
 }
 
 func TestOptionsReachTheRun(t *testing.T) {
@@ -86,7 +119,7 @@ func TestABatchReportsEachJobAndCanBeRepeated(t *testing.T) {
 	f.equal([]any{len(batch.Unwrap()), asError(batch.Errors[1]).Field, jobs[1] == nil}, []any{1, "priority", true})
 	f.equal(f.get(jobs[chunkJobs].RunID).Labels, map[string]string{"batch": "7", "index": fmt.Sprint(chunkJobs)})
 	again, _ := anyJob.EnqueueMany(f.ctx, f.client, payloads, append(options, WithKey(batch.Key))...)
-	f.equal(again, jobs)
+	f.equal(runIDs(again...), runIDs(jobs...))
 
 	_, err = anyJob.EnqueueMany(f.ctx, f.client, []any{1, func() {}})
 	f.contains(err, "invalid job at index 1")
@@ -230,7 +263,7 @@ func TestAJobThatHasMovedInItsBatchGetsItsFirstRun(t *testing.T) {
 	first := must(anyJob.EnqueueMany(f.ctx, f.client, []any{"b", "c", "c"}, WithKey("news")))
 	for _, client := range []*Client{f.client, oneByOne} {
 		again, err := anyJob.EnqueueMany(f.ctx, client, []any{"a", "b", "c", "c"}, WithKey("news"))
-		f.equal([]any{ErrorCode(err), again[1:], f.countRuns()}, []any{"idempotency_mismatch", first, 3})
+		f.equal([]any{ErrorCode(err), runIDs(again[1:]...), f.countRuns()}, []any{"idempotency_mismatch", runIDs(first...), 3})
 	}
 }
 
@@ -268,11 +301,11 @@ func TestMiddlewareAndCommonOptionsDoubleNoJobOfARepeatedBatch(t *testing.T) {
 	})
 	first := must(anyJob.EnqueueMany(f.ctx, f.client, []any{"a", "b"}, WithKey("news"), WithPriority(1)))
 	again := must(anyJob.EnqueueMany(f.ctx, f.client, []any{"b", "a"}, WithKey("news"), WithPriority(2)))
-	f.equal(again, []*Triggered{first[1], first[0]})
+	f.equal(runIDs(again...), runIDs(first[1], first[0]))
 	sendTo := func(users ...string) []*Triggered {
 		each := WithEach(func(index int) []Option { return []Option{WithLabel("user", users[index])} })
 		return must(anyJob.EnqueueMany(f.ctx, f.client, []any{"hi", "hi"}, WithKey("greetings"), each))
 	}
 	first = sendTo("ann", "bo")
-	f.equal([]any{sendTo("bo", "ann"), f.countRuns()}, []any{[]*Triggered{first[1], first[0]}, 4})
+	f.equal([]any{runIDs(sendTo("bo", "ann")...), f.countRuns()}, []any{runIDs(first[1], first[0]), 4})
 }
