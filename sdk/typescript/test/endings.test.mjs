@@ -103,12 +103,12 @@ describe('endings', { concurrency: true }, () => {
   });
 });
 
-test('a result that comes after the timeout has ended the run is reported', (t) => {
+test('a result that comes after the deadline has ended the run is reported', (t) => {
   const blockUntilEnd = ({ runId }) => {
     const url = `${node.endpoint}/v1/namespaces/default/runs/${runId}?wait=50s`;
     execFileSync(process.execPath, ['-e', `fetch('${url}').then(() => process.exit())`]);
   };
-  return checkDead(t, { timeout: '2s', ...ONCE }, blockUntilEnd, /reached its timeout/, { hungAfter: 60 });
+  return checkDead(t, { deadline: '4s', ...ONCE }, blockUntilEnd, /reached its timeout/, { hungAfter: 60 });
 });
 
 test('by default, only a dead run is logged as an error', async (t) => {

@@ -274,16 +274,18 @@ test('the next attempt gets the last checkpoint, even one that the handler did n
 test('progress is reported, and a cancellation aborts the signal and leaves the grace period', async (t) => {
   const queue = await createQueue(t, node.endpoint);
   const id = await queue.trigger();
+  const saved = gate();
   const handler = async (job) => {
     job.setProgress(1 / 3);
     await aborted(job.signal);
     await job.saveCheckpoint('still held');
-    return job.signal.reason.message;
+    saved.open(job.signal.reason.message);
   };
   queue.work(handler, { lease: 6 });
   await waitFor('progress', async () => (await queue.client.getRun(id)).progress === 0.333);
   await queue.client.cancelRun(id, { grace: '1m' });
-  assert.match((await queue.reach(id, 'succeeded')).output, /the run was cancelled/);
+  assert.match(await saved, /the run was cancelled/);
+  assert.equal((await queue.client.waitForRun(id)).state, 'cancelled');
 });
 
 test('bad options and registrations are rejected', async () => {

@@ -5,10 +5,11 @@ import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, describe, test } from 'node:test';
+import { setTimeout } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 
 import { removePreloads } from '../dist/worker/preloads.js';
-import { createQueue, gate, ONCE } from './support/jobs.mjs';
+import { aborted, createQueue, gate, ONCE } from './support/jobs.mjs';
 import { startNode, stopProcess, waitFor } from './support/node.mjs';
 
 const node = await startNode();
@@ -65,6 +66,7 @@ describe('stopping', { concurrency: true }, () => {
       queue.errors.join(),
       new RegExp(`the handler of run ${hung} \\(task "${queue.name}"\\) has not ended`),
     );
+    assert.equal((await queue.client.getRun(hung)).state, 'timed_out');
     await assert.rejects((await started).saveCheckpoint(1), /the attempt has ended/);
     worker.drain();
     await stopped;
@@ -75,12 +77,55 @@ describe('stopping', { concurrency: true }, () => {
     const id = await queue.trigger();
     const finish = gate();
     const attempts = [];
-    queue.work(({ attempt }) => (attempts.push(attempt), finish), { concurrency: 8, hungAfter: 60 });
+    queue.work(({ attempt }) => (attempts.push(attempt), finish), { concurrency: 8, hungAfter: 0.1 });
     await waitFor('the report', () => queue.errors.some((message) => message.includes('attempt 1 still executes')));
     assert.deepEqual(attempts, [1]);
     finish.open();
     await queue.reach(id, 'succeeded');
     assert.deepEqual(attempts, [1, 2]);
+  });
+
+  test('a handler that outlasts its timeout keeps its run until it ends, and has then timed out', async (t) => {
+    const queue = await createQueue(t, node.endpoint, { timeout: '2s' });
+    const id = await queue.trigger();
+    const [told, finish] = [gate(), gate()];
+    const handler = (job) => job.attempt > 1 || (told.open(job), finish);
+    queue.work(handler, { concurrency: 2, hungAfter: 60, lease: 3 });
+    const job = await told;
+    await waitFor('the timeout', () => job.cancelled);
+    // The delayed job shows that the cluster's clock is well past the timeout.
+    await queue.reach(await queue.trigger(null, { delay: '2s' }), 'running');
+    await job.saveCheckpoint('held');
+    assert.deepEqual((await queue.client.getRun(id)).attempts, []);
+    finish.open();
+    const { attempts } = await queue.reach(id, 'succeeded');
+    assert.deepEqual(
+      attempts.map(({ result }) => result),
+      ['timed_out', 'succeeded'],
+    );
+  });
+
+  test('a success after the timeout is a timeout, also if the handler never looks at its signal', async (t) => {
+    const queue = await createQueue(t, node.endpoint, { timeout: '1s', ...ONCE });
+    const id = await queue.trigger();
+    queue.work(() => setTimeout(1500, 'late'), { hungAfter: 600 });
+    assert.equal((await queue.client.waitForRun(id, { timeout: 60 })).state, 'timed_out');
+    assert.match(await waitFor('the report', () => queue.errors[0]), /failed for good: .* reached its timeout/);
+  });
+
+  test('a cancelled handler keeps its concurrency key until it ends', async (t) => {
+    const queue = await createQueue(t, node.endpoint, { concurrency: { key: 'cancelled', limit: 1 } });
+    const [first, second] = [await queue.trigger('slow'), await queue.trigger()];
+    const [started, finish] = [gate(), gate()];
+    queue.work((job) => job.payload && (started.open(job), finish), { concurrency: 2, hungAfter: 60 });
+    const job = await started;
+    await queue.client.cancelRun(first);
+    await aborted(job.signal);
+    await job.saveCheckpoint('held');
+    assert.equal((await queue.client.getRun(second)).state, 'pending');
+    finish.open();
+    await queue.reach(second, 'succeeded');
+    assert.equal((await queue.client.getRun(first)).state, 'cancelled');
   });
 
   test('a drain reports the handlers that ignore its timeout', async (t) => {

@@ -3,7 +3,7 @@
 import { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
 
 import { checkRange } from '../checks.js';
-import { describe, warn } from '../errors.js';
+import { describe } from '../errors.js';
 import { Execution } from '../functions/execution.js';
 import { Journal, type JournalHost } from '../functions/journal.js';
 import { NO_STEPS } from '../functions/steps.js';
@@ -135,13 +135,13 @@ export class Attempt {
     this.hasTimedOut = stopAt < 0 && this.#hasExpired;
     if (this.hasTimedOut) {
       const elapsedMs = performance.now() - this.#claimedAt - (now() + Number(stopAt));
-      reason = `${TIMED_OUT}, after about ${Math.ceil(elapsedMs / 1000)} s`;
+      reason = `${TIMED_OUT}, after about ${Math.round(elapsedMs / 1000)} s`;
     }
     this.#stopReason = new DOMException(reason, 'AbortError');
     abortObserved((this.#controller ??= new AbortController()), this.#stopReason, () => (this.#hasSeenStop = true));
   }
 
-  /** Tells the handler to stop. If it then throws, the run returns to its queue. */
+  /** Tells the handler to stop. If it then stops, the run returns to its queue. */
   release(): void {
     this.#isReleasing ||= !this.#stopReason;
     this.stop(SHUTTING_DOWN);
@@ -215,7 +215,8 @@ export class Attempt {
     }
     // The work may be done, whatever fails later.
     this.#failure = 'unknown';
-    this.#checkReturn(handler);
+    // A handler that returns after it has seen the stop has probably not finished its work.
+    if (this.#hasSeenStop) throw this.#isReleasing ? new Release() : this.#stopReason;
     this.#encode(output);
     return output;
   }
@@ -255,16 +256,6 @@ export class Attempt {
       setFailure: (failure) => (this.#failure = failure),
       handOver: () => (this.#isHandedOver = true),
     };
-  }
-
-  /** A handler that returns after it has seen the stop has probably not finished its work. */
-  #checkReturn(handler: JobHandler): void {
-    if (!this.#hasSeenStop) return;
-    if (taskHandlers.has(handler)) throw this.#isReleasing ? new Release() : this.#stopReason;
-    warn(
-      `the handler of run ${this.claimed.run} (task "${this.claimed.task}") returned after it was told to stop, which counts as a success. ` +
-        'If its work is unfinished, it must throw, as job.signal.throwIfAborted() does',
-    );
   }
 
   /** Hands the last lines and the result to the lease thread. A failure carries its kind and the end of the log. */

@@ -24,6 +24,10 @@ const CONFIRM_TIMEOUT = 2.5;
 const POLL_INTERVAL_MS = 1000;
 /** After this many full claims in a row, the worker assumes a backlog. */
 const BACKLOG_CLAIMS = 2;
+/** How long a lease outlasts a hung handler's time, so that the worker can report the timeout. */
+const REPORT_MARGIN_MS = 2000;
+/** The longest `grace` that the cluster accepts. */
+const MAX_GRACE_MS = 3_600_000;
 
 /** Two clients that prefer the same node. `once` does not repeat a failed call. */
 export interface Clients {
@@ -62,14 +66,15 @@ export class Claimer {
   /** `onPolled` gets the end of each claim without results. Only in a drain can one end without an answer. */
   constructor(
     clients: Clients,
-    { worker, queues, weights, labels, leaseMs, concurrency }: ThreadData,
+    { worker, queues, weights, labels, leaseMs, hungAfterMs, concurrency }: ThreadData,
     post: (message: FromThread) => void,
     onPolled: (answer: Answer | undefined) => void,
   ) {
     this.#clients = clients;
     this.#post = post;
     this.#onPolled = onPolled;
-    this.#fixed = { worker, labels, lease: formatSeconds(leaseMs / 1000), capacity: concurrency };
+    const grace = formatSeconds(Math.min(hungAfterMs + REPORT_MARGIN_MS, MAX_GRACE_MS) / 1000);
+    this.#fixed = { worker, labels, lease: formatSeconds(leaseMs / 1000), grace, capacity: concurrency };
     this.#nextQueues = rotation(queues, weights);
   }
 

@@ -35,12 +35,9 @@ export interface Job<Payload = unknown, Checkpoint = unknown> {
   /**
    * Aborts when the run is cancelled or times out, its lease is lost, or a drain reaches its time limit.
    *
-   * To stop early, throw. A handler has seen the stop if it then reads `cancelled`, the signal's state or its error, if
-   * it listens to the signal, or if the signal interrupts its `fetch`. If such a handler returns:
-   *
-   * - In an `App`, that counts as throwing the signal's reason. A drain releases the run, and a timeout fails the
-   *   attempt.
-   * - In a plain `Worker`, the run succeeds, with a warning.
+   * A handler has seen the stop if it then reads `cancelled`, the signal's state or its error, if it listens to the
+   * signal, or if the signal interrupts its `fetch`. If such a handler returns, that counts as throwing the signal's
+   * reason, so a drain releases the run. An attempt that outlasts its timeout has timed out, however it ends.
    */
   readonly signal: AbortSignal;
   /** Like `signal.aborted`, but sees a cancellation or a lost lease even while the event loop is blocked. */

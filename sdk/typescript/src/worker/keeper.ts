@@ -2,7 +2,8 @@
 // Where it can, the call that reports results also claims the next runs.
 //
 // A heartbeat must never wait for a completion. Heartbeats continue until a run's result is reported or the cluster
-// says that the lease is lost, even for a handler that was told to stop. A handler is abandoned only after its lease.
+// says that the lease is lost, even for a handler that was told to stop. A handler is abandoned only once the worker no
+// longer holds its run.
 import { describe, errorOfItem, UNKNOWN_FIELD, type CampanileError } from '../errors.js';
 import type { Operations } from '../generated/operations.js';
 import type { BeatenRun, BeatRun, CompletedRun, CompleteRun } from '../generated/types.js';
@@ -10,7 +11,15 @@ import { parseDuration, pause } from '../time.js';
 import { Claimer, type Answer, type Clients } from './claimer.js';
 import { Lease } from './lease.js';
 import type { LogSender } from './log-sender.js';
-import { now, type FromThread, type Permit, type Result, type ThreadData, type ToThread } from './messages.js';
+import {
+  now,
+  TIMED_OUT,
+  type FromThread,
+  type Permit,
+  type Result,
+  type ThreadData,
+  type ToThread,
+} from './messages.js';
 import {
   AnswerTimeout,
   fateAfter,
@@ -105,8 +114,8 @@ export class LeaseKeeper {
     else if (message.type === 'permit') this.#onPermit(message);
     else if (message.type === 'drain') this.#drain();
     else if (message.type === 'progress' && lease) lease.progress = message.progress;
-    else if (message.type === 'checkpoint' && lease) lease.checkpoint = message;
-    else if (message.type === 'finish' && lease) lease.result = message.result;
+    else if (message.type === 'checkpoint' && lease && !lease.isHung) lease.checkpoint = message;
+    else if (message.type === 'finish' && lease) lease.finish(message.result);
     this.#schedule();
   }
 
@@ -137,6 +146,7 @@ export class LeaseKeeper {
       if (!lease.isConfirmed) continue;
       const abandonAt = this.#abandonAt(lease);
       if (time >= abandonAt) {
+        lease.lose(false);
         this.#abandon(lease);
         continue;
       }
@@ -145,6 +155,7 @@ export class LeaseKeeper {
         this.#settleCheckpoint(lease, lease.checkpoint, 'the worker no longer holds the run');
         continue;
       }
+      wakeAt = Math.min(wakeAt, this.#enforceTimeout(lease, time));
       if (time < lease.expiresAt) wakeAt = Math.min(wakeAt, lease.expiresAt);
       else if (!lease.result) this.#stop(lease, 'the lease has expired: no node has acknowledged a heartbeat');
       beatAt = Math.min(beatAt, lease.beatAt);
@@ -165,6 +176,17 @@ export class LeaseKeeper {
       this.#timerAt = Infinity;
       this.#schedule();
     }, wakeAt - time);
+  }
+
+  /** Stops a handler at its timeout, and gives it up if it is hung. Returns when to look again. */
+  #enforceTimeout(lease: Lease, time: number): number {
+    if (lease.result) return Infinity;
+    if (time < lease.timesOutAt) return lease.timesOutAt;
+    this.#stop(lease, TIMED_OUT);
+    const hungAt = lease.timesOutAt + this.#hungAfterMs;
+    if (time < hungAt) return hungAt;
+    lease.giveUpHung();
+    return Infinity;
   }
 
   get #freeSlots(): number {
@@ -198,14 +220,14 @@ export class LeaseKeeper {
   }
 
   #abandon(lease: Lease): void {
-    lease.lose(false);
     this.#forget([lease]);
     this.#post({ type: 'abandon', key: lease.key });
     this.#watchdog.start(lease.held.run);
   }
 
   #free(leases: Lease[]): void {
-    const keys = this.#forget(leases);
+    for (const lease of leases) if (lease.isHung) this.#abandon(lease);
+    const keys = this.#forget(leases.filter(({ isHung }) => !isHung));
     if (keys.length > 0) this.#post({ type: 'free', keys });
   }
 
@@ -239,6 +261,8 @@ export class LeaseKeeper {
     const cells = new BigInt64Array(new SharedArrayBuffer(2 * response.runs.length * BigInt64Array.BYTES_PER_ELEMENT));
     const runs = response.runs.map((claimed, index) => {
       const lease = new Lease(this.#nextKey++, claimed, cells, index, time, beatWithinMs);
+      const timeout = response.timeouts?.[index];
+      if (timeout) lease.timesOutAt = time + parseDuration(timeout);
       if (request.confirm) lease.takeBackAt = time + ACCEPT_MS;
       if (claimed.confirmed) lease.confirmUntil(sentAt + parseDuration(claimed.expires_in), this.#leaseMs);
       this.#leases.set(lease.key, lease);
@@ -462,7 +486,7 @@ function replaceRejected(lease: Lease, reason: string): boolean {
   if (result?.result === 'succeed') {
     const error = `the cluster rejected the output: ${reason}`;
     lease.result = { result: 'fail', failure: 'unknown', error, retry: 'never' };
-    lease.rejection = error;
+    lease.problem = error;
   } else if (result?.result === 'fail' && (result.stack || result.output_tail)) {
     lease.result = { ...result, stack: undefined, output_tail: undefined };
   }

@@ -2,10 +2,12 @@
 //
 // The cluster counts a lease from the arrival of a heartbeat, the worker from its sending. The lease therefore expires
 // on the worker first, however long the request or the response was delayed.
+//
+// The lease outlasts the attempt's timeout by the claim's `grace`, so the worker enforces the timeout and reports it.
 import type { ClaimedRun } from '../generated/types.js';
 import { now, take, TIMED_OUT, type Offer, type Result, type Verdict } from './messages.js';
 
-/** Near an attempt's timeout each renewal grants a shorter lease, which must not speed up heartbeats without limit. */
+/** Near the end of an attempt's time each renewal grants a shorter lease, which must not speed up heartbeats without limit. */
 const MIN_BEAT_INTERVAL_MS = 250;
 /** The shortest lease that a worker can ask for. */
 const MIN_LEASE_MS = 1000;
@@ -19,6 +21,7 @@ const LATE_RESULT_MS = 60_000;
 export class Lease {
   readonly key: number;
   readonly held: { run: string; token: number };
+  readonly task: string;
   readonly #cells: Offer['cells'];
   readonly #index: number;
   /** Until its claim or a heartbeat confirms the run, it may not start, and its lease is not renewed. */
@@ -27,6 +30,9 @@ export class Lease {
   durationMs: number;
   /** When to decline the run, unless the main thread has accepted it. */
   takeBackAt = Infinity;
+  timesOutAt = Infinity;
+  /** Whether the handler had not ended when its timeout was reported. */
+  isHung = false;
   isBeatRequested = false;
   #longestMs = MIN_LEASE_MS;
   /** Whether the handler has been told to stop. */
@@ -36,7 +42,7 @@ export class Lease {
   progress: number | undefined;
   /** The latest checkpoint, until the cluster has acknowledged it. */
   checkpoint: { number: number; json: string } | undefined;
-  /** Set once the handler has ended. */
+  /** Set once the handler has ended, or is hung. */
   result: Result | undefined;
   /** Whether a claim may carry its result. A result that is sent again frees no second slot. */
   mayRefill = true;
@@ -44,14 +50,14 @@ export class Lease {
   reportAt = 0;
   /** Whether the run was cancelled with a grace period, whose end is no timeout. */
   hasGrace = false;
-  /** Why a failure has replaced the handler's output. */
-  rejection: string | undefined;
+  /** Why a failure has replaced the handler's result. */
+  problem: string | undefined;
   /** What the main thread must know to report the attempt's end. A success has none. */
   verdict: Verdict | undefined;
 
   constructor(
     key: number,
-    { run, token }: ClaimedRun,
+    { run, token, task }: ClaimedRun,
     cells: Offer['cells'],
     index: number,
     time: number,
@@ -59,6 +65,7 @@ export class Lease {
   ) {
     this.key = key;
     this.held = { run, token };
+    this.task = task;
     this.#cells = cells;
     this.#index = index;
     this.renewedAt = time;
@@ -89,7 +96,12 @@ export class Lease {
     return Math.floor(this.renewedAt + this.durationMs * 0.9);
   }
 
-  /** The cluster shortens a lease so that it ends with the attempt's timeout or the run's deadline. */
+  /** When the handler must be told to stop. */
+  get stopsAt(): number {
+    return Math.min(this.expiresAt, this.timesOutAt);
+  }
+
+  /** The cluster shortens a lease so that it ends with the grace after the timeout, or with the run's deadline. */
   get #endsAtTimeout(): boolean {
     return this.durationMs < Math.min(this.#longestMs * 0.9, MAX_LAST_LEASE_MS);
   }
@@ -120,13 +132,33 @@ export class Lease {
     this.durationMs = durationMs;
     this.#longestMs = Math.max(this.#longestMs, durationMs);
     if (this.isStopped) return;
-    Atomics.store(this.#cells, this.#index, BigInt(this.#endsAtTimeout ? -this.expiresAt : this.expiresAt));
+    const isTimeout = this.stopsAt === this.timesOutAt || this.#endsAtTimeout;
+    Atomics.store(this.#cells, this.#index, BigInt(isTimeout ? -this.stopsAt : this.stopsAt));
+  }
+
+  /** Takes the handler's result, unless the attempt has timed out. */
+  finish(result: Result): void {
+    if (this.isHung) return;
+    if (now() < this.timesOutAt || result.result === 'decline') this.result = result;
+    else this.#timeOut(result.result === 'fail' ? result : {});
+  }
+
+  /** Reports the timeout without waiting for the handler any longer. */
+  giveUpHung(): void {
+    this.isHung = true;
+    this.mayRefill = false;
+    this.#timeOut({});
+  }
+
+  #timeOut({ stack, output_tail }: { stack?: string; output_tail?: string }): void {
+    this.result = { result: 'fail', failure: 'unknown', error: TIMED_OUT, retry: 'timed_out', stack, output_tail };
+    this.problem = TIMED_OUT;
   }
 
   /** Notes that the cluster has taken the result, which has left the run in this state. */
   accept(state: string | null | undefined): void {
     const isDead = state === 'failed' || state === 'timed_out';
-    this.verdict = isDead ? { run: 'dead', problem: this.rejection } : undefined;
+    this.verdict = isDead || this.problem ? { run: isDead ? 'dead' : undefined, problem: this.problem } : undefined;
   }
 
   /** Notes that the worker no longer holds the run. Before the lease expires, the cause is a cancellation. */
@@ -151,6 +183,6 @@ export class Lease {
 
   stop(time: number): void {
     this.isStopped = true;
-    if (time < this.expiresAt) Atomics.store(this.#cells, this.#index, 0n);
+    if (time < this.stopsAt) Atomics.store(this.#cells, this.#index, 0n);
   }
 }

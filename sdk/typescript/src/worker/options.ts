@@ -24,7 +24,12 @@ export interface WorkerOptions extends ClientOptions {
   labels?: Record<string, string>;
   /** Seconds after the start of a drain at which handlers are told to stop. Default and maximum: a week. */
   drainTimeout?: number;
-  /** Seconds that a handler has to end once its run is cancelled, timed out or lost. Default: 10. */
+  /**
+   * Seconds that a handler has to end once its run is cancelled, timed out or lost. Default: 10.
+   *
+   * After a timeout or a cancel, the retry and the next job of its concurrency key wait this long for the handler, up to
+   * an hour.
+   */
   hungAfter?: number;
   /**
    * The signals that start a drain. Default: `SIGTERM` and `SIGINT`.
