@@ -8,12 +8,22 @@ from pathlib import Path
 
 import pytest
 
-from scenario import SHORT_LEASE, ClusterCase, in_every_language, over_the_network, results, wait_for_heartbeats
-from support.harness import wait_for
+from scenario import (
+    SHORT_LEASE,
+    ClusterCase,
+    in_every_language,
+    only_in,
+    over_the_network,
+    results,
+    wait_for_heartbeats,
+)
+from support.harness import DEFAULT, wait_for
 from worker import EMBEDDED, REMOTE
 
 LONGER_THAN_A_LEASE = 1.25
 """In leases. The cluster adds a second to a lease."""
+
+with_default_grace = only_in("python", "typescript", "go")
 
 
 def reported_results(proxy, run):
@@ -43,6 +53,29 @@ class Leases(ClusterCase):
         wait_for_heartbeats(scenario, proxy, worker, leases=2)
         self.assert_finishes_its_first_attempt(scenario, run, worker, proxy)
         self.assertEqual(other.events("start"), [])
+
+    @with_default_grace
+    def test_a_retry_waits_for_a_handler_that_has_outlasted_its_timeout(self, scenario):
+        scenario.put_task(timeout="2s")
+        run, worker, proxy = self.start_held(scenario, "block")
+        other = scenario.start_worker()
+        wait_for_heartbeats(scenario, proxy, worker, leases=0.75)
+        self.assertEqual((results(scenario.get(run)), other.events("start")), ([], []))
+        scenario.let_finish()
+        self.assertEqual(results(scenario.ended(run)), ["timed_out", "succeeded"])
+
+    @with_default_grace
+    def test_the_next_job_of_a_key_waits_for_a_cancelled_handler(self, scenario):
+        scenario.put_task(concurrency={"key": scenario.task, "limit": 1})
+        run, worker, proxy = self.start_held(scenario, "block")
+        following = scenario.trigger("echo")
+        other = scenario.start_worker()
+        scenario.node.call("POST", f"{DEFAULT}/runs/{run}/cancel")
+        wait_for_heartbeats(scenario, proxy, worker, leases=0.5)
+        self.assertEqual((scenario.get(following)["state"], other.events("start")), ("pending", []))
+        scenario.let_finish()
+        scenario.ended(following)
+        self.assertEqual(worker.events("end")[0], (run, 1))
 
     @in_every_language
     def test_a_draining_worker_keeps_its_lease_and_starts_no_run(self, scenario):
