@@ -43,6 +43,18 @@ test("an app's function calls a task through its schemas, and middleware sees th
   assert.deepEqual(await app.sync(), { ship: 'unchanged', fulfil: 'unchanged' });
 });
 
+test('a function that succeeds with messages that no wait took is reported', async (t) => {
+  const [started, finish] = [gate(), gate()];
+  const queue = await createFunction(t, ({ steps }) => steps.run('mail', () => (started.open(), finish)));
+  const id = await queue.trigger();
+  await started;
+  for (const key of ['a', 'b']) await queue.client.signalStep(id, 'inbox', { key });
+  finish.open();
+  await queue.reach(id, 'succeeded');
+  const report = await waitFor('the report', () => queue.errors[0]);
+  assert.equal(report, `run ${id} (task "${queue.name}") succeeded with 2 messages that no wait took`);
+});
+
 test('wrong options are refused, and a plain handler has no steps', async () => {
   const app = new App(node.endpoint, { queue: 'shop' });
   for (const [options, message] of [

@@ -431,6 +431,7 @@ export class LeaseKeeper {
     if (status === OK) {
       if (!lease.givesBack) this.#claimer.isHealthy = true;
       lease.accept(state);
+      if (item?.untaken_messages) this.#warnOfUntaken(lease, item.untaken_messages);
       return false;
     }
     // A permission may take effect in a moment, and the node may be upgraded.
@@ -444,6 +445,14 @@ export class LeaseKeeper {
     if (status === CONFLICT) lease.lose(code === 'run_finished');
     lease.refuse(reason);
     return false;
+  }
+
+  #warnOfUntaken({ held, task }: Lease, count: number): void {
+    const messages = count === 1 ? '1 message' : `${count} messages`;
+    this.#post({
+      type: 'error',
+      message: `run ${held.run} (task "${task}") succeeded with ${messages} that no wait took`,
+    });
   }
 
   /** Returns the attempts whose results are given up. */
