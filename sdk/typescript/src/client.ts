@@ -1,6 +1,6 @@
 // The client: the generated call of every operation, and shorter forms of the common ones.
 import { keyText } from './checks.js';
-import { expand, isOneTime, type TaskInput } from './definition.js';
+import { APP_LABEL, expand, isOneTime, type TaskInput } from './definition.js';
 import { BatchError, errorOf, warn } from './errors.js';
 import type * as I from './generated/inputs.js';
 import { Operations } from './generated/operations.js';
@@ -10,6 +10,7 @@ import { Sender } from './http/sender.js';
 import { resolveSettings, type ClientOptions, type Endpoints } from './http/settings.js';
 import { Batch } from './jobs/batch.js';
 import { changeMatching, type RunFilter } from './jobs/matching.js';
+import { warnOfNoRun, willNotRun } from './jobs/standing.js';
 import { RunWaiter, type WaitOptions } from './jobs/wait.js';
 import { randomKey } from './keys.js';
 import type { Duration } from './time.js';
@@ -20,7 +21,7 @@ export type JobOptions = Pick<I.TriggerRequest, 'delay' | 'at' | 'priority' | 'l
 export interface KeyOptions extends CallOptions {
   /** A repeat with the same key adds no job. Default: a random key. */
   idempotencyKey?: string;
-  /** How long the cluster remembers the key, up to 30 days. Default: 10 minutes. */
+  /** How long the cluster remembers the key, up to 30 days, and also while its run is live. Default: 10 minutes. */
   idempotencyTtl?: Duration;
 }
 
@@ -30,8 +31,9 @@ export function keyOf({ idempotencyKey, headers = {} }: KeyOptions): string | un
   return keyText(idempotencyKey ?? header?.[1]);
 }
 
+/** A sync writes its tasks at every deploy, and means to add no job. */
 function addedNoJob(task: I.TaskSpecSentBack, { change }: TaskWritten): boolean {
-  return change !== 'created' && isOneTime(task);
+  return change !== 'created' && isOneTime(task) && !task.labels?.[APP_LABEL];
 }
 
 function warnOfNoJob({ name, change }: TaskWritten): void {
@@ -121,6 +123,9 @@ export class Client extends Operations {
    * Submits one job, with the task's payload unless one is given. With `wait`, the answer comes when the run has ended
    * or that time has passed, and has its `state`.
    *
+   * If the answer has `repeated` or `deduplicated`, nothing new was stored, and `state` is that of the run that stands.
+   * The client warns if that run has ended without success. Its own resend after a lost answer is `repeated` too.
+   *
    * A payload has JSON values, and objects with `toJSON` or with fields of their own. Numbers are doubles, so send an
    * integer above 2^53 as a string. This throws a `TypeError` for a payload that JSON would change: `NaN`, a `bigint`,
    * a function, a `Map`, a `Set`, a promise, text with an unpaired surrogate, or an opaque object such as an `Error`, a
@@ -135,8 +140,11 @@ export class Client extends Operations {
     options?: JobOptions & KeyOptions & { wait?: Duration },
   ): Promise<Triggered> {
     const { delay, at, priority, labels, ...call } = options ?? {};
-    call.idempotencyKey = keyOf(call) ?? randomKey();
-    return this.triggerTask(name, { payload, delay, at, priority, labels }, call);
+    const key = keyOf(call);
+    call.idempotencyKey = key ?? randomKey();
+    const job = await this.triggerTask(name, { payload, delay, at, priority, labels }, call);
+    if (willNotRun(job, key !== undefined)) warnOfNoRun(name, [job]);
+    return job;
   }
 
   /**
@@ -145,7 +153,7 @@ export class Client extends Operations {
    */
   async triggerMany(name: string, jobs: Iterable<I.TriggerRequest>, options: KeyOptions = {}): Promise<Triggered[]> {
     const send = (chunk: I.TriggerRequest[]) => this.triggerBatch(name, chunk, options);
-    return new Batch(keyOf(options), send, options.signal, options.timeout ?? this.#timeout).submit(jobs);
+    return new Batch(name, keyOf(options), send, options.signal, options.timeout ?? this.#timeout).submit(jobs);
   }
 
   /**

@@ -4,7 +4,7 @@ import { execFileSync, spawnSync } from 'node:child_process';
 import { after, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 
-import { App, BatchError, callHandler, PermanentError, RunFailedError } from 'campanile';
+import { App, BatchError, callHandler, Client, PermanentError, RunFailedError } from 'campanile';
 import { z } from 'zod';
 
 import { aborted, collectWarnings, gate, ONCE, work } from './support/jobs.mjs';
@@ -77,6 +77,41 @@ test('a run says whether the dedup key of its job was taken', async () => {
     [false, true, false],
   );
   assert.equal(runs[1].id, runs[0].id);
+});
+
+test('a run says that its key is repeated, with a warning if nothing will run', async (t) => {
+  const app = createApp();
+  const nudge = app.task('nudge', String);
+  await app.sync();
+  const warnings = collectWarnings(t);
+  const enqueue = () => nudge.enqueue(1, { idempotencyKey: 'one' });
+  const enqueueMany = () => nudge.enqueueMany([1, 2], { idempotencyKey: 'many' });
+  const shown = ({ repeated, state }) => [repeated, state];
+  const first = await enqueue();
+  assert.deepEqual([shown(first), shown(await enqueue()), warnings], [[false, undefined], [true, 'pending'], []]);
+  await first.cancel();
+  assert.deepEqual(shown(await enqueue()), [true, 'cancelled']);
+  assert.match(warnings.pop(), new RegExp(`nothing new will run .* run ${first.id}, which has ended as cancelled`));
+  const [, second] = await enqueueMany();
+  await second.cancel();
+  assert.deepEqual((await enqueueMany()).map(shown), [
+    [true, 'pending'],
+    [true, 'cancelled'],
+  ]);
+  assert.match(warnings.join('\n'), new RegExp(`^.* a job of task "nudge".* run ${second.id},.*$`));
+});
+
+test("the client's own resend is repeated, and gives no warning", async (t) => {
+  const { client } = createApp();
+  await client.putTask('resent', { queue: 'resent' });
+  const lossy = await startProxy(node.endpoint, async (_, forward) => {
+    const response = await forward();
+    if (lossy.requests.length > 1) return response;
+    await client.cancelRun(JSON.parse(response.body).run);
+  });
+  const warnings = collectWarnings(t);
+  const { repeated, state } = await new Client(lossy.endpoint).trigger('resent');
+  assert.deepEqual([repeated, state, warnings], [true, 'cancelled', []]);
 });
 
 test("every delayed job reaches its task's handler, also beside others with the same time", async (t) => {

@@ -42,7 +42,8 @@ test('concurrent triggers share a request, and each has its own key and answer',
   assert.deepEqual(requests.map(jobsIn), [1, 6]);
   assert.deepEqual(requests.map(isBatch), [false, true]);
   assert.deepEqual(await payloadsOf(jobs), ['a', { text: 'ü\n' }, undefined, 4, 'b', 'b']);
-  assert.deepEqual([jobs[0], jobs[4].run, 'due_at' in jobs[3]], [lone, jobs[5].run, true]);
+  const repeat = { ...lone, repeated: true, state: 'pending' };
+  assert.deepEqual([jobs[0], jobs[4].run, 'due_at' in jobs[3]], [repeat, jobs[5].run, true]);
   assert.equal(await countWaiting(), 4);
 });
 

@@ -2,7 +2,7 @@
 import type { Client } from '../client.js';
 import { shareClass } from '../copies.js';
 import type { RescheduleRequest } from '../generated/inputs.js';
-import type { RunView } from '../generated/types.js';
+import type { RunState, RunView, Triggered } from '../generated/types.js';
 import type { CallOptions } from '../http/call.js';
 import type { WaitOptions } from '../jobs/wait.js';
 import { parse, type StandardSchema } from './schema.js';
@@ -30,13 +30,19 @@ export class Run<Result = unknown> {
   readonly id: string;
   /** The task's `dedup` key was taken, and this is the run that holds it. */
   readonly deduplicated: boolean;
+  /** The job's idempotency key was used before, perhaps by the client's own resend, and this is the run of that use. */
+  readonly repeated: boolean;
+  /** With `deduplicated` or `repeated`, the run's state at the enqueue, unless retention has removed the run. */
+  readonly state: RunState | undefined;
   readonly #client: Client;
   readonly #resultSchema: StandardSchema | undefined;
 
-  constructor(client: Client, id: string, resultSchema: StandardSchema | undefined, deduplicated = false) {
+  constructor(client: Client, job: Omit<Triggered, 'occurrence_id'>, resultSchema: StandardSchema | undefined) {
     this.#client = client;
-    this.id = id;
-    this.deduplicated = deduplicated;
+    this.id = job.run;
+    this.deduplicated = job.deduplicated ?? false;
+    this.repeated = job.repeated ?? false;
+    this.state = job.state ?? undefined;
     this.#resultSchema = resultSchema;
   }
 

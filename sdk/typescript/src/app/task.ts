@@ -200,11 +200,11 @@ export class Task<Input = unknown, Result = unknown> {
 
   /** Returns the handle of a job that was enqueued earlier, perhaps by another process. */
   run(id: string): Run<Result> {
-    return new Run(this.#client, id, this.values.resultSchema);
+    return new Run(this.#client, { run: id }, this.values.resultSchema);
   }
 
-  #runOf({ run, deduplicated }: Triggered): Run<Result> {
-    return new Run(this.#client, run, this.values.resultSchema, deduplicated);
+  #runOf(job: Triggered): Run<Result> {
+    return new Run(this.#client, job, this.values.resultSchema);
   }
 
   /** Returns the payload to send. It checks what the handler will get, which is not always what the caller gave. */

@@ -10,6 +10,7 @@ import { backOffMs } from '../http/sender.js';
 import { byteLength, toJson } from '../json.js';
 import { randomKey } from '../keys.js';
 import { pause } from '../time.js';
+import { warnOfNoRun, willNotRun } from './standing.js';
 
 /** Well below the API's limits, so that a chunk fits in the time that one node gets. */
 const CHUNK_JOBS = 5000;
@@ -30,6 +31,7 @@ function encodeJob(job: TriggerRequest): string {
 }
 
 export class Batch {
+  readonly #task: string;
   readonly #key: string;
   readonly #send: (jobs: TriggerRequest[]) => Promise<JobLine[]>;
   readonly #signal: AbortSignal | undefined;
@@ -40,11 +42,13 @@ export class Batch {
 
   /** A job without a key gets one from `key` and its position. `timeout` is the user's, in seconds. */
   constructor(
+    task: string,
     key: string | undefined,
     send: (jobs: TriggerRequest[]) => Promise<JobLine[]>,
     signal: AbortSignal | undefined,
     timeout: number | undefined,
   ) {
+    this.#task = task;
     this.#key = key ?? randomKey();
     this.#usesContentKeys = key !== undefined;
     this.#timeout = timeout;
@@ -60,9 +64,18 @@ export class Batch {
       if (!(error instanceof CampanileError)) throw error;
       for (const { index } of lines) this.#results[index] ??= error;
     }
+    warnOfNoRun(this.#task, this.#withoutRun(lines));
     const errors = this.#results.filter((result) => result instanceof CampanileError);
     if (errors[0]) throw new BatchError(this.#results, errors.length, errors[0], this.#key);
     return this.#results as Triggered[];
+  }
+
+  #withoutRun(lines: Line[]): Triggered[] {
+    return lines.flatMap(({ index, hasOwnKey }) => {
+      const result = this.#results[index] as Triggered | CampanileError;
+      if (result instanceof CampanileError) return [];
+      return willNotRun(result, hasOwnKey || this.#usesContentKeys) ? [result] : [];
+    });
   }
 
   /** Throws for an invalid job before any is sent. */
