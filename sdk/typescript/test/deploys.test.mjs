@@ -97,6 +97,53 @@ test('prune keeps a task with a delayed job, or with a dead letter in an earlier
   assert.deepEqual(await Promise.all(['dead', 'delayed', 'idle'].map(stateOf)), ['paused', 'paused', 'task_not_found']);
 });
 
+test("prune pauses a task that the node will not delete, and gives the node's reason", async (t) => {
+  await appOf('refuser', { unsettled: YEARLY }).sync();
+  const refusal = { code: 'run_live', detail: 'it has 2 unsettled runs', retryable: false };
+  const proxy = await startProxy(node.endpoint, ({ method }, forward) =>
+    method === 'DELETE' ? { status: 409, body: JSON.stringify(refusal) } : forward(),
+  );
+  const warnings = collectWarnings(t);
+  await appOf('refuser', { settled: {} }, proxy).sync({ removed: 'prune' });
+  assert.equal(await stateOf('unsettled'), 'paused');
+  assert.match(warnings.join('\n'), /^.*"unsettled".*leaves it paused.*: it has 2 unsettled runs$/);
+});
+
+test('a finished one-time task does not fire again, and is pruned once it has no work', async (t) => {
+  const old = appOf('oneoff', { migrate: { schedules: [{ at: new Date(Date.now() + 1000) }] } });
+  await old.sync();
+  const [{ id }] = await waitFor('the run', async () => {
+    const { items } = await client.listRuns('migrate');
+    return items.length > 0 && items;
+  });
+  const warnings = collectWarnings(t);
+  const app = appOf('oneoff', { migrated: {} });
+  await app.sync({ removed: 'prune' });
+  assert.match(warnings.pop(), /"migrate".*leaves it finished.*: it has live runs$/);
+  await client.cancelRun(id);
+  assert.deepEqual([await old.sync(), await stateOf('migrate')], [{ migrate: 'unchanged' }, 'finished']);
+  assert.equal((await client.getTask('migrate')).tally.fired, 1);
+  assert.deepEqual(
+    warnings.filter((text) => text.includes('"migrate"')),
+    [],
+  );
+  await app.sync({ removed: 'prune' });
+  assert.equal(await stateOf('migrate'), 'task_not_found');
+});
+
+test('sync waits for as long as a write is refused as overloaded, and says so once', async (t) => {
+  let rounds = 0;
+  const proxy = await startProxy(node.endpoint, ({ method, url }, forward) => {
+    if (url.endsWith('/tasks/reborn') && method === 'GET') rounds++;
+    // A long Retry-After ends each call at once.
+    const refusal = { ...problem(503, 'overloaded'), headers: { 'retry-after': '60' } };
+    return method === 'PUT' && rounds <= 6 ? refusal : forward();
+  });
+  const warnings = collectWarnings(t);
+  assert.deepEqual(await appOf('waiter', { reborn: {} }, proxy).sync(), { reborn: 'created' });
+  assert.match(warnings.join('\n'), /^sync waits up to 10 minutes for the task "reborn": overloaded.*$/);
+});
+
 test("a former name stops firing, keeps its jobs, and passes on a person's pause", async (t) => {
   const timing = { ...YEARLY, jitter: '1s', remaining: 5, end_at: '2100-01-01T00:00:00Z' };
   const old = appOf('renamer', { digest: timing });

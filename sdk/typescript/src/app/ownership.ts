@@ -1,10 +1,10 @@
 // How a sync knows whose task it has found, and who paused it.
 import type { Client } from '../client.js';
-import { hasCode } from '../errors.js';
+import { APP_LABEL } from '../definition.js';
+import { describe, hasCode, warn } from '../errors.js';
 import type { TaskView } from '../generated/types.js';
+import { pause } from '../time.js';
 
-/** Marks the tasks that a sync may replace. An `apply` without a set leaves no mark, but removes this one. */
-export const APP_LABEL = 'campanile/app';
 export const NAME_LABEL = 'campanile/app-name';
 /** Names the task that has taken over the schedules of a former one. */
 export const RENAMED_LABEL = 'campanile/app-renamed-to';
@@ -12,8 +12,11 @@ export const RENAMED_LABEL = 'campanile/app-renamed-to';
 export const PAUSE_REASON = "the task is no longer in its app's code";
 const SET_LABEL = 'campanile/set';
 /** The errors after which the task is read again: other processes may sync at the same time. */
-const LOST_RACE = ['task_exists', 'task_not_found', 'version_mismatch', 'conflict', 'outcome_unknown'];
+const LOST_RACE = ['task_exists', 'task_not_found', 'task_finished', 'version_mismatch', 'conflict', 'outcome_unknown'];
 const MAX_TRIES = 5;
+/** A node answers `overloaded` to the write of a task whose deletion is in progress, which can take minutes. */
+const MAX_OVERLOADED_MINUTES = 10;
+const OVERLOADED_PAUSE_MS = 1000;
 
 /** Returns why the app with this name must not write a task. */
 export function reasonToSkip({ labels = {} }: TaskView, app: string | undefined, force: boolean): string | undefined {
@@ -40,9 +43,15 @@ export function ifUnchanged({ version }: { version: number }): { ifMatch: string
   return { ifMatch: `"${version}"` };
 }
 
+/** A call whose time ends during its last try has the node's earlier answer as its cause. */
+function isOverloaded(error: unknown): boolean {
+  const answer = hasCode(error, 'outcome_unknown') ? (error as Error).cause : error;
+  return hasCode(answer, 'overloaded');
+}
+
 /**
- * Reads a task and calls `change` with it, again if another process has changed it in between or an answer was lost.
- * `first` is the task as it was first found.
+ * Reads a task and calls `change` with it, again if another process has changed it in between, an answer was lost, or
+ * the cluster cannot take the write yet. `first` is the task as it was first found.
  */
 export async function withTask<Result>(
   client: Client,
@@ -50,15 +59,27 @@ export async function withTask<Result>(
   change: (current: TaskView | undefined, first: TaskView | undefined) => Promise<Result>,
 ): Promise<Result> {
   let first: TaskView | undefined;
-  for (let tries = 1; ; tries++) {
-    const current = await client.getTask(name).catch((error: unknown) => {
+  let tries = 0;
+  let giveUpAt: number | undefined;
+  for (;;) {
+    const found = await client.getTask(name).catch((error: unknown) => {
       if (hasCode(error, 'task_not_found')) return undefined;
       throw error;
     });
+    const current = found?.state === 'deleted' ? undefined : found;
     try {
       return await change(current, (first ??= current));
     } catch (error) {
-      if (tries === MAX_TRIES || !hasCode(error, ...LOST_RACE)) throw error;
+      if (isOverloaded(error)) {
+        if (giveUpAt === undefined) {
+          warn(`sync waits up to ${MAX_OVERLOADED_MINUTES} minutes for the task "${name}": ${describe(error)}`);
+          giveUpAt = performance.now() + MAX_OVERLOADED_MINUTES * 60_000;
+        }
+        if (performance.now() >= giveUpAt) throw error;
+        await pause(OVERLOADED_PAUSE_MS);
+      } else if (++tries === MAX_TRIES || !hasCode(error, ...LOST_RACE)) {
+        throw error;
+      }
     }
   }
 }

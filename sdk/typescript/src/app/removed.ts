@@ -1,20 +1,13 @@
 // Reports, pauses or deletes the tasks that have left an app's code. It must never delete one that still has work.
 import type { Client } from '../client.js';
-import { describe, hasCode, warn } from '../errors.js';
+import { APP_LABEL } from '../definition.js';
+import { describe, hasCode, warn, type CampanileError } from '../errors.js';
 import type { TaskView, Warning } from '../generated/types.js';
-import {
-  APP_LABEL,
-  ifUnchanged,
-  NAME_LABEL,
-  PAUSE_REASON,
-  queueOf,
-  reasonToSkip,
-  RENAMED_LABEL,
-  withTask,
-} from './ownership.js';
+import { ifUnchanged, NAME_LABEL, PAUSE_REASON, queueOf, reasonToSkip, RENAMED_LABEL, withTask } from './ownership.js';
 import type { Sync } from './sync-state.js';
 
 const LIVE_STATES = ['pending', 'running', 'retrying'] as const;
+const HAS_LIVE_RUNS = 'it has live runs';
 const PAGE_SIZE = 1000;
 const MAX_COUNT = 10_000;
 
@@ -70,27 +63,27 @@ async function report(client: Client, task: TaskView, advice: string): Promise<v
 }
 
 async function retire(sync: Sync, task: TaskView): Promise<void> {
-  const { client, dryRun, removed } = sync;
-  const { name } = task;
+  const { client, removed } = sync;
   // The pause also comes before a delete, so that nothing fires after the search for work.
   if (task.state === 'active') await pause(sync, task);
-  const paused = { ...task, state: 'paused' };
-  if (removed === 'pause') return report(client, paused, 'Sync leaves it paused');
+  const left = { ...task, state: task.state === 'finished' ? 'finished' : 'paused' };
+  const advice = `Sync leaves it ${left.state}`;
+  if (removed === 'pause') return report(client, left, advice);
+  const obstacle = (await findWork(client, task.name)) ?? (await prune(sync, task));
+  if (obstacle) await report(client, left, `${advice}, and cannot delete it yet: ${obstacle}`);
+}
+
+/** Returns the node's reason if it refuses. */
+async function prune({ client, dryRun }: Sync, task: TaskView): Promise<string | undefined> {
   try {
-    if (!(await hasWork(client, name))) {
-      const warnings = dryRun ? [] : await deleteTask(client, task);
-      warn(`the task "${name}" is no longer in the code. Sync deletes it`);
-      for (const { message } of warnings) warn(`task "${name}": ${message}`);
-      return;
-    }
+    const warnings = dryRun ? [] : await deleteTask(client, task);
+    warn(`the task "${task.name}" is no longer in the code. Sync deletes it`);
+    for (const { message } of warnings) warn(`task "${task.name}": ${message}`);
+    return undefined;
   } catch (error) {
     if (!hasCode(error, 'run_live')) throw error;
+    return (error as CampanileError).detail;
   }
-  return report(
-    client,
-    paused,
-    'Sync leaves it paused, and deletes it only once it has no live run and no dead letter',
-  );
 }
 
 /** Returns the node's warnings. If the repeat after a lost answer finds no task, the deletion has succeeded. */
@@ -103,17 +96,18 @@ async function deleteTask(client: Client, task: TaskView): Promise<Warning[]> {
   }
 }
 
-async function hasWork(client: Client, task: string): Promise<boolean> {
-  if (await countLiveRuns(client, task, 1)) return true;
+/** Returns what keeps a task. A node would delete one with live runs, and a dry run does not ask it. */
+async function findWork(client: Client, task: string): Promise<string | undefined> {
+  if (await countLiveRuns(client, task, 1)) return HAS_LIVE_RUNS;
   // Only this list has the runs that a workflow's steps have started.
   for (const state of LIVE_STATES) {
-    if (await count(client, 1, (page) => client.listRuns(task, { state, ...page }))) return true;
+    if (await count(client, 1, (page) => client.listRuns(task, { state, ...page }))) return HAS_LIVE_RUNS;
   }
   // A dead letter stays in the queue that the task had then.
   for (const { name } of (await client.listQueues()).items) {
-    if (await count(client, 1, (page) => client.listDead(name, { task, ...page }))) return true;
+    if (await count(client, 1, (page) => client.listDead(name, { task, ...page }))) return 'it has dead letters';
   }
-  return false;
+  return undefined;
 }
 
 /** Counts the items of a list, up to `max`. */

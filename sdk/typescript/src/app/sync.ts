@@ -1,11 +1,11 @@
 // Writes one task of an `App` to the cluster. It must never replace a task that `campanile apply` wrote.
 import type { Client } from '../client.js';
+import { APP_LABEL } from '../definition.js';
 import { errorOf, warn } from '../errors.js';
 import type { TaskSpecSentBack } from '../generated/inputs.js';
 import type { BatchLine, Change, TaskView, TaskWritten } from '../generated/types.js';
 import { changeMatching } from '../jobs/matching.js';
 import {
-  APP_LABEL,
   ifUnchanged,
   isPausedBySync,
   NAME_LABEL,
