@@ -176,3 +176,10 @@ test('retrying by filter repeats each failed run once', async (t) => {
   assert.equal((await client.waitForRun(retried.retried_as)).output, 'again');
   assert.deepEqual(await client.retryMatching({ task: name }), []);
 });
+
+test("a queue's pause outlasts a write that omits it, and false resumes", async (t) => {
+  const { client, name } = await createQueue(t, node.endpoint);
+  await client.putQueue(name, { paused: true });
+  assert.equal((await client.putQueue(name, { concurrency: 2 })).paused, true);
+  assert.equal((await client.putQueue(name, { paused: false })).paused, false);
+});
