@@ -26,7 +26,7 @@ use waiters::WaitHandle;
 
 /// Delay before checking again after a claim came back empty, or was skipped because other claims were in flight.
 const RECHECK_DELAY: Duration = Duration::from_millis(25);
-/// Claims that need a read barrier take it together, at multiples of this interval, because each barrier costs a round
+/// Claims take their read barrier together, at multiples of this interval, because each barrier costs a round
 /// trip through the cluster.
 const BARRIER_INTERVAL: Millis = Millis(250);
 /// Empty claims end slightly early, at multiples of this interval. Waking separately for each of thousands of claims
@@ -187,13 +187,11 @@ impl Service {
         let handle = self.waiters.add(&worker, request.claim_id.clone(), &request.queues, info.clone());
         // Read the worker's mode after adding the waiter, so that a later change wakes it.
         let mut initial_mode = Some(self.register_worker(&worker, info)?);
-        // Two kinds of claim need a read barrier before they can return empty. One with an id may have been granted
-        // before, on any node, and its response lost. One with a short wait must not miss runs only because this node
-        // lags.
+        // A claim needs a read barrier before it can return empty. It may have been granted before, on any node, and its
+        // response lost. And this node may lag, or be cut off for good.
         let is_thorough = effort == Effort::Thorough && request.busy.is_none();
-        let needs_barrier = is_thorough && (request.claim_id.is_some() || request.wait <= BARRIER_INTERVAL);
         let pause = self.until_next_barrier().min(request.wait.to_std());
-        let mut barrier_at = needs_barrier.then(|| self.clock.instant() + pause);
+        let mut barrier_at = is_thorough.then(|| self.clock.instant() + pause);
         loop {
             // A claim that does not wait competes for every claimable run.
             let is_woken = handle.begin_check() || (is_thorough && request.wait == Millis(0));
