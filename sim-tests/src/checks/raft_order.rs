@@ -10,7 +10,10 @@ pub fn check(facts: &Facts) -> Finding {
         for observation in observations {
             let ReplicaEvent::Raft(state) = observation.value else { continue };
             let indexes = [state.purged, state.snapshot, state.applied, state.committed, state.last];
-            report.check(indexes.is_sorted(), observation.t, || {
+            // A snapshot can be reported before the entries in it are reported as applied.
+            let is_ordered = [state.purged, state.snapshot, state.committed, state.last].is_sorted()
+                && [state.purged, state.applied, state.committed].is_sorted();
+            report.check(is_ordered, observation.t, || {
                 let [purged, snapshot, applied, committed, last] = indexes;
                 format!(
                     "node {node} has purged {purged}, snapshot {snapshot}, applied {applied}, committed {committed}, \
@@ -37,7 +40,8 @@ mod tests {
             }
         };
         accepts(NAME, Script::new().raft(1, 1, set([1, 2, 3, 4, 5])).raft(1, 1, set([5; 5])));
-        for swapped in 0..4 {
+        accepts(NAME, Script::new().raft(1, 1, set([1, 3, 2, 4, 5])));
+        for swapped in [0, 2, 3] {
             let mut indexes = [1, 2, 3, 4, 5];
             indexes.swap(swapped, swapped + 1);
             refuses(NAME, Script::new().raft(1, 1, set(indexes)));

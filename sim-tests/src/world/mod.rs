@@ -43,7 +43,7 @@ use crate::history::{
     Asked, ClockStep, Event, FORMAT, Header, History, Message, NamespaceDeletion, OmittedFault, Source, Timed,
 };
 use crate::job::{SimJob, SimResult, WorkCounts};
-use crate::plan::{Fault, Plan, PlannedOperation};
+use crate::plan::{Fault, Plan, PlannedFault, PlannedOperation};
 use crate::scenario::{Scenario, TimeScale};
 use crate::workload::auth;
 use crate::workload::clients::{self, Clients};
@@ -154,10 +154,10 @@ fn lateness_bound(scenario: &Scenario) -> Millis {
     }
 }
 
-/// Returns how far the listed jumps of clocks can have put the log's time ahead. Nothing new fires until it is reached.
-fn time_ahead(scenario: &Scenario) -> Millis {
+/// Returns how far the jumps of clocks can have put the log's time ahead. Nothing new fires until it is reached.
+fn time_ahead(faults: &[PlannedFault]) -> Millis {
     const MAX_WAIT: Millis = Millis::from_secs(600);
-    let jumps = scenario.faults.iter().filter_map(|planned| match planned.fault {
+    let jumps = faults.iter().filter_map(|planned| match planned.fault {
         Fault::ClockJump { by_ms, .. } => u64::try_from(by_ms).ok(),
         _ => None,
     });
@@ -241,6 +241,7 @@ impl Simulation {
         for id in 1..=u64::from(scenario.nodes) {
             cluster.add(NodeId(id));
         }
+        let ahead = time_ahead(&plan.faults);
         let mut nemesis = Nemesis::new(cluster, exits, receiver.clone(), recorder.clone(), plan.faults);
         let start_timeout_secs = if scenario.time_scale == TimeScale::Coarse { 6000 } else { 20 };
         let all: Vec<NodeId> = nemesis.cluster.running();
@@ -310,8 +311,7 @@ impl Simulation {
         // There is a leader, but a clock that was just corrected needs time to be trusted again.
         if has_final_phase {
             let settle_time = if generate::has_host_backlog(&plan.bounds) { LONG_SETTLE_TIME } else { SETTLE_TIME };
-            let longer_by =
-                [scenario.world.commits(20), scenario.settings.extra_recovery_time(), time_ahead(&scenario)];
+            let longer_by = [scenario.world.commits(20), scenario.settings.extra_recovery_time(), ahead];
             nemesis.wait(settle_time + longer_by.into_iter().map(Millis::to_std).sum::<Duration>()).await;
         }
         let final_phase = has_final_phase.then(|| {
