@@ -234,6 +234,15 @@ impl Client {
         self.send(options.version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
     }
 
+    /// Deletes several tasks, and returns a result for each. The call is not retried if its response is lost.
+    pub async fn delete_tasks(
+        &self,
+        request: &campanile_model::api::DeleteTasks,
+    ) -> Result<campanile_model::api::DeletedTasks> {
+        let target = self.namespace_path().literal("/tasks:delete").finish();
+        self.send(Call::new(Method::POST, target, Idempotency::NonIdempotent).json(request)?).await?.json()
+    }
+
     /// Pauses a task. With `version`, only if the task is at that version.
     pub async fn pause_task(&self, name: &str, version: Option<u32>) -> Result<TaskWritten> {
         let call = Call::new(Method::POST, self.task_path(name).literal("/pause").finish(), Idempotency::Idempotent);

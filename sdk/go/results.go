@@ -40,7 +40,8 @@ type completion struct {
 // A completed is the cluster's answer to a completion.
 type completed struct {
 	Error
-	State string `json:"state"`
+	State           string `json:"state"`
+	UntakenMessages int    `json:"untaken_messages"`
 }
 
 // A failureKind is what a failure says about the work.
@@ -159,6 +160,9 @@ func (s *session) complete(ctx context.Context, batch []*lease, size int) (mustP
 		switch {
 		case err == nil && answer.Code == "":
 			l.ending.accept(answers[index].State)
+			if count := answers[index].UntakenMessages; count > 0 {
+				s.report("run %s has succeeded with %d messages that no wait took", l.Run, count)
+			}
 			again = false
 		case err != nil && len(batch) > 1 && answer.mayBeDueToOneItem():
 			l.goesAlone = true

@@ -49,6 +49,26 @@ pub(crate) fn queue_of(run: &Run, level: Level) -> Option<&str> {
     }
 }
 
+/// Returns whether the deletion of its task has put an end to the retries of a run. It has not for failed work that the
+/// deletion was not asked to discard.
+pub(crate) fn is_discarded(read: &dyn Read, run: &Run, task: &TaskState) -> StoreResult<bool> {
+    Ok(task.status == TaskStatus::Deleted
+        && !(task.details.keeps_failures && schema::failure(read, &task.namespace, run)?.is_some()))
+}
+
+/// Returns whether a queue, given by its key, has a dead letter that can be replayed.
+pub(crate) fn has_any(read: &dyn Read, queue: &[u8]) -> StoreResult<bool> {
+    let prefix = schema::dead_letter_prefix(queue);
+    for row in schema::scan_names(read, &prefix).take(limits::SCAN_ROWS) {
+        let Some(id) = schema::parse_dead_letter_key(&row?.0) else { continue };
+        let run = schema::required_finished_run(read, id)?;
+        if !is_discarded(read, &run, &schema::required_task(read, run.task)?)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Returns whether the run is failed work that nobody has dealt with, and that is too young at `now` for its task's
 /// retention to apply. This is the rule from level 17 on. `retention_of` reads the setting of the queue with a key.
 pub(crate) fn is_kept(
@@ -58,7 +78,7 @@ pub(crate) fn is_kept(
     retention_of: impl FnOnce(&[u8]) -> StoreResult<Option<Millis>>,
 ) -> StoreResult<bool> {
     let is_unsettled = has_steps(run) && needs_person(run) && schema::is_unsettled(read, &task.namespace, run)?;
-    if !(is_unsettled || is_failure(run, Rule::KeptFailures.since())) || task.status == TaskStatus::Deleted {
+    if !(is_unsettled || is_failure(run, Rule::KeptFailures.since())) || is_discarded(read, run, task)? {
         return Ok(false);
     }
     let key_of = |queue| schema::subspace_key(run.id.place().partition(), Subspace::Queue, &task.namespace, queue);

@@ -3,7 +3,10 @@
 use std::ops::{Bound, Range};
 
 use campanile_model::json::Text;
-use campanile_model::{Json, Level, Partition, Rule, Run, RunId, RunState, TaskId, TaskSpec, TaskState, limits};
+use campanile_model::{
+    IdempotencyRow, Json, Level, Origin, Partition, Reply, Rule, Run, RunId, RunState, TaskId, TaskSpec, TaskState,
+    TaskStatus, Timestamp, limits,
+};
 
 use crate::engine::{Family, Read};
 use crate::error::StoreResult;
@@ -165,5 +168,78 @@ pub fn workflow_payload(read: &dyn Read, run: RunId, graph: GraphId) -> StoreRes
     match schema::run_blob(read, run, RunBlob::Payload)? {
         Some(payload) => Ok(Some(payload)),
         None => schema::graph_payload(read, graph),
+    }
+}
+
+/// Returns whether `is_wanted` holds for the task of a run, or of one whose step, call or part it is.
+pub fn works_for(read: &dyn Read, subject: &Run, is_wanted: impl Fn(TaskId) -> StoreResult<bool>) -> StoreResult<bool> {
+    let mut next = Some(subject.clone());
+    while let Some(current) = next {
+        if is_wanted(current.task)? {
+            return Ok(true);
+        }
+        let above = current.part().map(|part| part.of).or(current.started_by());
+        next = above.map(|id| schema::live_run(read, id)).transpose()?.flatten();
+    }
+    Ok(false)
+}
+
+/// Describes the work of a task that can only go on while the task exists, apart from its delayed jobs.
+pub fn work_needing_task(read: &dyn Read, task: &TaskState) -> StoreResult<Option<String>> {
+    let mut failed = schema::task_counts(read, task.id)?.failed;
+    if let Some(run) = task.one_shot_run.map(|(_, id)| schema::finished_run(read, id)).transpose()?.flatten() {
+        failed += u64::from(schema::failure(read, &task.namespace, &run)?.is_some());
+    }
+    let events = task.details.matches.pending + task.details.matches.unfired;
+    let mut held = 0;
+    for id in task.live.iter().filter(|_| task.status == TaskStatus::Paused) {
+        let run = schema::required_live_run(read, *id)?;
+        held += u64::from(run.is_buffered() && run.origin == Origin::Schedule);
+    }
+    let counts = [
+        (failed, "dead letter", "dead letters"),
+        (events, "event that has not fired it", "events that have not fired it"),
+        (held, "run that waits for its resume", "runs that wait for its resume"),
+    ];
+    let counted = counts.into_iter().filter(|(count, ..)| *count > 0);
+    let mut work: Vec<_> =
+        counted.map(|(count, one, many)| format!("{count} {}", if count == 1 { one } else { many })).collect();
+    let unsettled = schema::next_unsettled(read, (task.id.place().partition(), &task.namespace), task.id)?;
+    if let Some((_, run)) = unsettled.filter(|(id, _)| *id == task.id) {
+        work.push(format!("run {run}, which has work in doubt or owes an undo"));
+    }
+    Ok((!work.is_empty()).then(|| work.join(" and ")))
+}
+
+/// Returns the payload that the retry of a run needs as its own, because its task's is not the one that the run had.
+pub fn retry_payload(read: &dyn Read, run: &Run, task: &TaskState, level: Level) -> StoreResult<Option<Json>> {
+    if run.own_payload || run.version == task.version || !level.has(Rule::RetriesRepeatFailures) {
+        return own_payload(read, run);
+    }
+    let had = schema::required_spec(read, run.task, run.version)?.payload;
+    let has = schema::required_spec(read, task.id, task.version)?.payload;
+    Ok((had != has).then(|| had.unwrap_or_else(Json::null)))
+}
+
+/// Returns whether an idempotency key still stops a repeat: for its TTL, and while the work that it has started is
+/// live.
+pub fn is_key_in_use(read: &dyn Read, row: &IdempotencyRow, now: Timestamp, level: Level) -> StoreResult<bool> {
+    let is_within_ttl = !row.is_held && row.expires_at > now;
+    Ok(is_within_ttl || (level.has(Rule::KeysLastWhileLive) && live_since(read, &row.reply)?.is_some()))
+}
+
+/// Returns when the run or the one-time task in a reply was accepted, unless it has ended.
+pub fn live_since(read: &dyn Read, reply: &Reply) -> StoreResult<Option<Timestamp>> {
+    match reply {
+        Reply::Run(started) | Reply::Delayed(started, _) => match schema::live_run(read, started.run)? {
+            Some(run) => Ok(Some(run.created_at())),
+            None => Ok(schema::delayed_job(read, started.run)?.map(|job| job.submitted_at)),
+        },
+        Reply::Task(written) => {
+            let Some(task) = schema::task(read, written.id)?.filter(|task| task.one_shot) else { return Ok(None) };
+            let has_live_run = task.one_shot_run.map_or(Ok(false), |(_, run)| schema::is_live(read, run))?;
+            Ok((task.next.is_some() || has_live_run).then_some(task.created_at))
+        }
+        _ => Ok(None),
     }
 }

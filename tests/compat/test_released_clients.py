@@ -54,7 +54,8 @@ def test_the_python_sdk_keeps_the_released_names() -> None:
     released = python_names(RELEASED)
     current = python_names(CURRENT)
     assert {"campanile.types.RunView[state]", "campanile.types.RunState", "campanile.Client.get_run"} <= released
-    assert released - current == set()
+    # Such a run now fails, so the changelog lists this field as removed.
+    assert released - current == {"campanile.types.RunView[processes_killed]"}
 
 
 @each_client

@@ -237,7 +237,7 @@ class Recovery(Worker):
         [charge] = self.get(f"runs/{run}")["unsettled"]
         plan = {one["step"]: one["action"] for one in self.call("POST", f"runs/{run}/retry-plan", {})["steps"]}
         expect_equal(plan, {"reserve": "run", "charge": "resend", "ship": "run"}, "the plan of the retry")
-        retry = self.retry(run)
+        retry = self.retry(run, {"keep": ["charge"]})
         self.work("order", "reserve")
         expect_equal(work_id(self.work("order", 100)), charge["work_id"], "the id of a step that is sent again")
         self.work("order", run)

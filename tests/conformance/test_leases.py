@@ -23,7 +23,7 @@ from worker import EMBEDDED, REMOTE
 LONGER_THAN_A_LEASE = 1.25
 """In leases. The cluster adds a second to a lease."""
 
-with_default_grace = only_in("python", "typescript", "go")
+with_blocking_handler = only_in("python", "typescript", "go")
 
 
 def reported_results(proxy, run):
@@ -54,7 +54,7 @@ class Leases(ClusterCase):
         self.assert_finishes_its_first_attempt(scenario, run, worker, proxy)
         self.assertEqual(other.events("start"), [])
 
-    @with_default_grace
+    @with_blocking_handler
     def test_a_retry_waits_for_a_handler_that_has_outlasted_its_timeout(self, scenario):
         scenario.put_task(timeout="2s")
         run, worker, proxy = self.start_held(scenario, "block")
@@ -64,7 +64,7 @@ class Leases(ClusterCase):
         scenario.let_finish()
         self.assertEqual(results(scenario.ended(run)), ["timed_out", "succeeded"])
 
-    @with_default_grace
+    @with_blocking_handler
     def test_the_next_job_of_a_key_waits_for_a_cancelled_handler(self, scenario):
         scenario.put_task(concurrency={"key": scenario.task, "limit": 1})
         run, worker, proxy = self.start_held(scenario, "block")

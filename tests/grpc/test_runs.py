@@ -89,7 +89,7 @@ class Runs(SharedNodeCase):
         self.refused("INVALID_ARGUMENT", "malformed_json", "Runs.Retry", field="payload_json", run=id, payload_json="{")
         fields = {"run": id, "payload_json": BIG_NUMBERS, "idempotency_key": "k"}
         first, second = (self.call("Runs.Retry", **fields).run for _ in range(2))
-        self.assertEqual(first, second)
+        self.assertEqual((first.id, first.repeated, second.repeated), (second.id, False, True))
         run = self.get_run(first.id)
         self.assertEqual((run.retry_of, run.payload_json), (id, BIG_NUMBERS))
         self.refused("INVALID_ARGUMENT", "idempotency_mismatch", "Runs.Retry", run=id, idempotency_key="k")

@@ -93,7 +93,7 @@ class Deploys(JobCase):
     def test_demand_is_capped_by_pause_concurrency_and_rate(self):
         self.submit_all([{}] * 10)
         self.take(2)
-        cases = [({}, 10), ({"paused": True}, 2), ({"concurrency": 5}, 5), ({"concurrency": 1}, 2)]
+        cases = [({}, 10), ({"paused": True}, 2), ({"paused": False, "concurrency": 5}, 5), ({"concurrency": 1}, 2)]
         for settings, demand in [*cases, ({"rate": "4/s"}, 6), ({"rate": "1/h"}, 3)]:
             self.assertEqual(self.node.call("PUT", f"{self.path}/queues/q", settings)["demand"], demand, settings)
 

@@ -4,17 +4,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from support.case import warnings
 from support.harness import BINARY, wait_for
 from support.jobs import GIVE_UP, SUCCEED, JobCase
 
 
 class Bounds(JobCase):
-    def test_deleting_a_task_warns_of_its_dead_letters(self):
-        self.submit(1)
-        self.work(1, GIVE_UP)
-        self.assertEqual(warnings(self.node.call("DELETE", f"{self.path}/tasks/mail")), ["dead_letters_discarded"])
-
     def test_the_jobs_of_a_deleted_task_are_reported_and_can_be_cancelled(self):
         self.submit_all([{}] * 12)
         printed = self.cli("task", "delete", "mail")

@@ -42,18 +42,17 @@ class ImportedLines(AgentCase):
         os.mkfifo(self.directory / "go")
         self.assertNotIn("warning", self.load(job="(cat go > done) &> /dev/null"))
         self.agent("--programs", self.file.name)
-        self.assertNotIn("processes_killed", self.job())
+        self.job()
         (self.directory / "go").write_text("finished")
         wait_for("the work", lambda: (self.directory / "done").read_text() == "finished")
 
-    def test_the_killed_work_of_an_older_program_is_shown(self):
+    def test_an_older_program_fails_if_its_work_is_killed(self):
         self.load(job="true")
         self.file.write_text(json.dumps({"programs": {"job": {"argv": ["sleep 600 &> /dev/null"], "shell": True}}}))
         self.assertIn("&> is an & too", self.load(job="sleep 600 &> /dev/null"))
         self.agent("--programs", self.file.name)
-        run = self.job()["id"]
-        self.assertIn("succeeded, processes killed", self.cli("run", "list"))
-        self.assertRegex(self.cli("doctor"), f"task job of .*: run {run} succeeded, but left processes .*sleep")
+        (attempt,) = self.job(state="failed")["attempts"]
+        self.assertRegex(attempt["error"], "left processes.*sleep.*keep_processes")
 
     def test_only_the_agents_flag_lets_programs_gain_privileges(self):
         self.load(job="grep NoNewPrivs /proc/self/status; echo $APP/bin")

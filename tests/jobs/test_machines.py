@@ -96,12 +96,18 @@ class Broadcasts(MachineCase):
         return run
 
     def test_a_run_names_the_machines_that_it_left_out(self):
+        run = self.broadcast()
+        absent = [{"worker": "b", "reason": "signed_off"}]
+        self.assertEqual(self.ended(run, "succeeded")["left_out"], {"count": 1, "workers": absent})
+        for text in (self.cli("run", "get", run), self.cli("task", "why", "mail")):
+            self.assertIn("b (signed off)", text)
+
+    def test_it_fails_while_a_machine_is_lost(self):
         self.lose("c")
         run = self.broadcast()
-        absent = [{"worker": "b", "reason": "signed_off"}, {"worker": "c", "reason": "lost"}]
-        self.assertEqual(self.ended(run, "succeeded")["left_out"], {"count": 2, "workers": absent})
-        for text in (self.cli("run", "get", run), self.cli("task", "why", "mail")):
-            self.assertIn("b (signed off), c (lost)", text)
+        self.ended(run, "failed")
+        parts = self.node.items(f"{self.path}/runs/{run}/parts")
+        self.assertEqual([(part["worker"], part["state"]) for part in parts], [("a", "succeeded"), ("c", "missed")])
 
     def test_it_can_wait_for_them(self):
         run = self.broadcast(absent_workers="wait")

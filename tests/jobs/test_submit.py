@@ -102,8 +102,9 @@ class Batches(JobCase):
     def test_a_repeated_batch_adds_nothing(self):
         lines, headers = [{"payload": 1, "key": "a"}, {"payload": 2}, {"payload": 2}], {"idempotency-key": "batch"}
         _, first = self.batch(lines, headers)
-        self.assertEqual(self.batch(lines, headers), (200, first))
-        self.assertEqual(self.submit(1, {"idempotency-key": "a"}), first[0]["job"])
+        repeated = [{**line, "job": {**line["job"], "repeated": True, "state": "pending"}} for line in first]
+        self.assertEqual(self.batch(lines, headers), (200, repeated))
+        self.assertEqual(self.submit(1, {"idempotency-key": "a"}), repeated[0]["job"])
         self.assertEqual(len(self.find("")), 3)
 
     def test_a_batch_has_a_limit_and_keeps_its_order(self):

@@ -102,7 +102,7 @@ class Conditions(AlertCase):
         for when, count in [(FAILED, 1), ({"consecutive_failures": 2}, 2), (FAILED, 3)]:
             self.rule(when)
             self.sink.bodies(count)
-        self.call("DELETE", "tasks/t")
+        self.call("DELETE", "tasks/t?runs=cancel")
         self.assertEqual(self.sink.statuses(4), BOTH * 2)
 
 
@@ -234,7 +234,7 @@ class Evidence(AlertCase):
         self.rule(match={"task": "t"})
         self.execute(FAIL)
         self.assert_fires("boom")
-        self.call("DELETE", "tasks/t")
+        self.call("DELETE", "tasks/t?runs=cancel")
         self.assert_still_fires()
         self.assertEqual(
             [(one["name"], one["code"]) for one in self.get("findings")["items"]], [("a", "matches_nothing")]

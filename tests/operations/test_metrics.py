@@ -107,7 +107,7 @@ class Cluster(WorkflowCase):
         self.put("late", schedules=[{"delay": "100ms"}], start_by="500ms")
         self.expect_count(1, "runs_finished_total", result="missed")
         self.put("busy", schedules=[{"every": "1s"}], overlap="skip")
-        self.addCleanup(self.call, "DELETE", "tasks/busy")
+        self.addCleanup(self.call, "DELETE", "tasks/busy?runs=cancel")
         wait_for("a skip", lambda: sum(self.per_node("occurrences_total", outcome="skipped")))
         self.call("POST", "tasks/busy/pause")
         wait_for("a paused occurrence", lambda: sum(self.per_node("occurrences_total", outcome="paused")))
@@ -123,7 +123,7 @@ class Cluster(WorkflowCase):
         self.finished(self.trigger("nightly"), "succeeded")
         wait_for("an age since the success", lambda: len(found := ages()) == 1 and found[0] <= time.time() - started)
         self.assertEqual(sum(len(samples(node, "backup_age_seconds", task="nightly")) for node in self.nodes), 1)
-        self.call("DELETE", "tasks/nightly")
+        self.call("DELETE", "tasks/nightly?runs=cancel")
         wait_for("no series", lambda: not ages())
 
     def test_a_fan_out_counts_once(self):
@@ -192,7 +192,7 @@ class Cluster(WorkflowCase):
 
         server = self.start_prometheus()
         self.put("a", {"http": self.receiver(status=500)[0]}, schedules=[{"every": "2s"}], retry=ONCE)
-        self.addCleanup(self.call, "DELETE", "tasks/a")
+        self.addCleanup(self.call, "DELETE", "tasks/a?runs=cancel")
         self.put("backup", {"backup": {"to": str(self.directory / self.namespace)}})
         self.node.call("POST", f"{self.path}/cloudevents", event(), STRUCTURED)
         wait_for("all nodes to be scraped", lambda: len(query("up == 1")) == 3)

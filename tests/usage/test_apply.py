@@ -196,7 +196,7 @@ class Apply(FilesCase):
             self.assertEqual(re.findall(r'task "(.)" stays (\w+)', printed), [("a", "active"), ("b", "paused")])
         self.assertEqual([item["state"] for item in self.tasks().values()], ["active", "paused", "paused"])
 
-    def test_only_new_timing_restarts_the_count_of_fires(self):
+    def test_no_update_restarts_the_count_of_fires(self):
         def fires():
             wait_for("the last fire", lambda: self.tasks()["a"]["state"] == "finished")
             return len(self.runs("a"))
@@ -205,8 +205,9 @@ class Apply(FilesCase):
             ({}, [], 2),
             ({}, ["--set", "s"], 2),
             ({"labels": {"team": "billing"}, "priority": 1}, [], 2),
-            ({"remaining": 1}, [], 3),
-            ({"remaining": 1, "schedules": [{"every": "200ms"}]}, [], 4),
+            ({"remaining": 1}, [], 2),
+            ({"remaining": 3}, [], 3),
+            ({"remaining": 3, "schedules": [{"every": "200ms"}]}, [], 3),
         ]:
             self.write("a.json", task("a", schedules=[{"every": "100ms"}], remaining=2) | fields)
             self.assertIn("0 unchanged", self.apply(*arguments))

@@ -226,7 +226,7 @@ class Shifts(WorkflowCase):
         self.close(-1, 0)
         self.assert_not_tomorrow(fired)
 
-    def test_a_new_holiday_names_the_occurrence_that_it_drops(self):
+    def test_a_new_holiday_fires_the_occurrence_that_it_shifts_into_the_past(self):
         self.close()
         self.yearly("0 3", 1, "previous")
         self.yearly("0 21", 1, "previous", name="evening")
@@ -234,21 +234,26 @@ class Shifts(WorkflowCase):
             "daily", schedules=[{"cron": "0 3 * * *", "time_zone": self.zone, "except_in": "off", "shift": "previous"}]
         )
         foreseen = self.close(1, query="?dry_run=true")
-        self.assertEqual((foreseen["change"], warnings(foreseen)), ("updated", ["occurrence_dropped"]))
-        self.assertRegex(foreseen["warnings"][0]["message"], f'task "a" loses .* {self.midnight + DAY:%F}T03:00')
+        self.assertEqual((foreseen["change"], warnings(foreseen)), ("updated", ["fires_now"]))
+        self.assertRegex(foreseen["warnings"][0]["message"], f'task "a" fires now, .* {self.midnight + DAY:%F}T03:00')
         self.assertEqual(self.get("calendars/off")["version"], 1)
+        self.assertEqual(self.runs("a"), [])
         self.assertEqual(self.close(1), foreseen)
         self.assertEqual(warnings(self.close(1)), [])
+        self.close()
+        self.assertEqual(len(self.runs("a")), 1)
+        self.assertGreater(self.upcoming(self.midnight + DAY)[0], self.midnight + 300 * DAY)
 
-    def test_a_removed_holiday_names_the_occurrence_that_it_drops(self):
+    def test_a_removed_holiday_fires_the_occurrence_that_goes_back_into_the_past(self):
         self.close(-1)
         self.yearly("0 21", -1, "next")
         file = json.dumps({"kind": "calendar", "name": "off", "dates": ["2099-12-25"]})
-        dropped = f'occurrence_dropped: task "a" loses its occurrence of {self.midnight - DAY:%F}T21:00'
-        self.assertIn(dropped, self.cli("diff", "-f", "-", stdin=file, status=1))
-        self.assertIn(dropped, self.cli("apply", "-f", "-", "--strict", stdin=file, status=1))
+        warning = f'fires_now: task "a" fires now, because its occurrence of {self.midnight - DAY:%F}T21:00'
+        self.assertIn(warning, self.cli("diff", "-f", "-", stdin=file, status=1))
+        self.assertIn(warning, self.cli("apply", "-f", "-", "--strict", stdin=file, status=1))
         self.assertEqual(self.get("calendars/off")["version"], 1)
-        self.assertEqual(self.cli("apply", "-f", "-", stdin=file).count(dropped), 1)
+        self.assertEqual(self.cli("apply", "-f", "-", stdin=file).count(warning), 1)
+        self.assertEqual(len(self.runs("a")), 1)
 
     def test_an_interval_warns_that_it_fires_once(self):
         interval = "2040-01-01T00:00:00Z/2040-02-01T00:00:00Z"

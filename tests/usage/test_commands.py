@@ -31,10 +31,10 @@ class Commands(Case):
         self.shell(f"sh {job}; true", "timed_out", timeout="2s")
         wait_for("the clean-up", (self.directory / "cleaned").exists)
 
-    def test_background_processes_may_finish_or_are_named(self):
+    def test_background_processes_may_finish_or_fail_the_run(self):
         self.shell(f"(sleep 0.3; touch {self.directory}/late) &", "succeeded")
         self.assertTrue((self.directory / "late").exists())
-        run = self.shell("sleep 600 &", "succeeded")
+        run = self.shell("sleep 600 &", "failed")
         self.assertRegex(str(run) + self.cli("run", "logs", run["id"]), "killed.*sleep|sleep.*killed")
 
     @pytest.mark.short

@@ -205,12 +205,13 @@ class Pending(MatchCase):
         self.assertEqual(self.cli("event", "replay", "a"), "replayed 1100 events\n")
         self.assertCountEqual(self.fired() + self.fired(), [one["id"] for one in events])
 
-    def test_deleting_a_task_warns_of_its_matches(self):
+    def test_a_task_with_matches_is_deleted_only_on_request(self):
         self.listen("a", on(when="event.data.total >= 0", delay="1h"))
         self.send(event(data={}), *orders(2))
         self.matches("a")
-        self.assertIn("discards 3 events", self.cli("task", "delete", "a"))
+        self.assertIn("has 3 events", self.cli("task", "delete", "a", status=1))
+        self.cli("task", "delete", "a", "--cancel-runs")
         wait_for("room in the quota", lambda: (self.inbox()["pending"], self.inbox().get("unfired")) == (0, None))
         self.listen("a")
         self.assertEqual(self.kept(), [])
-        self.assertNotIn("discards", self.cli("task", "delete", "a"))
+        self.cli("task", "delete", "a")

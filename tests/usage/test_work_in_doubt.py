@@ -33,15 +33,6 @@ class Steps(BooksCase):
         run = self.finished(self.trigger(), "failed")["id"]
         self.assertEqual(warnings(self.retry(run)), ["finally_repeated"])
 
-    @pytest.mark.long
-    def test_a_retry_warns_that_it_repeats_parts_that_succeeded(self):
-        self.put("charge", **self.hook("charge"), shards=2)
-        faults = iter([400])
-        self.books.fault_of = lambda *_: next(faults, None)
-        run = self.finished(self.trigger("charge"), "failed")["id"]
-        self.assertNotIn("warnings", self.call("POST", f"runs/{run}/retry-plan", {"from": "failed"}))
-        self.assertEqual(warnings(self.retry(run, None)), ["parts_repeated"])
-
     def test_doubt_outlasts_a_refusal_from_and_force(self):
         run = self.failed(self.order(), charge="closed")
         self.books.faults = {"charge": 400}

@@ -55,7 +55,7 @@ class Tasks(BooksCase):
         child = workflow({"charge": charge, "ship": self.hook("ship", "charge")})
         self.put("child", child)
         run = self.failed({"call": step(task="child")}, ship=500, **faults)
-        self.call("DELETE", "tasks/child")
+        self.call("DELETE", "tasks/child?runs=cancel")
         self.put("child", child)
         return run
 

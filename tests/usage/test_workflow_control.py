@@ -245,7 +245,7 @@ class WorkflowControl(WorkflowCase):
         steps = {"a": step(undo=UNDO), "b": step("a"), "each": each}
         run = self.begin(steps, last=REPORT, output="steps.each.output")
         self.work(run, "failed", failing("each[1]"))
-        again = self.retry(run)["run"]
+        again = self.retry(run, keep=["b"])["run"]
         self.assertCountEqual(self.work(again, "succeeded", succeed("new")), ["a", "each[1]", "report"])
         self.assertEqual(self.get(f"runs/{again}")["output"], ["each[0]", "new", "each[2]"])
 

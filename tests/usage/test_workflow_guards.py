@@ -50,14 +50,14 @@ class Guards(BooksCase):
     def test_a_card_is_not_charged_after_its_invoice(self):
         run = self.failed(self.fallback(), card=503, ship=400)
         self.assertEqual(self.plan(run), {"reserve": "run", "card": "keep", "invoice": "keep", "ship": "run"})
-        self.retried(run, "succeeded")
+        self.retried(run, "succeeded", keep=["invoice"])
         self.expect_effects("reserve", "invoice", "free", "reserve", "ship")
 
     def test_a_card_in_doubt_stops_the_retry_after_its_invoice(self):
         self.assertIn("card --not-made", self.refusal(self.failed(self.fallback(), card=504, ship=400)))
 
     def test_a_card_is_not_charged_while_its_invoice_is_in_doubt(self):
-        self.retried(self.failed(self.fallback(), card=503, invoice=504), "succeeded")
+        self.retried(self.failed(self.fallback(), card=503, invoice=504), "succeeded", keep=["invoice"])
         self.expect_effects("reserve", "invoice", "free", "reserve", "ship")
 
     def test_settling_a_card_as_made_warns_of_its_invoice(self):
@@ -150,8 +150,9 @@ class Guards(BooksCase):
             "rest": step("note", sleep="1ms"),
             "load": self.hook("load", "rest", repeatable=True),
         }
-        started = self.retry(self.failed(steps, load="closed"))
-        self.assertEqual(warnings(started), ["stale_results"])
+        run = self.failed(steps, load="closed")
+        self.assertRegex(self.refusal(run), "undone: note; .*`from`.*`keep`")
+        started = self.retry(run, keep=["note"])
         shown = self.steps(self.finished(started["run"], "succeeded")["id"])
         self.assertEqual([name for name, one in shown.items() if one.get("stale") or one.get("kept")], ["note"])
         self.assertTrue(shown["note"]["stale"])
@@ -159,7 +160,7 @@ class Guards(BooksCase):
 
     def test_a_plan_says_that_force_resends_work_and_then_repeats_it(self):
         run = self.failed({"reserve": self.reserve(), "ship": self.hook("ship", "reserve")}, ship="closed")
-        self.assertNotIn("new id", self.cli("run", "retry", run, "--dry-run"))
+        self.assertNotIn("new id", self.cli("run", "retry", run, "--dry-run", status=1))
         self.assertRegex(self.cli("run", "retry", run, "--dry-run", "--force"), r"ship .* resend .* under a new id")
         self.retried(run, "succeeded", None, force=True)
         self.expect_effects("reserve", "ship", "free", "reserve", "ship")

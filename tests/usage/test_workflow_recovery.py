@@ -259,7 +259,7 @@ class Approvals(EventCase):
             self.work(run, "failed", failing("charge"))
             run = self.retry(run, ["charge"], payload=total)["run"]
             self.assertEqual(self.work(run, "failed", FAIL), ["charge"])
-            run = self.retry(run, ["charge"], payload=900_000)["run"]
+            run = self.retry(run, ["charge"], payload=900_000, keep=["a"])["run"]
             self.assertTrue(self.step_in(run, "approve", "running")["awaits_signal"])
             self.assertEqual(self.claim(), [])
             self.signal(run, "approve")

@@ -81,10 +81,10 @@ class Results(BooksCase):
         self.retried(run, "succeeded", payload=90000, keep=["check"])
         self.assertEqual((self.books.inputs("check"), self.books.inputs("charge")), ([5], [90000]))
 
-    def test_a_step_without_with_is_kept_with_a_warning(self):
+    def test_a_step_without_with_is_kept_only_on_request(self):
         run = self.failed({"check": self.hook("check"), **self.order("check")}, charge=400)
-        answer = self.retry(run, payload=900)
-        self.assertIn("check", answer["warnings"][0]["message"])
+        self.assertRegex(self.refusal(run, {"payload": 900}), "check.*`from`.*`keep`")
+        answer = self.retry(run, payload=900, keep=["check"])
         self.finished(answer["run"], "succeeded")
         self.assertTrue(self.steps(answer["run"])["check"]["stale"])
 
@@ -130,9 +130,8 @@ class Waits(BooksCase):
                 self.call("POST", f"runs/{run}/steps/approve/reject", {})
                 self.finished(run, "failed")
                 body = {"payload": 900}
-                if given:
-                    self.assertIn("draft", self.refusal(run, body))
-                    body["keep"] = ["draft"]
+                self.assertIn("draft", self.refusal(run, body))
+                body["keep"] = ["draft"]
                 run = self.send_as(starter, "POST", f"{self.path}/runs/{run}/retry", body)[1]["run"]
                 self.assertIn("rejected_before", self.approval())
                 self.assertEqual(self.approval()["stale"], [{"step": "draft", "input": 9000}])

@@ -200,7 +200,6 @@ pub fn state_with_doubt(run: &RunView) -> String {
         (run.in_doubt > 0, ", in doubt"),
         (run.undo_owed, ", undo owed"),
         (run.settled_as_made, ", settled as made"),
-        (run.processes_killed, ", processes killed"),
         (run.left_out.is_some(), ", workers left out"),
     ];
     marks.iter().filter(|(holds, _)| *holds).fold(run.state.as_str().to_owned(), |text, (_, mark)| text + mark)

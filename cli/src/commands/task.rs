@@ -273,9 +273,14 @@ pub(super) fn print_triggered(output: &mut Output, triggered: &Triggered) -> Res
 }
 
 pub fn note_deduplicated(output: &mut Output, triggered: &Triggered) {
-    if triggered.deduplicated {
-        output.note("no new run was started: the run below has the same dedup key");
-    }
+    let why = match triggered {
+        Triggered { deduplicated: true, .. } => "dedup key",
+        Triggered { repeated: true, .. } => "idempotency key",
+        _ => return,
+    };
+    let state = triggered.state.filter(|state| state.is_finished());
+    let ended = state.map(|state| format!(", and has ended ({})", state.as_str())).unwrap_or_default();
+    output.note(&format!("no new run was started: the run below has the same {why}{ended}"));
 }
 
 async fn create(

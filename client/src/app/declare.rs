@@ -132,11 +132,7 @@ impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
                 job.payload().map(|payload| function(Context { job: job.clone(), state: state.clone() }, payload));
             Box::pin(async move {
                 let output = work.map_err(|error| JobError::unreadable(format!("cannot read the payload: {error}")))?;
-                let output = output.await?;
-                if job.has_seen_stop() {
-                    return Err(JobError::new("the handler returned after it was told to stop"));
-                }
-                to_output(&output)
+                to_output(&output.await?)
             })
         });
         let handler = if spec.durable.is_some() { to_function(handler) } else { handler };

@@ -8,7 +8,6 @@ mod task;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
 
 pub use declare::{Context, JobResult, TaskBuilder};
 pub use middleware::Next;
@@ -24,8 +23,6 @@ use task::{Producer, random_id};
 
 const MAX_NAME_BYTES: usize = 63;
 const DEFAULT_SLOTS: u32 = 16;
-/// How long a handler has to end after it was told to stop.
-const GRACE: Duration = Duration::from_secs(2);
 
 /// Typed functions as tasks. The same app runs against a remote cluster, and with the client of an embedded node.
 ///
@@ -111,10 +108,8 @@ impl<S: Send + Sync + 'static> App<S> {
     pub fn worker_for(&self, queues: impl IntoIterator<Item = impl Into<String>>) -> Result<WorkerBuilder> {
         self.check()?;
         let name = format!("{}-{:016x}", self.producer.app, random_id());
-        let mut worker = Worker::builder(self.producer.client.clone(), name)
-            .capacity(DEFAULT_SLOTS)
-            .grace(GRACE)
-            .for_app(&self.producer.app);
+        let mut worker =
+            Worker::builder(self.producer.client.clone(), name).capacity(DEFAULT_SLOTS).for_app(&self.producer.app);
         for queue in queues {
             worker = worker.weight(queue, 1);
         }

@@ -16,6 +16,7 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::tasks::{BatchMode, Condition, DeleteTask, NamedTask, TaskQuery};
 
+const DELETION_POLL: std::time::Duration = std::time::Duration::from_millis(500);
 /// Names the task that has taken over the schedules of a former one.
 const RENAMED_LABEL: &str = "campanile/app-renamed-to";
 /// Marks a pause as a sync's, so that a rollback ends it.
@@ -117,9 +118,13 @@ impl Syncer<'_> {
     }
 
     async fn find(&self, name: &str) -> Result<Option<TaskView>> {
-        match self.client.get_task(name).await {
-            Err(error) if error.code() == Some(Code::TaskNotFound.as_str()) => Ok(None),
-            result => result.map(Some),
+        loop {
+            match self.client.get_task(name).await {
+                Err(error) if error.code() == Some(Code::TaskNotFound.as_str()) => return Ok(None),
+                // The name is free once the deletion has cancelled the task's runs.
+                Ok(task) if task.state == TaskStatus::Deleted => tokio::time::sleep(DELETION_POLL).await,
+                result => return result.map(Some),
+            }
         }
     }
 
@@ -310,7 +315,10 @@ impl Syncer<'_> {
         }
         let live = self.count_runs(&task.name, [RunState::Pending, RunState::Running, RunState::Retrying]).await?;
         let failed = [RunState::Failed, RunState::TimedOut, RunState::Missed];
-        let is_pruned = action == Removed::Prune && live == 0 && self.count_runs(&task.name, failed).await? == 0;
+        let is_pruned = action == Removed::Prune
+            && live == 0
+            && self.count_runs(&task.name, failed).await? == 0
+            && self.client.get_task_with_status(&task.name).await?.status.is_none_or(|it| it.needed_for.is_none());
         if is_pruned && writes {
             self.client
                 .delete_task(&task.id.to_string(), DeleteTask { version: Some(task.version), ..DeleteTask::default() })
@@ -321,7 +329,7 @@ impl Syncer<'_> {
             Removed::Keep if fires => "it still fires, unless the sync has `Removed::Pause`",
             Removed::Keep => "it does not fire",
             Removed::Prune if is_pruned => "sync deletes it",
-            Removed::Prune => "sync only pauses it while it has live or failed runs",
+            Removed::Prune => "sync only pauses it while it has live or failed runs, or waiting events",
             Removed::Pause => "sync pauses it",
         };
         let or_more = if live >= limits::PAGE_ITEMS { " or more" } else { "" };

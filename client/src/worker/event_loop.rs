@@ -27,7 +27,7 @@ use super::job::{Job, PendingUpdate};
 use super::job_error::JobError;
 use super::lease::Lease;
 use super::log::{AttemptLog, Outbox};
-use super::report::{decline_completion, log_failure, outcome_completion, send_results};
+use super::report::{decline_completion, log_failure, log_untaken_messages, outcome_completion, send_results};
 use super::steps::{StepRequest, Steps, WorkerTransport};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -36,7 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the first call with a result waits for its answer. Each repeat waits twice as long, for slow links.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(2);
 /// A handler is hung if it still runs this long after its lease has ended.
-const HUNG_AFTER: Duration = Duration::from_secs(10);
+pub(super) const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// The maximum number of completions in one call.
 const MAX_COMPLETION_BATCH: usize = 250;
 /// The maximum bytes of checkpoints or outputs in one call. The other half of the body limit is for the remaining
@@ -101,7 +101,7 @@ struct Attempt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ownership {
     Leased,
-    /// Still leased, but the run must return to its queue because the drain deadline has passed.
+    /// Still leased, but the run must be given back: the drain deadline has passed, or it was cancelled without grace.
     Releasing,
     /// Still leased, but the attempt has reached this timeout.
     TimedOut(Millis),
@@ -219,7 +219,6 @@ impl EventLoop {
 
     /// Cancels the handlers that have reached their timeouts. Returns when the next one will.
     fn stop_timed_out(&mut self, now: Instant) -> Option<Instant> {
-        self.worker.grace?;
         let running = |attempt: &&mut Attempt| attempt.ownership == Ownership::Leased && attempt.completion.is_none();
         let next = self.attempts.values_mut().filter(running).filter_map(|attempt| {
             let (at, timeout) = attempt.times_out?;
@@ -275,7 +274,7 @@ impl EventLoop {
         times_out: Option<(Instant, Millis)>,
     ) {
         let held = Held { run: run.run, token: run.token };
-        lease.grace = self.worker.grace.unwrap_or(lease.grace);
+        lease.grace = self.worker.grace;
         let outlasts = self.worker.outlasts_outages && run.may_outlast;
         lease.outlasts_until = times_out.filter(|_| outlasts).map(|(at, _)| at + lease.grace);
         let log = Arc::new(AttemptLog::new(held, self.outbox.clone()));
@@ -311,7 +310,10 @@ impl EventLoop {
             // Call the handler inside its task, because it may also panic before its first `await`.
             let work = async move {
                 let steps = steps?;
-                let outcome = handler(job).await;
+                let mut outcome = handler(job.clone()).await;
+                if outcome.is_ok() && job.has_seen_stop() {
+                    outcome = Err(JobError::new("the handler returned after it was told to stop"));
+                }
                 // Middleware cannot change how a function has stopped.
                 steps.as_ref().map_or(Ok(()), Steps::check_stop).and(outcome)
             };
@@ -434,13 +436,16 @@ impl EventLoop {
                 self.on_lease_lost(held, has_failed);
                 continue;
             };
-            let Some(attempt) = self.attempts.get(&held) else { continue };
+            let Some(attempt) = self.attempts.get_mut(&held) else { continue };
             attempt.lease.send_modify(|lease| {
                 lease.renew(sent_at, duration.to_std());
                 if item_result.state == Holding::Cancel {
                     lease.cancel_gracefully(now);
                 }
             });
+            if item_result.stop_now && attempt.ownership == Ownership::Leased {
+                attempt.stop(Ownership::Releasing);
+            }
         }
         self.schedule_heartbeat(now);
         if is_refused {
@@ -536,6 +541,7 @@ impl EventLoop {
         self.is_healthy = completed.runs.iter().all(|item_result| item_result.status == 200);
         for (report, item_result) in runs.into_iter().zip(completed.runs) {
             log_failure(&report, &item_result);
+            log_untaken_messages(&item_result);
             let RunReport { run, token, result, .. } = report;
             if item_result.status == 403 {
                 // The permission may take effect in a moment, so resend until the lease expires.

@@ -212,8 +212,7 @@ impl Job {
         is_cancelled
     }
 
-    #[cfg(not(madsim))]
-    pub(crate) fn has_seen_stop(&self) -> bool {
+    pub(super) fn has_seen_stop(&self) -> bool {
         self.details.has_seen_stop.load(Ordering::Relaxed)
     }
 

@@ -12,7 +12,7 @@ const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// A heartbeat covers all of the worker's runs, so one nearly expired lease must not shorten its timeout below this.
 const MIN_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a cancelled handler has to end before it is dropped, by default.
-const GRACE: Duration = Duration::from_secs(2);
+pub(super) const GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lease {

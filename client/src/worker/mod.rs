@@ -106,7 +106,7 @@ pub struct Worker {
     /// The filter of the last claim, and the source of later ones.
     filter: Option<(JobFilter, watch::Receiver<JobFilter>)>,
     outlasts_outages: bool,
-    grace: Option<Duration>,
+    grace: Duration,
     /// The function that limits claims, and how often it is called.
     admission: Option<(Admission, Duration)>,
     /// The drain deadline, set once the worker is to stop.
@@ -134,11 +134,12 @@ impl Worker {
                 on_order: Box::new(|order| order),
                 filter: None,
                 outlasts_outages: false,
-                grace: None,
+                grace: lease::GRACE,
                 admission: None,
                 drain,
             },
         }
+        .grace(lease::GRACE)
     }
 
     /// Returns a handle that can stop the worker.
@@ -319,12 +320,13 @@ impl WorkerBuilder {
     /// Sets how long a cancelled handler has to end before it is dropped: at most an hour, and never past its lease.
     /// Default: 2 s.
     ///
-    /// With this, a handler is also cancelled at its run's timeout, and the cluster extends the lease for the grace
-    /// period. Without it, the handler is dropped at the timeout.
+    /// A handler is also cancelled at its run's timeout. The lease then lasts until the handler has ended or is hung, so
+    /// that no retry runs beside it.
     pub fn grace(mut self, grace: Duration) -> Self {
         let grace = grace.min(limits::CANCEL_GRACE_MAX.to_std());
-        self.worker.claim.grace = Some(limits::CANCEL_GRACE_MAX.min((grace + REPORT_MARGIN).into()));
-        self.worker.grace = Some(grace);
+        let held_for = grace.max(event_loop::HUNG_AFTER) + REPORT_MARGIN;
+        self.worker.claim.grace = Some(limits::CANCEL_GRACE_MAX.min(held_for.into()));
+        self.worker.grace = grace;
         self
     }
 
@@ -383,7 +385,7 @@ impl WorkerBuilder {
     }
 
     /// Where the cluster allows it, lets handlers go on past their leases until their timeouts, and sends their results
-    /// until they are answered. Needs [`grace`](Self::grace).
+    /// until they are answered.
     #[doc(hidden)]
     pub fn outlast_outages(mut self, outlasts: bool) -> Self {
         self.worker.outlasts_outages = outlasts;

@@ -33,6 +33,13 @@ pub(super) fn outcome_completion(held: Held, outcome: Outcome) -> RunReport {
     }
 }
 
+/// Names a function that has succeeded without taking all its messages.
+pub(super) fn log_untaken_messages(answer: &CompletedRun) {
+    if let Some(count) = answer.untaken_messages {
+        tracing::warn!(run = %answer.run, count, "a function has succeeded with messages that no wait took");
+    }
+}
+
 /// Logs a failed attempt once the cluster has said what follows from it. Only a run that is dead is an error.
 pub(super) fn log_failure(report: &RunReport, answer: &CompletedRun) {
     let Some(state) = answer.state.as_deref().filter(|_| report.result == WorkResult::Fail && answer.status == 200)

@@ -226,7 +226,14 @@ async fn heartbeat(state: watch::Sender<State>, request: BeatRequest) -> Result<
                 }
             };
             let expires_in = (holding == Holding::Ok).then_some(state.lease);
-            runs.push(BeatenRun { run: item.run, state: holding, expires_in, reason: None, code: None });
+            runs.push(BeatenRun {
+                run: item.run,
+                state: holding,
+                expires_in,
+                stop_now: false,
+                reason: None,
+                code: None,
+            });
         }
     });
     Ok(json(&Beaten { runs }))

@@ -33,7 +33,7 @@ pub use load::load_check;
 #[cfg(all(target_os = "linux", not(madsim)))]
 pub use process::serve;
 pub use program::{ATTEMPT_VAR, End, Isolation, Program, Rules, Stream};
-pub use run::{input, killed_note_in, variables};
+pub use run::{input, variables};
 #[cfg(madsim)]
 pub use simulated::{Commands, Running, Script, StandIn, set_stand_in};
 #[cfg(not(madsim))]

@@ -7,9 +7,6 @@ use campanile_model::{CloudEvent, Completion, ExecTarget, Json, Millis, json, li
 
 use crate::program::{ATTEMPT_VAR, End};
 
-/// How the note on killed processes begins. It is all that released agents report of them, so it must never change.
-const KILLED_NOTE: &str = "killed because still running";
-
 /// Returns the environment variables that describe a run.
 pub fn variables(run: &ClaimedAttempt, cluster_tag: Option<&str>) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::from([
@@ -47,9 +44,11 @@ impl End {
         let failed = |error, retry| Completion::Failed { error, retry, prepared: None };
         let note = self.killed_note();
         Some(match self {
-            Self::Exited(code) | Self::ExitedLeaving(code, _) if exec.success.contains(code) => {
-                let output = note.and_then(|note| Json::of(&BTreeMap::from([("warning", note)])).ok());
-                Completion::Succeeded { output }
+            Self::Exited(code) if exec.success.contains(code) => Completion::Succeeded { output: None },
+            // Another attempt would repeat the rest of the work, and be cut short again.
+            Self::ExitedLeaving(code, _) if exec.success.contains(code) => {
+                let advice = "make it wait for them, or on an agent set `keep_processes`";
+                failed(format!("the command left processes, {}; {advice}", note.unwrap_or_default()), RetryAsked::Never)
             }
             Self::Exited(code) | Self::ExitedLeaving(code, _) => {
                 let is_retryable = exec.retry.as_ref().is_none_or(|codes| codes.contains(code));
@@ -67,7 +66,7 @@ impl End {
     pub fn failure(&self) -> FailureKind {
         match self {
             // A shell exits with 128 plus the signal that has ended its program. Some programs use 129 for a wrong flag.
-            Self::Exited(130..160) | Self::ExitedLeaving(130..160, _) => FailureKind::Unknown,
+            Self::Exited(130..160) | Self::ExitedLeaving(0 | 130..160, _) => FailureKind::Unknown,
             Self::Exited(_) | Self::ExitedLeaving(..) => FailureKind::Error,
             Self::NotStarted(_) => FailureKind::Refused,
             Self::Killed(_) | Self::TimedOut | Self::Stopped | Self::Abandoned | Self::Failed(_) => {
@@ -79,14 +78,8 @@ impl End {
     /// Names the processes that outlived the program and were killed, if there were any.
     pub fn killed_note(&self) -> Option<String> {
         let Self::ExitedLeaving(_, killed) = self else { return None };
-        Some(format!("{KILLED_NOTE} {} after the command exited: {killed}", limits::BACKGROUND_GRACE))
+        Some(format!("killed because still running {} after the command exited: {killed}", limits::BACKGROUND_GRACE))
     }
-}
-
-/// Returns the [note on killed processes](End::killed_note) if that is what a run's output has.
-pub fn killed_note_in(output: &Json) -> Option<String> {
-    let note: String = json::Text::of(output.as_str()).fields()?.get("warning")?.read().ok()?;
-    note.starts_with(KILLED_NOTE).then_some(note)
 }
 
 #[cfg(test)]

@@ -54,6 +54,9 @@ pub struct StartedRun {
     /// For a delayed job: when it is due.
     #[prost(message, optional, tag = "4")]
     pub due_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Nothing was started, because the idempotency key was used before. `id` is the run of that first request.
+    #[prost(bool, tag = "5")]
+    pub repeated: bool,
 }
 /// A CloudEvent. Events with the same `source` and `id` count once.
 #[derive(Clone, PartialEq, ::prost::Message)]

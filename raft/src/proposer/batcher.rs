@@ -358,7 +358,7 @@ mod tests {
     fn deletes_that_cancel_runs_are_split_across_entries() {
         let delete = |cancel_runs| {
             let task = TaskName { namespace: "default".into(), name: "a".into() };
-            Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs })
+            Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs, only_closes: false })
         };
         let entry = |cancel_runs| Lane::Api.entry_commands() * delete(cancel_runs).weight();
         assert!(entry(false) <= ENTRY_WEIGHT);

@@ -108,7 +108,8 @@ class Hung(Case):
             proceed.set()
             wait_for("the handler's end", lambda: "has ended now" in str(logs.output))
         self.assertEqual(run["attempts"][0]["error"], "the attempt has reached its timeout of 1 s")
-        self.assertEqual([record.levelname for record in logs.records], ["ERROR", "ERROR", "WARNING"])
+        errors = [record.getMessage() for record in logs.records if record.levelname == "ERROR"]
+        self.assertEqual(["failed for good" in error for error in errors], [False, True])
 
 
 class Stopping(Case):

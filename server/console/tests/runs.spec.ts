@@ -37,7 +37,7 @@ test('a waiting run says why, and is prioritized, retried at once, cancelled and
   await confirm(page, 'Change');
   expect((await ns.run(id)).priority).toBe(42);
 
-  await ns.send('PUT', 'queues/jobs', {});
+  await ns.send('PUT', 'queues/jobs', { paused: false });
   await ns.work({ result: 'fail', error: 'no connection' });
   await expect(rows(card(page, 'Attempts'))).toContainText('no connection');
   await button(page, 'Retry now').click();
@@ -62,15 +62,6 @@ test("a command's output appears while it runs", async ({ page, cluster, ns, ope
   await expect(page.getByRole('log')).toHaveText('first');
   writeFileSync(cluster.file('continue'), '');
   await expect(page.getByRole('log')).toHaveText('first second');
-});
-
-test('a run whose processes were killed says so in the list, and on the overview', async ({ page, ns, open }) => {
-  await ns.put('backup', { target: { exec: { shell: true, argv: ['sleep 600 &'] } } });
-  await ns.trigger('backup');
-  await open('runs');
-  await expect(rows(card(page, 'Runs'))).toHaveText([/backup.*Succeeded\s*Processes killed/s]);
-  await open();
-  await expect(card(page, 'Findings')).toContainText(/Task backup.*left processes that were killed/s);
 });
 
 test("a worker's log appears while it runs, and says what is missing @long", async ({ page, cluster, ns, open }) => {

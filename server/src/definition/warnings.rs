@@ -27,8 +27,7 @@ pub fn warnings(spec: &TaskSpec) -> Vec<Warning> {
         campanile_timer::cron_warnings(expression).into_iter().map(warning).collect()
     };
     let of_schedules = spec.schedules.iter().enumerate().flat_map(of_schedule);
-    let defeated = [unused_attempts(spec), rate_before_queue(spec)].into_iter().flatten();
-    of_schedules.chain(defeated).chain(unused_by_workflow(spec)).chain(races_with_undos(spec)).collect()
+    of_schedules.chain(unused_attempts(spec)).chain(unused_by_workflow(spec)).chain(races_with_undos(spec)).collect()
 }
 
 /// Warns of attempts that `at_most_once` does not allow. The default number was not asked for.
@@ -41,18 +40,6 @@ fn unused_attempts(spec: &TaskSpec) -> Option<Warning> {
         );
         Warning::new("one_attempt", message).with_field("retry.max_attempts")
     })
-}
-
-/// Warns that `rate_limit` does not pace a queue's workers. To hold runs back there would let a paused queue block a key
-/// that other tasks share.
-fn rate_before_queue(spec: &TaskSpec) -> Option<Warning> {
-    let (Some(_), Target::Queue(queue)) = (&spec.rate_limit, &spec.target) else { return None };
-    let message = format!(
-        "it limits how fast runs enter the queue {0}, so those that gather while no worker runs start together; to limit \
-         their starts, set the queue's rate with `campanile queue set {0} --rate`",
-        queue.name
-    );
-    Some(Warning::new("rate_before_queue", message).with_field("rate_limit"))
 }
 
 /// Warns of a race between steps that have undos: a loser that succeeds too is not undone.
@@ -274,11 +261,10 @@ mod tests {
     fn a_value_that_another_setting_defeats_gets_a_warning() {
         let codes = |spec: &TaskSpec| warnings(spec).into_iter().map(|warning| warning.code).collect::<Vec<_>>();
         let mut spec = TaskSpec { delivery: Delivery::AtMostOnce, ..at(&[]) };
-        spec.rate_limit = serde_json::from_str(r#"{"key": "k", "rate": "2/s"}"#).unwrap();
         assert_eq!(codes(&spec), [""; 0]);
         spec.retry.max_attempts = 3;
         spec.target = Target::Queue(QueueTarget::new("q"));
-        assert_eq!(codes(&spec), ["one_attempt", "rate_before_queue"]);
+        assert_eq!(codes(&spec), ["one_attempt"]);
     }
 
     #[test]

@@ -410,6 +410,10 @@ impl Dispatcher {
         while self.queues.has_ready() && self.may_deliver() {
             let Some((destination, waiting)) = self.queues.pop() else { break };
             match self.load_attempt(waiting)? {
+                // The deletion cancels the run.
+                Some(attempt) if self.replica.store().view().is_closed(&attempt.run, &attempt.namespace)? => {
+                    self.queues.release(&destination)
+                }
                 Some(attempt) => self.start(destination, attempt),
                 None => self.queues.release(&destination),
             }

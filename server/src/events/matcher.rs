@@ -11,7 +11,7 @@ use campanile_model::{
 use campanile_seam::knob;
 use campanile_store::{Candidates, StoreResult, View};
 
-use super::withdrawals::{Found, Wanted, Withdrawals};
+use super::withdrawals::{Found, Wanted, Withdrawals, time_of};
 use crate::expression::{Engine, Scope, Template, Variable};
 
 /// The candidates that one proposal evaluates for each match that it may hold. Most filters are false.
@@ -94,11 +94,14 @@ impl Matcher {
             let matched = match (candidate, rows.first()) {
                 // An event for which `match` raises an error is not the one that anything waits for.
                 (Candidate::Listener(_), Some(IndexRow::Listener(matcher))) => {
-                    let key = self.key(&mut event, "match", matcher.as_deref());
-                    Some(key.map_or_else(|_| Match::Error(String::new()), Match::Key))
+                    Some(match self.keys(&mut event, matcher.as_deref()) {
+                        Ok((own, Some(other))) => Match::Keys { own, other },
+                        Ok((own, None)) => Match::Key(own),
+                        Err(_) => Match::Error(String::new()),
+                    })
                 }
                 _ => match self.first_match(&mut event, &triggers_for(rows, number, stored)) {
-                    Some(Match::Delay(delay)) if stored.late.is_some() => {
+                    Some(Match::Delay(delay)) if stored.late.is_some() || time_of(stored).is_some() => {
                         let withdrawn = self.withdrawal(&delay, (number, stored), number)?;
                         Some(withdrawn.unwrap_or(Match::Delay(delay)))
                     }
@@ -123,11 +126,18 @@ impl Matcher {
         (number, stored): (u64, &StoredEvent),
         before: u64,
     ) -> StoreResult<Option<Match>> {
-        let (own, sent_from) = ((number, stored.late), stored.late.map_or(stored.accepted_at, |late| late.sent.0));
+        let own = (number, stored.late);
+        let sent_from = stored.late.map_or(stored.accepted_at, |late| late.sent.0);
         let Some((wait, key)) = &delay.unless else { return Ok(None) };
+        // Without a key, nothing shows that an earlier event is about the same thing.
+        let later_than = time_of(stored).filter(|_| *key != EventKey::default());
+        if stored.late.is_none() && later_than.is_none() && before <= number {
+            return Ok(None);
+        }
         let (view, namespace, mut withdrawals) =
             (self.view.clone(), self.namespace.clone(), std::mem::take(&mut self.withdrawals));
-        let found = self.find(&mut withdrawals, &Wanted { wait, key: *key, sent_from, own, before, taken: &[] });
+        let found =
+            self.find(&mut withdrawals, &Wanted { wait, key: *key, sent_from, later_than, own, before, taken: &[] });
         self.withdrawals = withdrawals;
         Ok(match found? {
             Found::Event(number) => {
@@ -158,7 +168,7 @@ impl Matcher {
     /// Searches the events that were accepted earlier.
     pub fn find(&mut self, searched: &mut Withdrawals, wanted: &Wanted<'_>) -> StoreResult<Found> {
         let (view, namespace, matcher) = (self.view.clone(), self.namespace.clone(), wanted.wait.matcher.as_deref());
-        let key_of = |stored: &StoredEvent| self.key(&mut EventScope { stored, scope: None }, "match", matcher).ok();
+        let key_of = |stored: &StoredEvent| self.keys(&mut EventScope { stored, scope: None }, matcher).ok();
         searched.find((&view, &namespace), wanted, key_of)
     }
 
@@ -213,6 +223,17 @@ impl Matcher {
         let value =
             expression.map(|expression| self.evaluate(event, field, expression, Scope::evaluate)).transpose()?;
         Ok(EventKey::of(value.as_ref()))
+    }
+
+    /// Evaluates a `match`, and returns its key and the key's other form.
+    fn keys(
+        &mut self,
+        event: &mut EventScope<'_>,
+        matcher: Option<&str>,
+    ) -> Result<(EventKey, Option<EventKey>), String> {
+        let value = matcher.map(|matcher| self.evaluate(event, "match", matcher, Scope::evaluate)).transpose()?;
+        let has_forms = self.view.level() >= campanile_model::since!(NumericEventKeys);
+        Ok((EventKey::of(value.as_ref()), EventKey::of_other_form(value.as_ref()).filter(|_| has_forms)))
     }
 
     fn evaluate<T>(

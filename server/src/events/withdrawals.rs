@@ -19,6 +19,8 @@ const SEARCHED_BACKLOG: u64 = 1000;
 /// has two to three seconds of patience, and reports every second.
 const TIME_TO_FALL_BEHIND: Millis = Millis::from_secs(5);
 
+/// How far ahead of the cluster's clock an event's `time` may be, and still show which event came later.
+const SENDER_CLOCK_MARGIN: Millis = Millis::from_mins(1);
 /// The most events that are remembered.
 const MAX_EVENTS: usize = 1_000_000;
 
@@ -38,6 +40,8 @@ struct Scanned {
     numbers: Range<u64>,
     /// By key and source, the event that was sent last: when at the latest, its number, and whether that time is exact.
     latest: BTreeMap<Slot, (Timestamp, u64, bool)>,
+    /// By key, the latest `time` attribute, and the number of its event.
+    latest_time: BTreeMap<u128, (Timestamp, u64)>,
 }
 
 /// Describes the events that withdraw a match.
@@ -45,6 +49,8 @@ pub struct Wanted<'w> {
     pub wait: &'w EventWait,
     pub key: EventKey,
     pub sent_from: Timestamp,
+    /// An event that was sent earlier counts too, if its `time` is after this.
+    pub later_than: Option<Timestamp>,
     /// The match's own event, and how late it was.
     pub own: (u64, Option<Late>),
     /// Only events below this number.
@@ -72,16 +78,22 @@ impl Withdrawals {
         &mut self,
         (view, namespace): (&View, &str),
         wanted: &Wanted<'_>,
-        mut key_of: impl FnMut(&StoredEvent) -> Option<EventKey>,
+        mut key_of: impl FnMut(&StoredEvent) -> Option<(EventKey, Option<EventKey>)>,
     ) -> StoreResult<Found> {
         let (remembered, before) =
             (self.by_listener.values().map(|scanned| scanned.latest.len()).sum::<usize>(), wanted.before);
         let fresh = || Scanned { numbers: before..before, ..Scanned::default() };
-        let Scanned { numbers, latest } = self.by_listener.entry(ListenerId::of(wanted.wait)).or_insert_with(fresh);
+        let Scanned { numbers, latest, latest_time } =
+            self.by_listener.entry(ListenerId::of(wanted.wait)).or_insert_with(fresh);
         let room = MAX_EVENTS.saturating_sub(remembered - latest.len());
         let mut add = |number, stored: &StoredEvent| {
             let is_selected = patterns_of(&stored.event.kind).any(|pattern| pattern == wanted.wait.kind);
-            if let Some(key) = is_selected.then(|| key_of(stored)).flatten() {
+            let keys = is_selected.then(|| key_of(stored)).flatten();
+            for key in keys.into_iter().flat_map(|(own, other)| other.into_iter().chain([own])) {
+                if let Some(time) = time_of(stored) {
+                    let entry = latest_time.entry(key.0).or_insert((time, number));
+                    *entry = (time, number).max(*entry);
+                }
                 let (earliest, sent_by) =
                     stored.late.map_or((stored.accepted_at, stored.accepted_at), |late| late.sent);
                 let found = (sent_by, number, earliest == sent_by);
@@ -96,6 +108,9 @@ impl Withdrawals {
             }
             latest.len() < room
         };
+        let earliest_time =
+            wanted.later_than.map(|time| time.min(wanted.sent_from).saturating_sub(SENDER_CLOCK_MARGIN));
+        let searched_from = earliest_time.unwrap_or(wanted.sent_from);
         let mut has_room = true;
         for row in view.events(namespace, numbers.end..before, false) {
             let (number, stored) = row?;
@@ -106,7 +121,7 @@ impl Withdrawals {
         }
         for row in view.events(namespace, view.inbox(namespace)?.kept_from..numbers.start, true) {
             let (number, stored) = row?;
-            if stored.accepted_at < wanted.sent_from || !has_room {
+            if stored.accepted_at < searched_from || !has_room {
                 break;
             }
             (has_room, numbers.start) = (add(number, &stored), number);
@@ -116,10 +131,19 @@ impl Withdrawals {
             // One source keeps the order of its messages, except between partitions, which have exact times.
             let is_later = match late.filter(|late| late.source.is_some() && late.source == source && number < own) {
                 Some(Late { sent: (earliest, latest), .. }) => is_exact && earliest == latest && sent_by > latest,
+                // An event of the same millisecond may have been accepted first.
+                None if late.is_none() && !self.has_every_event => number > own,
                 None => sent_by >= wanted.sent_from,
             };
             is_later && number != own && number < before && !wanted.taken.contains(&number)
         };
+        if let Some(((time, number), after)) = latest_time.get(&wanted.key.0).zip(wanted.later_than)
+            && *time > after
+            && *number != own
+            && *number < before
+        {
+            return Ok(Found::Event(*number));
+        }
         let mut of_key = latest.range((wanted.key.0, 0, None)..).take_while(|((key, ..), _)| *key == wanted.key.0);
         Ok(match of_key.find(|((.., source), found)| withdraws(*source, **found)) {
             Some((_, (_, number, _))) => Found::Event(*number),
@@ -127,6 +151,11 @@ impl Withdrawals {
             None => Found::TooMany,
         })
     }
+}
+
+/// Returns the instant that an event's sender has given it.
+pub fn time_of(stored: &StoredEvent) -> Option<Timestamp> {
+    stored.event.attribute("time")?.parse().ok()
 }
 
 /// Returns how long a match with `unless`, or a step's timeout, waits past its time for an event that a broker may have.

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use campanile_model::api::RetryAsked;
 use campanile_model::{
     Claim, Code, Command, Complete, CompleteItem, Completion, FireItem, HttpTarget, Idempotency, Json, Level, Millis,
-    PreparedPut, PutMode, PutTask, Rejection, Restored, RetryRun, RunContext, RunSource, Schedule, StartRun, Target,
-    TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, limits, templates,
+    PreparedPut, PutMode, PutTask, Rejection, Restored, RetryRun, Run, RunContext, RunSource, Schedule, StartRun,
+    Target, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, limits, templates,
 };
 use campanile_raft::{Prepare, Prepared};
 use campanile_seam::{knob, planted};
@@ -230,7 +230,7 @@ impl Preparer {
             RunSource::Again(run) | RunSource::Letter(run) | RunSource::Forced(run) => {
                 let run = proposal.view.run(*run).map_err(storage_error)?;
                 // If the run inherits the original run's own payload, `apply` resolves the keys.
-                let run = run.filter(|run| start.payload.is_some() || !run.own_payload);
+                let run = run.filter(|run| start.payload.is_some() || !has_own_retry_payload(proposal.view, run));
                 let task = run.map_or(Ok(None), |run| proposal.view.task(run.task)).map_err(storage_error)?;
                 // `apply` rejects the command if the task does not exist.
                 let Some(task) = task else { return Ok(()) };
@@ -256,11 +256,13 @@ impl Preparer {
             .or_else(|rejection| unless_replay(rejection, proposal, &task.namespace, idempotency))
     }
 
-    /// Checks the keys of a retry that uses its task's payload, which may have changed since. If the run had its own
-    /// payload, `apply` resolves the keys.
+    /// Checks the keys of a retry that uses its task's payload. If it has a payload of its own,
+    /// `apply` resolves the keys.
     fn check_retry(&self, proposal: &Preparation<'_>, retry: &RetryRun) -> Result<(), Rejection> {
         let run = proposal.view.run(retry.run).map_err(storage_error)?;
-        let Some(run) = run.filter(|run| !run.own_payload && retry.payload.is_none()) else { return Ok(()) };
+        let Some(run) = run.filter(|run| !has_own_retry_payload(proposal.view, run) && retry.payload.is_none()) else {
+            return Ok(());
+        };
         let task = TaskName { namespace: retry.namespace.clone(), name: run.task.to_string() };
         self.check_keys(proposal, &task, retry.idempotency.as_ref())
     }
@@ -359,7 +361,14 @@ fn is_replay(
 ) -> Result<bool, Rejection> {
     let Some(Idempotency { key, .. }) = idempotency else { return Ok(false) };
     let row = proposal.view.idempotency(namespace, key).map_err(storage_error)?;
-    Ok(row.is_some_and(|row| row.expires_at > proposal.time) && !planted!(IdempotencyForgotten))
+    let is_in_use = row.map_or(Ok(false), |row| proposal.view.is_key_in_use(&row, proposal.time));
+    Ok(is_in_use.map_err(storage_error)? && !planted!(IdempotencyForgotten))
+}
+
+/// Returns whether the retry of a run has a payload other than its task's. `apply` reports a failed read.
+fn has_own_retry_payload(view: &View, run: &Run) -> bool {
+    let task = view.task(run.task).ok().flatten();
+    run.own_payload || task.is_some_and(|task| matches!(view.retry_payload(run, &task), Ok(Some(_))))
 }
 
 /// Rejects a request unless it is a replay. Valid requests skip this lookup, whose cost grows with the stored keys.

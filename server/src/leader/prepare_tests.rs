@@ -290,7 +290,8 @@ fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
     assert!(!plans.can_use(&view, &state).expect("the read succeeds"));
     let Command::PutTask(mut change) = create("a", cron("0 9 * * *")) else { panic!("a put") };
     change.mode = PutMode::Upsert;
-    let delete = campanile_model::DeleteTask { task: task.clone(), if_version: None, cancel_runs: false };
+    let delete =
+        campanile_model::DeleteTask { task: task.clone(), if_version: None, cancel_runs: false, only_closes: false };
     for command in [Command::PutTask(change), Command::DeleteTask(delete)] {
         let output = preparer.prepare(&view, now, vec![command]).expect("prepare succeeds");
         let Command::Fire { lines } = &output.commands[0] else { panic!("due occurrences should be settled first") };

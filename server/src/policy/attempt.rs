@@ -2,7 +2,7 @@
 
 use campanile_model::api::FailureKind;
 use campanile_model::{
-    AttemptAction, Delivery, Lease, Millis, Outcome, OutcomeItem, Run, TaskSpec, Timestamp, limits, text,
+    AttemptAction, Delivery, Lease, Millis, Outcome, OutcomeItem, Run, Target, TaskSpec, Timestamp, limits, text,
 };
 
 use super::backoff;
@@ -61,12 +61,18 @@ pub enum ResultKind {
     Gone,
 }
 
+fn has_url_placeholders(spec: &TaskSpec) -> bool {
+    matches!(&spec.target, Target::Http(http) if http.templates && http.url.contains("{{"))
+}
+
 /// Builds the outcome to report for an attempt that ended at `now`. `random` places the next attempt within the
 /// backoff's jitter.
 pub fn report(run: &Run, spec: &TaskSpec, result: SendResult, now: Timestamp, random: u64) -> OutcomeItem {
     let SendResult { kind, status, mut error, output, .. } = result;
     let result = match kind {
         ResultKind::Succeeded => Outcome::Succeeded,
+        // The receiver has spoken only of this run's URL.
+        ResultKind::Gone if has_url_placeholders(spec) => Outcome::Failed,
         ResultKind::Gone => Outcome::Gone,
         ResultKind::Permanent => Outcome::Failed,
         ResultKind::Failed { .. } | ResultKind::RetryAfter { .. } => {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use campanile_model::api::{Change, TaskWritten, Warning};
 use campanile_model::{
-    AlertRule, DELETED_KEPT, FanOut, Need, Overlap, RunId, RunPolicy, TaskChange, TaskMatches, TaskName, TaskReply,
-    TaskSpec, TaskState, TaskStatus, limits, templates,
+    AlertRule, FanOut, Need, RunId, RunPolicy, TaskChange, TaskName, TaskReply, TaskSpec, TaskState, TaskStatus,
+    limits, templates,
 };
 use campanile_seam as seam;
 use campanile_store::{TaskQuery, View};
@@ -85,17 +85,17 @@ impl Service {
             advice = seam::timeout(self.replica.stretched(ADVICE_TIMEOUT), reading)
                 .await
                 .and_then(Result::ok)
-                .unwrap_or_default();
+                .unwrap_or_else(|| {
+                    let message = "the change is made, but its consequences could not be checked in time; \
+                                   `campanile doctor` finds those that last";
+                    Advice { warnings: vec![Warning::new("not_checked", message)], ..Advice::default() }
+                });
         }
         if !self.auth.is_enabled()
             && steps().any(|step| step.signal.as_ref().is_some_and(|signal| signal.not_by_starter))
         {
             let message = "authentication is off, so callers have no names and `not_by_starter` has no effect";
             advice.warnings.push(Warning::new("no_authentication", message));
-        }
-        if reply.cancelled > 0 {
-            let message = format!("this cancelled {}", pluralize(reply.cancelled as usize, "buffered run"));
-            advice.warnings.insert(0, Warning::new("runs_cancelled", message));
         }
         advice
     }
@@ -143,14 +143,6 @@ fn consequences(
         }
         TaskChange::Resumed => advice.warnings.extend(unfired_warning(task)),
         TaskChange::Deleted => {
-            let TaskMatches { pending, unfired, .. } = task.details.matches;
-            if pending + unfired > 0 {
-                let message = format!(
-                    "this discards {} that had not fired it yet",
-                    pluralize((pending + unfired) as usize, "event")
-                );
-                advice.warnings.push(Warning::new("events_discarded", message));
-            }
             advice.fired = Some(task.tally.fired > 0);
             advice.live_runs = view.live_runs_of(task, limits::PAGE_ITEMS)?;
             advice.warnings.extend(still_needed(view, task)?);
@@ -160,15 +152,6 @@ fn consequences(
                 );
                 advice.warnings.push(Warning::new("unsettled", message));
             }
-            let failed = view.task_counts(task)?.failed;
-            if failed > 0 {
-                let message = format!(
-                    "this discards {}; `run list --task {}` finds them, with their payloads, for {DELETED_KEPT} more",
-                    pluralize(failed as usize, "dead letter"),
-                    task.id
-                );
-                advice.warnings.push(Warning::new("dead_letters_discarded", message));
-            }
         }
         TaskChange::Created | TaskChange::Unchanged => {}
     }
@@ -176,7 +159,7 @@ fn consequences(
     Ok(advice)
 }
 
-/// Warns about the settings of successors that do not hold them back.
+/// Warns about successors that are paused.
 pub(super) fn successor_warnings(
     view: &View,
     namespace: &str,
@@ -185,16 +168,10 @@ pub(super) fn successor_warnings(
     let mut warnings = Vec::new();
     for (field, name) in successors {
         let successor = view.find_task(&TaskName { namespace: namespace.to_owned(), name: name.clone() })?;
-        let (code, problem) = match successor {
-            Some(successor) if successor.status == TaskStatus::Paused => {
-                ("successor_paused", "is paused, but a successor is triggered even while it is paused")
-            }
-            Some(successor) if successor.overlap == Overlap::Skip => {
-                ("successor_overlaps", "has `overlap: skip`, but a successor is triggered even beside a live run")
-            }
-            _ => continue,
-        };
-        warnings.push(Warning::new(code, format!("task {name:?} {problem}")).with_field(*field));
+        if successor.is_some_and(|successor| successor.status == TaskStatus::Paused) {
+            let message = format!("task {name:?} is paused, but a successor is triggered even while it is paused");
+            warnings.push(Warning::new("successor_paused", message).with_field(*field));
+        }
     }
     Ok(warnings)
 }
@@ -278,8 +255,12 @@ fn still_needed(view: &View, deleted: &TaskState) -> ServiceResult<Vec<Warning>>
         steps.map(|users| {
             ("task_still_called", format!("a step, an undo or a call of {users} triggers it, and will fail"))
         }),
-        predecessors
-            .map(|users| ("task_still_follows", format!("it is a successor of {users}, whose chain now stops"))),
+        predecessors.map(|users| {
+            (
+                "task_still_follows",
+                format!("it is a successor of {users}, whose runs now leave failed work in its place"),
+            )
+        }),
         rule.map(|(_, name, _)| {
             ("task_still_watched", format!("alert rule {name:?} watches it; change or delete the rule"))
         }),

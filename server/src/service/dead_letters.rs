@@ -2,8 +2,8 @@
 
 use campanile_model::api::{DeadAnswer, DeadRequest, DeadRun, RunView};
 use campanile_model::{
-    Code, Command, HTTP_QUEUE, Idempotency, Json, Plan, Rejection, Reply, RetryRun, Run, RunContext, RunId, RunSource,
-    StartRun, TaskName, WorkState, limits, templates,
+    Code, Command, HTTP_QUEUE, Idempotency, Json, Phase, Plan, Rejection, Reply, RetryRun, Run, RunContext, RunId,
+    RunSource, StartRun, TaskName, WorkState, limits, templates,
 };
 use campanile_store::{DeadLetterQuery, Page, RunBlob, View};
 
@@ -191,6 +191,7 @@ impl Service {
         let commands = runs.into_iter().map(|run| self.replay_command(retry(run))).collect();
         let replies = self.write_in_steps(by, commands).await?;
         for (run, reply) in letters.iter_mut().filter(|run| is_pending(run)).zip(replies) {
+            let reply = if let Reply::Repeated(first) = reply { *first } else { reply };
             match reply {
                 Reply::Run(reply) => run.replayed_as = Some(reply.run),
                 Reply::Deduplicated(_) => run.code = Some(Code::Deduplicated.as_str().to_owned()),
@@ -309,9 +310,15 @@ pub(super) fn replay_refusal(view: &View, run: &Run, payload: Option<&Json>) -> 
     if let Some(task) = view.task(run.task)?.filter(|_| why.is_none() && run.work_state() == WorkState::InDoubt)
         && let Some(spec) = view.spec(task.id, task.version)?
         && let Plan::Stop(reason) =
-            view.chains().plan_run(run, &spec, payload.or(view.own_payload(run)?.as_ref()), false)?
+            view.chains().plan_run(run, &spec, payload.or(view.retry_payload(run, &task)?.as_ref()), false)?
     {
         why = Some(reason.describe(""));
+    }
+    if why.is_none()
+        && view.workflow_run(run.id)?.is_some_and(|it| it.phase == Phase::Done && !it.only_undoes_on_replay())
+    {
+        let request = campanile_model::api::RetryRequest { payload: payload.cloned(), ..Default::default() };
+        why = super::retries::plan_of(view, run, &request)?.refusal;
     }
     Ok(why.map(|why| Rejection::new(Code::RetryRefused, why)))
 }

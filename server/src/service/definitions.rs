@@ -86,6 +86,7 @@ impl Service {
         self.check_task_name(&request).await?;
         self.take_copies_out_of_sets(vec![(request.task.clone(), &mut request.definition)]).await?;
         self.check_partition(&request.task, request.idempotency.as_ref())?;
+        self.wait_for_name(&request.task).await;
         let now = self.clock.now();
         let Put { command, warnings, past } = Put::new(request, now);
         let (task, spec) = (command.task.clone(), command.spec.clone());

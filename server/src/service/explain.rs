@@ -1,23 +1,23 @@
 //! Explains a run's state: what it is waiting for, or how it ended.
 
-use crate::service::runs::find_run;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
 use campanile_model::api::{EndedRun, Why, WhyView};
 use campanile_model::{
     Admission, AttemptResult, BlockedOn, Code, Concurrency, EXCLUDED_HANDLERS_LABEL, EXCLUDED_NODES_LABEL,
-    EXCLUDED_WORKERS_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, NodeId, OnEndState, QueueBinding, QueueStage, Run,
-    RunId, RunPolicyState, RunState, TaskName, TaskSpec, Timestamp, WorkerName, effective_wait_start, excluded_nodes,
-    labels_match, limits, templates,
+    EXCLUDED_WORKERS_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, NodeId, OnEndState, Origin, QueueBinding, QueueStage,
+    Run, RunId, RunPolicyState, RunState, TaskName, TaskSpec, TaskStatus, Timestamp, WorkerName, effective_wait_start,
+    excluded_nodes, labels_match, limits, templates,
 };
 use campanile_raft::RunQuery;
-use campanile_store::{RunBlob, RunKind, RunScope, View, WorkerQuery};
+use campanile_store::{RunBlob, RunKind, RunScope, View};
 
 use super::explain_workflow::{explain_parked, explain_workflow};
-use super::machines::all_full;
+use super::machines::{Workers, all_full, all_workers};
 use super::selectors::serves;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
+use crate::service::runs::find_run;
 
 /// Live runs scanned, oldest first, to find those that block a run.
 const MAX_SCANNED: usize = 10_000;
@@ -114,10 +114,17 @@ impl Service {
             state if view.is_held() && !state.is_finished() && run.due_at <= now => {
                 (Why::InLine, "the cluster is held after a restore, until `campanile cluster resume`".into(), None)
             }
+            RunState::Pending | RunState::Retrying if is_closed(view, run)? => {
+                (Why::InLine, "its task or namespace is being deleted, which cancels it".into(), None)
+            }
             RunState::Running if run.is_workflow() => {
                 explain_workflow(view, run, |step| Self::reason(view, step, now))?
             }
             RunState::Running => match run.lease() {
+                Some(lease) if run.is_stopping() => {
+                    let detail = format!("it is cancelled, and ends when worker {:?} has stopped it", lease.worker);
+                    (Why::Running, detail, Some(lease.until))
+                }
                 Some(lease) => (Why::Running, format!("worker {:?} is running it", lease.worker), Some(lease.until)),
                 None => match run.shards().zip(run.parts()) {
                     Some(((total, _), parts)) => {
@@ -159,6 +166,7 @@ impl Service {
                     rate.map_or_else(String::new, |limit| format!("{} for key {:?}", limit.rate, limit.key));
                 (Why::RateReached, format!("attempts are limited to {rate_text}"), run.retry_at)
             }
+            RunState::Pending if run.waits_in_line() => describe_line_wait(run),
             RunState::Pending if run.waits_for_rate() => describe_rate_wait(view, run)?,
             RunState::Pending if run.blocked_on() == Some(BlockedOn::Turn) => {
                 let first = view.combined_queue_heads(run)?;
@@ -176,7 +184,12 @@ impl Service {
                 let work = run.work.as_ref().filter(|work| matches!(work.stage, QueueStage::Waiting { .. }));
                 let Some(work) = work else {
                     // A task whose runs wait for each other keeps a list of its live runs.
-                    let live = view.task(run.task)?.map(|task| task.live).unwrap_or_default();
+                    let task = view.task(run.task)?;
+                    let is_paused = task.as_ref().is_some_and(|task| task.status == TaskStatus::Paused);
+                    if is_paused && run.origin == Origin::Schedule {
+                        return Ok((Why::InLine, "its task is paused, so it waits for the resume".into(), None));
+                    }
+                    let live = task.map(|task| task.live).unwrap_or_default();
                     let before = list_runs(live.into_iter().take_while(|other| *other != run.id));
                     return Ok((Why::EarlierRun, format!("an earlier run of its task is live{before}"), None));
                 };
@@ -186,6 +199,7 @@ impl Service {
                 };
                 let full = queue.settings.concurrency.filter(|max| queue.leased >= u64::from(*max));
                 let opens_at = queue.opens_in(now).map(|wait| now.saturating_add(wait));
+                let workers = &all_workers(view, namespace)?;
                 if queue.settings.paused {
                     (Why::QueuePaused, format!("queue {name:?} is paused"), None)
                 } else if let Some(max) = full {
@@ -211,11 +225,11 @@ impl Service {
                     let until = refusals.since.saturating_add(limits::UNREADABLE_WAIT);
                     let what = if run.details.journal.is_some() { "continue it" } else { "read its payload" };
                     (Why::InLine, format!("{workers} cannot {what}, so it waits for another"), Some(until))
-                } else if let Some(detail) = describe_unrunnable(view, (namespace, name), &work.route.labels, now)? {
+                } else if let Some(detail) = describe_unrunnable(workers, name, &work.route.labels, now) {
                     (Why::InLine, detail, None)
-                } else if let Some(missing) = describe_no_workers(view, namespace, name, &work.route.labels, now)? {
+                } else if let Some(missing) = describe_no_workers(workers, name, &work.route.labels, now) {
                     (Why::NoWorkers, missing, None)
-                } else if let Some(full) = all_full(view, (namespace, name), &work.route.labels, now)? {
+                } else if let Some(full) = all_full(view, workers, name, &work.route.labels, now)? {
                     (Why::InLine, full.description, None)
                 } else if work.route.labels.contains_key(EXCLUDED_HANDLERS_LABEL) {
                     (Why::InLine, "some workers have no handler for it, so it waits for one of the others".into(), None)
@@ -281,7 +295,7 @@ fn skipped_successors(view: &View, run: &Run) -> ServiceResult<String> {
     successors.dedup();
     let mut text = String::new();
     if spec.callback.is_some() && callback.is_none() {
-        text.push_str("; the callback was not sent: the namespace had reached its quota");
+        text.push_str("; the callback was not sent: the namespace was being deleted, or had reached its quota");
     }
     if runs.len() >= successors.len() {
         return Ok(text);
@@ -309,13 +323,32 @@ fn skipped_successors(view: &View, run: &Run) -> ServiceResult<String> {
                 let reason = templates::keys(&spec, &name, Some(&outcome), view.level()).err();
                 reason.map(|rejection| rejection.message).or_else(|| found_all.then(|| SUCCESSOR_REJECTED.to_owned()))
             }
-            None => Some("there is no such task".to_owned()),
+            None => Some(format!(
+                "there is no such task; a retry of the run of the task labelled campanile/successor-of={} triggers it",
+                run.id
+            )),
         };
         if let Some(why) = reason {
             text.push_str(&format!("; successor {:?} was not triggered: {why}", name.name));
         }
     }
     Ok(text)
+}
+
+fn is_closed(view: &View, run: &Run) -> ServiceResult<bool> {
+    Ok(view.task(run.task)?.map_or(Ok(false), |task| view.is_closed(run, &task.namespace))?)
+}
+
+fn describe_line_wait(run: &Run) -> (Why, String, Option<Timestamp>) {
+    if run.flow.as_ref().is_some_and(|flow| matches!(flow.gate, Admission::Behind { .. })) {
+        return (Why::InLine, "an earlier run with its fair key waits for the same limit".into(), None);
+    }
+    let queue = run.work.as_ref().map_or("", |work| &work.route.queue);
+    (
+        Why::RateReached,
+        format!("its rate limit admits it when workers have claimed the earlier runs in queue {queue:?}"),
+        None,
+    )
 }
 
 /// Describes what blocks a run that waits for a concurrency permit.
@@ -328,7 +361,7 @@ fn describe_concurrency_wait(view: &View, run: &Run) -> ServiceResult<String> {
     let is_active = |other: &Run| {
         let Some(other) = other.flow.as_deref().filter(|other| other.namespace == flow.namespace) else { return false };
         let is_of_key = other.flow.concurrency.as_ref().is_some_and(|own| own.key == concurrency.key);
-        is_of_key && matches!(other.gate, Admission::Through | Admission::Slowed { .. })
+        is_of_key && other.holds_permit()
     };
     let holders =
         list_matching_runs(view, RunScope::new(&flow.namespace, &RunKind::LIVE), wait_queue.under_way, is_active)?;
@@ -381,22 +414,17 @@ fn is_ahead_of(run: &Run, other: &Run) -> bool {
 }
 
 /// Lists the nodes that cannot execute a run, if there are any, and says why no other node has claimed it.
-fn describe_unrunnable(
-    view: &View,
-    queue: (&str, &str),
-    labels: &Labels,
-    now: Timestamp,
-) -> ServiceResult<Option<String>> {
+fn describe_unrunnable(workers: &Workers, queue: &str, labels: &Labels, now: Timestamp) -> Option<String> {
     let nodes: Vec<String> = excluded_nodes(labels).iter().map(NodeId::to_string).collect();
     if nodes.is_empty() {
-        return Ok(None);
+        return None;
     }
     let noun = if nodes.len() == 1 { "node" } else { "nodes" };
-    let others = match describe_no_workers(view, queue.0, queue.1, labels, now)? {
+    let others = match describe_no_workers(workers, queue, labels, now) {
         Some(missing) => format!("among the others, {missing}"),
         None => "the others have had no capacity for it yet".into(),
     };
-    Ok(Some(format!("{noun} {} cannot run it, and {others}", nodes.join(", "))))
+    Some(format!("{noun} {} cannot run it, and {others}", nodes.join(", ")))
 }
 
 /// Describes a run that waits for a rate limit. Gives a time only if it waits alone, because slots are not assigned
@@ -460,45 +488,32 @@ fn list_runs(runs: impl IntoIterator<Item = RunId>) -> String {
 }
 
 /// Explains why no worker with these labels claims from the queue. Returns `None` if one can.
-pub(super) fn describe_no_workers(
-    view: &View,
-    namespace: &str,
-    queue: &str,
-    labels: &Labels,
-    now: Timestamp,
-) -> ServiceResult<Option<String>> {
-    let mut query = WorkerQuery { namespace: namespace.to_owned(), after: None, max: limits::PAGE_ITEMS };
-    let (mut inactive, mut busy) = (Vec::new(), Vec::new());
-    loop {
-        let page = view.list_workers(&query)?;
-        for (name, row) in page.items {
-            if !serves(queue, &name, &row, now) || !labels_match(labels, &row.about.labels) {
-                continue;
-            }
-            // A node's load holds back only its commands.
-            match row.about.busy().filter(|_| queue == EXEC_QUEUE || !queue.starts_with('@')) {
-                _ if !row.may_claim_from(queue) => inactive.push(name),
-                Some(reason) => busy.push(format!("{name} ({reason})")),
-                None => return Ok(None),
-            }
+pub(super) fn describe_no_workers(workers: &Workers, queue: &str, labels: &Labels, now: Timestamp) -> Option<String> {
+    let mut inactive = Vec::new();
+    let mut busy = Vec::new();
+    for (name, row) in workers {
+        if !serves(queue, name, row, now) || !labels_match(labels, &row.about.labels) {
+            continue;
         }
-        query.after = page.next;
-        if query.after.is_none() {
-            break;
+        // A node's load holds back only its commands.
+        match row.about.busy().filter(|_| queue == EXEC_QUEUE || !queue.starts_with('@')) {
+            _ if !row.may_claim_from(queue) => inactive.push(name.clone()),
+            Some(reason) => busy.push(format!("{name} ({reason})")),
+            None => return None,
         }
     }
     for (state, mut workers) in [("have no room", busy), ("are paused or drained", inactive)] {
         if !workers.is_empty() {
             let others = if workers.len() > MAX_LISTED { " and others" } else { "" };
             workers.truncate(MAX_LISTED);
-            return Ok(Some(format!("the matching workers {state}: {}{others}", workers.join(", "))));
+            return Some(format!("the matching workers {state}: {}{others}", workers.join(", ")));
         }
     }
     if labels.contains_key(EXCLUDED_WORKERS_LABEL) {
-        return Ok(Some("the workers of its queue cannot read its payload".into()));
+        return Some("the workers of its queue cannot read its payload".into());
     }
     if labels.contains_key(EXCLUDED_HANDLERS_LABEL) {
-        return Ok(Some("the workers of its queue have no handler for it; it waits for one that has".into()));
+        return Some("the workers of its queue have no handler for it; it waits for one that has".into());
     }
     let labels = labels.iter().filter(|(key, _)| *key != EXCLUDED_NODES_LABEL);
     let describe = |(key, value): (&String, _)| match key.as_str() {
@@ -507,7 +522,7 @@ pub(super) fn describe_no_workers(
     };
     let labels: Vec<_> = labels.map(describe).collect();
     let with = if labels.is_empty() { String::new() } else { format!(" with {}", labels.join(", ")) };
-    Ok(Some(match queue.strip_prefix(HANDLER_QUEUE) {
+    Some(match queue.strip_prefix(HANDLER_QUEUE) {
         Some(handler) => format!("no node{with} has a handler {handler:?}, or it is busy"),
         None if queue == campanile_model::PUBLISH_QUEUE => {
             "no node has clients for brokers, or all are busy".to_owned()
@@ -516,7 +531,7 @@ pub(super) fn describe_no_workers(
         None if queue == campanile_model::PLUGIN_QUEUE => format!("no node{with} runs plug-ins, or it is busy"),
         None if queue == EXEC_QUEUE => format!("no node{with} runs commands (exec_allow), or it is busy"),
         None => format!("no worker{with} that claims from this queue has been seen recently"),
-    }))
+    })
 }
 
 /// Returns whether a worker has released the run, or has claimed it and sent no heartbeat. A run that has its rate slot
@@ -551,11 +566,11 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_callback_skipped_for_quota_is_explained() {
+    async fn a_full_quota_drops_no_callback() {
         let node = OneNode::start().await;
         let callback = Some(HttpTarget::new("http://127.0.0.1:9/"));
         node.put("a", TaskSpec { callback, ..webhook(Vec::new()) }).await;
-        for (tasks, is_explained) in [(Some(1), true), (None, false)] {
+        for tasks in [Some(1), None] {
             let quota = Quota { tasks, ..Quota::default() };
             node.write(Command::SetQuota { namespace: "default".into(), quota }).await;
             let run = node.trigger("a").await;
@@ -564,10 +579,7 @@ mod tests {
             let lines = vec![AttemptItem { run, expected, action: AttemptAction::Follow }];
             assert_eq!(node.write(Command::Attempts { lines }).await, Reply::Lines { done: 1 });
             let view = node.replica.store().view();
-            assert_eq!(
-                skipped_successors(&view, &node.run(run)).unwrap().contains("callback was not sent"),
-                is_explained
-            );
+            assert_eq!(skipped_successors(&view, &node.run(run)).unwrap(), "");
         }
         node.stop().await;
     }
@@ -601,7 +613,7 @@ mod tests {
             let worker = WorkerName { namespace: "default".into(), name };
             node.write(Command::HearWorkers { workers: vec![(worker, AboutWorker::default())] }).await;
             let view = node.replica.store().view();
-            describe_no_workers(&view, "default", "mail", &Labels::new(), view.time()).unwrap()
+            describe_no_workers(&all_workers(&view, "default").unwrap(), "mail", &Labels::new(), view.time())
         };
         assert!(explain(node_worker(NodeId(2))).await.is_some_and(|why| why.contains("no worker")));
         assert_eq!(explain("w".into()).await, None, "earlier builds did not record a worker's queues");
@@ -614,7 +626,7 @@ mod tests {
         let selector = Labels::from([(EXCLUDED_NODES_LABEL.to_owned(), "1".to_owned())]);
         let explain = || {
             let view = node.replica.store().view();
-            describe_unrunnable(&view, ("default", EXEC_QUEUE), &selector, view.time()).unwrap().unwrap()
+            describe_unrunnable(&all_workers(&view, "default").unwrap(), EXEC_QUEUE, &selector, view.time()).unwrap()
         };
         let no_node = "node 1 cannot run it, and among the others, no node runs commands (exec_allow), or it is busy";
         assert_eq!(explain(), no_node);
@@ -640,7 +652,7 @@ mod tests {
             let workers = (0..count).map(|number| (worker(number), about.clone())).collect();
             node.write(Command::HearWorkers { workers }).await;
             let view = node.replica.store().view();
-            describe_no_workers(&view, "default", "mail", &selector, view.time()).unwrap()
+            describe_no_workers(&all_workers(&view, "default").unwrap(), "mail", &selector, view.time())
         };
         let why = explain_with_workers(limits::PAGE_ITEMS + 50, &Labels::new()).await;
         assert!(why.is_some_and(|why| why.contains("no worker with gpu=yes")));

@@ -103,7 +103,8 @@ pub(super) fn explain_parked(
     let calls =
         if journal.open.len() > 1 { format!("it waits for {} calls; ", journal.open.len()) } else { String::new() };
     let why = if why == Why::AwaitingSignal { why } else { Why::Retrying };
-    Ok(Some((why, format!("{calls}step {:?}: {text}", step.step), until)))
+    let note = if why == Why::Retrying { "; the function has not failed, and goes on afterwards" } else { "" };
+    Ok(Some((why, format!("{calls}step {:?}: {text}{note}", step.step), until)))
 }
 
 /// Returns the first `max` of `keys` that are in a state.

@@ -43,7 +43,7 @@ impl Service {
                 let warnings = [
                     stuck::overdue(view, &task, service.clock.now()),
                     stuck::no_member(view, &task, &members)?,
-                    stuck::killed_work(view, &task)?,
+                    stuck::untaken_messages(view, &task)?,
                     unfired_warning(&task),
                 ];
                 findings

@@ -155,6 +155,7 @@ impl Service {
             reply => reply?,
         };
         let mut started = triggered(reply, "a trigger")?;
+        self.add_standing_states(namespace, [&mut started]).await;
         if let Some(wait) = wait {
             self.wait_for_end(started.run, wait).await;
             if let Err(ServiceError(rejection)) = self.add_result(by, namespace, &mut started) {
@@ -207,6 +208,23 @@ impl Service {
         Ok(refusals)
     }
 
+    /// Adds the state of the run that stands to each answer that has started nothing. The requests are committed, so a
+    /// failed read only leaves the state out.
+    pub(super) async fn add_standing_states<'a>(
+        &self,
+        namespace: &str,
+        answers: impl IntoIterator<Item = &'a mut Triggered>,
+    ) {
+        let answers: Vec<_> = answers.into_iter().filter(|answer| answer.deduplicated || answer.repeated).collect();
+        if answers.is_empty() || self.barrier(Consistency::Linearizable).await.is_err() {
+            return;
+        }
+        let view = self.view();
+        for answer in answers {
+            answer.state = find_run(&view, namespace, answer.run).ok().map(|(run, _)| run.state);
+        }
+    }
+
     /// Adds the run's state to the response to its trigger, and its result if the caller may read that.
     fn add_result(&self, by: &Principal, namespace: &str, started: &mut Triggered) -> ServiceResult<()> {
         let view = self.view();
@@ -223,7 +241,7 @@ impl Service {
 
     /// Waits until this node's state shows that a run has ended or is gone, for at most `wait`. Returns early if too
     /// many callers wait, or the node shuts down.
-    async fn wait_for_end(&self, id: RunId, wait: Millis) {
+    pub(super) async fn wait_for_end(&self, id: RunId, wait: Millis) {
         let deadline = self.clock.instant() + wait.min(LONGEST_WAIT).to_std();
         if !self.replica.wait_applied(id.place().index(), wait.to_std().min(CATCH_UP) + CATCH_UP).await {
             // The run is not here yet, but its end will be reported like any other.
@@ -310,6 +328,8 @@ impl Service {
                 results.extend(jobs.by_ref().map(|job| Err(job.err().unwrap_or_else(|| failure.clone()))));
             }
         }
+        let accepted: Vec<_> = results.iter_mut().flatten().collect();
+        self.add_standing_states(&context.task.namespace, accepted).await;
         let lacks_task =
             |result: &Result<_, Rejection>| result.as_ref().is_err_and(|error| error.code == Code::TaskNotFound);
         if !is_mixed && results.iter().all(lacks_task) {

@@ -313,19 +313,20 @@ fn has_new_progress(run: &BeatRun, row: &Run) -> bool {
 }
 
 fn heartbeat_item(run: RunId, reply: HeartbeatReply) -> BeatenRun {
-    match reply {
-        HeartbeatReply::Leased(duration) => {
-            let is_over = duration == Millis(0);
-            let reason = is_over.then(|| "the attempt has reached its timeout".to_owned());
-            BeatenRun { run, state: Holding::Ok, expires_in: Some(duration), reason, code: None }
+    let (state, expires_in, reason) = match reply {
+        HeartbeatReply::Leased(left) => {
+            (Holding::Ok, Some(left), (left == Millis(0)).then_some("the attempt has reached its timeout"))
         }
-        HeartbeatReply::Ended(state) => BeatenRun::ended(run, state),
-        HeartbeatReply::ToStop(duration) => {
-            let reason = Some("the run was cancelled: it can still be completed until the lease expires".to_owned());
-            BeatenRun { run, state: Holding::Cancel, expires_in: Some(duration), reason, code: None }
+        HeartbeatReply::Ended(state) => return BeatenRun::ended(run, state),
+        HeartbeatReply::ToStop(left) => {
+            let reason = "the run was cancelled: it can still be completed until the lease expires";
+            (Holding::Cancel, Some(left), Some(reason))
         }
-        HeartbeatReply::Lost => BeatenRun { run, state: Holding::Lost, expires_in: None, reason: None, code: None },
-    }
+        HeartbeatReply::ToStopNow(left) => (Holding::Cancel, Some(left), Some("the run was cancelled")),
+        HeartbeatReply::Lost => (Holding::Lost, None, None),
+    };
+    let stop_now = matches!(reply, HeartbeatReply::ToStopNow(_));
+    BeatenRun { run, state, expires_in, stop_now, reason: reason.map(str::to_owned), code: None }
 }
 
 /// Builds the response to a completion that is invalid or forbidden.
@@ -337,6 +338,9 @@ fn completed_run(run: RunId, reply: CompleteReply) -> CompletedRun {
     let refused = |code, detail: String| CompletedRun::refused(run, 409, code, detail);
     match reply {
         CompleteReply::Taken(state) => CompletedRun::accepted(run, state),
+        CompleteReply::LeftMessages(count) => {
+            CompletedRun { untaken_messages: Some(count), ..CompletedRun::accepted(run, RunState::Succeeded) }
+        }
         CompleteReply::Otherwise(state) => {
             let code = if state.is_finished() { Code::RunFinished } else { Code::LeaseLost };
             refused(

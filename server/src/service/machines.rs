@@ -94,25 +94,35 @@ pub(super) struct FullMachine {
 /// Describes one of a queue's workers with these labels, if all of them are machines without a free slot.
 pub(super) fn all_full(
     view: &View,
-    (namespace, queue): (&str, &str),
+    workers: &Workers,
+    queue: &str,
     labels: &Labels,
     now: Timestamp,
 ) -> ServiceResult<Option<FullMachine>> {
-    let mut query = WorkerQuery { namespace: namespace.to_owned(), after: None, max: limits::PAGE_ITEMS };
     let mut last = None;
+    for (name, row) in workers {
+        if serves(queue, name, row, now) && row.may_claim_from(queue) && labels_match(labels, &row.about.labels) {
+            if row.machine.as_ref().is_none_or(|machine| Some(machine.report.running) < row.about.capacity) {
+                return Ok(None);
+            }
+            last = Some((name, row));
+        }
+    }
+    last.map_or(Ok(None), |(name, row)| describe_full(view, name, row))
+}
+
+/// The workers of a namespace, with their names.
+pub(super) type Workers = Vec<(String, WorkerState)>;
+
+pub(super) fn all_workers(view: &View, namespace: &str) -> ServiceResult<Workers> {
+    let mut query = WorkerQuery { namespace: namespace.to_owned(), after: None, max: limits::PAGE_ITEMS };
+    let mut workers = Vec::new();
     loop {
         let page = view.list_workers(&query)?;
-        for (name, row) in page.items {
-            if serves(queue, &name, &row, now) && row.may_claim_from(queue) && labels_match(labels, &row.about.labels) {
-                if row.machine.as_ref().is_none_or(|machine| Some(machine.report.running) < row.about.capacity) {
-                    return Ok(None);
-                }
-                last = Some((name, row));
-            }
-        }
+        workers.extend(page.items);
         query.after = page.next;
         if query.after.is_none() {
-            return last.map_or(Ok(None), |(name, row)| describe_full(view, &name, &row));
+            return Ok(workers);
         }
     }
 }

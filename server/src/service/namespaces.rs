@@ -150,7 +150,7 @@ impl Service {
             .map(|task| {
                 // Delete by id: the name may refer to another task by then.
                 let task = TaskName { namespace: namespace.clone(), name: task.id.to_string() };
-                Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true })
+                Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true, only_closes: false })
             })
             .collect();
         if commands.is_empty() && self.view().namespace(name)?.is_some_and(|row| row.counts.live_runs > 0) {

@@ -120,6 +120,7 @@ operations! {
         .body_bytes(limits::WORKFLOW_BYTES);
     DELETE_TASK = new("delete_task", "DELETE", "/v1/namespaces/{ns}/tasks/{name}", Permission(Write))
         .class(Control).resend(Resend::ById);
+    DELETE_TASKS = new("delete_tasks", "POST", "/v1/namespaces/{ns}/tasks:delete", Permission(Write)).class(Control);
     PAUSE_TASK = new("pause_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/pause", Permission(Write))
         .class(Control).resend(Resend::Always);
     RESUME_TASK = new("resume_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/resume", Permission(Write))

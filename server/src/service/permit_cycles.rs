@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::api::{Finding, Warning};
-use campanile_model::{Admission, Run, RunId};
+use campanile_model::{Run, RunId};
 use campanile_store::{RunKind, RunScope, StoreResult, View};
 
 /// The namespace's live runs that are searched, oldest first. Runs that wait for ever become the oldest.
@@ -64,6 +64,6 @@ pub(super) fn find(view: &View, namespace: &str) -> StoreResult<Option<Finding>>
 /// Returns the key of a run that holds a permit or waits for one, and whether it holds it.
 fn permit_of<'r>(run: &'r Run, namespace: &str) -> Option<(&'r String, bool)> {
     let flow = run.flow.as_deref().filter(|flow| flow.namespace == namespace)?;
-    let holds = matches!(flow.gate, Admission::Through | Admission::Slowed { .. });
+    let holds = flow.holds_permit();
     (holds || (run.waits_for_limit() && !run.waits_for_rate())).then_some((&flow.flow.concurrency.as_ref()?.key, holds))
 }

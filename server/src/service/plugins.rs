@@ -175,12 +175,21 @@ impl Service {
             }
             let task = TaskName { namespace: namespace.to_owned(), name: hook_task_name(plugin) };
             if hooks.is_empty() {
-                self.write(by, Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: false })).await?;
-            } else {
-                let (definition, mode) = (Definition::stored(hook_task(plugin, hooks)), PutMode::Upsert);
-                let request = PutRequest { task, definition, mode, idempotency: None, trace: None, rollback_of: None };
-                self.put_authorized(by, request).await?;
+                let delete =
+                    DeleteTask { task: task.clone(), if_version: None, cancel_runs: false, only_closes: false };
+                match self.write(by, Command::DeleteTask(delete)).await {
+                    // The task stays for its work, without triggers.
+                    Err(ServiceError(rejection)) if rejection.code == Code::RunLive => {}
+                    deleted => {
+                        deleted?;
+                        continue;
+                    }
+                }
             }
+            let definition = Definition::stored(hook_task(plugin, hooks));
+            let mode = PutMode::Upsert;
+            let request = PutRequest { task, definition, mode, idempotency: None, trace: None, rollback_of: None };
+            self.put_authorized(by, request).await?;
         }
         Err(ServiceError::new(Code::Conflict, "other requests keep replacing the plug-in"))
     }

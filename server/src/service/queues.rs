@@ -77,18 +77,23 @@ impl Service {
         .await
     }
 
-    /// Creates a queue, or replaces its settings.
+    /// Creates a queue, or replaces its settings. With `keeps_pause`, a paused queue stays paused.
     pub async fn put_queue(
         &self,
         by: &Principal,
         namespace: String,
         queue: String,
-        settings: QueueSettings,
+        mut settings: QueueSettings,
+        keeps_pause: bool,
         set: Option<String>,
     ) -> ServiceResult<QueueView> {
         self.authorize(&op::PUT_QUEUE, by, Some(&namespace)).await?;
         check_queue_settings(&queue, &settings)?;
         set.iter().try_for_each(|set| crate::definition::check_name_in("set", set))?;
+        if keeps_pause {
+            self.barrier(Consistency::Linearizable).await?;
+            settings.paused = self.view().queue(&namespace, &queue)?.is_some_and(|row| row.settings.paused);
+        }
         self.write(by, Command::PutQueue { namespace: namespace.clone(), queue: queue.clone(), settings }).await?;
         if let Some(set) = set {
             self.write(by, Command::AddQueueToSet { namespace: namespace.clone(), queue: queue.clone(), set }).await?;

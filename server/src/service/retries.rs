@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use campanile_model::api::{
-    PlannedStep, RetryFrom, RetryPlan, RetryRequest, RetryVersion, RunView, SettleRequest, Triggered, Warning,
+    PlannedStep, RetryFrom, RetryPlan, RetryRequest, RetryVersion, RunView, SettleRequest, Triggered,
 };
 use campanile_model::{
     Code, Command, Idempotency, Json, Phase, Plan, Reply, RetryRun, RetrySteps, Run, RunContext, RunId, RunSource,
@@ -34,8 +34,7 @@ impl Service {
         self.authorize(&op::RETRY_RUN, by, Some(&namespace)).await?;
         check_request(&request)?;
         let (mut run, mut plan) = (self.view().run(id)?, RetryPlan::default());
-        let has_pieces =
-            |run: &Run| run.is_workflow() || run.shards().is_some() || run.details.journal.is_some() || request.force;
+        let has_pieces = |run: &Run| run.is_workflow() || run.details.journal.is_some() || request.force;
         if run.as_ref().is_none_or(has_pieces) {
             self.barrier(Consistency::Linearizable).await?;
             run = find_run(&self.view(), &namespace, id).ok().map(|(run, _)| run);
@@ -49,12 +48,14 @@ impl Service {
         if let Some(why) = plan.refusal {
             return Err(ServiceError::new(Code::RetryRefused, format!("run {id} cannot be retried like this: {why}")));
         }
-        let started = match self.write(by, retry_command(&namespace, (id, run.as_ref()), &request, idempotency)).await {
-            Ok(reply) => triggered(reply, "a retry")?,
-            Err(error) => {
-                return Err(self.add_explanation(by, &namespace, id, error, |state| !state.is_finished()).await);
-            }
-        };
+        let mut started =
+            match self.write(by, retry_command(&namespace, (id, run.as_ref()), &request, idempotency)).await {
+                Ok(reply) => triggered(reply, "a retry")?,
+                Err(error) => {
+                    return Err(self.add_explanation(by, &namespace, id, error, |state| !state.is_finished()).await);
+                }
+            };
+        self.add_standing_states(&namespace, [&mut started]).await;
         if started.deduplicated {
             return Ok(started);
         }
@@ -199,19 +200,19 @@ fn needs_plan(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<b
         return Ok(true);
     }
     let starts_afresh = request.force || run.state == RunState::Succeeded;
-    Ok(repeats_parts(run, request) || (starts_afresh && view.chains().is_function(run, view.level())?))
+    Ok(starts_afresh && view.chains().is_function(run, view.level())?)
 }
 
-/// Returns whether a retry runs all parts of a fan-out, although its caller may only want those that failed.
-fn repeats_parts(run: &Run, request: &RetryRequest) -> bool {
-    let has_failed = run.state.is_finished() && run.state != RunState::Succeeded;
-    run.shards().is_some() && has_failed && request.from.is_none() && !request.force
-}
-
-fn plan_of(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<RetryPlan> {
+pub(super) fn plan_of(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<RetryPlan> {
     let (retry, mut plan) = (retry_steps(Some(run), request), RetryPlan::default());
     let Some(task) = view.task(run.task)? else { return Ok(plan) };
-    let payload = if retry.payload.is_some() { retry.payload.clone() } else { view.own_payload(run)? };
+    let payload = if retry.payload.is_some() {
+        retry.payload.clone()
+    } else if retry.latest {
+        view.retry_payload(run, &task)?
+    } else {
+        view.own_payload(run)?
+    };
     let version = if retry.latest { task.version } else { run.version };
     let has_steps = version == run.version || task.flow.as_ref().is_some_and(|flow| flow.is_workflow);
     let newest = view.chains().newest(run.id)?.1.filter(|_| request.from.is_none() || !run.is_workflow());
@@ -224,13 +225,6 @@ fn plan_of(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<Retr
         Some(source) => return Ok(plan_steps(view, &source, (version, payload), &retry)?),
         None => plan_job(view, (run, task.display_name()), (task.version, payload.as_ref()), request)?,
     };
-    if repeats_parts(run, request)
-        && let made @ 1.. = view.chains().parts(run.id)?.into_iter().filter(|(_, part)| part.is_made).count()
-    {
-        let message =
-            format!("every part runs again, including the {made} that succeeded; a retry from `failed` keeps those");
-        plan.warnings.push(Warning::new("parts_repeated", message));
-    }
     Ok(plan)
 }
 
@@ -270,10 +264,12 @@ fn plan_job(
     if pieces.is_empty() {
         pieces.push((name, Some(run.clone()), false));
     }
+    let keeps_by_default = view.level() >= campanile_model::since!(RetriesRepeatFailures) && run.has_failed_parts();
+    let keeps_made = request.from.is_some() || (keeps_by_default && !request.force);
     let mut steps = Vec::new();
     for (name, run, is_made) in pieces {
         let mut step = match run {
-            _ if is_made => describe("", if request.from.is_some() { Plan::Keep } else { Plan::Run }, WorkState::Made),
+            _ if is_made => describe("", if keeps_made { Plan::Keep } else { Plan::Run }, WorkState::Made),
             Some(run) => describe("", view.chains().plan_run(&run, &spec, payload, request.force)?, run.work_state()),
             None => describe("", Plan::Run, WorkState::NotMade),
         };

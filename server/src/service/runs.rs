@@ -2,8 +2,8 @@
 
 use campanile_model::api::{LedgerLineView, LedgerView, RunView};
 use campanile_model::{
-    CloudEvent, Code, Command, EXEC_QUEUE, Json, Millis, OccurrenceId, Origin, QueueStage, Reason, Run, RunId,
-    RunState, TaskId, TaskName, TaskState, Timestamp, WorkerName, limits,
+    CloudEvent, Code, Command, Json, Millis, OccurrenceId, Origin, Reason, Run, RunId, RunState, TaskId, TaskName,
+    TaskState, Timestamp, limits,
 };
 use campanile_seam::knob;
 use campanile_store::{LedgerQuery, LedgerRecord, RunBlob, RunQuery, View};
@@ -11,6 +11,9 @@ use campanile_store::{LedgerQuery, LedgerRecord, RunBlob, RunQuery, View};
 use super::admission::check_page_size;
 use super::tasks::Listed;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
+
+/// How long the answer to a cancel waits for the run's worker.
+const STOP_WAIT: Millis = Millis::from_secs(1);
 
 impl Service {
     /// Lists a task's runs, newest first.
@@ -72,6 +75,13 @@ impl Service {
             Command::StopRun { namespace: owned_namespace, run, within: grace }
         };
         self.write(by, command).await?;
+        // A run that holds a permit ends when its worker has stopped it, which most do at once.
+        if grace == Millis(0)
+            && self.barrier(Consistency::Linearizable).await.is_ok()
+            && self.view().run(run).is_ok_and(|run| run.is_some_and(|run| run.lease().is_some()))
+        {
+            self.wait_for_end(run, STOP_WAIT).await;
+        }
         self.cancelled_run(by, namespace, run).await
     }
 
@@ -196,24 +206,6 @@ pub(super) fn output_of(view: &View, run: &Run) -> ServiceResult<Option<Json>> {
     Ok(if run.may_have_output() { view.run_blob(run.id, RunBlob::Output)? } else { None })
 }
 
-/// Returns the runner's note, if a program has succeeded but left processes that were killed.
-pub(super) fn killed_processes(view: &View, run: &Run) -> ServiceResult<Option<String>> {
-    let Some(work) = run.work.as_ref().filter(|_| run.state == RunState::Succeeded) else { return Ok(None) };
-    // The outputs of other workers may be large, and have no such note.
-    let is_program = match &work.stage {
-        _ if work.route.queue == EXEC_QUEUE => true,
-        QueueStage::Leased(lease) => {
-            let worker = WorkerName { namespace: work.route.namespace.clone(), name: lease.worker.clone() };
-            view.worker(&worker)?.is_some_and(|row| row.machine.is_some())
-        }
-        _ => false,
-    };
-    if !is_program {
-        return Ok(None);
-    }
-    Ok(output_of(view, run)?.as_ref().and_then(campanile_runner::killed_note_in))
-}
-
 fn with_output(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
     Ok(RunView { output: output_of(view, &run)?, ..summary(view, run, task)? })
 }
@@ -221,8 +213,7 @@ fn with_output(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
 /// Builds a run's view without its payload and output.
 pub(super) fn summary(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
     let workflow = if run.is_workflow() { view.workflow_run(run.id)? } else { None };
-    let processes_killed = killed_processes(view, &run)?.is_some();
-    let summary = RunView { processes_killed, ..RunView::new(run, Some(task)) };
+    let summary = RunView::new(run, Some(task));
     let Some(workflow) = workflow else { return Ok(summary) };
     let ending = workflow.outcome.filter(|_| !summary.state.is_finished());
     let (paused, failed_undos) = (workflow.paused, workflow.failed_undos);

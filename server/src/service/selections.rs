@@ -166,10 +166,16 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<(
     if let Some(name) = filter.task.clone().filter(|_| !may_be_deleted) {
         find_task(view, &TaskName { namespace: filter.namespace.clone(), name })?;
     }
-    let (mut items, mut commands) = (Vec::new(), Vec::new());
+    if runs.is_empty() && next.is_none() && filter.after.is_none() {
+        check_task_labels(view, filter)?;
+    }
+    let mut items = Vec::new();
+    let mut commands = Vec::new();
     for run in runs {
         let is_selected = match action {
-            RunAction::Cancel => true,
+            // A second cancel would free its permits, and a repeated request does not mean that.
+            RunAction::Cancel if run.details.has_no_grace => false,
+            RunAction::Cancel => filter.run_labels.is_empty() || !is_spared(view, filter, &run)?,
             RunAction::Retry => view.awaits_retry(&filter.namespace, &run)?,
             RunAction::Move => view.task(run.task)?.and_then(|task| run.old_queue(&task.route?.queue)).is_some(),
         };
@@ -195,6 +201,43 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<(
     Ok(((items, next), commands))
 }
 
+/// Rejects labels that no task has. Their author may have meant those of the runs.
+fn check_task_labels(view: &View, filter: &RunFilter) -> ServiceResult<()> {
+    let namespace = filter.namespace.clone();
+    let query = campanile_store::TaskQuery { namespace, labels: filter.labels.clone(), max: 1, ..Default::default() };
+    if filter.labels.is_empty() || {
+        let page = view.list_tasks(&query)?;
+        !page.items.is_empty() || page.next.is_some()
+    } {
+        return Ok(());
+    }
+    let message = "no task has these labels; to select runs by their own labels, use run_labels (--run-label)";
+    Err(ServiceError::field(Code::InvalidField, "labels", message))
+}
+
+/// Returns whether a cancel by label leaves a run alone that has only inherited its labels. What follows a cancelled
+/// run cleans up after it. A step or a call ends with the run that it works for, unless the filter names its task.
+fn is_spared(view: &View, filter: &RunFilter, run: &Run) -> ServiceResult<bool> {
+    let has_labels =
+        |run: &Run| filter.run_labels.iter().all(|(key, value)| run.details.labels.get(key) == Some(value));
+    let names_tasks = filter.task.is_some() || !filter.labels.is_empty();
+    let mut current = run.clone();
+    loop {
+        let follows = current.flow.as_ref().and_then(|flow| flow.caused_by).or(view.reported_run(&current)?);
+        let Some(cause) = follows.or(current.started_by()).map(|id| view.run(id)).transpose()?.flatten() else {
+            return Ok(false);
+        };
+        let is_cancelled = cause.state == RunState::Cancelled
+            || cause.is_stopping()
+            || view.workflow_run(cause.id)?.is_some_and(|it| it.outcome == Some(RunState::Cancelled));
+        let ends_with_cause = follows.is_none() && !cause.state.is_finished() && !names_tasks && current.id == run.id;
+        if !has_labels(&cause) || is_cancelled || ends_with_cause {
+            return Ok(has_labels(&cause));
+        }
+        current = cause;
+    }
+}
+
 /// Returns how many runs one request retries, if that is not all. Copying more payloads would outlast its timeout.
 fn runs_within_bytes(view: &View, namespace: &str, runs: &[Run]) -> ServiceResult<Option<usize>> {
     let mut bytes = 0;
@@ -209,10 +252,8 @@ fn runs_within_bytes(view: &View, namespace: &str, runs: &[Run]) -> ServiceResul
 
 /// Returns why a selected run is left as it is, if it is.
 fn refusal(view: &View, action: RunAction, run: &Run) -> ServiceResult<Option<Rejection>> {
-    let message = "running it again would repeat its parts that succeeded; retry it by its id, from `failed`";
     match action {
         RunAction::Cancel | RunAction::Move => Ok(None),
-        RunAction::Retry if run.shards().is_some() => Ok(Some(Rejection::new(Code::NoDeadLetter, message))),
         RunAction::Retry => super::dead_letters::replay_refusal(view, run, None),
     }
 }

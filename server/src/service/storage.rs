@@ -35,7 +35,10 @@ impl Service {
     pub async fn purge_runs(&self, by: &Principal, name: TaskName, request: PurgeRequest) -> ServiceResult<PurgedRuns> {
         self.authorize(&op::PURGE_RUNS, by, Some(&name.namespace)).await?;
         self.barrier(Consistency::Linearizable).await?;
-        let task = find_task(&self.view(), &name)?;
+        let task = match find_task(&self.view(), &name) {
+            Err(error) => deleted_task(&self.view(), &name)?.ok_or(error)?,
+            Ok(task) => task,
+        };
         self.auth.authorize_purge(&self.view(), self.clock.now(), by, &task)?;
         if let Some(audit) = self.audit_command(by, "purge_runs", &name) {
             self.replica.propose(Lane::Backlog, vec![audit]).await?;
@@ -74,4 +77,19 @@ impl Service {
             cursor = next;
         }
     }
+}
+
+/// Returns a deleted task whose runs are still stored. By its name, only if its namespace still exists.
+fn deleted_task(view: &campanile_store::View, name: &TaskName) -> ServiceResult<Option<TaskState>> {
+    let namespace = name.namespace.clone();
+    let id = match name.name.parse() {
+        Ok(id) => Some(id),
+        Err(_) => {
+            let filter =
+                campanile_store::RunFilter { namespace, task: Some(name.name.clone()), max: 1, ..Default::default() };
+            view.list_runs(&filter)?.items.first().map(|(run, _)| run.task)
+        }
+    };
+    let task = id.map(|id| view.task(id)).transpose()?.flatten();
+    Ok(task.filter(|task| task.namespace == name.namespace))
 }

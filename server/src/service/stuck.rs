@@ -11,7 +11,6 @@ use campanile_store::{RunKind, RunScope, View};
 use super::ServiceResult;
 use super::explain::describe_no_workers;
 use super::machines::all_full;
-use super::runs::killed_processes;
 
 /// How late an occurrence may be, and how long runs may wait before it matters whether anybody can take them.
 const MAX_LATENESS: Millis = Millis::from_mins(1);
@@ -29,17 +28,13 @@ pub(super) fn overdue(view: &View, task: &TaskState, now: Timestamp) -> Option<W
     })
 }
 
-/// Warns if the task's last run succeeded although some of its processes were killed.
-pub(super) fn killed_work(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>> {
-    let Some((id, RunState::Succeeded, _)) = task.history.results.last else { return Ok(None) };
-    let Some(run) = view.run(id)? else { return Ok(None) };
-    Ok(killed_processes(view, &run)?.map(|note| {
-        let message = format!(
-            "run {id} succeeded, but left processes that were {note}; make the command wait for them, or on an agent \
-             set `keep_processes`"
-        );
-        Warning::new("processes_killed", message)
-    }))
+/// Names the last run of a function that has succeeded without taking all its messages, while that run is kept.
+pub(super) fn untaken_messages(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>> {
+    let Some((run, count)) = task.details.untaken_messages else { return Ok(None) };
+    let messages = super::words::pluralize(count as usize, "message");
+    let message =
+        format!("run {run} has succeeded with {messages} that no wait took; `campanile run steps {run}` shows them");
+    Ok(view.run(run)?.map(|_| Warning::new("untaken_messages", message)))
 }
 
 /// Warns if the task runs on nodes, and no member has its labels.
@@ -68,6 +63,7 @@ pub(super) fn no_member(view: &View, task: &TaskState, members: &[NodeId]) -> Se
 pub(super) fn unserved_queues(view: &View, namespace: &str, now: Timestamp) -> ServiceResult<Vec<Finding>> {
     let mut findings = Vec::new();
     let any = Labels::new();
+    let workers = &super::machines::all_workers(view, namespace)?;
     for (name, queue) in view.queues(namespace)? {
         let is_open =
             queue.waiting > 0 && !queue.settings.paused && !view.is_held() && parse_private_queue(&name).is_none();
@@ -90,10 +86,10 @@ pub(super) fn unserved_queues(view: &View, namespace: &str, now: Timestamp) -> S
                 }
                 Ok(None)
             };
-            let warning = if let Some(why) = describe_no_workers(view, namespace, &name, labels, now)? {
+            let warning = if let Some(why) = describe_no_workers(workers, &name, labels, now) {
                 let example = first_waiting(None)?.map(|run| format!("; one is run {run}")).unwrap_or_default();
                 Warning::new("no_workers", format!("its runs wait: {why}{example}"))
-            } else if let Some(full) = all_full(view, (namespace, &name), labels, now)?
+            } else if let Some(full) = all_full(view, workers, &name, labels, now)?
                 // A backlog of the task that fills the agent is what a queue is for.
                 && let Some(other) = first_waiting(Some(full.task))?
             {
@@ -156,8 +152,8 @@ pub(super) fn unsettled_runs(view: &View, namespace: &str) -> ServiceResult<Vec<
         view.next_unsettled(namespace, from)?.filter(|_| findings.len() < limits::PAGE_ITEMS_DEFAULT)
     {
         from = TaskId(task.0 + 1);
-        if let Some((task, run)) =
-            view.task(task)?.filter(|task| task.status != TaskStatus::Deleted).zip(view.run(run)?)
+        if let Some((task, run)) = view.task(task)?.zip(view.run(run)?)
+            && !view.is_discarded(&run)?
         {
             findings.push(Finding::new(
                 "task",

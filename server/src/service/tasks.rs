@@ -56,7 +56,10 @@ impl Service {
             Err(error) => Some(error.to_string()),
             Ok(_) => auto_pause_reason(&state),
         };
-        Ok(TaskView { problem, ..task_view(&self.plans, &view, state, spec, extra)? })
+        let needed_for = if extra.is_some() { view.work_needing_task(&state)? } else { None };
+        let mut task = task_view(&self.plans, &view, state, spec, extra)?;
+        task.status.iter_mut().for_each(|status| status.needed_for.clone_from(&needed_for));
+        Ok(TaskView { problem, ..task })
     }
 
     /// Lists tasks by name. The page ends early if their definitions reach the size limit.
@@ -161,6 +164,7 @@ pub(super) fn triggered(reply: Reply, operation: &str) -> ServiceResult<Triggere
         Reply::Run(reply) => Ok(started(reply)),
         Reply::Deduplicated(reply) => Ok(Triggered { deduplicated: true, ..started(reply) }),
         Reply::Delayed(reply, due_at) => Ok(Triggered { due_at: Some(due_at), ..started(reply) }),
+        Reply::Repeated(first) => Ok(Triggered { repeated: true, ..triggered(*first, operation)? }),
         Reply::Rejected(rejection) => Err(rejection.into()),
         other => Err(unexpected_reply(&other, operation)),
     }
@@ -180,6 +184,7 @@ fn task_view(
     let next =
         if spec.calendars().is_empty() || state.next.is_none() { state.next } else { next_firing(plans, view, &state) };
     let mut status = extra.map(|_| view.results(&state).map(ResultsView::from)).transpose()?;
+    status.iter_mut().for_each(|status| status.deduplicated_jobs = state.details.deduplicated_jobs);
     if let Some(status) = status.as_mut().filter(|_| extra == Some(TaskExtra::Summary)) {
         let runs = view.runs_of(state.id, &RunQuery { max: limits::SUMMARY_RUNS, ..RunQuery::default() })?;
         status.recent_runs = runs.items.iter().map(Into::into).collect();

@@ -14,7 +14,9 @@ const MAX_NAMED: usize = 20;
 pub(super) struct Notes {
     /// Steps that keep a result from another input.
     pub stale: Vec<String>,
-    /// Steps that keep a result from before an undo.
+    /// Those of them that `keep` does not name.
+    pub unaccepted: Vec<String>,
+    /// Steps that would keep a result from before an undo, and that `keep` does not name.
     pub outlived: Vec<String>,
     /// Steps with made work that leaves the plan without stopping it.
     pub left_out: Vec<String>,
@@ -23,20 +25,24 @@ pub(super) struct Notes {
 }
 
 impl Notes {
+    /// Returns why the request must say what becomes of some results, if it must.
+    pub fn refusal(&self) -> Option<String> {
+        let (names, problem) = if !self.unaccepted.is_empty() {
+            (&self.unaccepted, "were made from another input")
+        } else if !self.outlived.is_empty() {
+            (&self.outlived, "may be from before an earlier step was undone")
+        } else {
+            return None;
+        };
+        Some(format!(
+            "the results of these steps {problem}: {}; name them in `from` to repeat them, or in `keep` to accept them",
+            list(names.clone())
+        ))
+    }
+
     pub fn warnings(self, view: &View, source: &WorkflowRun, version: u32) -> StoreResult<Vec<Warning>> {
         let dropped = view.chains().dropped_steps(source, version)?.into_iter().map(|(name, _)| name).collect();
         let lists = [
-            (
-                "stale_results",
-                "these steps keep results that may be from another input; `from` repeats them",
-                self.stale,
-            ),
-            (
-                "stale_results",
-                "these steps keep results from before an earlier step was undone; `from` repeats them, and `repeatable` \
-                 does so in every retry",
-                self.outlived,
-            ),
             ("results_dropped", "the results of these steps are dropped, and will never be undone", dropped),
             ("results_dropped", "work that these steps have made may be left out, and is not undone", self.left_out),
             (

@@ -41,6 +41,9 @@ pub fn plan_steps(
     let mut walk = Walk::new(view, source, (version, payload), request, has_succeeded)?;
     walk.run.retry.iter_mut().for_each(|it| it.repeats_optional = has_succeeded && retry.from.is_empty());
     planner.walk(walk, true)?;
+    if !retry.force && planner.plan.refusal.is_none() {
+        planner.plan.refusal = planner.notes.refusal();
+    }
     planner.plan.warnings = planner.notes.warnings(view, source, version)?;
     Ok(planner.plan)
 }
@@ -377,7 +380,8 @@ impl Planner<'_> {
         let name = walk.prefix.clone() + &old.name;
         self.notes.stale.extend(row.history.is_stale.then(|| name.clone()));
         let is_outlived = row.stands() && walk.run.is_outlived(&step, &row, outlook.newest);
-        self.notes.outlived.extend(is_outlived.then(|| name.clone()));
+        let is_accepted = walk.run.recovery.options.keep.contains(step.number);
+        self.notes.outlived.extend((is_outlived && !is_accepted).then(|| name.clone()));
         self.plan.steps.push(match state {
             StepState::Succeeded if is_outlived => planned_step(name, "keep", OUTLIVED),
             StepState::Succeeded => {
@@ -518,10 +522,13 @@ impl Planner<'_> {
         let runs_again = is_resend && view.chains().runs_after_resend(run, step, &row)?;
         let is_repeat = is_resend && !runs_again;
         if !is_dropped && (is_kept || is_repeat) && run.is_outlived(&step, &row, row.history.newest_before) {
-            self.notes.outlived.push(name.clone());
+            self.notes.outlived.extend((!run.recovery.options.keep.contains(step.number)).then(|| name.clone()));
             if planned == Plan::Keep {
                 OUTLIVED.clone_into(&mut line.why);
             }
+        }
+        if planned == Plan::KeepStale && !work.is_accepted && !is_dropped {
+            self.notes.unaccepted.push(name.clone());
         }
         if is_kept && line.why.is_empty() && !outlook.is_certain {
             "if it is still needed".clone_into(&mut line.why);

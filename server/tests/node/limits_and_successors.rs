@@ -365,12 +365,12 @@ async fn a_broadcast_runs_once_on_every_worker() {
 async fn duplicate_and_late_runs_do_not_start() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    put(api, "invoice", json!({"dedup": {"key": "invoice-{{ payload.id }}", "ttl": "10m"}})).await;
+    put(api, "invoice", json!({"dedup": {"key": "{{ namespace }}-{{ payload.id }}", "ttl": "10m"}})).await;
     let first = trigger(api, "invoice", json!({"id": 5})).await;
     let (_, again) = call_api(api, "POST", "tasks/invoice/trigger", json!({"payload": {"id": 5}})).await;
     assert_eq!((&again["run"], &again["deduplicated"]), (&first, &json!(true)), "the existing run is returned");
     assert_ne!(trigger(api, "invoice", json!({"id": 6})).await, first);
-    let dedup = json!({"key": "invoice-5", "ttl": "10m"});
+    let dedup = json!({"key": "{{ namespace }}-5", "ttl": "10m"});
     put(api, "again", json!({"schedules": [{"delay": "0s"}], "dedup": dedup})).await;
     let ledger = async {
         loop {

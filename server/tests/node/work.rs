@@ -384,7 +384,7 @@ async fn a_retry_needs_a_payload_that_resolves_its_keys() {
     let first = once().await;
 
     assert_eq!(put(json!({"concurrency": {"key": "customer-{{ payload.customer }}", "limit": 1}})).await, 200);
-    assert_eq!(once().await, first, "the idempotency key returns the first response");
+    assert_eq!(once().await["run"], first["run"], "the idempotency key names the first run");
     let (status, rejected) = call_api(api, "POST", &format!("runs/{}/retry", runs[0]), Value::Null).await;
     assert_eq!((status, &rejected["field"]), (400, &json!("concurrency.key")), "{rejected}");
     let rejected = runs.each_ref().map(|run| json!({"run": run, "code": "invalid_field"}));
@@ -822,7 +822,7 @@ async fn the_leader_finishes_a_deletion_that_its_request_has_left() {
     assert_eq!(send("PUT", TASK, r#"{"target":{"queue":{"name":"mail"}}}"#).await.status, 201);
     assert_eq!(send("POST", &format!("{TASK}/trigger:batch"), &"{}\n".repeat(DELETION_STEP + 1)).await.status, 200);
     let task = TaskName { namespace: "default".into(), name: "job".into() };
-    let delete = Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true });
+    let delete = Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true, only_closes: false });
     node.replica().propose(campanile_raft::Lane::Api, vec![delete]).await.unwrap();
     let is_gone = async {
         while let response = send("GET", TASK, "").await

@@ -13,7 +13,7 @@ use campanile_model::api::Change;
 use campanile_model::{Origin, RunId, TaskId, limits};
 use campanile_seam::sim::Bound;
 
-use super::operations::{Operation, operations, same_response};
+use super::operations::{Operation, is_repeat, operations, same_response};
 use super::{finding, violation};
 use crate::history::{Action, Event, History, Outcome};
 use crate::verdict::{Finding, Violation};
@@ -50,6 +50,8 @@ pub fn check(history: &History) -> Finding {
 struct Window {
     at_least: u64,
     at_most: u64,
+    /// When each finished run ended. Its key lasts until then too.
+    ended: BTreeMap<RunId, u64>,
 }
 
 impl Window {
@@ -57,7 +59,26 @@ impl Window {
         let ttl = history.header.time(Bound::IdempotencyTtl, limits::IDEMPOTENCY_TTL).0 * 1000;
         // Two leaders' clocks may be off in opposite directions.
         let error = history.header.clock_error_ms.unsigned_abs() * 2000;
-        Self { at_least: ttl.saturating_sub(error), at_most: ttl + error }
+        let mut ended = BTreeMap::new();
+        for timed in &history.events {
+            if let Event::Run(row) = &timed.event
+                && row.state.is_finished()
+            {
+                ended.entry(row.run).or_insert(timed.t);
+            }
+        }
+        Self { at_least: ttl.saturating_sub(error), at_most: ttl + error, ended }
+    }
+
+    /// Returns whether the work of the accepted request `first` may have been live when `later` was sent.
+    fn may_be_live(&self, first: &Operation, later: &Operation) -> bool {
+        match (first.action, first.outcome) {
+            (_, Some(Outcome::Triggered { triggered })) => {
+                self.ended.get(&triggered.run).is_none_or(|ended| *ended >= later.invoked)
+            }
+            (Action::Put { spec, .. }, _) => spec.is_one_shot(),
+            _ => true,
+        }
     }
 
     /// Returns whether the key of the accepted request `first` had certainly expired when `later` was sent.
@@ -102,7 +123,7 @@ fn check_key(key: &str, uses: &[Operation], window: &Window, violations: &mut Ve
                     other.invoked <= t
                         && !same_request(other, operation)
                         && other.refusal_code().is_none()
-                        && operation.invoked <= other.returned.unwrap_or(u64::MAX).saturating_add(window.at_most)
+                        && (!window.has_expired(other, operation) || window.may_be_live(other, operation))
                 });
                 if !by_another {
                     let message = describe("was refused as a mismatch, but no other request used the key".into());
@@ -122,12 +143,16 @@ fn check_key(key: &str, uses: &[Operation], window: &Window, violations: &mut Ve
             Some(outcome) => match accepted.as_ref().filter(|first| window.contains_both(uses, first, operation)) {
                 None => {
                     let expired = accepted.as_ref().filter(|first| window.has_expired(first, operation));
-                    if let Some(first) = expired.filter(|first| is_replay(first.outcome, outcome)) {
+                    let is_replayed = expired.is_some_and(|first| is_replay(first.outcome, outcome));
+                    if let Some(first) = expired.filter(|first| is_replayed && !window.may_be_live(first, operation)) {
                         let message =
                             describe(format!("got the response of operation {}, whose key had expired", first.id));
                         violations.push(violation(NAME, t, message));
                     }
-                    accepted = Some(*operation);
+                    // A repeat does not renew the key.
+                    if !is_replayed && !is_repeat(outcome) {
+                        accepted = Some(*operation);
+                    }
                 }
                 Some(first) if !same_request(first, operation) => {
                     let message = describe(format!(

@@ -103,8 +103,16 @@ pub fn same_response(a: &Outcome, b: &Outcome) -> bool {
         (Outcome::Written { task: a }, Outcome::Written { task: b }) => {
             (a.id, a.version, a.state, a.change, &a.next) == (b.id, b.version, b.state, b.change, &b.next)
         }
+        (Outcome::Triggered { triggered: a }, Outcome::Triggered { triggered: b }) => {
+            (a.run, a.occurrence_id, a.deduplicated, a.due_at) == (b.run, b.occurrence_id, b.deduplicated, b.due_at)
+        }
         _ => a == b,
     }
+}
+
+/// Returns whether a response says that its request has repeated an earlier one.
+pub fn is_repeat(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Triggered { triggered } if triggered.repeated)
 }
 
 pub fn is_known(outcome: &Outcome) -> bool {

@@ -95,7 +95,8 @@ pub fn check(facts: &Facts) -> Finding {
                 last_done.insert(*order, done);
                 let pieces = orders.entry(*order).or_default();
                 done.iter().for_each(|piece| _ = pieces.entry(piece).or_default());
-                for (piece, (least, most)) in pieces {
+                // A run that was ended by force promises nothing, and may not name its doubts yet.
+                for (piece, (least, most)) in pieces.iter().filter(|_| !done.is_empty() || !undone.is_empty()) {
                     let is_in = |listed: &[String]| listed.iter().any(|other| other == piece);
                     let allowed: RangeInclusive<i32> = i32::from(is_in(done))..=i32::from(!is_in(undone));
                     report.check(*least <= *allowed.end() && *most >= *allowed.start(), t, || {

@@ -177,7 +177,6 @@ pub fn view(row: &RunRow) -> RunView {
         undo_owed: false,
         unsettled: Vec::new(),
         settled_as_made: false,
-        processes_killed: false,
         retried_as: None,
         delayed: false,
         labels: Default::default(),

@@ -19,13 +19,14 @@ pub(super) fn check(step: &Step) {
         return;
     };
     let Some(flow) = run.flow.as_deref().filter(|_| run.shards().is_none()) else { return };
-    let is_admitted = run.state == RunState::Running || run.is_in_queue();
+    let is_backlogged = matches!(flow.gate, campanile_model::Admission::Backlogged { .. });
+    let is_admitted = run.state == RunState::Running || run.is_in_queue() || is_backlogged;
     // An ordered run keeps its permit between attempts.
     let asks_again = |before: &Run| before.state == RunState::Retrying && !flow.flow.is_ordered();
     let has_arrived = step.before.runs.get(&run.id).is_none_or(asks_again);
     // For an older version, the limits may differ from those that the run fired under. A part follows its parent's task.
     let is_current = step.task(run.task).is_some_and(|task| task.version == run.version) && run.part().is_none();
-    if has_arrived && is_current && (is_admitted || run.waits_for_limit()) {
+    if has_arrived && is_current && (is_admitted || (run.waits_for_limit() && !run.waits_in_line())) {
         check_admission(step, run, flow, is_admitted);
     }
 }

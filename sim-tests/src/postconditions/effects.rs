@@ -48,8 +48,8 @@ fn check_run_effects(step: &Step, before: Option<&Run>, run: &Run) {
     let is_webhook_attempt = |run: &Run| run.state == RunState::Running && run.work.is_none() && !run.is_parent();
     let is_dispatched = announces(&is_webhook_attempt, Hint::AttemptReady(run.id, run.token));
     let has_retry_timer = run.retry_at.is_none_or(|at| announces(&|run| run.state == RunState::Retrying, timer_at(at)));
-    let has_deadline_timer =
-        run.expires_at().is_none_or(|at| announces(&|run| run.expires_at() == Some(at), timer_at(at)));
+    let has_deadline_timer = super::accepted::is_held_for_deletion(step, run)
+        || run.expires_at().is_none_or(|at| announces(&|run| run.expires_at() == Some(at), timer_at(at)));
     let wakes_workers = run.work.as_deref().is_none_or(|QueuedRun { route, .. }| {
         let selectors = Some(route.labels.clone()).into_iter().filter(|labels| !labels.is_empty()).collect();
         announces(&Run::is_in_queue, Hint::QueueReady(route.namespace.clone(), route.queue_name().into(), selectors))

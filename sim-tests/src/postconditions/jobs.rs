@@ -7,7 +7,9 @@ use super::stored::PARTITION;
 use super::{Step, Tracker, Writes, keys};
 
 pub(super) fn check(step: &Step) {
-    if let Command::StartRun(start) = step.command {
+    if let Command::StartRun(start) = step.command
+        && !matches!(step.reply, Reply::Deduplicated(_))
+    {
         // The retry of a job that was cancelled before it was due waits for that time.
         let of_original = match start.what {
             RunSource::Task(_) => None,

@@ -1,6 +1,8 @@
 //! Postconditions of expiring keys. An `Idempotency-Key` returns its first reply and has no other effect, a `dedup` key
 //! belongs to its run, and no key is removed early.
 
+use std::collections::BTreeMap;
+
 use campanile_model::{
     Command, ContentKey, Dedup, DedupMode, Idempotency, IdempotencyRow, Millis, Reply, Run, RunReply, WorkflowAction,
     limits,
@@ -21,6 +23,7 @@ pub(super) fn check(step: &Step) {
             expires_at,
             reply: step.reply.clone(),
             has_content_key: content_key_of(step.command).is_some(),
+            is_held: false,
         };
         step.require_all([
             ("the reply is stored under the idempotency key", step.new_rows().get(IDEM, &key) == Some(row)),
@@ -40,13 +43,24 @@ pub(super) fn check(step: &Step) {
         Command::ExpireKeys { before, max_keys } => {
             let rows = step.old_rows().rows::<IdempotencyRow>(IDEM, &[]).into_iter();
             let expired = rows.filter(|(_, row)| row.expires_at < step.time.min(*before));
-            let expired: Vec<&[u8]> = expired.map(|(key, _)| key).collect();
-            let count_matches =
-                removed.len() == expired.len().min(*max_keys as usize) && step.reply_counts(removed.len());
-            step.require_all([(
-                "exactly the expired keys are removed",
-                count_matches && removed.iter().all(|key| expired.contains(key)),
-            )]);
+            let expired: BTreeMap<&[u8], IdempotencyRow> = expired.collect();
+            let is_held = |key: &&[u8]| {
+                step.new_rows().get::<IdempotencyRow>(IDEM, key).is_some_and(|row| row.expires_at > step.time)
+            };
+            let held: Vec<&[u8]> = expired.keys().copied().filter(is_held).collect();
+            let done = removed.len() + held.len();
+            let is_in_use = |key: &&[u8]| {
+                let is_idempotency_key = matches!(schema::ttl_key_kind(key), None | Some(TtlKeyKind::Content));
+                is_idempotency_key && expired.get(key).is_some_and(|row| has_live_work(step, &row.reply))
+            };
+            step.require_all([
+                (
+                    "the expired keys are handled",
+                    done == expired.len().min(*max_keys as usize) && step.reply_counts(done),
+                ),
+                ("only expired keys are removed", removed.iter().all(|key| expired.contains_key(key))),
+                ("exactly the keys of live work stay", held.iter().all(is_in_use) && !removed.iter().any(is_in_use)),
+            ]);
         }
         Command::DeleteNamespace { namespace, .. } | Command::FinishNamespace { namespace, .. } => {
             let are_own = removed.iter().all(|key| schema::parse_key_namespace(key) == Some(namespace));
@@ -61,7 +75,9 @@ pub(super) fn check_repeated(step: &Step, row: &IdempotencyRow) {
     let is_same = idempotency_of(step.command)
         .is_some_and(|(_, idempotency)| idempotency.fingerprint == row.fingerprint)
         || content_key_of(step.command).is_some_and(|key| key.task == row.fingerprint);
-    let holds = is_same && *step.reply == row.reply && step.written.is_audit_only();
+    let names_run = matches!(row.reply, Reply::Run(_) | Reply::Delayed(..) | Reply::Deduplicated(_));
+    let expected = if names_run { Reply::Repeated(Box::new(row.reply.clone())) } else { row.reply.clone() };
+    let holds = is_same && *step.reply == expected && step.written.is_audit_only();
     step.require_all([("the command gets the stored reply and has no effect", holds)]);
 }
 
@@ -87,16 +103,36 @@ pub(super) fn ttl_of(command: &Command) -> Option<Millis> {
     if let Command::StartRun(start) = command { start.options.as_ref()?.key_ttl } else { None }
 }
 
-/// Returns the unexpired row stored under the command's content key or idempotency key.
+/// Returns the row in use under the command's content key or idempotency key.
 pub(super) fn stored_reply(step: &Step) -> Option<IdempotencyRow> {
     let (namespace, idempotency) = idempotency_of(step.command)?;
     let by_content = content_key_of(step.command)
-        .and_then(|key| unexpired_row(step, &schema::content_key(PARTITION, namespace, key.key)));
-    by_content.or_else(|| unexpired_row(step, &schema::namespaced_key(PARTITION, namespace, &idempotency.key)))
+        .and_then(|key| row_in_use(step, &schema::content_key(PARTITION, namespace, key.key)));
+    by_content.or_else(|| row_in_use(step, &schema::namespaced_key(PARTITION, namespace, &idempotency.key)))
 }
 
 fn content_key_of(command: &Command) -> Option<ContentKey> {
     if let Command::StartRun(start) = command { start.options.as_ref()?.content_key } else { None }
+}
+
+fn row_in_use(step: &Step, key: &[u8]) -> Option<IdempotencyRow> {
+    let is_in_use =
+        |row: &IdempotencyRow| (row.expires_at > step.time && !row.is_held) || has_live_work(step, &row.reply);
+    step.old_rows().get(IDEM, key).filter(is_in_use)
+}
+
+/// Returns whether the run or the one-time task of a reply had not ended before the command.
+fn has_live_work(step: &Step, reply: &Reply) -> bool {
+    let is_live = |run| {
+        step.before.delayed.contains_key(&run) || step.before.runs.get(&run).is_some_and(|it| !it.state.is_finished())
+    };
+    match reply {
+        Reply::Run(started) | Reply::Delayed(started, _) => is_live(started.run),
+        Reply::Task(written) => step.before.tasks.get(&written.id).is_some_and(|task| {
+            task.one_shot && (task.next.is_some() || task.one_shot_run.is_some_and(|(_, run)| is_live(run)))
+        }),
+        _ => false,
+    }
 }
 
 fn unexpired_row(step: &Step, key: &[u8]) -> Option<IdempotencyRow> {
@@ -137,9 +173,10 @@ fn check_dedup_key(step: &Step, run: &Run) {
             match step.before.runs.get(&earlier.run).filter(|holder| !holder.state.is_finished()) {
                 Some(earlier) => {
                     let successor = step.new_rows().ended_run(earlier.id).and_then(|earlier| earlier.replaced_by());
-                    mode == DedupMode::Replace && !earlier.has_begun() && successor == Some(run.id)
+                    let has_begun = earlier.has_begun() || earlier.state != campanile_model::RunState::Pending;
+                    mode == DedupMode::Replace && run.retry_of.is_none() && (has_begun || successor == Some(run.id))
                 }
-                None => run.retry_of.is_some(),
+                None => run.retry_of.is_some() || mode == DedupMode::Replace,
             }
         }
         _ => true,
@@ -160,6 +197,17 @@ fn check_deduplicated(step: &Step, earlier: &RunReply) {
     let rows =
         step.old_rows().rows::<IdempotencyRow>(IDEM, &schema::ttl_key(PARTITION, TtlKeyKind::Dedup, namespace, ""));
     let held = rows.into_iter().find(|(_, row)| row.reply == Reply::Run(earlier.clone()) && row.expires_at > step.time);
+    let is_shared = |task: &campanile_model::TaskState| {
+        let template = step.spec(task.id, task.version).and_then(|spec| spec.dedup.as_ref());
+        task.one_shot || template.is_some_and(|dedup| dedup.key.contains("namespace"))
+    };
+    let holder = step.run(earlier.run).cloned().or_else(|| step.old_rows().ended_run(earlier.run));
+    let owner = holder.and_then(|holder| step.task(holder.task));
+    let is_own = task.zip(owner).is_none_or(|(task, owner)| is_shared(task) || owner.name == task.name);
+    step.require_all([
+        ("only a shared key stops the job of another task", is_own),
+        ("under `replace`, the latest payload runs", dedup.mode != DedupMode::Replace),
+    ]);
     let expiry_matches = held.as_ref().is_some_and(|(key, old)| {
         let until = if dedup.mode == DedupMode::Extend { step.time.saturating_add(dedup.ttl) } else { old.expires_at };
         step.new_rows().get::<IdempotencyRow>(IDEM, key).is_some_and(|row| row.expires_at == until)

@@ -84,7 +84,17 @@ fn check_started(step: &Step, run: &Run) {
         && match payload {
             Some(payload) => step.new_rows().has_run_blob(run.id, RunBlob::Payload, payload),
             None => {
-                stored_payload == retry_of.and_then(|original| step.old_rows().run_blob(original, RunBlob::Payload))
+                let own = retry_of.and_then(|original| step.old_rows().run_blob(original, RunBlob::Payload));
+                let payload_of = |run: &Run| step.spec(run.task, run.version).and_then(|spec| spec.payload.as_ref());
+                let original = retry_of.and_then(|original| step.old_rows().ended_run(original));
+                match original
+                    .as_ref()
+                    .and_then(payload_of)
+                    .filter(|had| own.is_none() && Some(*had) != payload_of(run))
+                {
+                    Some(had) => step.new_rows().has_run_blob(run.id, RunBlob::Payload, had),
+                    None => stored_payload == own,
+                }
             }
         };
     step.require_of_run(
@@ -111,7 +121,8 @@ fn has_context(run: &Run, given: &RunContext) -> bool {
     let keys = [
         flow.concurrency.map(|policy| policy.key),
         flow.rate.map(|policy| policy.key),
-        flow.dedup.map(|policy| policy.key),
+        // The stored key begins with its owner.
+        flow.dedup.and_then(|policy| Some(policy.key.rsplit_once('\u{2}')?.1.to_owned())),
     ];
     let mut keys = keys.into_iter().zip([&given.concurrency, &given.rate, &given.dedup]);
     keys.all(|(actual, given)| actual.is_none() || given.is_none() || actual == *given)
@@ -119,7 +130,11 @@ fn has_context(run: &Run, given: &RunContext) -> bool {
 }
 
 fn check_changed(step: &Step, before: &Run, run: &Run) {
-    let is_cancelled = run.state == RunState::Cancelled;
+    // `accepted` judges which runs must stop before they end.
+    let is_told_to_stop =
+        (run.lease().is_some() || run.shards().is_some()) && run.is_stopping() && !before.is_stopping();
+    let is_forced = matches!(step.command, Command::Workflow(_));
+    let is_cancelled = run.state == RunState::Cancelled || (is_told_to_stop && !is_forced);
     let condition = match step.command {
         Command::CancelRun { .. } | Command::StopRun { .. }
             if before.is_workflow() && before.state == RunState::Running && !is_cancelled =>
@@ -135,7 +150,7 @@ fn check_changed(step: &Step, before: &Run, run: &Run) {
         }
         Command::StopRun { within, .. } => {
             let may_wait = *within > Millis(0) && cancel_deadline(before).is_none();
-            let has_grace = !is_cancelled && cancel_deadline(run) == Some(step.time.saturating_add(*within));
+            let has_grace = !run.state.is_finished() && cancel_deadline(run) == Some(step.time.saturating_add(*within));
             let has_parts =
                 before.shards().is_some() && before.state == RunState::Running && !before.has_pending_parts();
             match may_wait && (before.lease().is_some() || has_parts) {

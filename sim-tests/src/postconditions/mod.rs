@@ -7,6 +7,7 @@
 //! A postcondition states the result, never how it is computed: this module must not become a second `apply`. It must
 //! not panic, whatever a planted bug writes.
 
+mod accepted;
 mod access;
 mod admission;
 mod attempts;
@@ -248,6 +249,7 @@ impl Step<'_> {
         if let Some(row) = keys::stored_reply(self) {
             return keys::check_repeated(self, &row);
         }
+        accepted::check(self);
         keys::check(self);
         tasks::check(self);
         task_ends::check(self);

@@ -2,7 +2,8 @@
 //! namespace.
 
 use campanile_model::{
-    Command, Counts, DEFAULT_NAMESPACE, Json, Namespace, NamespaceChange, NetworkRules, Origin, Reply, Run, TaskChange,
+    AttemptAction, Command, Counts, DEFAULT_NAMESPACE, Json, Namespace, NamespaceChange, NetworkRules, Origin, Reply,
+    Run, TaskChange,
 };
 use campanile_store::schema::{self, IDEM, NAMES, Subspace};
 
@@ -78,10 +79,12 @@ pub(super) fn is_too_long(state: RowView, namespace: &str, payload: &Option<Json
     allowed.zip(payload.as_ref()).is_some_and(|(allowed, payload)| payload.len() > allowed as usize)
 }
 
-/// Checks that no new task or manual run exceeds the quota. Schedules, accepted events and delayed jobs fire regardless,
-/// and a workflow run may always have one step.
+/// Checks that no new task or manual run exceeds the quota. Schedules, accepted events and delayed jobs fire
+/// regardless, callbacks and missing successors get their tasks, and a workflow run may always have one step.
 fn check_quota(step: &Step) {
-    for task in step.written.tasks.iter().filter(|task| !step.before.tasks.contains_key(&task.id)) {
+    let follows_run = matches!(step.command, Command::Attempts { lines }
+        if lines.iter().any(|item| item.action == AttemptAction::Follow));
+    for task in step.written.tasks.iter().filter(|task| !step.before.tasks.contains_key(&task.id) && !follows_run) {
         let fits = |row: Namespace| row.quota().tasks.is_none_or(|limit| row.counts.tasks <= limit);
         step.require_all([(
             "the namespace is within its task quota",

@@ -51,16 +51,22 @@ fn check_successors(step: &Step, run: &Run) {
             .flow
             .as_ref()
             .is_some_and(|policy| policy.concurrency.is_some() || policy.rate.is_some() || policy.dedup.is_some());
-        !has_keys && task.overlap != Overlap::BufferAll && (quota.live_runs, quota.tasks) == (None, None)
+        !has_keys
+            && !matches!(task.overlap, Overlap::BufferAll | Overlap::Skip)
+            && (quota.live_runs, quota.tasks) == (None, None)
     };
     // A successor that cannot start becomes a dead letter.
     let written = || step.new_runs().filter_map(|run| step.run(run.id)).chain(&step.written.ended);
     let all = || started.iter().copied().chain(written().filter(|run| run.details.error.is_some()));
     let has_run = |task: &&TaskState| !is_unlimited(task) || all().any(|run| run.task == task.id);
     let has_outcome_and_trace = |other: &&Run| other.own_payload && trace(other) == trace(run);
+    let names = next.iter().chain(&spec.on_end).filter(|name| open.is_some() && named(name).is_none());
+    let missing: std::collections::BTreeSet<&String> = names.collect();
+    let stands_in = |(_, spec): &&(_, TaskSpec)| spec.labels.get("campanile/successor-of") == Some(&run.id.to_string());
+    let stand_ins = step.written.specs.iter().filter(stands_in).count();
     let has_callback = match callback.and_then(|task| step.spec(task, 1)) {
         Some(call) => open.is_some() && is_callback_of(call, run, spec),
-        None => spec.callback.is_none() || open.is_none() || quota.tasks.is_some(),
+        None => spec.callback.is_none() || open.is_none(),
     };
     step.require_of_run(
         run,
@@ -73,6 +79,7 @@ fn check_successors(step: &Step, run: &Run) {
             ("every named task gets a successor", expected.iter().all(has_run)),
             ("successors have the run's outcome and trace", started.iter().all(has_outcome_and_trace)),
             ("the callback is created", has_callback),
+            ("a task stands for each missing successor", stand_ins == missing.len()),
         ],
     );
 }
@@ -149,7 +156,11 @@ fn check_broadcast(step: &Step, parent: &Run) {
             .into_iter()
             .chain([&broadcast.labels])
             .all(|selector| labels_match(selector, &row.about.labels));
-        let gets_part = is_active(name, row) || spec.absent_workers != AbsentWorkers::LeaveOut;
+        let is_lasting = match parse_node_worker(&name.name).filter(|_| queue.starts_with('@')) {
+            Some(node) => step.before.nodes.contains_key(&node),
+            None => row.signed_off_at().is_none() && (row.machine.is_some() || row.order == WorkerOrder::Pause),
+        };
+        let gets_part = is_active(name, row) || is_lasting || spec.absent_workers != AbsentWorkers::LeaveOut;
         name.namespace == task.namespace && labels_match && row.about.queues.contains(&queue) && gets_part
     };
     let expected: Vec<String> =

@@ -80,7 +80,8 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply, queue: &str) {
     let may_take = |run: &&&Run| route(run).is_some_and(|route| labels_match(&route.labels, &claim.about.labels));
     let mut waiting: Vec<Waiting> = queued.iter().filter(may_take).filter_map(|run| in_queue(run)).collect();
     // A run that may kill workers can be put off in its turn, and the reply does not say when that was.
-    let is_plain = queued.iter().all(|run| !run.may_kill_workers());
+    // So is a run that a deletion has closed.
+    let is_plain = queued.iter().all(|run| !run.may_kill_workers() && !super::accepted::is_closed_run(step, run));
     let has_one_cursor = is_plain && queued.iter().all(|run| route(run).is_some_and(|route| route.labels.is_empty()));
     let shared = campanile_model::parse_private_queue(queue).map_or(queue, |(shared, _)| shared);
     let is_strict = step.old_rows().queue(namespace, shared).is_some_and(|row| row.settings.strict_priority);
@@ -119,7 +120,9 @@ fn gate(run: &Run) -> Admission {
     let Some(state) = run.flow.as_deref().filter(|_| !run.state.is_finished()) else { return Admission::Outside };
     match state.gate {
         // A run of an ordered key holds its permit while it waits for a rate slot.
-        Admission::Slowed { .. } if state.flow.concurrency.is_some() => Admission::Through,
+        Admission::Slowed { .. } | Admission::Backlogged { .. } if state.flow.concurrency.is_some() => {
+            Admission::Through
+        }
         gate => gate,
     }
 }

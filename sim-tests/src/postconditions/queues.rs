@@ -130,7 +130,8 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
     for run in step.written.runs.values().filter_map(|rows| rows.last()) {
         let was_queued = step.before.runs.get(&run.id).is_some_and(Run::is_in_queue);
         let Some(work) = run.work.as_ref().filter(|_| was_queued && run.retry_at.is_some()) else { continue };
-        step.require_of_run(run, [("only a run that was lost twice is put off", run.may_kill_workers())]);
+        let has_cause = run.may_kill_workers() || super::accepted::is_held_for_deletion(step, run);
+        step.require_of_run(run, [("only a run that was lost twice, or is to be cancelled, is put off", has_cause)]);
         *dequeued.entry(&work.route.queue).or_default() += 1;
     }
     for (queue, count) in &dequeued {
@@ -158,7 +159,10 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
     let is_overdue = is_suspect && claims(old, claim).any(|(_, row)| row.runs.into_iter().any(holds));
     let max_runs = if is_overdue { claim.max.min(1) } else { claim.max } as usize;
     step.require_all([("a suspect worker that holds runs gets at most one more", returned.len() <= max_runs)]);
-    if dequeued.values().sum::<u64>() < max_runs as u64 {
+    // A claim makes room for the next runs of a rate, which are for the next claim.
+    let is_admitted = |run: &Run| run.is_in_queue() && !step.before.runs.get(&run.id).is_some_and(Run::is_in_queue);
+    let has_admitted = step.written.runs.values().flatten().any(is_admitted);
+    if dequeued.values().sum::<u64>() < max_runs as u64 && !has_admitted {
         let is_accessible =
             |name: &&String| parse_private_queue(name).is_none_or(|(_, worker)| worker == claim.worker.name);
         let rows = claim.queues.iter().filter(is_accessible).filter_map(|name| effective_queue(new, namespace, name));

@@ -6,13 +6,14 @@ use campanile_model::{
     TaskState, TaskStatus, WorkflowAction, limits, parse_private_queue,
 };
 use campanile_store::RunBlob;
-use campanile_store::schema::{NAMESPACES, Subspace, TtlKeyKind};
+use campanile_store::schema::{self, NAMES, NAMESPACES, Subspace, TtlKeyKind};
 
+use super::stored::key_of;
 use super::{Step, access, keys, namespaces, queues, retention};
 
 pub(super) fn check(step: &Step, code: Code) {
-    // A retry meets the quota last, when it has updated the task of a part or has extended a `dedup` key.
-    let is_late = code == Code::QuotaExceeded && target_run(step.command).is_some();
+    // A retry meets the quota last, when it has updated the task of a part.
+    let is_late = matches!(code, Code::QuotaExceeded | Code::NamespaceClosing) && target_run(step.command).is_some();
     let is_unchanged = if is_late { step.written.runs.is_empty() } else { step.written.is_audit_only() };
     step.require(is_unchanged, || format!("{:?} was rejected but wrote rows", step.command));
     let causes = [run_cause, task_cause, namespace_cause, access_cause];
@@ -115,7 +116,10 @@ fn namespace_cause(step: &Step, code: Code) -> Option<bool> {
             .queues
             .iter()
             .any(|queue| parse_private_queue(queue).is_none() && old.queue(namespace, queue).is_none()),
-        (Code::QueueNotEmpty, Command::DeleteQueue { queue, .. }) => queues::is_in_use(step, namespace, queue),
+        (Code::QueueNotEmpty, Command::DeleteQueue { queue, .. }) => {
+            let prefix = schema::dead_letter_prefix(&key_of(Subspace::Queue, namespace, queue));
+            queues::is_in_use(step, namespace, queue) || !old.keys(NAMES, &prefix).is_empty()
+        }
         (Code::LimitExceeded, Command::PutQueue { .. }) => old.count(Subspace::Queue, namespace) >= limits::QUEUES,
         (Code::SecretNotFound, Command::DeleteSecret { name, .. }) => {
             old.subspace_row::<Secret>(Subspace::Secret, namespace, name).is_none()

@@ -3,7 +3,7 @@
 
 use campanile_model::{
     Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, OnFinish, Origin, Part, Reply, Run, RunId,
-    RunSource, RunState, TaskId, TaskState, TaskStatus, Timestamp, WorkState, WorkflowAction, limits,
+    RunSource, RunState, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, WorkState, WorkflowAction, limits,
 };
 use campanile_seam::knob;
 use campanile_seam::sim::Hint;
@@ -97,6 +97,10 @@ fn check_expiry(step: &Step, id: TaskId, max_lines: u32) {
         return step
             .require_all([("the task remains until it is due for removal, with a timer armed for then", waits)]);
     };
+    let is_deployed = step.spec(id, task.version).is_some_and(TaskSpec::is_deployed);
+    if is_deployed && task.one_shot && !task.name.is_empty() && task.status != TaskStatus::Deleted {
+        return step.require_all([("a one-time task that a deploy maintains remains", step.written.is_audit_only())]);
+    }
     if step.before.delayed.keys().any(|job| step.before.task_of_job.get(job) == Some(&id)) {
         let is_checked_again =
             step.written.effects.iter().any(|it| matches!(it, Hint::ExpiryArmed(of, _) if *of == id));
@@ -126,7 +130,9 @@ fn is_retained_dead_letter(step: &Step, task: &TaskState, run: &Run) -> bool {
     let retention = step.old_rows().queue(&task.namespace, queue_of(run)).and_then(|row| row.settings.retention);
     let retention = retention.unwrap_or(knob!(DeadLetterAge, limits::DEAD_LETTER_AGE));
     let is_young = run.finished_at.is_some_and(|ended| step.time.since(ended) < retention);
-    is_young && task.status != TaskStatus::Deleted && is_dead_letter(step.old_rows(), &task.namespace, run)
+    let has_namespace = step.old_rows().namespace(&task.namespace).is_some_and(|row| row.created_at <= task.created_at);
+    let is_discarded = task.status == TaskStatus::Deleted && !(task.details.keeps_failures && has_namespace);
+    is_young && !is_discarded && is_dead_letter(step.old_rows(), &task.namespace, run)
 }
 
 /// Returns whether a run may have to stay: until its steps are removed, as failed work, or for the retry of a run above
@@ -273,7 +279,7 @@ fn check_dead_letters(step: &Step) {
         && let Some(old) = new.retry_of.and_then(|run| old_rows.ended_run(run))
     {
         let was_dead_letter = is_dead_letter(old_rows, namespace(&old), &old);
-        let was_cancelled = old.state == RunState::Cancelled || old.is_workflow();
+        let was_cancelled = old.state == RunState::Cancelled || old.is_parent();
         let is_replayed =
             matches!(step.command, Command::StartRun(start) if matches!(start.what, RunSource::Letter(_)));
         let links_to_retry =
@@ -296,6 +302,8 @@ fn check_dead_letters(step: &Step) {
             .ended
             .iter()
             .filter(|run| step.new_runs().any(|new| Some(new.id) == run.details.retried_as))
+            // A retry that ends at once, without having begun, gives the dead letter back.
+            .filter(|run| new_rows.ended_run(run.id).is_none_or(|stored| stored.details.retried_as.is_some()))
             .map(|run| run.id),
     );
     let removed = step.written.stored.removed(NAMES, &prefix_of(Subspace::DeadLetter));

@@ -29,7 +29,8 @@ fn check_children_cancelled(step: &Step, parent: &Run) {
         let parts = first.0..first.0 + u64::from(*count);
         let will_fire = parts.clone().any(|part| step.task(TaskId(part)).is_some_and(|task| task.next.is_some()));
         let runs = step.before.runs.values().filter(|run| parts.contains(&run.task.0));
-        let have_ended = runs.filter_map(|run| step.run(run.id)).all(|run| run.state.is_finished());
+        let have_ended =
+            runs.filter_map(|run| step.run(run.id)).all(|run| run.state.is_finished() || run.is_stopping());
         step.require_of_run(parent, [("the child runs are cancelled", !will_fire && have_ended)]);
     }
 }

@@ -65,14 +65,9 @@ fn check_failures(step: &Step, before: &TaskState, task: &TaskState) {
 
 fn check_update(step: &Step, before: &TaskState, task: &TaskState) {
     let Some((old, new)) = step.spec(task.id, before.version).zip(step.spec(task.id, task.version)) else { return };
-    let times = |spec: &campanile_model::TaskSpec| (spec.schedules.clone(), spec.start_at, spec.end_at);
-    let expected = match old.remaining == new.remaining {
-        true if times(old) == times(new) => before.remaining,
-        true => return,
-        false => new.remaining,
-    };
-    step.require_all([(
-        "an update keeps the count of fires exactly if it keeps their limit",
-        task.remaining == expected,
-    )]);
+    let fired = old.remaining.zip(before.remaining).map_or(0, |(all, left)| all - left + before.details.excess_fires);
+    let expected = new.remaining.map(|all| all.saturating_sub(fired));
+    let excess = new.remaining.map_or(0, |all| fired.saturating_sub(all));
+    let is_counted = task.remaining == expected && task.details.excess_fires == excess;
+    step.require_all([("fires count from the version that first set `remaining`", is_counted)]);
 }

@@ -65,7 +65,8 @@ fn check_deletion(step: &Step) {
         _ => return,
     };
     let mut runs = step.before.runs.keys().filter_map(|id| step.run(*id));
-    let left = runs.find(|run| run.task == task && run.owned_step().is_none() && !run.state.is_finished());
+    let left = runs
+        .find(|run| run.task == task && run.owned_step().is_none() && !run.state.is_finished() && !run.is_stopping());
     step.require(left.is_none() || is_recorded(step.new_rows(), task), || {
         format!("the deletion of task {task} has ended, but left {left:?}")
     });
@@ -117,8 +118,8 @@ fn check_child_spec(step: &Step, part: Part, spec: &TaskSpec) {
     };
     // A child task for a specific worker gets a deadline if the parent has none.
     let gets_deadline = spec.for_worker.is_some() && parent.deadline.is_none();
-    // With `absent_workers: fail`, the part of an absent worker is missed at once.
-    let is_missed = parent.absent_workers == AbsentWorkers::Fail && spec.start_by == Some(Millis(0));
+    // Unless the broadcast waits, the part of an absent worker is missed at once.
+    let is_missed = parent.absent_workers != AbsentWorkers::Wait && spec.start_by == Some(Millis(0));
     let start_by = if is_missed { spec.start_by } else { parent.start_by };
     let deadlines_match = match gets_deadline {
         true => spec.deadline.is_some() && start_by.is_none_or(|start_by| spec.start_by == Some(start_by)),

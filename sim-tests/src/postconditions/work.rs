@@ -181,7 +181,9 @@ fn check_heartbeat(
     reply: HeartbeatReply,
 ) {
     let remaining = match reply {
-        HeartbeatReply::Leased(remaining) | HeartbeatReply::ToStop(remaining) => remaining,
+        HeartbeatReply::Leased(remaining)
+        | HeartbeatReply::ToStop(remaining)
+        | HeartbeatReply::ToStopNow(remaining) => remaining,
         HeartbeatReply::Ended(state) => {
             let holds = before.is_some_and(|run| (run.state, run.token) == (state, item.token) && state.is_finished());
             return step.require(holds, || {
@@ -220,7 +222,7 @@ fn check_heartbeat(
             ("the checkpoint is stored", item.checkpoint.as_ref().is_none_or(has_checkpoint)),
             (
                 "the reply reports a cancellation exactly when there is one",
-                matches!(reply, HeartbeatReply::ToStop(_)) == cancel_deadline(run).is_some(),
+                matches!(reply, HeartbeatReply::Leased(_)) == cancel_deadline(run).is_none(),
             ),
         ],
     );
@@ -241,7 +243,12 @@ fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, befor
             )],
         );
     };
-    step.require_of_run(run, [("the reply has the run's new state", reply == CompleteReply::Taken(run.state))]);
+    let has_left_messages = matches!(reply, CompleteReply::LeftMessages(_)) && run.state == RunState::Succeeded;
+    let has_state = reply == CompleteReply::Taken(run.state) || has_left_messages;
+    step.require_of_run(run, [("the reply has the run's new state", has_state)]);
+    if before.details.has_no_grace {
+        return step.require_of_run(run, [("a cancel without grace stands", run.state == RunState::Cancelled)]);
+    }
     let is_requeued = run.attempt + 1 == before.attempt
         && run.work.as_ref().is_some_and(|work| work.stage == QueueStage::Waiting { since: lease.waited_since });
     match &item.result {

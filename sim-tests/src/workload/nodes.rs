@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use campanile_client::{Client, Error, ErrorKind};
+use campanile_model::RunId;
+use campanile_model::api::{RetryRequest, Triggered};
 
 use super::clients::connect;
 
@@ -52,6 +54,27 @@ impl Nodes {
                 result => return result,
             }
         }
+    }
+}
+
+/// Retries a run. If the cluster asks whether to repeat results or to keep them, keeps them.
+pub async fn retry_keeping_results(
+    client: Client,
+    run: RunId,
+    request: &RetryRequest,
+    key: Option<&str>,
+) -> Result<Triggered, Error> {
+    let mut request = request.clone();
+    loop {
+        let answer = client.retry_run(run, &request, key).await;
+        let text = answer.as_ref().err().map(Error::to_string).unwrap_or_default();
+        let list = text.split_once("the results of these steps").and_then(|(_, rest)| rest.split([':', ';']).nth(1));
+        let names = list.into_iter().flat_map(|list| list.split(',')).map(|name| name.trim().to_owned());
+        let names: Vec<String> = names.filter(|name| !request.keep.contains(name)).collect();
+        if names.is_empty() {
+            return answer;
+        }
+        request.keep.extend(names);
     }
 }
 

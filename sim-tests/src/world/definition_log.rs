@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_model::{Origin, Run, RunId, TaskId, TaskState, TaskStatus};
+use campanile_model::{CALLBACK_LABEL, Origin, Run, RunId, TaskId, TaskState, TaskStatus};
 use campanile_seam::sim::{Applied, Detail, Row};
 use campanile_store::schema::{RUNS, run_key};
 
@@ -12,9 +12,6 @@ use crate::scenario::jobs::step_label;
 use crate::workload::definitions::{self, StandIns};
 use crate::workload::recorder::Recorder;
 use crate::workload::workflows;
-
-/// The label of the one-time task that delivers a run's callback.
-const CALLBACK_LABEL: &str = "campanile/callback-of";
 
 pub struct DefinitionLog {
     /// The owner of each of the scenario's tasks, by namespace and name.

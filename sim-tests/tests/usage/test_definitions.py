@@ -79,7 +79,9 @@ def test_repeats_are_counted_at_the_receiver_and_kept_with_the_history():
     file = scenario({**TICK, "schedules": [{"every": "5s"}], "timeout": "1s"}, faults=slow, expect="no_repeats = true")
     sim("sweep", file, "--seeds", 1, "--keep", "kept", status=1)
     verdict = sim("check", "kept/seed-1.jsonl", status=1)
-    assert re.search(r'VIOLATED +no_repeats.*\n +at [\d.]+ s: run r\d+ of task "tick" arrived \d times', verdict), verdict
+    assert re.search(r'VIOLATED +no_repeats.*\n +at [\d.]+ s: run r\d+ of task "tick" arrived \d times', verdict), (
+        verdict
+    )
 
 
 def test_arrival_has_a_bound_of_its_own():

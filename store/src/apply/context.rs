@@ -62,6 +62,8 @@ pub(super) struct Apply<'a> {
     /// The name of the authenticated caller, for the commands that start or signal runs, or send events.
     pub caller: Option<String>,
     pub notices: Notices,
+    /// See [`Apply::advance_freed_lines`].
+    pub freed_lines: std::collections::VecDeque<Vec<u8>>,
 }
 
 impl<'a> Apply<'a> {
@@ -88,6 +90,7 @@ impl<'a> Apply<'a> {
             is_repeated: false,
             caller: None,
             notices: Notices::new(),
+            freed_lines: Default::default(),
         }
     }
 

@@ -92,10 +92,12 @@ impl<'a> Apply<'a> {
             Command::Audit { rows } => self.audit(rows),
             Command::TrimAudit { before, kept, max_rows } => self.trim_audit(*before, *kept, *max_rows),
         };
-        match result {
-            Ok(reply) => Ok(reply),
-            Err(ApplyError::Rejected(rejection)) => Ok(Reply::Rejected(rejection)),
-            Err(ApplyError::Failed(error)) => Err(error),
-        }
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(ApplyError::Rejected(rejection)) => Reply::Rejected(rejection),
+            Err(ApplyError::Failed(error)) => return Err(error),
+        };
+        self.advance_freed_lines()?;
+        Ok(reply)
     }
 }

@@ -41,7 +41,7 @@ use std::sync::Arc;
 use work::queues;
 use work::workers;
 
-use campanile_model::{Entry, Inbox, Level, Namespace, NodeId, NodeState, Reply, ShardTable, Timestamp};
+use campanile_model::{Entry, Inbox, Level, Namespace, NodeId, NodeState, Reply, ShardTable, TaskId, Timestamp};
 
 use crate::database::Database;
 use crate::effect::{Activity, Effect, Effects};
@@ -101,6 +101,9 @@ struct StateCache {
     changed_audit_buckets: BTreeSet<u64>,
     /// The key that the last trim of the audit log ended with. No row of its bucket, or of the log, is before it.
     audit_trimmed_until: Vec<u8>,
+    /// The tasks and namespaces whose deletion is cancelling their runs.
+    closed_tasks: BTreeSet<TaskId>,
+    closed_namespaces: BTreeSet<String>,
     /// Idempotency keys that expired before this instant have been removed, so the next scan may start here.
     keys_expired_until: Timestamp,
 }
@@ -134,7 +137,10 @@ impl StateCache {
             let inbox = schema::inbox(read, InboxKey { partition, namespace: &name })?;
             namespaces.insert(name, CachedNamespace::new(row, false, run_keys, inbox));
         }
+        let closing = namespaces.iter().filter(|(_, cached)| cached.row.closing);
         Ok(Self {
+            closed_tasks: schema::deletions(read).collect::<StoreResult<_>>()?,
+            closed_namespaces: closing.map(|(name, _)| name.clone()).collect(),
             globals,
             namespaces,
             shards: schema::shards(read, partition)?,
@@ -212,6 +218,7 @@ impl Applier {
         let replies = entry.commands.iter().map(apply_command).collect::<StoreResult<Vec<_>>>()?;
         if !apply.notices.is_empty() {
             apply.advance_workflows()?;
+            apply.advance_freed_lines()?;
             #[cfg(madsim)]
             campanile_seam::sim::uncounted(|| report_command_applied(&apply));
         }

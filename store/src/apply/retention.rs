@@ -169,7 +169,8 @@ impl Apply<'_> {
 
     /// Counts a run as expired if it is failed work that nobody has dealt with.
     fn expire_failure(&mut self, run: &Run, task: &TaskState) -> StoreResult<()> {
-        if self.remove_failure(run, &task.namespace)? && task.status != TaskStatus::Deleted {
+        let is_discarded = crate::dead_letters::is_discarded(&self.read(), run, task)?;
+        if self.remove_failure(run, &task.namespace)? && !is_discarded {
             self.update_job_counts(&task.namespace, |counts| counts.expired += 1)?;
         }
         Ok(())
@@ -196,6 +197,14 @@ impl Apply<'_> {
                 return Ok(Reply::Done);
             }
             None => return Ok(Reply::Done),
+        }
+        // The next deploy would create the task again, and it would fire once more.
+        let is_named_one_shot = task.one_shot && !task.name.is_empty() && task.status != TaskStatus::Deleted;
+        if is_named_one_shot
+            && self.level().has(Rule::DeployedTasksStay)
+            && schema::required_spec(&self.read(), id, task.version)?.is_deployed()
+        {
+            return Ok(Reply::Done);
         }
         let stays_for_retry = task.status != TaskStatus::Deleted
             && self.level().has(Rule::PartsStayForRetries)
@@ -325,9 +334,11 @@ impl Apply<'_> {
                 // The batch is full, so more keys may have expired. All keys before this one are deleted.
                 self.cached.keys_expired_until = at;
             }
-            self.overlay.delete(schema::IDEM, idem_key.to_vec());
-            self.adjust_key_count(idem_key, -1)?;
             self.delete_key_expiry(idem_key, at, &value)?;
+            if !self.hold_key(idem_key)? {
+                self.overlay.delete(schema::IDEM, idem_key.to_vec());
+                self.adjust_key_count(idem_key, -1)?;
+            }
         }
         Ok(Reply::Lines { done })
     }

@@ -317,7 +317,7 @@ impl Machine {
     }
 
     pub fn delete(&mut self, name: &str, cancel_runs: bool) -> Reply {
-        let delete = DeleteTask { task: named(name), if_version: None, cancel_runs };
+        let delete = DeleteTask { task: named(name), if_version: None, cancel_runs, only_closes: false };
         self.run(Command::DeleteTask(delete))
     }
 

@@ -120,7 +120,7 @@ impl View {
         query: &DeadLetterQuery,
     ) -> StoreResult<Page<Run>> {
         let mut paging = PageBuilder::new(query.max);
-        if !self.task_exists(id)? {
+        if self.task(id)?.is_none_or(|task| task.status == campanile_model::TaskStatus::Deleted) {
             return Ok(paging.page);
         }
         let (start, end) = (schema::task_key(id), schema::prefix_end(&schema::task_key(id)));

@@ -203,9 +203,14 @@ impl View {
             run.step().is_some() && self.workflow_run(run.id).ok().flatten().is_some_and(|run| run.only_undoes())
         };
         live.retain(|run| !undoes_child(run));
-        live.sort_by_key(|run| run.turn());
-        let waiting = live.iter().filter(|run| run.is_buffered()).count();
-        violations.require(waiting == 0 || waiting < live.len(), || {
+        // Runs that have started come first, in any order. Buffered runs follow in the order of their arrival.
+        let listed_at = |run: &Run| task.live.iter().position(|id| *id == run.id);
+        live.sort_by_key(|run| {
+            if run.is_buffered() { (true, None, run.turn()) } else { (false, listed_at(run), run.turn()) }
+        });
+        let is_held = |run: &Run| task.status == TaskStatus::Paused && run.origin == Origin::Schedule;
+        let waiting = live.iter().filter(|run| run.is_buffered() && !is_held(run)).count();
+        violations.require(waiting == 0 || live.iter().any(|run| !run.is_buffered()), || {
             format!("task {id}: {waiting} runs are buffered, but no other run is live")
         });
         if !task.tracks_runs() {
@@ -219,7 +224,7 @@ impl View {
             task.live == ids
         } else {
             // With a lowered limit, some live runs may never have been listed.
-            let buffers_runs = !matches!(task.overlap, Overlap::Allow | Overlap::Skip);
+            let buffers_runs = task.overlap != Overlap::Allow;
             (buffers_runs || task.live.len() <= max_tracked)
                 && ids.iter().filter(|run| task.live.contains(run)).eq(&task.live)
         };
@@ -257,7 +262,11 @@ impl View {
         let may_wait = came_back
             || run.details.journal.is_some()
             || (self.level().has(Rule::Jobs) && (run.attempt == 0 || run.may_kill_workers()));
-        let may_have_retry_at = may_have_retry_at || (run.state == RunState::Pending && may_wait);
+        // A deletion holds back the runs that it cancels. It cancels steps, calls and parts through the run above them.
+        let is_closed = |task: &TaskState| self.is_closed(run, &task.namespace).unwrap_or_default();
+        let may_be_held = self.level().has(Rule::ClosingComesFirst)
+            && (run.started_by().is_some() || run.part().is_some() || rows.tasks.get(&run.task).is_some_and(is_closed));
+        let may_have_retry_at = may_have_retry_at || (run.state == RunState::Pending && (may_wait || may_be_held));
         let has_retry_at = run.retry_at.is_some();
         violations.require(
             if run.state == RunState::Retrying { has_retry_at } else { !has_retry_at || may_have_retry_at },

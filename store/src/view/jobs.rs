@@ -1,6 +1,9 @@
 //! Reads delayed jobs, and the counts of jobs.
 
-use campanile_model::{DelayTimer, DelayedJob, JobCounts, Run, RunId, RunState, TaskCounts, TaskState, Timestamp};
+use campanile_model::{
+    CALLBACK_LABEL, DelayTimer, DelayedJob, IdempotencyRow, JobCounts, Json, Run, RunId, RunState, TaskCounts,
+    TaskState, Timestamp,
+};
 
 use super::{Page, RunQuery, View};
 use crate::error::StoreResult;
@@ -69,5 +72,38 @@ impl View {
             None if run.state == RunState::Cancelled => Ok(dead_letters::is_open_cancellation(run)),
             None => Ok(schema::failure(self.read(), namespace, run)?.is_some()),
         }
+    }
+}
+
+impl View {
+    /// Returns whether an idempotency key stops a repeat at `now`.
+    pub fn is_key_in_use(&self, row: &IdempotencyRow, now: Timestamp) -> StoreResult<bool> {
+        crate::lookups::is_key_in_use(self.read(), row, now, self.level())
+    }
+
+    /// Returns the payload that the retry of a run has, unless that is its task's.
+    pub fn retry_payload(&self, run: &Run, task: &TaskState) -> StoreResult<Option<Json>> {
+        crate::lookups::retry_payload(self.read(), run, task, self.level())
+    }
+
+    /// Describes the work for which a deletion that keeps the task's runs is refused.
+    pub fn work_needing_task(&self, task: &TaskState) -> StoreResult<Option<String>> {
+        let delayed = schema::task_counts(self.read(), task.id)?.delayed;
+        let work = crate::lookups::work_needing_task(self.read(), task)?;
+        Ok(work.or_else(|| (delayed > 0).then(|| "delayed jobs".to_owned())))
+    }
+
+    /// Returns the run whose end a callback's run reports.
+    pub fn reported_run(&self, run: &Run) -> StoreResult<Option<RunId>> {
+        let spec = if run.details.is_counted { None } else { self.run_spec(run)? };
+        Ok(spec.and_then(|spec| spec.labels.get(CALLBACK_LABEL)?.parse().ok()))
+    }
+
+    /// Returns whether a deletion is about to cancel a run of this namespace.
+    pub fn is_closed(&self, run: &Run, namespace: &str) -> StoreResult<bool> {
+        if self.namespace(namespace)?.is_some_and(|row| row.closing) {
+            return Ok(true);
+        }
+        crate::lookups::works_for(self.read(), run, |task| Ok(schema::deletion(self.read(), task)?.is_some()))
     }
 }

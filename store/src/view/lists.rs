@@ -370,17 +370,17 @@ impl View {
         for row in self.read().scan(schema::NAMES, lower, upper, false) {
             let (key, _) = row?;
             let run = schema::parse_dead_letter_key(&key).map(|id| self.required_run(id)).transpose()?;
-            let has_task = run.as_ref().map(|run| self.task_exists(run.task)).transpose()?;
-            if !builder.push(run.filter(|_| has_task == Some(true)), || key) {
+            let is_discarded = run.as_ref().map(|run| self.is_discarded(run)).transpose()?;
+            if !builder.push(run.filter(|_| is_discarded == Some(false)), || key) {
                 break;
             }
         }
         Ok(builder.page)
     }
 
-    /// Returns whether the task exists and is not deleted.
-    pub(super) fn task_exists(&self, task: TaskId) -> StoreResult<bool> {
-        Ok(self.task(task)?.is_some_and(|task| task.status != TaskStatus::Deleted))
+    /// Returns whether a deletion of its task has discarded a run.
+    pub fn is_discarded(&self, run: &Run) -> StoreResult<bool> {
+        self.task(run.task)?.map_or(Ok(true), |task| crate::dead_letters::is_discarded(self.read(), run, &task))
     }
 
     /// Lists a queue's unfinished runs, both waiting and leased, oldest first.
@@ -402,7 +402,7 @@ impl View {
     pub fn is_dead_letter(&self, namespace: &str, queue: &str, run: RunId) -> StoreResult<bool> {
         let queue = schema::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
         let has_row = self.read().get(schema::NAMES, &schema::dead_letter_key(&queue, run))?.is_some();
-        Ok(has_row && self.task_exists(self.required_run(run)?.task)?)
+        Ok(has_row && !self.is_discarded(&self.required_run(run)?)?)
     }
 
     /// Returns the run that last replayed a dead letter.

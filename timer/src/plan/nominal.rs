@@ -141,7 +141,7 @@ impl Plan {
 
     /// Returns the occurrences that this plan would fire after `now`, but that `changed` shifts to a time that has
     /// passed. Both plans must have the same schedules. One that would merge with another occurrence there is no loss.
-    pub fn dropped_by(&self, changed: &Self, now: Timestamp) -> Vec<Timestamp> {
+    pub fn dropped_by(&self, changed: &Self, now: Timestamp) -> Vec<CoveredRange> {
         let mut dropped = Vec::new();
         let soon = self.firings(now).map(|next| next.scheduled_at).take_while(|at| at.since(now) < SHIFT_MAX);
         let mut previous = Timestamp::MIN;
@@ -160,7 +160,8 @@ impl Plan {
                 };
                 let is_merged = self.own(index).next_after(just_before(at)) == Some(at);
                 let run = self.run_by(index, at).into_iter().filter(|occurrence| !is_merged || *occurrence == at);
-                dropped.extend(run.filter(is_lost));
+                let range = |at| CoveredRange { schedule: index as u32, first: at, last: at };
+                dropped.extend(run.filter(is_lost).map(range));
             }
         }
         dropped

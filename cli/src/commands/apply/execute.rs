@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_client::{BatchMode, Client, Condition, DeleteTask, NamedTask};
-use campanile_model::Code;
+use campanile_client::{BatchMode, Client, Condition, NamedTask};
 use campanile_model::api::{Change, TaskWritten, Warning};
+use campanile_model::{Code, TaskStatus};
 use futures::{StreamExt, stream};
 use serde::Serialize;
 
@@ -152,13 +152,22 @@ async fn write_tasks(
     let mut faults = Faults::default();
     for (task, outcome) in tasks.iter().zip(writes::send(client, &values, BatchMode::Upsert).await?) {
         let name = task.value.name.as_deref().unwrap_or_default();
-        let result = match outcome {
-            Some(result) => result.map_err(Failure::from),
-            None if plan.current.tasks.contains_key(name) => {
-                client.put_task(name, &task.value.spec, Condition::None).await.map_err(Failure::from)
-            }
-            None => client.create_task(&task.value, None).await.map_err(Failure::from),
+        let write = async || match plan.current.tasks.contains_key(name) {
+            true => client.put_task(name, &task.value.spec, Condition::None).await.map_err(Failure::from),
+            false => client.create_task(&task.value, None).await.map_err(Failure::from),
         };
+        let mut result = match outcome {
+            Some(result) => result.map_err(Failure::from),
+            None => write().await,
+        };
+        // The node holds such a write for a while, so this does not spin.
+        while result.as_ref().is_err_and(|failure| failure.has_code(Code::Overloaded)) {
+            let is_deleting = client.get_task(name).await.is_ok_and(|task| task.state == TaskStatus::Deleted);
+            result = write().await;
+            if !is_deleting {
+                break;
+            }
+        }
         match result {
             Ok(written) => report.add_task(task, written),
             Err(failure) => faults.add(&task.document, failure),
@@ -179,10 +188,10 @@ async fn delete_all(client: &Client, plan: &Plan, steps: &[&Step], report: &mut 
                 report.warnings.extend(watched.map(|warning| format!("task {:?}: {}", step.name, warning.message)));
                 report.add((*step).clone());
             }
-            Some(Err(failure)) if failure.has_code(Code::RunLive) => {
+            Some(Err(failure)) if failure.has_code(Code::RunLive) || failure.has_code(Code::QueueNotEmpty) => {
                 report
                     .warnings
-                    .push(format!("{} {:?} is not pruned yet, because it still has jobs", step.kind, step.name));
+                    .push(format!("{} {:?} is not pruned yet, because it still has work", step.kind, step.name));
             }
             Some(Err(failure)) => outcome = outcome.and(Err(failure)),
             None => break,
@@ -196,8 +205,7 @@ async fn delete(client: &Client, plan: &Plan, step: &Step) -> Result<Vec<Warning
     let (result, missing) = match kind {
         Kind::Task => {
             // The name may belong to another writer's new task by now.
-            let id = plan.current.tasks[name].id.to_string();
-            let deleted = client.delete_task(&id, DeleteTask::default()).await;
+            let deleted = super::delete_or_pause(client, plan.current.tasks[name].id).await;
             (deleted.map(|written| warnings = written.warnings), Code::TaskNotFound)
         }
         Kind::Queue => (client.delete_queue(name).await, Code::QueueNotFound),

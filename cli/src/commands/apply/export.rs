@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use campanile_client::{Client, NamedTask};
 use campanile_model::api::TaskView;
 use campanile_model::json::Text;
-use campanile_model::{HttpTarget, Json, QueueSettings, Schedule, Target, TaskSpec, TaskStatus};
+use campanile_model::{APPLIED_LABEL, HttpTarget, Json, QueueSettings, Schedule, Target, TaskSpec, TaskStatus};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
@@ -113,6 +113,7 @@ impl Export {
 fn portable(task: TaskView) -> NamedTask {
     let TaskView { name, state, decided_until, mut spec, .. } = task;
     spec.labels.remove(SET_LABEL);
+    spec.labels.remove(APPLIED_LABEL);
     let times = spec.schedules.iter().filter_map(|at| if let Schedule::At(at) = at { Some(*at) } else { None });
     let decided_until = times.filter(|at| Some(*at) <= decided_until && state != TaskStatus::Finished).max();
     NamedTask { name: Some(name), state: Some(state).filter(|state| *state != TaskStatus::Active), decided_until, spec }

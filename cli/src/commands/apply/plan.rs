@@ -10,8 +10,8 @@ use std::time::Duration;
 use campanile_client::{BatchMode, Client, NamedTask};
 use campanile_model::api::{Change, TaskView};
 use campanile_model::{
-    CalendarRules, CalendarSpec, Code, FINISHED_KEPT, Json, Labels, QueueSettings, SET_LABEL, Schedule, TaskName,
-    TaskSpec, TaskStatus, Timestamp, limits,
+    APPLIED_LABEL, CalendarRules, CalendarSpec, Code, FINISHED_KEPT, Json, Labels, QueueSettings, SET_LABEL, Schedule,
+    TaskName, TaskSpec, TaskStatus, Timestamp, limits,
 };
 use campanile_timer::{Anchors, Calendars};
 use clap::Args;
@@ -24,7 +24,7 @@ use campanile_definitions::Faults;
 use campanile_definitions::checks::{TriggerGraph, check_fires, check_keys, compile_calendars, has_secrets};
 use campanile_definitions::documents::{Document, to_yaml};
 use campanile_definitions::{Defined, Definitions, Kind, now};
-pub use prune::waiting_runs_warning;
+pub use prune::{delete_or_pause, waiting_runs_warning};
 
 /// How long to wait for the faults that only the cluster knows, when the files have others.
 const FURTHER_FAULTS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -142,6 +142,10 @@ impl Plan {
         for (name, Defined { value, document }) in &mut plan.definitions.tasks {
             let old = plan.current.tasks.get(name).map(|task| &task.spec.labels);
             options.label(&mut value.spec.labels, old, document, faults);
+            // Without a label, the cluster would remove the finished task, and the next apply would run it again.
+            if value.spec.is_one_shot() && !value.spec.is_deployed() {
+                value.spec.labels.insert(APPLIED_LABEL.into(), "true".into());
+            }
         }
         plan.trigger_graph().check(&plan.definitions.tasks, faults);
         let checked = plan.compare_tasks(client, purpose, faults).await?;

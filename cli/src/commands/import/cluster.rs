@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_client::{Client, Condition, DeleteTask, NamedTask, TaskQuery};
+use campanile_client::{Client, Condition, NamedTask, TaskQuery};
 use campanile_definitions::crontab::SOURCE_LABEL;
 use campanile_model::api::{Change, TaskView};
 use campanile_model::{Code, Counts, Target, TaskId, TaskName, TaskSpec, TaskStatus, Timestamp};
@@ -11,7 +11,7 @@ use campanile_timer::crontab::{Job, LineError};
 use campanile_timer::{Anchors, Plan};
 use serde::Serialize;
 
-use super::super::apply::waiting_runs_warning;
+use super::super::apply::{delete_or_pause, waiting_runs_warning};
 use super::super::connection::Connection;
 use super::super::failure::{Exit, Failure};
 use super::super::output::{Output, json_name, or_dash, table};
@@ -284,6 +284,10 @@ impl Crontab {
         let result = if self.dry_run { Outcome::WouldDelete } else { Outcome::Deleted };
         match self.delete(client, task).await {
             Ok(warning) => LineResult { result, next: None, warnings: Vec::from_iter(warning), ..leftover },
+            Err(error) if error.has_code(Code::RunLive) => {
+                let warning = format!("task {:?} is only paused, and not pruned, while it has work", task.name);
+                LineResult { next: None, warnings: vec![warning], ..leftover }
+            }
             Err(error) => LineResult { result: Outcome::Failed, error: Some(error), ..leftover },
         }
     }
@@ -296,7 +300,7 @@ impl Crontab {
         if self.dry_run {
             return Ok(warning);
         }
-        match client.delete_task(&task.id.to_string(), DeleteTask::default()).await {
+        match delete_or_pause(client, task.id).await {
             // A resent deletion does not find the task any more.
             Err(error) if error.code() != Some(Code::TaskNotFound.as_str()) => Err(error.into()),
             _ => Ok(warning),

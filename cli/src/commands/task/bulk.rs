@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use campanile_client::{Client, DeleteTask, Error, ErrorKind, RunsOnDelete, SubmitOptions, TaskFilter, TaskQuery};
-use campanile_model::api::{Change, JobRequest, TaskView, TaskWritten};
+use campanile_model::api::{BatchLine, Change, DeleteTasks, JobRequest, SelectedTask, TaskView, TaskWritten};
 use campanile_model::{RunId, TaskId, TaskStatus, limits};
 use clap::Args;
 use futures::{StreamExt, stream};
@@ -63,11 +63,23 @@ struct Item {
     run: Option<RunId>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<Failure>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<campanile_model::api::Warning>,
 }
 
 impl From<TaskView> for Item {
     fn from(TaskView { name, id, version, state, spec, .. }: TaskView) -> Self {
-        Self { name, id, version, state, schedule: show::schedules(&spec), done: false, run: None, error: None }
+        Self {
+            name,
+            id,
+            version,
+            state,
+            schedule: show::schedules(&spec),
+            done: false,
+            run: None,
+            error: None,
+            warnings: Vec::new(),
+        }
     }
 }
 
@@ -107,7 +119,16 @@ impl Selection {
                 return Err(Failure::failed("not confirmed; nothing was changed"));
             }
         }
-        action.apply_to_all(client, &mut items).await;
+        if let Action::Delete(options) = &action {
+            for items in items.chunks_mut(limits::BATCH_TASKS) {
+                delete_together(client, items, *options).await?;
+            }
+        } else {
+            action.apply_to_all(client, &mut items).await;
+        }
+        for item in &items {
+            item.warnings.iter().for_each(|it| output.note(&format!("warning: task {}: {}", item.name, it.message)));
+        }
         let done = items.iter().filter(|item| item.done).count();
         output.print(&Report { items: &items }, |_| format!("{past} {done} of {count}"))?;
         output.flush()?;
@@ -130,24 +151,48 @@ async fn select(client: &Client, labels: Vec<(String, String)>, state: Option<Ta
     }
 }
 
+/// Deletes tasks in one request, so that the cancelled runs of one start none of another.
+async fn delete_together(client: &Client, items: &mut [Item], options: DeleteTask) -> Result<(), Error> {
+    let tasks = items.iter().map(|item| SelectedTask { id: item.id, version: Some(item.version) }).collect();
+    let request = DeleteTasks { tasks, cancel_runs: options.runs == RunsOnDelete::Cancel };
+    let lines = match client.delete_tasks(&request).await {
+        Err(error) if error.kind() == ErrorKind::OutcomeUnknown => {
+            Action::Delete(options).apply_to_all(client, items).await;
+            return Ok(());
+        }
+        answer => answer?.items,
+    };
+    for (item, line) in items.iter_mut().zip(lines) {
+        match line {
+            BatchLine::Written { task, .. } => {
+                item.done = true;
+                item.warnings = task.warnings;
+            }
+            BatchLine::Refused { error, .. } => item.error = Some(error.into()),
+        }
+    }
+    Ok(())
+}
+
 /// Deletes a task. If cancelling its runs outlasts the request, reports the progress until the task is gone.
 async fn delete(client: &Client, name: &str, options: DeleteTask) -> Result<TaskWritten, Error> {
+    let before = if options.runs == RunsOnDelete::Cancel { client.get_task(name).await.ok() } else { None };
     let unknown = match client.delete_task(name, options).await {
-        Err(error) if error.kind() == ErrorKind::OutcomeUnknown && options.runs == RunsOnDelete::Cancel => error,
+        Err(error) if error.kind() == ErrorKind::OutcomeUnknown => error,
         answer => return answer,
     };
-    let Some(mut task) = client.get_task(name).await.ok().filter(|task| task.state == TaskStatus::Deleted) else {
-        return Err(unknown);
-    };
+    let Some(mut task) = before else { return Err(unknown) };
     loop {
+        match client.get_task(&task.id.to_string()).await {
+            Err(error) if error.code() == Some("task_not_found") => break,
+            Ok(now) if now.state == TaskStatus::Deleted => task = now,
+            _ => return Err(unknown),
+        }
         // Lost progress must not fail the command.
         let _ = writeln!(io::stderr(), "task {}: {}", task.id, task.problem.as_deref().unwrap_or_default());
         tokio::time::sleep(PROGRESS_INTERVAL).await;
-        match client.get_task(&task.id.to_string()).await {
-            Err(error) if error.code() == Some("task_not_found") => break,
-            answer => task = answer?,
-        }
     }
+    task.state = TaskStatus::Deleted;
     let TaskView { id, namespace, name, version, state, tally, .. } = task;
     let (change, fired) = (Change::Deleted, Some(tally.fired > 0));
     Ok(TaskWritten {
@@ -227,7 +272,12 @@ impl Action {
             Self::Pause => client.pause_task(&id, None).await,
             Self::Resume { skip: false } => client.resume_task(&id, None).await,
             Self::Resume { skip: true } => client.resume_task_skipping(&id, None).await,
-            Self::Delete(options) => delete(client, &id, DeleteTask { version: Some(version), ..*options }).await,
+            // This repeats a deletion whose answer was lost.
+            Self::Delete(options) => match delete(client, &id, DeleteTask { version: Some(version), ..*options }).await
+            {
+                Err(error) if error.code() == Some("task_not_found") => return Ok(None),
+                written => written,
+            },
             Self::Trigger { job, options } => {
                 let mut options = options.clone();
                 options.idempotency_key = options.idempotency_key.map(|key| format!("{key}-{id}"));

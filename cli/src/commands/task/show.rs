@@ -1,7 +1,7 @@
 //! Formats tasks as text.
 
 use campanile_model::api::{TaskView, TaskWritten, Triggered};
-use campanile_model::{Broadcast, Ratio, Schedule, Tally, Target, TaskSpec, TaskStatus};
+use campanile_model::{Broadcast, Ratio, RunState, Schedule, Tally, Target, TaskSpec, TaskStatus};
 
 use super::super::graph::{Drawing, Format, count_steps, target_of};
 use super::super::output::{json_name, key_values, or_dash, pairs};
@@ -43,7 +43,10 @@ pub fn written(written: &TaskWritten) -> String {
 /// Formats a run that a trigger or a retry started.
 pub fn triggered(triggered: &Triggered) -> String {
     let kept = triggered.kept.map(|kept| format!(", keeping the results of {}", count_steps(kept as usize)));
-    let due = triggered.due_at.map(|at| format!(", due at {at}"));
+    let due = triggered
+        .due_at
+        .filter(|_| !triggered.state.is_some_and(RunState::is_finished))
+        .map(|at| format!(", due at {at}"));
     let state = triggered.state.map(|state| format!(": {}", state.as_str()));
     let result = triggered.output.as_ref().map(|output| output.as_str()).or(triggered.error.as_deref());
     let details: String =

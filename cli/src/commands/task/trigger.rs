@@ -180,6 +180,9 @@ pub fn read_jobs(file: &str, text: &str, key: &str) -> Result<(Vec<usize>, Vec<J
 
 fn describe_line(result: &JobLine) -> String {
     match result {
+        JobLine::Accepted { line, job, .. } if job.deduplicated || job.repeated => {
+            format!("line {line}: nothing new, because of {}", show::triggered(job))
+        }
         JobLine::Accepted { line, job, .. } => format!("line {line}: {}", show::triggered(job)),
         JobLine::Refused { line, error, .. } => format!("line {line}: {}: {}", error.code, error.detail),
         _ => String::new(),

@@ -44,11 +44,14 @@ impl Why {
         }
         let mut report = Report { client, task: &task, clock, since, until, sentences: Vec::new() };
         report.add_state();
-        report.add_occurrences().await?;
-        let matches = super::super::matches::summary(client, &task).await?;
-        report.sentences.extend(matches.map(|text| format!("Events without a run: {text}.")));
-        report.add_events().await?;
-        report.add_outlook();
+        // A task that is being deleted has only its progress to show.
+        if task.state != TaskStatus::Deleted {
+            report.add_occurrences().await?;
+            let matches = super::super::matches::summary(client, &task).await?;
+            report.sentences.extend(matches.map(|text| format!("Events without a run: {text}.")));
+            report.add_events().await?;
+            report.add_outlook();
+        }
         // Ask only with cause: the caller may lack the permission, and a denial enters the audit log.
         let is_due = task.next.is_some_and(|next| next.due_at < report.clock.now);
         if is_due && client.cluster().await.is_ok_and(|cluster| cluster.held) {
@@ -136,6 +139,9 @@ impl Report<'_> {
         });
         self.sentences.extend((!triggers.is_empty()).then(|| format!("It fires {}.", triggers.join("; "))));
         self.sentences.extend(self.task.problem.as_ref().map(|problem| format!("It does not fire: {problem}.")));
+        if let Some(count @ 1..) = self.task.status.as_ref().map(|status| status.deduplicated_jobs) {
+            self.sentences.push(format!("Jobs that started no run, because their dedup key was taken: {count}."));
+        }
     }
 
     async fn add_occurrences(&mut self) -> Result<(), Failure> {

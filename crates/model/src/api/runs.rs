@@ -142,9 +142,6 @@ pub struct RunView {
     /// The run did not succeed, but a person or a late result has settled its work as made.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub settled_as_made: bool,
-    /// The run's program succeeded, but left processes that were killed. Its `output` names them.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub processes_killed: bool,
     /// The run is a durable function's, and has steps to list.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub durable: bool,
@@ -209,7 +206,6 @@ impl RunView {
             in_doubt: run.in_doubt(),
             undo_owed: run.owes_undo(),
             unsettled: Vec::new(),
-            processes_killed: false,
             settled_as_made: run.details.work_state == Some(crate::WorkState::Made),
             durable: run.details.journal.is_some(),
             called_by: run
@@ -336,13 +332,17 @@ pub struct Triggered {
     /// No run was started and the payload was discarded: `run` is an existing run with the same `dedup` key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deduplicated: bool,
+    /// Nothing was started, because the idempotency key was used before. The other fields describe that first request.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repeated: bool,
     /// For a workflow run that is retried `from` steps: how many steps keep their results.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<u32>,
     /// For a delayed job: when it is due.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due_at: Option<Timestamp>,
-    /// With `wait`: the run's state. Absent if the node cannot read the run now, or retention has removed it.
+    /// With `wait`, `deduplicated` or `repeated`: the run's state. Absent if the node cannot read the run now, or
+    /// retention has removed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<RunState>,
     /// With `wait` and the `read` permission: the output of a run that has ended.
@@ -362,6 +362,7 @@ impl Triggered {
             run,
             occurrence_id,
             deduplicated: false,
+            repeated: false,
             kept: None,
             due_at: None,
             state: None,

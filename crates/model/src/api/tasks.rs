@@ -132,6 +132,12 @@ pub struct ResultsView {
     /// Each schedule in words.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<String>,
+    /// How many jobs have started no run, because their `dedup` key was taken.
+    #[serde(default, skip_serializing_if = "crate::internal::codec::is_default")]
+    pub deduplicated_jobs: u64,
+    /// The work for which a deletion without `runs=cancel` is refused. Present only in the response for a single task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needed_for: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -254,6 +260,34 @@ impl Warning {
 pub enum BatchLine {
     Written { line: usize, status: u16, task: TaskWritten },
     Refused { line: usize, status: u16, error: Problem },
+}
+
+/// The body of `POST …/tasks:delete`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct DeleteTasks {
+    pub tasks: Vec<SelectedTask>,
+    /// Cancels the tasks' runs, and discards their dead letters and waiting events.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancel_runs: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct SelectedTask {
+    pub id: TaskId,
+    /// Only if the task is at this version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u32>,
+}
+
+/// The result for each task of a [`DeleteTasks`], in order. `line` counts them from 1.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DeletedTasks {
+    pub items: Vec<BatchLine>,
 }
 
 /// The occurrences that a task would have.

@@ -218,6 +218,10 @@ pub struct BeatenRun {
     /// still has time to end the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in: Option<Millis>,
+    /// With `cancel` and `expires_in`: the handler must stop at once. The run ends as cancelled with the worker's report,
+    /// whatever that says, and holds its permits until then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stop_now: bool,
     /// Why the worker must stop, or what is wrong with the item, or both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -229,14 +233,14 @@ pub struct BeatenRun {
 impl BeatenRun {
     pub fn refused(run: RunId, code: Code, reason: String) -> Self {
         let (code, reason) = (Some(code.as_str().to_owned()), Some(reason));
-        Self { run, state: Holding::Refused, expires_in: None, reason, code }
+        Self { run, state: Holding::Refused, expires_in: None, stop_now: false, reason, code }
     }
 
     /// Returns the response for a run that has ended in this state.
     #[doc(hidden)]
     pub fn ended(run: RunId, state: RunState) -> Self {
         let reason = Some(format!("the run has ended ({})", state.as_str()));
-        Self { run, state: Holding::Cancel, expires_in: None, reason, code: None }
+        Self { run, state: Holding::Cancel, expires_in: None, stop_now: false, reason, code: None }
     }
 
     /// Returns whether the run has failed, as an at-most-once run does at the end of its lease.
@@ -432,16 +436,26 @@ pub struct CompletedRun {
     pub code: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
+    /// For a durable function that has succeeded: how many of its messages and signals no wait has taken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub untaken_messages: Option<u32>,
 }
 
 impl CompletedRun {
     pub fn accepted(run: RunId, state: RunState) -> Self {
-        Self { run, status: 200, state: Some(state.as_str().to_owned()), code: None, detail: None }
+        Self {
+            run,
+            status: 200,
+            state: Some(state.as_str().to_owned()),
+            code: None,
+            detail: None,
+            untaken_messages: None,
+        }
     }
 
     pub fn refused(run: RunId, status: u16, code: Code, detail: String) -> Self {
         let state = (code == Code::LeaseLost).then(|| code.as_str().to_owned());
-        Self { run, status, state, code: Some(code.as_str().to_owned()), detail: Some(detail) }
+        Self { run, status, state, code: Some(code.as_str().to_owned()), detail: Some(detail), untaken_messages: None }
     }
 }
 

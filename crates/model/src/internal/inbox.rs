@@ -296,6 +296,16 @@ impl EventKey {
     pub fn of(value: Option<&Json>) -> Self {
         value.map_or_else(Self::default, |value| Self(xxhash_rust::xxh3::xxh3_128(value.canonical().as_bytes())))
     }
+
+    /// Returns the hash of `"17"` for `17`, and the reverse. Only an integer has another form.
+    pub fn of_other_form(value: Option<&Json>) -> Option<Self> {
+        let text = value?.as_str();
+        let quoted = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
+        let digits = quoted.unwrap_or(text);
+        digits.parse::<i128>().ok().filter(|number| number.to_string() == digits)?;
+        let other = if quoted.is_some() { digits.to_owned() } else { format!("\"{digits}\"") };
+        Some(Self::of(Some(&serde_json::from_str(&other).ok()?)))
+    }
 }
 
 /// How a match waits before it fires.

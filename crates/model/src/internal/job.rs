@@ -64,7 +64,7 @@ pub struct RunDetails {
     pub labels: Labels,
     /// For a job that was delayed: when it was accepted.
     pub submitted_at: Option<Timestamp>,
-    /// For a job that was delayed: see [`Run::turn`].
+    /// For a job that was delayed, or has waited behind others of its fair key: see [`Run::turn`].
     pub turn: Option<RunId>,
     /// Why the run ended without being started.
     pub error: Option<String>,
@@ -114,6 +114,8 @@ pub struct RunDetails {
     pub may_send_steps: bool,
     /// The run's doubt is from a target that has no steps, also in an earlier run. See [`Run::is_in_doubt_as_job`].
     pub has_job_doubt: bool,
+    /// The run was cancelled without a grace period, and is live only until its worker has stopped it.
+    pub has_no_grace: bool,
 }
 
 super::codec::extended_layout! {
@@ -127,6 +129,7 @@ super::codec::extended_layout! {
     [refusals],
     [journal, called_by],
     [may_send_steps, has_job_doubt],
+    [has_no_grace],
 }
 
 /// What a fan-out records about its parts for a retry.

@@ -184,6 +184,40 @@ rules! {
         /// The deletion of a task with many runs is recorded first, and cancels them in later entries.
         RecordedDeletions,
     }
+    V20 {
+        /// `remaining` counts the fires since the version that first set it, whatever else an update changes.
+        FiresCountAcrossVersions,
+        /// Buffered runs outlast an update, a pause and a deletion. Scheduled ones wait for the resume.
+        BufferedRunsStay,
+        /// The jobs of a task with `overlap: skip` wait for its live runs.
+        JobsWaitUnderSkip,
+        /// An idempotency key lasts while its run is live, and the reply to a repeat says that it is one.
+        KeysLastWhileLive,
+        /// A dedup key belongs to its task, a failure without doubt frees it, and `replace` runs the latest payload.
+        DedupPerTask,
+        /// A one-time task that a deploy maintains stays until it is deleted.
+        DeployedTasksStay,
+        /// A deletion that does not cancel runs is refused if it would discard work.
+        DeletionsSpareWork,
+        /// Nothing starts in a task or a namespace whose deletion cancels its runs.
+        ClosingComesFirst,
+        /// A cancelled run holds its permits until its worker has stopped it, or its lease has ended.
+        PermitsHeldUntilStopped,
+        /// A broadcast misses the parts of machines that are absent, and have not signed off.
+        AbsentMachinesCount,
+        /// A retry keeps the parts that have succeeded, and has the payload that the run had.
+        RetriesRepeatFailures,
+        /// Calls, steps, parts, successors and callbacks have the labels of their run, and calls also its priority.
+        InheritedLabels,
+        /// A successor that does not exist becomes failed work, and a full quota drops no callback.
+        FollowUpsStay,
+        /// Fair keys take turns at a limit, and a rate admits at most a burst of unclaimed runs to a queue.
+        TurnsAtLimits,
+        /// A message that comes after its wait has timed out is taken or refused, and untaken ones are counted.
+        UntakenMessages,
+        /// An event's key matches a number and the text of that number alike.
+        NumericEventKeys,
+    }
 }
 
 impl Level {

@@ -90,8 +90,8 @@ impl Run {
         OccurrenceId { task, scheduled_at, origin: self.origin.in_id() }
     }
 
-    /// Returns the id by which queues order the run. That is its own id, unless it was delayed: such a run is behind
-    /// all that came before it was due.
+    /// Returns the id by which queues order the run. That is its own id, unless it was delayed or has waited
+    /// behind others of its fair key: such a run is behind all that came before that wait ended.
     pub fn turn(&self) -> RunId {
         self.details.turn.unwrap_or(self.id)
     }
@@ -314,6 +314,13 @@ impl Run {
         queue_priority.or(limited.map(|flow| flow.priority)).or(self.details.priority)
     }
 
+    /// Returns whether the run waits in one of its [`crate::Lines`].
+    pub fn waits_in_line(&self) -> bool {
+        self.flow
+            .as_ref()
+            .is_some_and(|flow| matches!(flow.gate, Admission::Behind { .. } | Admission::Backlogged { .. }))
+    }
+
     /// Returns whether the run waits for a rate slot.
     pub fn waits_for_rate(&self) -> bool {
         let gate = self.flow.as_ref().map(|flow| flow.gate);
@@ -409,6 +416,12 @@ impl Run {
             FanOut::Each(_) => Some((0, 0)),
             FanOut::Part(_) => None,
         }
+    }
+
+    /// Returns whether a finished run fans out, and not all of its parts have succeeded.
+    pub fn has_failed_parts(&self) -> bool {
+        self.shards().is_some()
+            && (self.state != RunState::Succeeded || self.parts().is_some_and(|parts| parts.failed > 0))
     }
 
     /// Returns the progress of the run's parts.

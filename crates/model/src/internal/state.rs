@@ -100,11 +100,21 @@ pub struct TaskDetails {
     /// The versions up to this one trigger no backup task. See [`crate::PreparedPut::spares_backups`].
     pub spares_backups_until: u32,
     pub zone_offsets: Option<ZoneOffsets>,
+    /// The fires that count for `remaining` beyond its value, because an update has lowered it. From level 20 on.
+    pub excess_fires: u32,
+    /// How many jobs started no run because their `dedup` key was taken.
+    pub deduplicated_jobs: u64,
+    /// The labels that the task's scheduled runs get.
+    pub run_labels: crate::Labels,
+    /// The last run of a function that succeeded and left messages, and their number.
+    pub untaken_messages: Option<(RunId, u32)>,
+    /// The task was deleted without cancelling its runs, so those that fail afterwards are still dead letters.
+    pub keeps_failures: bool,
 }
 
 codec::extended_layout! {
     TaskDetails, [occurrence, recent, covered, matches], [fired_early, work, coalesces, last_fired], [spares_backups_until],
-    [zone_offsets]
+    [zone_offsets], [excess_fires, deduplicated_jobs, run_labels, untaken_messages, keeps_failures]
 }
 
 /// The UTC offsets with which a task's next occurrence was computed. They show whether the zone data has changed since.
@@ -514,9 +524,17 @@ pub struct IdempotencyRow {
     pub reply: crate::Reply,
     /// The reply is also stored under a [`crate::JobOptions::content_key`].
     pub has_content_key: bool,
+    /// The key's TTL is over, and it lasts only while its run is live. `expires_at` is when that is checked again.
+    pub is_held: bool,
 }
 
-super::codec::extended_layout! { IdempotencyRow, [fingerprint, expires_at, reply], [has_content_key] }
+super::codec::extended_layout! { IdempotencyRow, [fingerprint, expires_at, reply], [has_content_key], [is_held] }
+
+impl IdempotencyRow {
+    pub fn new(fingerprint: u128, expires_at: Timestamp, reply: crate::Reply) -> Self {
+        Self { fingerprint, expires_at, reply, has_content_key: false, is_held: false }
+    }
+}
 
 impl Versioned for IdempotencyRow {
     const NAME: &'static str = "idempotency key";

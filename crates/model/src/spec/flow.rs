@@ -96,7 +96,8 @@ pub struct RateLimit {
     pub rate: Rate,
 }
 
-/// Suppresses an occurrence if another with the same key has fired recently, in any task.
+/// Suppresses an occurrence if another of the task with the same key has fired recently. Tasks share a key that has
+/// `{{ namespace }}`, and one-time tasks share all keys.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -117,7 +118,7 @@ pub enum DedupMode {
     /// The occurrence does not fire.
     #[default]
     Reject,
-    /// The occurrence replaces the earlier run if that has not started, and otherwise does not fire.
+    /// The occurrence fires, and cancels the earlier run if that has not started.
     Replace,
     /// The occurrence does not fire, and the key's `ttl` restarts.
     Extend,
@@ -300,6 +301,7 @@ pub struct RunPolicyState {
     /// The task's namespace.
     pub namespace: String,
     pub gate: Admission,
+    pub lines: crate::codec::Marked<Lines>,
     /// Whether the next attempt already has its rate slot.
     pub is_paced: bool,
     /// Set if the run was cancelled: its worker has until then to end it.
@@ -309,6 +311,25 @@ pub struct RunPolicyState {
     pub followed: OnEndState,
     /// The progress of the run's parts, if it fans out.
     pub parts: Trailing<Parts>,
+}
+
+impl RunPolicyState {
+    /// Returns whether the run counts against its concurrency limit.
+    pub fn holds_permit(&self) -> bool {
+        let is_past_permit =
+            matches!(self.gate, Admission::Through | Admission::Slowed { .. } | Admission::Backlogged { .. });
+        is_past_permit && self.flow.concurrency.is_some()
+    }
+}
+
+/// The wait queues around the limits of a run for workers. The run waits in each that it names, or counts as under way
+/// there. From level 20 on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Lines {
+    /// The queue of the runs with its limits and its fair key. One of them at a time waits for the limits.
+    pub fair: Option<String>,
+    /// The queue of the runs with its rate key and its workers. A burst of them at a time waits for a claim.
+    pub burst: Option<String>,
 }
 
 /// A run's admission state under its concurrency and rate limits.
@@ -328,6 +349,10 @@ pub enum Admission {
     Both { since: Timestamp, lacks: BlockedOn },
     /// Ended: the run `by`, which has the same `dedup` key, replaced this one.
     Replaced { by: RunId },
+    /// Waiting in [`Lines::fair`].
+    Behind { since: Timestamp },
+    /// Waiting in [`Lines::burst`]. If the run has a concurrency limit, it holds a permit meanwhile.
+    Backlogged { since: Timestamp },
 }
 
 /// What blocks a run that needs both a concurrency permit and a rate slot.

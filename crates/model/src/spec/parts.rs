@@ -34,7 +34,8 @@ pub struct Broadcast {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum AbsentWorkers {
-    /// They get no part, and the run names them.
+    /// Workers that have signed off or gone get no part, and the run names them. The part of a machine that is lost or
+    /// draining, or of a paused worker, is missed at once.
     #[default]
     LeaveOut,
     /// Their parts wait for them, until `start_by` or for 10 minutes.

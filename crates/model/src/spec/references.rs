@@ -9,6 +9,10 @@ use crate::{ExecTarget, PluginTarget, Target, TaskSpec, Workflow};
 pub const SET_LABEL: &str = "campanile/set";
 /// Marks the tasks that an app's sync may replace.
 pub const APP_LABEL: &str = "campanile/app";
+/// The label of a one-time task that `apply` has written without a set.
+pub const APPLIED_LABEL: &str = "campanile/applied";
+/// The label of a callback's task. Its value is the run that it reports.
+pub const CALLBACK_LABEL: &str = "campanile/callback-of";
 /// The label that names the app of a task.
 pub const APP_NAME_LABEL: &str = "campanile/app-name";
 
@@ -53,9 +57,10 @@ impl<'a> Reference<'a> {
     /// calendar is refused.
     pub fn unmet(&self) -> Option<Warning> {
         let (code, message) = match self.need {
-            Need::Successor(name) => {
-                ("unknown_successor", format!("task {name:?} does not exist; nothing is triggered until it is created"))
-            }
+            Need::Successor(name) => (
+                "unknown_successor",
+                format!("task {name:?} does not exist; until it is created, each run leaves failed work in its place"),
+            ),
             Need::Step(name) => (
                 "unknown_task",
                 format!("task {name:?} does not exist; a step that triggers it fails until it is created"),

@@ -327,6 +327,12 @@ impl TaskSpec {
         self.has_same_times(other) && self.remaining == other.remaining
     }
 
+    /// Returns whether `sync` or `apply` maintains the task, and would create it again if it were removed.
+    #[doc(hidden)]
+    pub fn is_deployed(&self) -> bool {
+        [crate::SET_LABEL, crate::APP_LABEL, crate::APPLIED_LABEL].iter().any(|key| self.labels.contains_key(*key))
+    }
+
     /// Returns whether the task or one of its steps writes backups.
     #[doc(hidden)]
     pub fn backs_up(&self) -> bool {

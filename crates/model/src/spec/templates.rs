@@ -25,6 +25,12 @@ pub fn has_placeholders(spec: &TaskSpec) -> bool {
     templates(spec).iter().any(|(_, text)| text.is_some_and(|text| text.contains("{{")))
 }
 
+/// Returns whether a key names the namespace, which shares a `dedup` key among its tasks.
+#[doc(hidden)]
+pub fn names_namespace(template: &str) -> bool {
+    paths(template).any(|path| path == "namespace")
+}
+
 /// Renders the keys that contain placeholders. `payload` is the run's own payload, if it has one. The result is the
 /// same at every supported level.
 pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, _level: Level) -> Result<RunContext, Rejection> {

@@ -145,8 +145,7 @@ class Job:
           timed out, whatever the handler returns.
         - The run was cancelled, or the lease is lost. An async handler gets `CancelledError` after 2 s, and the
           handler's result is dropped.
-        - The run was cancelled with a grace period. One that holds a permit, such as of a concurrency key, always has
-          one: the worker's `hung_after` and 5 s. An async handler gets `CancelledError` 2 s before the period ends.
+        - The run was cancelled with a grace period. An async handler gets `CancelledError` 2 s before the period ends.
           The result is reported, so a return value makes the run succeed.
         - No heartbeat has succeeded for nine tenths of the lease. An async handler gets `CancelledError` at once. The
           result is dropped, and the run is retried when its lease ends.

@@ -802,7 +802,8 @@ class Operations:
         set: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.QueueView:
-        """Creates a queue or replaces its settings. Omitted settings take their defaults."""
+        """Creates a queue or replaces its settings. Omitted settings take their defaults, but without `paused` a
+        pause stays."""
         call = build_call(
             "put_queue",
             "PUT",
@@ -1959,6 +1960,20 @@ class Operations:
         )
         return cast("list[types.BatchLine]", self._sender.send(call))
 
+    def delete_tasks(self, body: types.DeleteTasks, *, headers: Mapping[str, str] | None = None) -> types.DeletedTasks:
+        """Deletes up to 10,000 tasks. With `cancel_runs`, none of their runs starts while those of the others are
+        cancelled."""
+        call = build_call(
+            "delete_tasks",
+            "POST",
+            "/v1/namespaces/{}/tasks:delete",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("items",),
+        )
+        return cast("types.DeletedTasks", self._sender.send(call))
+
     def list_workers(
         self, *, limit: int | None = None, page_token: str | None = None, headers: Mapping[str, str] | None = None
     ) -> types.PageWorkerView:
@@ -2985,7 +3000,8 @@ class AsyncOperations:
         set: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.QueueView:
-        """Creates a queue or replaces its settings. Omitted settings take their defaults."""
+        """Creates a queue or replaces its settings. Omitted settings take their defaults, but without `paused` a
+        pause stays."""
         call = build_call(
             "put_queue",
             "PUT",
@@ -4151,6 +4167,22 @@ class AsyncOperations:
             expects="application/x-ndjson",
         )
         return cast("list[types.BatchLine]", await self._sender.send(call))
+
+    async def delete_tasks(
+        self, body: types.DeleteTasks, *, headers: Mapping[str, str] | None = None
+    ) -> types.DeletedTasks:
+        """Deletes up to 10,000 tasks. With `cancel_runs`, none of their runs starts while those of the others are
+        cancelled."""
+        call = build_call(
+            "delete_tasks",
+            "POST",
+            "/v1/namespaces/{}/tasks:delete",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("items",),
+        )
+        return cast("types.DeletedTasks", await self._sender.send(call))
 
     async def list_workers(
         self, *, limit: int | None = None, page_token: str | None = None, headers: Mapping[str, str] | None = None

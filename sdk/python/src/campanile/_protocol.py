@@ -510,6 +510,8 @@ class Protocol:
             # The handler has the grace period, which ends with the last lease. It must have stopped by then.
             attempt.has_grace = True
             interrupt_in = max(lease - INTERRUPT_DELAY, lease / 2) if is_last_lease else math.inf
+            if result.get("stop_now"):
+                interrupt_in = min(interrupt_in, INTERRUPT_DELAY)
             attempt.cancel(reason or "the run was cancelled", interrupt_in)
         if checkpoint_count:
             rejection = ValueError(f"the checkpoint was rejected: {reason}") if result.get("code") else None

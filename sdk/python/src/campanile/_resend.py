@@ -33,6 +33,7 @@ RESEND: dict[str, Literal["read", "always", "with_key", "by_id", "never"]] = {
     "delete_secret": "never",
     "delete_source": "never",
     "delete_task": "by_id",
+    "delete_tasks": "never",
     "drain_worker": "always",
     "find_runs": "read",
     "finish_sign_in": "never",

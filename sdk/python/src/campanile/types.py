@@ -476,6 +476,9 @@ class BeatenRun(TypedDict):
     run: RunId
     """`r0` if the request's item names no run."""
     state: Holding
+    stop_now: NotRequired[bool]
+    """With `cancel` and `expires_in`: the handler must stop at once. The run ends as cancelled with the worker's
+    report, whatever that says, and holds its permits until then."""
 
 
 class Broadcast(TypedDict):
@@ -960,6 +963,8 @@ class CompletedRun(TypedDict):
     status: int
     """200 if the completion was accepted or is a repeat; otherwise the HTTP status that a request for this run
     alone would get."""
+    untaken_messages: NotRequired[int | None]
+    """For a durable function that has succeeded: how many of its messages and signals no wait has taken."""
 
 
 class Concurrency(TypedDict):
@@ -1025,7 +1030,8 @@ class Debounce(TypedDict):
 
 
 class Dedup(TypedDict):
-    """Suppresses an occurrence if another with the same key has fired recently, in any task."""
+    """Suppresses an occurrence if another of the task with the same key has fired recently. Tasks share a key that
+    has `{{ namespace }}`, and one-time tasks share all keys."""
 
     key: str
     """A template: `invoice-{{ payload.invoice }}`."""
@@ -1035,13 +1041,28 @@ class Dedup(TypedDict):
 
 
 class DedupOptions(TypedDict):
-    """Suppresses an occurrence if another with the same key has fired recently, in any task."""
+    """Suppresses an occurrence if another of the task with the same key has fired recently. Tasks share a key that
+    has `{{ namespace }}`, and one-time tasks share all keys."""
 
     key: str
     """A template: `invoice-{{ payload.invoice }}`."""
     mode: NotRequired[DedupMode]
     ttl: Millis | float | timedelta
     """How long the key stays reserved."""
+
+
+class DeleteTasks(TypedDict):
+    """The body of `POST …/tasks:delete`."""
+
+    cancel_runs: NotRequired[bool]
+    """Cancels the tasks' runs, and discards their dead letters and waiting events."""
+    tasks: list[SelectedTask]
+
+
+class DeletedTasks(TypedDict):
+    """The result for each task of a `DeleteTasks`, in order. `line` counts them from 1."""
+
+    items: list[BatchLine]
 
 
 class DigestView(TypedDict):
@@ -2339,10 +2360,15 @@ class ResultsView(TypedDict):
 
     consecutive_failures: int
     """Runs that failed, timed out or were missed since the last success."""
+    deduplicated_jobs: NotRequired[int]
+    """How many jobs have started no run, because their `dedup` key was taken."""
     last_finished_at: NotRequired[Timestamp | None]
     last_result: NotRequired[RunState | None]
     last_run: NotRequired[RunId | None]
     last_success: NotRequired[Timestamp | None]
+    needed_for: NotRequired[str | None]
+    """The work for which a deletion without `runs=cancel` is refused. Present only in the response for a single
+    task."""
     recent_runs: NotRequired[list[RecentRun]]
     """The latest runs, newest first. Present only with `include=summary`, like `schedules`."""
     schedules: NotRequired[list[str]]
@@ -2627,8 +2653,6 @@ class RunView(TypedDict):
     payload: NotRequired[Json | None]
     priority: NotRequired[int | None]
     """The run's priority in its queue, or among the runs that wait for its `concurrency` or `rate_limit` key."""
-    processes_killed: NotRequired[bool]
-    """The run's program succeeded, but left processes that were killed. Its `output` names them."""
     progress: NotRequired[Ratio | None]
     queue: NotRequired[str | None]
     """The queue in which the run waits or waited for a worker."""
@@ -2725,6 +2749,12 @@ class SelectedRuns(TypedDict):
     next_page_token: NotRequired[str | None]
     """More runs may match, even if this page is empty."""
     runs: list[SelectedRun]
+
+
+class SelectedTask(TypedDict):
+    id: TaskId
+    version: NotRequired[int | None]
+    """Only if the task is at this version."""
 
 
 class Session(TypedDict):
@@ -3563,6 +3593,9 @@ class Triggered(TypedDict):
     """For a workflow run that is retried `from` steps: how many steps keep their results."""
     occurrence_id: OccurrenceId
     output: NotRequired[Json | None]
+    repeated: NotRequired[bool]
+    """Nothing was started, because the idempotency key was used before. The other fields describe that first
+    request."""
     run: RunId
     state: NotRequired[RunState | None]
     warnings: NotRequired[list[Warning]]

@@ -1833,6 +1833,18 @@ export class Operations {
     return this.#send(operation, {}, body, options);
   }
 
+  /** `POST /v1/namespaces/{ns}/tasks:delete` */
+  deleteTasks(body: T.DeleteTasks, options?: CallOptions): Promise<T.DeletedTasks> {
+    const operation: Operation = {
+      id: 'delete_tasks',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/tasks:delete',
+      resend: 'never',
+      fields: ['items'],
+    };
+    return this.#send(operation, {}, body, options);
+  }
+
   /** `GET /v1/namespaces/{ns}/workers` */
   listWorkers(options?: CallOptions & { limit?: number; page_token?: string }): Promise<T.PageWorkerView> {
     const operation: Operation = {

@@ -157,6 +157,7 @@ export type BeatenRun = {
   reason?: string | null;
   run: RunId;
   state: Holding;
+  stop_now?: boolean;
 };
 export type BodyFormat = 'json' | 'form' | 'text' | (string & {});
 export type Broadcast = { labels?: BTreeMap };
@@ -342,6 +343,7 @@ export type CompletedRun = {
   run: RunId;
   state?: string | null;
   status: number;
+  untaken_messages?: number | null;
 };
 export type Concurrency = { key: string; limit: number; ordered?: boolean };
 export type CreateToken = { expires_in?: null | Millis; grants: Grant[]; name: string };
@@ -357,6 +359,8 @@ export type DeadRun = { code?: string | null; detail?: string | null; replayed_a
 export type Debounce = { key?: string | null; max_wait?: null | Millis; shared?: boolean; wait: Millis };
 export type Dedup = { key: string; mode?: DedupMode; ttl: Millis };
 export type DedupMode = 'reject' | 'replace' | 'extend' | (string & {});
+export type DeleteTasks = { cancel_runs?: boolean; tasks: SelectedTask[] };
+export type DeletedTasks = { items: BatchLine[] };
 export type Delivery = 'at_least_once' | 'at_most_once' | (string & {});
 export type DigestView = { digest: string; index: number };
 export type Dst = 'vixie' | 'skip' | 'twice' | (string & {});
@@ -772,10 +776,12 @@ export type Repeat = {
 export type RescheduleRequest = { at?: null | Timestamp; delay?: null | Millis };
 export type ResultsView = {
   consecutive_failures: number;
+  deduplicated_jobs?: number;
   last_finished_at?: null | Timestamp;
   last_result?: null | RunState;
   last_run?: null | RunId;
   last_success?: null | Timestamp;
+  needed_for?: string | null;
   recent_runs?: RecentRun[];
   schedules?: string[];
 };
@@ -925,7 +931,6 @@ export type RunView = {
   paused?: boolean;
   payload?: null | Json;
   priority?: number | null;
-  processes_killed?: boolean;
   progress?: null | Ratio;
   queue?: string | null;
   replaced_by?: null | RunId;
@@ -973,6 +978,7 @@ export type SelectedRun = {
   skipped?: boolean;
 };
 export type SelectedRuns = { next_page_token?: string | null; runs: SelectedRun[] };
+export type SelectedTask = { id: TaskId; version?: number | null };
 export type Session = {
   authentication: boolean;
   expires_at?: null | Timestamp;
@@ -1309,6 +1315,7 @@ export type Triggered = {
   kept?: number | null;
   occurrence_id: OccurrenceId;
   output?: null | Json;
+  repeated?: boolean;
   run: RunId;
   state?: null | RunState;
   warnings?: Warning[];

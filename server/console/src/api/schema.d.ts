@@ -1520,6 +1520,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/tasks:delete": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["delete_tasks"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/workers": {
 parameters: {
 query?: never;
@@ -2068,6 +2084,7 @@ expires_in?: null | components["schemas"]["Millis"];
 reason?: string | null;
 run: components["schemas"]["RunId"];
 state: components["schemas"]["Holding"];
+stop_now?: boolean;
 };
 /** @enum {string} */
 BodyFormat: "json" | "form" | "text";
@@ -2361,6 +2378,8 @@ run: components["schemas"]["RunId"];
 state?: string | null;
 /** Format: int64 */
 status: number;
+/** Format: int64 */
+untaken_messages?: number | null;
 };
 Concurrency: {
 key: string;
@@ -2411,6 +2430,13 @@ ttl: components["schemas"]["Millis"];
 };
 /** @enum {string} */
 DedupMode: "reject" | "replace" | "extend";
+DeleteTasks: {
+cancel_runs?: boolean;
+tasks: components["schemas"]["SelectedTask"][];
+};
+DeletedTasks: {
+items: components["schemas"]["BatchLine"][];
+};
 /** @enum {string} */
 Delivery: "at_least_once" | "at_most_once";
 DigestView: {
@@ -3285,10 +3311,13 @@ delay?: null | components["schemas"]["Millis"];
 ResultsView: {
 /** Format: int64 */
 consecutive_failures: number;
+/** Format: int64 */
+deduplicated_jobs?: number;
 last_finished_at?: null | components["schemas"]["Timestamp"];
 last_result?: null | components["schemas"]["RunState"];
 last_run?: null | components["schemas"]["RunId"];
 last_success?: null | components["schemas"]["Timestamp"];
+needed_for?: string | null;
 recent_runs?: components["schemas"]["RecentRun"][];
 schedules?: string[];
 };
@@ -3508,7 +3537,6 @@ paused?: boolean;
 payload?: null | components["schemas"]["Json"];
 /** Format: int32 */
 priority?: number | null;
-processes_killed?: boolean;
 progress?: null | components["schemas"]["Ratio"];
 queue?: string | null;
 replaced_by?: null | components["schemas"]["RunId"];
@@ -3577,6 +3605,11 @@ skipped?: boolean;
 SelectedRuns: {
 next_page_token?: string | null;
 runs: components["schemas"]["SelectedRun"][];
+};
+SelectedTask: {
+id: components["schemas"]["TaskId"];
+/** Format: int64 */
+version?: number | null;
 };
 Session: {
 authentication: boolean;
@@ -4146,6 +4179,7 @@ error?: string | null;
 kept?: number | null;
 occurrence_id: components["schemas"]["OccurrenceId"];
 output?: null | components["schemas"]["Json"];
+repeated?: boolean;
 run: components["schemas"]["RunId"];
 state?: null | components["schemas"]["RunState"];
 warnings?: components["schemas"]["Warning"][];
@@ -9145,6 +9179,39 @@ headers: {
 };
 content: {
 "application/x-ndjson": string;
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+delete_tasks: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["DeleteTasks"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["DeletedTasks"];
 };
 };
 default: {

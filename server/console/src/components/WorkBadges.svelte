@@ -9,6 +9,5 @@
 {#if run.left_out}<Badge state="{run.left_out.count} left out" tone="warning" />{/if}
 {#if run.in_doubt}<Badge state="in_doubt" tone="warning" />{/if}
 {#if run.undo_owed}<Badge state="undo_owed" tone="warning" />{/if}
-{#if run.processes_killed}<Badge state="processes_killed" tone="warning" />{/if}
 {#if run.settled_as_made}<Badge state="settled_as_made" tone="good" />{/if}
 {#if run.retried_as}<Badge state="retried" />{/if}

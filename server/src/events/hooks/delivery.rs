@@ -45,7 +45,12 @@ pub fn read(
             Rejection::new(Code::BodyTooLarge, format!("the data has more than {max} bytes even without its arrays"))
         };
         let (fitted, is_cut) = truncate::fit(json, max).ok_or_else(too_large)?;
-        (whole_bytes, body) = (is_cut.then_some(json.len()), Cow::Owned(fitted));
+        // GitHub never repeats a delivery, so a part of it is better than none.
+        if is_cut && hook.scheme != SignatureScheme::Github {
+            return Err(Rejection::new(Code::BodyTooLarge, format!("the data has more than {max} bytes")));
+        }
+        whole_bytes = is_cut.then_some(json.len());
+        body = Cow::Owned(fitted);
     }
     let field = |path: &[&str]| {
         let found =

@@ -455,7 +455,13 @@ mod tests {
     async fn full_expiry_queue_defers_expiries_without_delaying_fires() {
         let node = OneNode::start().await;
         let deleted = node.put("gone", webhook(Vec::new())).await;
-        node.write(Command::DeleteTask(DeleteTask { task: named("gone"), if_version: None, cancel_runs: false })).await;
+        node.write(Command::DeleteTask(DeleteTask {
+            task: named("gone"),
+            if_version: None,
+            cancel_runs: false,
+            only_closes: false,
+        }))
+        .await;
         let now = at(0).saturating_add(DELETED_KEPT).saturating_add(Millis::from_secs(5));
         let due = node.put("due", webhook(vec![Schedule::At(now)])).await;
         let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(now));
@@ -627,7 +633,7 @@ mod tests {
         node.write(Command::Claim(Box::new(Claim { worker, id: None, queues, max: 1, lease, about, confirm: false })))
             .await;
         let deleted = node.put("gone", webhook(Vec::new())).await;
-        let delete = DeleteTask { task: named("gone"), if_version: None, cancel_runs: false };
+        let delete = DeleteTask { task: named("gone"), if_version: None, cancel_runs: false, only_closes: false };
         node.write(Command::DeleteTask(delete)).await;
 
         let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(at(3600)));

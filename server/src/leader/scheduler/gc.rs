@@ -448,7 +448,7 @@ mod tests {
     async fn deleted_task_keeps_its_timer_until_it_is_processed() {
         let node = OneNode::start().await;
         node.put("a", webhook(Vec::new())).await;
-        let delete = DeleteTask { task: named("a"), if_version: None, cancel_runs: false };
+        let delete = DeleteTask { task: named("a"), if_version: None, cancel_runs: false, only_closes: false };
         node.write(Command::DeleteTask(delete)).await;
         let expires_at = DELETED_KEPT.0 as i64 / 1000;
         node.clock.shift(expires_at * 1000 + 9000);

@@ -58,6 +58,9 @@ pub struct SchedulerConfig {
     pub tick: Duration,
 }
 
+/// A tick that is this many ticks late shows that the node was stopped.
+const GAP_TICKS: u32 = 10;
+
 /// Dependencies shared by all parts of the scheduler.
 #[derive(Clone)]
 pub(crate) struct Context {
@@ -66,7 +69,8 @@ pub(crate) struct Context {
     pub clock: Clock,
     pub plans: Arc<PlanCache>,
     pub metrics: Arc<Metrics>,
-    /// When this node became leader. Worker heartbeats sent earlier may have reached no leader.
+    /// When this node became leader, or last woke from a stop. Worker heartbeats sent earlier may have reached no
+    /// leader.
     pub leader_since: Timestamp,
     /// The cluster's restore, as it was then.
     pub restored: Option<Restored>,
@@ -191,6 +195,7 @@ impl LeaderTerm {
                     if self.is_held() && !self.context.replica.store().view().is_held() {
                         return Ok(TermEnd::Resumed);
                     }
+                    self.note_own_gap(ticker.due_at());
                     self.tick()?;
                     ticker.ticked(self.is_idle());
                     continue;
@@ -203,6 +208,14 @@ impl LeaderTerm {
                 },
             }
             ticker.reset();
+        }
+    }
+
+    /// Treats a tick that is very late like the start of a term: the node has not run, so it has heard no worker.
+    fn note_own_gap(&mut self, due_at: std::time::Instant) {
+        let Context { clock, config, .. } = &*self.context;
+        if clock.instant().saturating_duration_since(due_at) > config.tick * GAP_TICKS {
+            self.context = Arc::new(Context { leader_since: clock.now(), ..Context::clone(&self.context) });
         }
     }
 

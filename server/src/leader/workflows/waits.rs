@@ -47,7 +47,15 @@ impl Waits {
             let fresh = || (self.now.saturating_add(SEARCHED_KEPT), Withdrawals::of_every_event());
             let (_, searched) = self.searched.entry(namespace.clone()).or_insert_with(fresh);
             let taken = &[&row.events[..], &run.events.taken_before, &run.recovery.spent_events].concat();
-            let wanted = Wanted { wait, key, sent_from: late.sent.0, own: (own, Some(late)), before: own, taken };
+            let wanted = Wanted {
+                later_than: None,
+                wait,
+                key,
+                sent_from: late.sent.0,
+                own: (own, Some(late)),
+                before: own,
+                taken,
+            };
             if let Found::Event(number) =
                 Matcher::new(engine.clone(), view.clone(), namespace).find(searched, &wanted)?
             {

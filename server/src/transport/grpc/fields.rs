@@ -102,6 +102,7 @@ pub fn started_run(triggered: &Triggered) -> pb::StartedRun {
         id: triggered.run.to_string(),
         occurrence_id: triggered.occurrence_id.to_string(),
         deduplicated: triggered.deduplicated,
+        repeated: triggered.repeated,
         due_at: triggered.due_at.map(timestamp),
     }
 }

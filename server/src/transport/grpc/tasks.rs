@@ -78,7 +78,7 @@ impl Tasks for Handlers {
 
     async fn delete(&self, request: Request<pb::TasksDeleteRequest>) -> Answer<pb::TasksDeleteResponse> {
         let (call, pb::TasksDeleteRequest { name, if_version, cancel_runs, .. }) = Call::of(request)?;
-        let delete = DeleteTask { task: call.task(name), if_version, cancel_runs };
+        let delete = DeleteTask { task: call.task(name), if_version, cancel_runs, only_closes: false };
         let result = call.api.service.delete_task(&call.caller, delete).await?;
         Ok(Response::new(pb::TasksDeleteResponse {
             fired: result.fired.unwrap_or_default(),

@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use campanile_model::api::{BatchLine, Change, TaskWritten};
+use campanile_model::api::{BatchLine, Change, DeletedTasks, TaskWritten};
 use campanile_model::{Code, Idempotency, Rejection, Timestamp, limits};
 use http::HeaderMap;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -18,7 +18,9 @@ use crate::service::operations as op;
 use crate::service::{BatchItem, Principal, ServiceError, batch_too_long};
 use crate::transport::common::admission;
 use crate::transport::common::extract::trace;
-use crate::transport::common::extract::{Params, Segments, body, fingerprint, idempotency_key, reject_conditions};
+use crate::transport::common::extract::{
+    Empty, Params, Segments, body, fingerprint, idempotency_key, json, reject_conditions,
+};
 use crate::transport::common::problem;
 
 /// The approximate size of one line of the response.
@@ -58,6 +60,22 @@ pub async fn post(
         permit.parse(bytes.len(), move || parse_batch(&bytes, &namespace, key.as_deref(), now)).await??;
     let results = api.service.create_tasks(&caller, &ns, items, mode, trace(&headers)).await?;
     respond(&api, numbers.into_iter().zip(results).collect(), result_line).await
+}
+
+/// Deletes up to 10,000 tasks. With `cancel_runs`, none of their runs starts while those of the others are cancelled.
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::DELETE_TASKS.route, operation_id = op::DELETE_TASKS.name, tag = "tasks", request_body = campanile_model::api::DeleteTasks,
+    params(("ns" = String, Path, description = "Namespace")),
+    responses((status = 200, body = DeletedTasks))))]
+pub async fn delete(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(ns): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<axum::Json<DeletedTasks>> {
+    let results = api.service.delete_tasks(&caller, &ns, json(request, &[]).await?).await?;
+    let items = results.into_iter().zip(1..).map(|(result, line)| result_line(line, result)).collect();
+    Ok(axum::Json(DeletedTasks { items }))
 }
 
 /// Builds the response to a batch from each line's number and result.

@@ -45,6 +45,7 @@ handlers! {
         GET_TASK => tasks::get,
         PUT_TASK => tasks::put,
         DELETE_TASK => tasks::delete,
+        DELETE_TASKS => batch::delete,
         PAUSE_TASK => tasks::pause,
         RESUME_TASK => tasks::resume,
         TRIGGER_TASK => jobs::trigger,

@@ -256,7 +256,12 @@ pub async fn delete(
     reject_conditions(&headers, &["If-None-Match"])?;
     let task = path.task();
     let cancel_runs = params.runs == LiveRunsPolicy::Cancel;
-    let delete = DeleteTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await?, cancel_runs };
+    let delete = DeleteTask {
+        task: task.clone(),
+        if_version: if_version(&api, &task, &headers).await?,
+        cancel_runs,
+        only_closes: false,
+    };
     api.service.delete_task(&caller, delete).await.map(Json)
 }
 

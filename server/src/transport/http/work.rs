@@ -166,7 +166,12 @@ pub struct PutQueueParams {
     set: Option<String>,
 }
 
-/// Creates a queue or replaces its settings. Omitted settings take their defaults.
+#[derive(Deserialize)]
+struct NamedPause {
+    paused: Option<bool>,
+}
+
+/// Creates a queue or replaces its settings. Omitted settings take their defaults, but without `paused` a pause stays.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_QUEUE.route, operation_id = op::PUT_QUEUE.name, tag = "work", request_body = QueueSettings,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
         ("set" = Option<String>, Query, description = "Adds the queue to this set of definition files")),
@@ -179,7 +184,10 @@ pub async fn put_queue(
     request: Body,
 ) -> ServiceResult<Json<QueueView>> {
     let (ns, name) = path.parts();
-    api.service.put_queue(&caller, ns, name, json(request, &QUEUE_READ_ONLY_FIELDS).await?, set).await.map(Json)
+    let bytes = body(request, campanile_model::limits::BODY_BYTES).await?;
+    let settings = read_json(&bytes, &QUEUE_READ_ONLY_FIELDS)?;
+    let NamedPause { paused } = read_json(&bytes, &[])?;
+    api.service.put_queue(&caller, ns, name, settings, paused.is_none(), set).await.map(Json)
 }
 
 /// Deletes a queue that has no waiting or leased runs.

@@ -4,9 +4,11 @@
 //! - It has the reason `calendar` exactly if the calendars in force at its commit exclude it, unless it is paused.
 //! - An occurrence that `shift` adds is not lost if it comes after the last change of the calendars, or once it is the
 //!   task's next occurrence.
-//! - In a calm cluster an occurrence fires on time, so a change re-arms its tasks promptly.
+//! - Without faults, and in the final phase, an occurrence fires on time, so a change re-arms its tasks promptly.
 
-use campanile_model::{Millis, Reason, TaskId, Timestamp};
+use std::collections::BTreeSet;
+
+use campanile_model::{Millis, Reason, Schedule, TaskId, Timestamp};
 
 use super::tasks::{Task, Tasks, events};
 use crate::checks::allowances;
@@ -21,16 +23,23 @@ const HORIZON: Millis = Millis::from_secs(60);
 
 pub fn check(facts: &Facts) -> Finding {
     let (mut report, mut tasks) = (Report::new("calendars"), Tasks::default());
-    for (t, event) in events(facts.history) {
+    let all: Vec<_> = events(facts.history).collect();
+    // Such a fire stands for later occurrences, and the history does not say for which.
+    let mut has_fired_early = BTreeSet::new();
+    for (position, &(t, event)) in all.iter().enumerate() {
         if let Some((id, task)) = task_of(event).and_then(|id| Some((id, tasks.get(&id)?))) {
+            has_fired_early.extend(fires_early(task, &all[position..]).then_some(id));
+        }
+        let judged = task_of(event).filter(|id| !has_fired_early.contains(id));
+        if let Some((id, task)) = judged.and_then(|id| Some((id, tasks.get(&id)?))) {
             let fault = find_fault(task, event).unwrap_or_else(|error| Some(error.to_string()));
             report.check(fault.is_none(), t, || format!("task {id}: {}", fault.unwrap_or_default()));
         }
         if let CalendarEvent::Decided { at, task, first, reason: None, .. } = event {
             let late = at.since(*first);
-            let is_excused = || !facts.is_undisturbed(t.saturating_sub(late.0 * 1000), t);
+            let is_judged = !facts.has_faults() || facts.final_phase.is_some_and(|from| from + late.0 * 1000 <= t);
             report.check(
-                at >= first && (late.0 * 1000 <= facts.allow(allowances::FIRE_WITH_CALENDAR) || is_excused()),
+                at >= first && (late.0 * 1000 <= facts.allow(allowances::FIRE_WITH_CALENDAR) || !is_judged),
                 t,
                 || format!("task {task} fired its occurrence {first} at {at}"),
             );
@@ -38,6 +47,19 @@ pub fn check(facts: &Facts) -> Finding {
         tasks.apply(event);
     }
     report.finish_if_any("tasks with calendars")
+}
+
+/// Returns whether the first of the events arms a task for a time that is no occurrence, and the same entry decides
+/// that time. That is how an occurrence fires which a change of a calendar is about to shift into the past.
+fn fires_early(task: &Task, events: &[(u64, &CalendarEvent)]) -> bool {
+    let (t, &CalendarEvent::Armed { task: id, next: Some(next) }) = events[0] else { return false };
+    let shifts = task.current().spec.schedules.iter().filter_map(Schedule::calendars).any(|it| it.shift.is_some());
+    let is_decided = events
+        .iter()
+        .take_while(|(at, _)| *at == t)
+        .any(|(_, event)| matches!(event, CalendarEvent::Decided { task, first, .. } if (*task, *first) == (id, next)));
+    let is_extra = || task.current().occurrences(next.saturating_sub(Millis(1)), next).is_ok_and(|it| it.is_empty());
+    shifts && is_decided && is_extra()
 }
 
 fn task_of(event: &CalendarEvent) -> Option<TaskId> {

@@ -301,8 +301,12 @@ impl<'h> Facts<'h> {
     /// Returns whether the cluster is calm at `t`, and so from then on.
     pub fn is_calm(&self, t: u64) -> bool {
         let after_faults = self.healed.map(|healed| healed + self.lateness_bound() + self.clock_error());
-        let has_faults = self.disruptions.overlaps(0, u64::MAX) || self.link_faults.overlaps(0, u64::MAX);
-        !has_faults || after_faults.into_iter().chain(self.final_phase).any(|from| from <= t)
+        !self.has_faults() || after_faults.into_iter().chain(self.final_phase).any(|from| from <= t)
+    }
+
+    /// Returns whether the cluster or its links were ever disturbed.
+    pub fn has_faults(&self) -> bool {
+        self.disruptions.overlaps(0, u64::MAX) || self.link_faults.overlaps(0, u64::MAX)
     }
 
     /// Returns the runs that began in calm.

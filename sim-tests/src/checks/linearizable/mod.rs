@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use campanile_model::{FINISHED_KEPT, TaskSpec, limits};
 use campanile_seam::sim::Bound;
 
-use super::operations::{Operation, operations, same_response};
+use super::operations::{Operation, is_repeat, operations, same_response};
 use super::{finding, violation};
 use crate::history::{Action, Event, History, Outcome};
 use crate::verdict::Finding;
@@ -123,7 +123,7 @@ fn calls<'h>(operations: &[Operation<'h>], key_ttl: u64) -> Vec<Call<'h>> {
                 let first = &calls[*index];
                 let answers_fit = match (first.outcome, outcome) {
                     (Some(a), Some(b)) => same_response(a, b),
-                    _ => invoked < first.invoked + key_ttl,
+                    _ => invoked < first.invoked + key_ttl || outcome.is_some_and(is_repeat),
                 };
                 answers_fit && first.action == action
             });

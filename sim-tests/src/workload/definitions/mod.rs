@@ -27,7 +27,7 @@ use self::setup::Answer;
 pub use self::setup::{Setup, event};
 pub use self::stand_ins::StandIns;
 use self::stand_ins::TroubleGuard;
-use super::nodes::{Nodes, unless};
+use super::nodes::{Nodes, retry_keeping_results, unless};
 use crate::history::{DefinitionEvent, EndedRun, Event};
 pub use crate::scenario::definitions::{NAMESPACE, SECRET};
 use crate::scenario::jobs::{Job, step_label};
@@ -163,7 +163,7 @@ impl Driver {
             let request = &RetryRequest::default();
             // Work in doubt that is `at_most_once` waits for a person.
             let retry = |client: Client| async move {
-                unless("retry_refused", client.retry_run(run, request, Some(key)).await)
+                unless("retry_refused", retry_keeping_results(client, run, request, Some(key)).await)
             };
             if let Some(retry) = self.ask(|| format!("the retry of run {run}"), retry).await.flatten() {
                 self.finish(retry.run, &again, trouble).await?;

@@ -27,7 +27,7 @@ use tokio::time::sleep;
 
 use self::receiver::{Books, Receiver};
 use super::clients::MASTER_KEY;
-use super::nodes::{Nodes, RETRY_DELAY, is_transient, unless};
+use super::nodes::{Nodes, RETRY_DELAY, is_transient, retry_keeping_results, unless};
 use super::recorder::Recorder;
 use crate::history::{Event, OrderEvent};
 use crate::scenario::world::World;
@@ -191,7 +191,7 @@ impl Driver {
 
     /// Asks for the retry of a run, and returns the run that retries it now.
     async fn ask_for_retry(&mut self, run: RunId, request: &RetryRequest) -> Result<RunId, Error> {
-        match self.nodes.call_with_retry(|client| async move { client.retry_run(run, request, None).await }).await {
+        match self.nodes.call_with_retry(|client| retry_keeping_results(client, run, request, None)).await {
             // The response to the same request may have been lost.
             Err(error) if is_refusal(&error) => self.read(run).await?.retried_as.ok_or(error),
             started => Ok(started?.run),

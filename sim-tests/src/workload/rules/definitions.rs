@@ -23,8 +23,8 @@ const FIELD_PERCENT: u32 = 22;
 
 /// Returns the values that each optional field of a task can have. All tasks agree on the limit of each key.
 fn optional_fields() -> Value {
-    let dedup =
-        ["reject", "replace", "extend"].map(|mode| json!({"key": "{{ payload.n }}", "ttl": "1s", "mode": mode}));
+    let modes = |key| ["reject", "replace", "extend"].map(|mode| json!({"key": key, "ttl": "1s", "mode": mode}));
+    let dedup = ["{{ payload.n }}", "{{ namespace }}-{{ payload.n }}"].map(modes).concat();
     json!({
         "schedules": [[{"every": "500ms"}], [{"every": "1s"}], [{"delay": "700ms"}],
                       [{"cron": "* * * * * *", "only_in": CALENDAR}]],
@@ -45,6 +45,7 @@ fn optional_fields() -> Value {
         "rate_limit": [{"key": "slow", "rate": "4/s"}, {"key": "fast", "rate": "20/s"}],
         "dedup": dedup,
         "keep_versions": [2],
+        "labels": [{campanile_model::APPLIED_LABEL: "true"}],
     })
 }
 
@@ -99,11 +100,16 @@ impl Generator {
     pub(super) fn change_task(&mut self) -> Option<Command> {
         let task = self.task_name();
         let if_version = self.maybe(10, &[1, 2]);
-        Some(match self.rng.random_range(0..8) {
+        // The leader would do this too, but not between the generator's commands.
+        if let Some(task) = self.view().task_being_deleted(&task).ok()? {
+            return Some(Command::ContinueDeletion { task: task.id });
+        }
+        Some(match self.rng.random_range(0..9) {
             0 | 1 => Command::PauseTask(PauseTask { task, if_version, author: None }),
             2..=5 => Command::ResumeTask(ResumeTask { task, if_version, author: None }),
             6 => Command::ResumeSkipping(ResumeTask { task, if_version, author: None }),
-            _ => Command::DeleteTask(DeleteTask { task, if_version, cancel_runs: self.chance(60) }),
+            7 => Command::DeleteTask(DeleteTask { task, if_version, cancel_runs: true, only_closes: true }),
+            _ => Command::DeleteTask(DeleteTask { task, if_version, cancel_runs: self.chance(40), only_closes: false }),
         })
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use campanile_model::{
-    Command, Complete, CompleteItem, Completion, Millis, PauseTask, QueueSettings, Reply, Run, RunId, TaskName,
+    Command, Complete, CompleteItem, Completion, Millis, Origin, PauseTask, QueueSettings, Reply, Run, RunId, TaskName,
     WorkerName, WorkerOrder, WorkflowAction,
 };
 
@@ -63,7 +63,9 @@ impl Generator {
     /// Returns what a run may wait for from a person.
     fn releases(&self, run: &Run) -> anyhow::Result<Vec<Command>> {
         // The retry of a broadcast's part may require labels that its worker lacks.
-        if run.retry_of.is_some() && run.work.as_ref().is_some_and(|work| work.route.worker.is_some()) {
+        let is_unclaimable = run.retry_of.is_some() && run.work.as_ref().is_some_and(|it| it.route.worker.is_some());
+        let waits_for_resume = run.origin == Origin::Schedule && run.is_buffered();
+        if is_unclaimable || waits_for_resume {
             return Ok(vec![Command::CancelRun { namespace: NAMESPACE.into(), run: run.id }]);
         }
         let holds_key = run.flow.as_deref().is_some_and(|state| state.flow.concurrency.is_some());

@@ -64,6 +64,7 @@ impl Generator {
         let options = JobOptions {
             due: self.chance(15).then(|| Due::After(self.span_up_to(1500))),
             priority: self.maybe(15, &[-2, 1, 3]),
+            labels: self.maybe(30, &["a", "b"]).map(|name| ("tenant".into(), name.into())).into_iter().collect(),
             ..JobOptions::default()
         };
         let options = (options != JobOptions::default()).then(|| Box::new(options));

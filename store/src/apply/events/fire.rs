@@ -109,12 +109,11 @@ impl Apply<'_> {
         input.details.starters.clone_from(&stored.starters);
         let window = self.cached.namespaces[&task.namespace].row.quota().window();
         input.details.occurrence = self.derived_id(task.id, stored.work_cause(window));
-        let has_dedup = task.flow.as_ref().is_some_and(|flow| flow.dedup.is_some());
-        let dedup = has_dedup.then(|| input.policy_for(task)?.dedup).flatten();
+        let dedup = self.dedup_of(task, &input)?;
         let origin = Origin::Event(task.triggers.wrapping_add(1));
         let start = match self.apply_dedup(task, dedup.as_ref(), origin, due_at)? {
             Some(_) => OverlapDecision::Skip(Reason::Deduplicated),
-            None => self.apply_overlap(task, origin)?,
+            None => self.apply_overlap(task, origin, false)?,
         };
         if let OverlapDecision::Skip(reason) = start {
             return Ok(Some((reason, String::new())));
@@ -141,7 +140,7 @@ impl Apply<'_> {
         let cause = Some(Box::new(cause));
         let input = RunInput { payload, carried: Some(RunContext { trace, cause, ..keys }), ..RunInput::default() };
         if task.flow.is_some() {
-            self.check_run_keys(&task.namespace, input.policy_for(task).as_ref())?;
+            self.check_run_keys(&task.namespace, self.policy_of(task, &input)?.as_ref())?;
         }
         Ok(input)
     }

@@ -94,7 +94,7 @@ impl Apply<'_> {
     }
 
     /// Gives an event to the waiters for its key, as far as `wakes_left` allows. Returns whether all have it.
-    pub(super) fn wake_waiters(
+    pub(super) fn wake_key(
         &mut self,
         namespace: &str,
         (id, value): (ListenerId, EventKey),
@@ -126,6 +126,21 @@ impl Apply<'_> {
                 Waiter::Pending(_) | Waiter::Unfired(_) => {}
             }
         }
+        Ok(true)
+    }
+
+    /// Like [`Self::wake_key`], and then keeps the event for steps that have yet to wait.
+    pub(super) fn wake_waiters(
+        &mut self,
+        namespace: &str,
+        (id, value): (ListenerId, EventKey),
+        (number, stored): (u64, &StoredEvent),
+        wakes_left: &mut usize,
+    ) -> StoreResult<bool> {
+        if !self.wake_key(namespace, (id, value), (number, stored), wakes_left)? {
+            return Ok(false);
+        }
+        let key = self.listener_key(namespace, id);
         let is_wanted = |listener: &Listener| listener.interests > 0 && listener.kept_from <= number;
         let Some(mut listener) = schema::listener(&self.read(), key)?.filter(is_wanted) else { return Ok(true) };
         if self.level().has(Rule::KeptMatches) && self.has_many_pending_events(namespace) {
@@ -145,6 +160,7 @@ impl Apply<'_> {
             return Ok(true);
         }
         sometimes!(EventKeptForStep);
+        let data = stored.event.data.clone().unwrap_or_else(Json::null);
         schema::put_kept_event(self.overlay, key, value, number, &data);
         listener.kept += 1;
         schema::set_listener(self.overlay, key, Some(&listener));

@@ -122,6 +122,10 @@ impl Apply<'_> {
                     (Candidate::Listener(id), Match::Key(value)) => {
                         self.wake_waiters(namespace, (*id, *value), (number, &stored), &mut wakes_left)?
                     }
+                    (Candidate::Listener(id), Match::Keys { own, other }) => {
+                        self.wake_key(namespace, (*id, *other), (number, &stored), &mut wakes_left)?
+                            && self.wake_waiters(namespace, (*id, *own), (number, &stored), &mut wakes_left)?
+                    }
                     (Candidate::Task(task), _) => {
                         self.apply_match(*task, (number, &stored), matched, &tasks).map(|()| true)?
                     }

@@ -2,13 +2,12 @@
 
 use campanile_model::api::EndedRun;
 use campanile_model::{
-    OccurrenceId, Origin, OwnEventData, OwnEventType, Reason, Rule, Run, RunState, StoredEvent, TaskChange, TaskState,
-    Timestamp, limits,
+    CALLBACK_LABEL, OccurrenceId, Origin, OwnEventData, OwnEventType, Reason, Rule, Run, RunState, StoredEvent,
+    TaskChange, TaskState, Timestamp, limits,
 };
 use campanile_seam::sometimes;
 
 use crate::apply::context::Apply;
-use crate::apply::runs::CALLBACK_LABEL;
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob};
 

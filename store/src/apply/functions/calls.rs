@@ -1,8 +1,8 @@
 //! Steps that call a task. A call that is asked for again continues the chain of its run.
 
 use campanile_model::{
-    CallLink, Code, Concurrency, EventKey, Inherited, Journal, JournalRow, Json, PartRecords, Rejection, Reply, Run,
-    RunContext, RunId, RunPolicy, StepPart, StepState, TaskName, TaskState, WorkCause, WorkState, limits,
+    CallLink, Code, Concurrency, EventKey, Inherited, Journal, JournalRow, Json, PartRecords, Rejection, Reply, Rule,
+    Run, RunContext, RunId, RunPolicy, StepPart, StepState, TaskName, TaskState, WorkCause, WorkState, limits,
 };
 
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
@@ -70,6 +70,8 @@ impl Apply<'_> {
         let context =
             RunContext { trace, cause, inherited: Some(Box::new(inherited)), ..self.resolve_run_keys(&task, payload)? };
         let mut input = RunInput { payload: payload.cloned(), carried: Some(context), ..RunInput::default() };
+        input.details.labels = self.labels_passed_on(run);
+        input.details.priority = run.details.priority.filter(|_| self.level().has(Rule::InheritedLabels));
         let link = CallLink { journal: journal.id, position: row.position, run: run.id, step: row.name.clone() };
         input.call =
             Some(Call { link, starters: run.details.starters.clone(), is_only_child: journal.open.is_empty() });

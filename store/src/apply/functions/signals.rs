@@ -154,13 +154,49 @@ impl Apply<'_> {
             queue: Some(signal.name.to_owned()),
             ..self.new_early(run, journal, signal)?
         };
+        let timed_out = self.timed_out_wait(run, journal, signal)?;
         open_queue(journal, signal.name)?;
         self.replace_row(journal, None, &message);
+        if let Some(wait) = timed_out {
+            let reopened = JournalRow { state: StepState::Running, error: String::new(), ..wait.clone() };
+            if let Some(answered) = self.take_message(journal, &reopened)? {
+                self.replace_row(journal, Some(&wait), &answered);
+            }
+            return Ok(false);
+        }
         let open = Chains(&self.read()).first_open(journal)?;
         let Some(wait) = open.filter(|row| row.awaits_signal() && row.queue == message.queue) else { return Ok(false) };
         let Some(answered) = self.take_message(journal, &wait)? else { return Ok(false) };
         self.replace_row(journal, Some(&wait), &answered);
         Ok(true)
+    }
+
+    /// Returns the function's last step, if that waited for this message and has timed out. Refuses the message once a
+    /// worker may have seen that, because the function may be about to end.
+    fn timed_out_wait(&self, run: &Run, journal: &Journal, signal: SentSignal<'_>) -> ApplyResult<Option<JournalRow>> {
+        let Some(last) = journal.last_step.filter(|_| self.level().has(Rule::UntakenMessages)) else { return Ok(None) };
+        let wait = schema::journal_row(&self.read(), journal.id, last)?;
+        let has_timed_out = wait.kind == JournalKind::Wait && wait.state == StepState::Failed && wait.answer.is_none();
+        if !has_timed_out || wait.run != run.id || wait.queue.as_deref() != Some(signal.name) {
+            return Ok(None);
+        }
+        let was_claimed = run.details.starts.last().is_some_and(|start| Some(start.at) >= wait.finished_at);
+        if was_claimed || wait.is_handled {
+            return refuse(signal, "has timed out, and the function has not waited for it again");
+        }
+        Ok(Some(wait))
+    }
+
+    /// Records in its task that a function succeeds with messages that no wait has taken, and returns their number.
+    pub fn note_untaken_messages(&mut self, run: &Run) -> StoreResult<Option<u32>> {
+        let count = self.journal_of(run)?.map(|journal| journal.early_signals);
+        let count = count.filter(|count| *count > 0 && self.level().has(Rule::UntakenMessages));
+        if let Some(count) = count {
+            let mut task = schema::required_task(&self.read(), run.task)?;
+            task.details.untaken_messages = Some((run.id, count));
+            self.save_task(&task);
+        }
+        Ok(count)
     }
 
     /// Returns a wait as it is ended by the oldest message for it, if there is one. The caller writes the wait.

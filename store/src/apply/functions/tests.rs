@@ -419,7 +419,7 @@ fn a_workflow_does_not_begin_a_replaced_function_again_unless_asked_to() {
         let (task, id) = (m.get_run(held.0).task, m.get_run(held.0).work_id());
         store(&mut m, held, "refund", output(1)).unwrap();
         give_up(&mut m, held, "no");
-        m.delete("f", false);
+        m.delete("f", true);
         for _ in 0..if is_removed { 3 } else { 0 } {
             m.now = m.now.saturating_add(Millis::from_days(30));
             m.run(Command::ExpireTask { task, max_lines: 10 });

@@ -4,19 +4,67 @@
 //! having started frees its key.
 
 use campanile_model::{
-    Admission, Dedup, DedupMode, IdempotencyRow, Millis, Origin, Overlap, Reply, Rule, Run, RunId, RunReply, RunState,
-    TaskState, Timestamp,
+    Admission, Dedup, DedupMode, DelayedJob, IdempotencyRow, Millis, Origin, Overlap, Reply, Rule, Run, RunId,
+    RunPolicy, RunReply, RunState, TaskState, Timestamp, templates,
 };
 use campanile_seam::sometimes;
 
 use crate::apply::context::{Apply, ApplyResult};
+use crate::apply::runs::RunInput;
 use crate::apply::runs::manual::quota_for_run;
 use crate::error::{StoreError, StoreResult};
 use crate::schema::{self, TtlKeyKind};
 
+/// Ends the name of the task that owns a key. No key has a control character.
+const OWNER_END: char = '\u{2}';
+
 impl Apply<'_> {
+    /// Returns the policy of a new run, with the owner in its dedup key. A shared key has an empty owner.
+    pub(in crate::apply) fn policy_of(&self, task: &TaskState, input: &RunInput) -> StoreResult<Option<RunPolicy>> {
+        let mut policy = input.policy_for(task);
+        let dedup = policy.as_mut().and_then(|policy| policy.dedup.as_mut());
+        if let Some(dedup) = dedup.filter(|_| self.level().has(Rule::DedupPerTask)) {
+            let version = input.version.as_ref().map_or(task.version, |(version, _)| *version);
+            let template = schema::required_spec(&self.read(), task.id, version)?.dedup;
+            let is_shared = task.one_shot || template.is_some_and(|dedup| templates::names_namespace(&dedup.key));
+            let owner = if is_shared { String::new() } else { task.display_name() };
+            dedup.key = format!("{owner}{OWNER_END}{}", dedup.key);
+        }
+        Ok(policy)
+    }
+
+    /// Returns the dedup policy of a new run, as in [`Self::policy_of`].
+    pub(in crate::apply) fn dedup_of(&self, task: &TaskState, input: &RunInput) -> StoreResult<Option<Dedup>> {
+        let policy = input.version.as_ref().map(|(_, policy)| &**policy).or(task.flow.as_deref());
+        if input.takes_no_dedup_key || policy.is_none_or(|policy| policy.dedup.is_none()) {
+            return Ok(None);
+        }
+        Ok(self.policy_of(task, input)?.and_then(|policy| policy.dedup))
+    }
+
+    /// Returns the run that holds the key, if it is live.
+    pub fn live_dedup_holder(&self, namespace: &str, dedup: Option<&Dedup>) -> StoreResult<Option<RunReply>> {
+        let Some(dedup) = dedup else { return Ok(None) };
+        let Some((_, holder)) = self.dedup_holder(namespace, dedup, self.time)? else { return Ok(None) };
+        Ok(schema::is_live(&self.read(), holder.run)?.then_some(holder))
+    }
+
+    /// Under `replace`, returns the key's holder if it was submitted after a delayed job, and so has the later payload.
+    pub fn later_dedup_holder(
+        &self,
+        namespace: &str,
+        dedup: Option<&Dedup>,
+        job: &DelayedJob,
+    ) -> StoreResult<Option<RunReply>> {
+        let replaces = |dedup: &&Dedup| dedup.mode == DedupMode::Replace && self.level().has(Rule::DedupPerTask);
+        let Some(dedup) = dedup.filter(replaces) else { return Ok(None) };
+        let holder = self.dedup_holder(namespace, dedup, job.due_at)?.map(|(_, holder)| holder);
+        Ok(holder.filter(|holder| holder.run > job.id))
+    }
+
     /// Applies the dedup mode to an occurrence that is due at `due_at`. Returns the run that holds the key, if that
-    /// keeps the occurrence from firing. With `replace`, a holder that has not started is cancelled instead.
+    /// keeps the occurrence from firing. With `replace` the occurrence fires, and a holder that has not started is
+    /// cancelled.
     pub fn apply_dedup(
         &mut self,
         task: &mut TaskState,
@@ -47,6 +95,9 @@ impl Apply<'_> {
             *task = schema::required_task(&self.read(), task.id)?;
             return Ok(None);
         }
+        if dedup.mode == DedupMode::Replace && self.level().has(Rule::DedupPerTask) {
+            return Ok(None);
+        }
         if dedup.mode == DedupMode::Extend {
             self.put_expiring_key(key, &self.dedup_row(&holder, dedup.ttl, due_at))?;
         }
@@ -65,8 +116,13 @@ impl Apply<'_> {
             let lateness = Millis(row.fingerprint as u64);
             row.expires_at > self.time && row.expires_at.saturating_sub(lateness) > due_at
         };
-        let row = schema::idempotency(&self.read(), &self.dedup_key(namespace, dedup))?;
-        let Some(row) = row.filter(is_taken) else { return Ok(None) };
+        let mut row = schema::idempotency(&self.read(), &self.dedup_key(namespace, dedup))?.filter(is_taken);
+        // A key from below level 20 has no owner, and holds for all tasks until it expires.
+        if let Some((_, plain)) = dedup.key.rsplit_once(OWNER_END).filter(|_| row.is_none()) {
+            let key = schema::ttl_key(self.partition, TtlKeyKind::Dedup, namespace, plain);
+            row = schema::idempotency(&self.read(), &key)?.filter(is_taken);
+        }
+        let Some(row) = row else { return Ok(None) };
         match row.reply.clone() {
             Reply::Run(holder) => Ok(Some((row, holder))),
             _ => Err(StoreError::Corrupt(format!("the dedup key {:?} belongs to no run", dedup.key))),
@@ -95,6 +151,15 @@ impl Apply<'_> {
         flow.flow.dedup.as_ref().map_or(Ok(()), |dedup| self.free_key_of(run.id, &flow.namespace, &dedup.key))
     }
 
+    /// Frees the key of a run that has failed, if none of its work was made or is in doubt. Its dead letter stays.
+    pub fn free_key_of_failure(&mut self, run: &Run, has_made_work: bool) -> StoreResult<()> {
+        let is_undone = !has_made_work && run.in_doubt() == 0 && !run.owes_undo();
+        if run.state == RunState::Failed && is_undone && self.level().has(Rule::DedupPerTask) {
+            self.free_dedup_key(run)?;
+        }
+        Ok(())
+    }
+
     /// Like [`Self::free_dedup_key`], for a run that may have been removed.
     pub fn free_key_of(&mut self, run: RunId, namespace: &str, key: &str) -> StoreResult<()> {
         let key = schema::ttl_key(self.partition, TtlKeyKind::Dedup, namespace, key);
@@ -113,8 +178,7 @@ impl Apply<'_> {
     /// be as late as this one. The `fingerprint` field stores the lateness.
     fn dedup_row(&self, holder: &RunReply, ttl: Millis, due_at: Timestamp) -> IdempotencyRow {
         let lateness = if self.level().has(Rule::DedupFollowsRuns) { self.time.since(due_at).0 } else { 0 };
-        let (expires_at, reply) = (self.time.saturating_add(ttl), Reply::Run(holder.clone()));
-        IdempotencyRow { fingerprint: lateness.into(), expires_at, reply, has_content_key: false }
+        IdempotencyRow::new(lateness.into(), self.time.saturating_add(ttl), Reply::Run(holder.clone()))
     }
 
     /// Returns whether a new run of the task would be skipped or rejected even if `run` were cancelled.
@@ -124,7 +188,7 @@ impl Apply<'_> {
             return Ok(true);
         }
         let has_others = task.live.iter().any(|id| *id != run.id);
-        Ok(match task.overlap {
+        Ok(match if is_manual { self.overlap_of_jobs(task.overlap) } else { task.overlap } {
             Overlap::Skip => !is_manual && has_others,
             Overlap::BufferAll => !task.live.contains(&run.id) && self.buffer_is_full(task)?,
             _ => false,

@@ -13,6 +13,7 @@
 
 mod combined;
 mod dedup;
+mod lines;
 mod rate;
 
 use std::collections::BTreeMap;
@@ -73,6 +74,9 @@ impl Apply<'_> {
     /// Returns whether a run may start its next attempt now. Otherwise the run is stored as waiting, and is admitted
     /// later without the caller's help.
     pub fn admit(&mut self, run: &mut Run) -> StoreResult<bool> {
+        if !self.admit_by_fair_key(run)? {
+            return Ok(false);
+        }
         let Some(flow) = run.flow.as_deref() else { return Ok(true) };
         if let Some(combined_key) = self.combined_wait_queue(flow).filter(|_| !flow.is_paced) {
             return self.admit_combined(run, &combined_key);
@@ -102,6 +106,7 @@ impl Apply<'_> {
 
     /// Releases a run's permit, or removes it from its wait queues, when its attempt or the waiting run ends.
     pub fn release_limits(&mut self, run: &mut Run) -> StoreResult<()> {
+        self.leave_lines(run)?;
         if run.blocked_on().is_some() {
             self.leave_combined_queue(run)?;
             if let Some(flow) = run.flow.as_mut() {
@@ -191,6 +196,9 @@ impl Apply<'_> {
     /// Checks a run in a wait queue again, because its task's limit was raised or removed, or its timer expired.
     /// Returns whether any run advanced.
     pub fn recheck_waiting_run(&mut self, mut run: Run) -> StoreResult<bool> {
+        if run.waits_in_line() {
+            return Ok(false);
+        }
         if run.blocked_on() == Some(BlockedOn::Turn) {
             if self.concurrency_limit_of(&run)?.is_some() && self.rate_limit_of(&run)?.is_some() {
                 return Ok(false);
@@ -222,7 +230,7 @@ impl Apply<'_> {
         schema::subspace_key(self.partition, Subspace::WaitQueue, namespace, key)
     }
 
-    /// Returns the key of the concurrency or rate wait queue that a run is in. The combined queue does not count.
+    /// Returns the key of the wait queue that a run is in. The combined queue does not count.
     fn current_wait_queue(&self, flow: &RunPolicyState) -> Option<Vec<u8>> {
         match flow.gate {
             Admission::Outside
@@ -232,6 +240,10 @@ impl Apply<'_> {
             Admission::InLine { .. } | Admission::Both { lacks: BlockedOn::Place, .. } => self.permit_wait_queue(flow),
             Admission::Slowed { .. } | Admission::Both { lacks: BlockedOn::Time | BlockedOn::TimeToKeep, .. } => {
                 self.rate_wait_queue(flow)
+            }
+            Admission::Behind { .. } => Some(self.concurrency_queue_key(&flow.namespace, flow.lines.fair.as_ref()?)),
+            Admission::Backlogged { .. } => {
+                Some(self.concurrency_queue_key(&flow.namespace, flow.lines.burst.as_ref()?))
             }
         }
     }
@@ -444,6 +456,7 @@ fn has_capacity(queue: &WaitQueue, limit: Option<u32>) -> bool {
 fn waiting_since(run: &Run) -> Timestamp {
     match run.flow.as_deref().map(|flow| flow.gate) {
         Some(Admission::InLine { since } | Admission::Slowed { since } | Admission::Both { since, .. }) => since,
+        Some(Admission::Behind { since } | Admission::Backlogged { since }) => since,
         _ => run.fired_at,
     }
 }

@@ -171,6 +171,12 @@ impl Apply<'_> {
         Ok(rate.map(|rate| (row_key, rate)))
     }
 
+    /// Returns how many runs of a run's rate key may start together.
+    pub(super) fn burst_of(&self, run: &Run) -> StoreResult<u64> {
+        let slots = |rate: Rate| u128::from(BURST.0) * NANOS_PER_MILLI / rate.interval_nanos().max(1);
+        Ok(self.rate_limit_of(run)?.map_or(u64::MAX, |(_, rate)| slots(rate).max(1) as u64))
+    }
+
     /// Returns `None` if the next slot of a run's key is due, and takes the slot if `consume` is set. Otherwise returns
     /// when to check again.
     pub(super) fn try_take_rate_slot(
@@ -201,10 +207,7 @@ impl Apply<'_> {
         let free = slot + interval;
         // After its expiry the row would no longer delay any run.
         let (fingerprint, expires_at) = (free | (interval << 64), instant(free + burst));
-        self.put_expiring_key(
-            row_key,
-            &IdempotencyRow { fingerprint, expires_at, reply: Reply::Done, has_content_key: false },
-        )?;
+        self.put_expiring_key(row_key, &IdempotencyRow::new(fingerprint, expires_at, Reply::Done))?;
         Ok(None)
     }
 }

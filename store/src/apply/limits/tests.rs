@@ -258,7 +258,7 @@ fn dedup_key_is_held_by_one_run() {
         assert_eq!(ended, is_replaced);
         assert_eq!(m.get_run(earlier).replaced_by(), is_replaced.then_some(next));
         m.now = at(61);
-        assert_eq!(m.trigger("a") == next, mode != DedupMode::Reject, "{mode:?}");
+        assert_eq!(m.trigger("a") == next, mode == DedupMode::Extend, "{mode:?}");
     }
 }
 
@@ -281,7 +281,7 @@ fn run_released_after_starting_is_neither_missed_nor_replaced() {
             (0, has_started),
             "no attempt counts in either case"
         );
-        assert_eq!(m.trigger("a") == run, has_started);
+        assert_ne!(m.trigger("a"), run);
         assert_eq!(m.get_run(run).state, if has_started { RunState::Pending } else { RunState::Cancelled });
         assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
     }

@@ -49,6 +49,7 @@ impl Repair {
             ApplyError::Rejected(rejection) => StoreError::Corrupt(rejection.message),
         })?;
         apply.advance_workflows()?;
+        apply.advance_freed_lines()?;
         self.applier.commit(self.index, &[]).map(drop)
     }
 

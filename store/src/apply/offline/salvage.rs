@@ -188,7 +188,12 @@ impl Repair {
                 let name = TaskName { namespace: task.namespace.clone(), name: task.display_name() };
                 loss.tasks.insert(format!("{}/{}", name.namespace, name.name));
                 apply.save_task(&TaskState { next: None, ..task });
-                apply.delete_task(&DeleteTask { task: name, if_version: None, cancel_runs: true })?;
+                apply.delete_task(&DeleteTask {
+                    task: name,
+                    if_version: None,
+                    cancel_runs: true,
+                    only_closes: false,
+                })?;
             }
             Ok(())
         })?;

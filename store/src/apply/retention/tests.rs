@@ -197,12 +197,14 @@ fn timers_are_trimmed_up_to_now_and_never_come_back() {
 fn keys_are_deleted_only_after_they_expire() {
     let mut m = Machine::new();
     m.create("a", manual_task(), None);
-    let keyed = |key: &str| {
+    let run_with_key = |m: &mut Machine, key: &str| {
         let idempotency = Some(Idempotency { key: key.into(), fingerprint: 1 });
-        Command::TriggerTask(TriggerTask { task: named("a"), idempotency })
+        let reply = m.run(Command::TriggerTask(TriggerTask { task: named("a"), idempotency }));
+        let Reply::Run(started) = reply else { panic!("{reply:?}") };
+        m.outcome(started.run, Outcome::Succeeded);
     };
     for key in ["x", "y", "z"] {
-        m.run(keyed(key));
+        run_with_key(&mut m, key);
     }
     let expire = |max_keys| Command::ExpireKeys { before: Timestamp::LAST, max_keys };
     assert_eq!(m.run(expire(9)), Reply::Lines { done: 0 });
@@ -212,7 +214,7 @@ fn keys_are_deleted_only_after_they_expire() {
     assert_eq!(m.run(expire(2)), Reply::Lines { done: 1 });
     assert_eq!(m.view().counts().unwrap().idempotency_keys, 0);
     assert_eq!(m.view().idempotency("default", "z").unwrap(), None);
-    m.run(keyed("x"));
+    run_with_key(&mut m, "x");
     m.now = m.now.saturating_add(limits::IDEMPOTENCY_TTL).saturating_add(Millis(1));
     assert_eq!(m.run(expire(2)), Reply::Lines { done: 1 });
 }
@@ -274,7 +276,8 @@ fn run_is_kept_until_its_follow_up_is_applied() {
 
 #[test]
 fn runs_after_a_live_run_are_trimmed_one_by_one() {
-    let mut m = Machine::new();
+    // At this level, jobs start beside each other under `skip`.
+    let mut m = Machine::at_level(Level::V19).with_node();
     let id = m.create("a", with_overlap(Overlap::Skip), next(9000));
     let runs = [m.trigger("a"), m.trigger("a"), m.trigger("a")];
     for run in &runs[1..] {

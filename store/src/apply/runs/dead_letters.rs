@@ -29,13 +29,14 @@ impl Apply<'_> {
         }
     }
 
-    /// Returns whether a replay may start from a finished run: it is a dead letter or a failed workflow run, or it was
-    /// cancelled and no other run stands for it.
+    /// Returns whether a replay may start from a finished run: it is a dead letter, a failed workflow run or fan-out,
+    /// or it was cancelled and no other run stands for it.
     pub fn is_replayable(&self, run: &Run, namespace: &str) -> StoreResult<bool> {
         if self.level().has(Rule::RetryChains) && run.state == RunState::Cancelled {
             return Ok(dead_letters::is_open_cancellation(run));
         }
-        if self.level().has(Rule::RetryChains) && run.is_workflow() {
+        let is_fan_out = run.shards().is_some() && self.level().has(Rule::RetriesRepeatFailures);
+        if is_fan_out || (self.level().has(Rule::RetryChains) && run.is_workflow()) {
             return Ok(schema::failure(&self.read(), namespace, run)?.is_some());
         }
         self.is_dead_letter(run, namespace)
@@ -47,10 +48,7 @@ impl Apply<'_> {
         if !self.level().has(Rule::CheckedReplays) {
             return Ok(None);
         }
-        if let Some(dedup) = input.policy_for(task).and_then(|flow| flow.dedup)
-            && let Some((_, holder)) = self.dedup_holder(&task.namespace, &dedup, self.time)?
-            && schema::is_live(&self.read(), holder.run)?
-        {
+        if let Some(holder) = self.live_dedup_holder(&task.namespace, self.dedup_of(task, input)?.as_ref())? {
             return Ok(Some(holder));
         }
         let Some(&newest) = task.live.last() else { return Ok(None) };
@@ -223,7 +221,7 @@ mod tests {
             |_, run| vec![Command::ForgetDead { namespace: "default".into(), runs: vec![run] }],
             |task, _| vec![Command::TrimLedger { task, before: at(9999), max_lines: 9 }],
             |task, _| {
-                let delete = DeleteTask { task: named("a"), if_version: None, cancel_runs: true };
+                let delete = DeleteTask { task: named("a"), if_version: None, cancel_runs: true, only_closes: false };
                 vec![Command::DeleteTask(delete), Command::ExpireTask { task, max_lines: 9 }]
             },
         ];
@@ -286,7 +284,7 @@ mod tests {
             (task, run)
         });
         m.run(Command::ForgetDead { namespace: "default".into(), runs: vec![purged.1] });
-        m.delete("deleted", false);
+        m.delete("deleted", true);
         let expire = |m: &mut Machine, task| {
             m.run(Command::ExpireTask { task, max_lines: 9 });
             m.view().task(task).unwrap().is_none()

@@ -29,8 +29,12 @@ impl Apply<'_> {
         }
     }
 
+    fn buffers_jobs(&self, task: &TaskState) -> bool {
+        self.overlap_of_jobs(task.overlap) == Overlap::BufferAll
+    }
+
     fn has_earlier_jobs(&self, task: &TaskState) -> StoreResult<bool> {
-        let is_buffered = task.overlap == Overlap::BufferAll;
+        let is_buffered = self.buffers_jobs(task);
         if !(is_buffered || task.flow.as_ref().is_some_and(|flow| flow.is_ordered()))
             || schema::task_counts(&self.read(), task.id)?.delayed == 0
             || (is_buffered && self.buffer_is_full(task)?)
@@ -80,7 +84,7 @@ impl Apply<'_> {
         self.update_task_counts(task.id, |counts| counts.delayed += 1)?;
         self.save_task(&task);
         self.emit(Effect::JobDelayed);
-        if let Some(dedup) = input.policy_for(&task).and_then(|flow| flow.dedup) {
+        if let Some(dedup) = self.dedup_of(&task, input)? {
             self.replace_delayed_job(&task.namespace, dedup, &job)?;
         }
         Ok(Reply::Delayed(job.reply(), due_at))
@@ -133,7 +137,7 @@ impl Apply<'_> {
             done += 1;
             schema::delete_delay_timer(self.overlay, timer);
             let Some(task) = schema::task(&self.read(), timer.task)? else { continue };
-            match timer.job.filter(|_| task.overlap != Overlap::BufferAll) {
+            match timer.job.filter(|_| !self.buffers_jobs(&task)) {
                 Some(id) => self.start_job(task, &schema::required_delayed_job(&self.read(), id)?)?,
                 None => self.start_in_order(task, &mut budget)?,
             }
@@ -144,7 +148,7 @@ impl Apply<'_> {
     /// Starts a task's due jobs, soonest first, while its buffer and the budget allow. A timer stands for the rest.
     fn start_in_order(&mut self, mut task: TaskState, budget: &mut usize) -> ApplyResult<()> {
         let id = task.id;
-        while *budget > 0 && !(task.overlap == Overlap::BufferAll && self.buffer_is_full(&task)?) {
+        while *budget > 0 && !(self.buffers_jobs(&task) && self.buffer_is_full(&task)?) {
             let first = schema::delayed_jobs_of(&self.read(), id, (None, None), false).next().transpose()?;
             let Some(job) = first.filter(|job| job.due_at <= self.time) else { return Ok(()) };
             *budget -= 1;
@@ -183,12 +187,18 @@ impl Apply<'_> {
             }
             Err(failed) => return Err(failed),
         }
-        let (origin, dedup) = (Origin::Manual(job.number), input.policy_for(&task).and_then(|flow| flow.dedup));
-        if let Some(holder) = self.apply_dedup(&mut task, dedup.as_ref(), origin, job.due_at)? {
+        let origin = Origin::Manual(job.number);
+        let dedup = self.dedup_of(&task, &input)?;
+        let holder = match self.later_dedup_holder(&task.namespace, dedup.as_ref(), job)? {
+            Some(later) => Some(later),
+            None => self.apply_dedup(&mut task, dedup.as_ref(), origin, job.due_at)?,
+        };
+        if let Some(holder) = holder {
+            task.details.deduplicated_jobs += u64::from(self.level().has(Rule::DedupPerTask));
             input.details.error = Some(format!("run {} had the same dedup key when this one was due", holder.run));
             return self.end_job(task, job, input, RunState::Cancelled);
         }
-        let is_buffered = self.apply_overlap(&mut task, origin)? != OverlapDecision::StartNow;
+        let is_buffered = self.apply_overlap(&mut task, origin, true)? != OverlapDecision::StartNow;
         self.start_run(&mut task, job.due_at, job.due_at, origin, is_buffered, &input)?;
         self.save_task(&task);
         Ok(())

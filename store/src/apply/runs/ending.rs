@@ -82,6 +82,11 @@ impl Apply<'_> {
             self.free_dedup_key(&run)?;
             self.restore_dead_letter(&run, namespace)?;
         }
+        if run.state == RunState::Failed && !run.is_workflow() {
+            let has_made_parts = run.parts().is_some_and(|parts| parts.succeeded > 0);
+            let has_made_steps = self.journal_of(&run)?.is_some_and(|journal| journal.effects > 0);
+            self.free_key_of_failure(&run, has_made_parts || has_made_steps)?;
+        }
         schema::move_finished_run(self.overlay, &run);
         self.index_ended_run(&run, namespace)?;
         self.update_counts(namespace, |counts| counts.live_runs -= 1);

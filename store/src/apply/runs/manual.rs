@@ -2,8 +2,8 @@
 
 use campanile_model::{
     Code, Counts, DURABLE_LABEL, Due, FanOut, JobOptions, Json, Millis, Origin, Overlap, Reason, Reply, Rule, Run,
-    RunContext, RunDetails, RunId, RunReply, RunSource, RunState, StartRun, TaskName, TaskState, TriggerTask,
-    templates,
+    RunContext, RunDetails, RunId, RunReply, RunSource, RunState, StartRun, TaskName, TaskState, TaskStatus,
+    TriggerTask, templates,
 };
 
 use super::retries::RetryKind;
@@ -15,8 +15,7 @@ use crate::schema;
 impl Apply<'_> {
     /// Starts a manual run, even if the task is paused or finished.
     ///
-    /// A manual run overrides `overlap: skip` and starts beside the live run. Under `buffer_one` and `buffer_all` it is
-    /// buffered like any other, and is rejected where a scheduled run would be dropped.
+    /// Under `skip`, `buffer_one` and `buffer_all` it is buffered, and is rejected if the buffer is full.
     pub fn trigger_task(&mut self, trigger: &TriggerTask) -> ApplyResult {
         let namespace = &trigger.task.namespace;
         self.check_namespace(namespace)?;
@@ -32,12 +31,23 @@ impl Apply<'_> {
     /// Starts a manual run. If its dedup key is taken, starts nothing and replies with the run that holds the key. A
     /// retry is not blocked by a holder that has finished.
     pub fn start_manual_run(&mut self, mut task: TaskState, input: &RunInput) -> ApplyResult {
-        let flow = input.policy_for(&task);
-        self.check_run_keys(&task.namespace, flow.as_ref())?;
-        let dedup = flow.and_then(|flow| flow.dedup).filter(|_| !input.takes_no_dedup_key);
-        if let Some(holder) = self.apply_dedup(&mut task, dedup.as_ref(), Origin::Manual(0), self.time)?
+        if self.level().has(Rule::ClosingComesFirst) {
+            self.check_namespace_open(&task.namespace)?;
+        }
+        self.check_run_keys(&task.namespace, self.policy_of(&task, input)?.as_ref())?;
+        let dedup = self.dedup_of(&task, input)?;
+        if input.retry_of.is_some() && self.level().has(Rule::DedupPerTask) {
+            // A retry has an older payload than any live holder, so it neither replaces nor extends.
+            if let Some(holder) = self.live_dedup_holder(&task.namespace, dedup.as_ref())? {
+                return Ok(Reply::Deduplicated(holder));
+            }
+        } else if let Some(holder) = self.apply_dedup(&mut task, dedup.as_ref(), Origin::Manual(0), self.time)?
             && (input.retry_of.is_none() || schema::is_live(&self.read(), holder.run)?)
         {
+            if input.is_job() && self.level().has(Rule::DedupPerTask) {
+                task.details.deduplicated_jobs += 1;
+                self.save_task(&task);
+            }
             return Ok(Reply::Deduplicated(holder));
         }
         let needed = quota_for_run(&task);
@@ -55,7 +65,7 @@ impl Apply<'_> {
                     OverlapDecision::Buffer
                 }
             }
-            _ => self.apply_overlap(&mut task, origin)?,
+            _ => self.apply_overlap(&mut task, origin, input.is_job())?,
         };
         if let OverlapDecision::Skip(_) = start {
             return reject(
@@ -111,7 +121,7 @@ impl Apply<'_> {
         if let Some(job) = self.find_delayed_job(namespace, id)? {
             return self.cancel_job(&job);
         }
-        let (mut run, _) = self.existing_run(namespace, id)?;
+        let (mut run, task) = self.existing_run(namespace, id)?;
         let is_cancelled_workflow = run.is_workflow() && run.state == RunState::Cancelled;
         if is_cancelled_workflow || self.cancel_workflow(&run, Some(self.time.saturating_add(grace))) {
             return Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }));
@@ -125,10 +135,47 @@ impl Apply<'_> {
         let (has_grace, deadline) = (grace > Millis(0) && !already_requested, self.time.saturating_add(grace));
         if has_grace && run.lease().is_some() {
             self.end_lease_by(&mut run, deadline);
-        } else if !(has_grace && self.cancel_parts_by(&mut run, deadline)) {
+        } else if !(has_grace && self.cancel_parts_by(&mut run, deadline))
+            && (already_requested || !self.stop_permit_holder(&run, &task))
+        {
             return self.force_cancel_run(namespace, id);
         }
         Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }))
+    }
+
+    /// Tells the worker of a run to stop it, if other runs would start in its place. The run then ends with the
+    /// worker's report or with its lease. Returns false and does nothing for any other run.
+    pub fn stop_permit_holder(&mut self, run: &Run, task: &TaskState) -> bool {
+        if run.shards().is_some() && task.route.is_some() && self.keeps_others_waiting(run, task) {
+            let deadline = self.time.saturating_add(campanile_model::limits::STOP_WITHIN);
+            return run.is_stopping() || self.cancel_parts_by(&mut run.clone(), deadline);
+        }
+        let Some(lease) = run.lease().filter(|_| self.keeps_others_waiting(run, task)) else { return false };
+        let time_to_stop = match run.details.grace {
+            _ if run.node().is_some() => campanile_model::limits::STOP_WITHIN,
+            Millis(0) => lease.until.since(self.time),
+            grace => grace,
+        };
+        if !run.is_stopping() {
+            let mut run = run.clone();
+            run.details.has_no_grace = true;
+            self.end_lease_by(&mut run, self.time.saturating_add(time_to_stop));
+        }
+        true
+    }
+
+    /// Returns whether a limit or its task's `overlap` lets another run start when this one ends.
+    pub fn keeps_others_waiting(&self, run: &Run, task: &TaskState) -> bool {
+        let queue = run.work.as_ref().map(|work| self.queue_key(&task.namespace, &work.route.queue));
+        let settings = queue.and_then(|queue| self.queue_settings(&queue));
+        // The parts of a fan-out hold their own permits.
+        let has_key = run.shards().is_none() && run.flow.as_ref().is_some_and(|flow| flow.flow.concurrency.is_some());
+        let holds_permit = has_key
+            || settings.is_some_and(|settings| settings.concurrency.is_some())
+            || (task.overlap != Overlap::Allow && task.status != TaskStatus::Deleted && run.owned_step().is_none());
+        holds_permit
+            && self.level().has(Rule::PermitsHeldUntilStopped)
+            && !self.cached.closed_namespaces.contains(&task.namespace)
     }
 
     pub fn prioritize_run(&mut self, namespace: &str, id: RunId, priority: i8) -> ApplyResult {
@@ -270,7 +317,7 @@ mod tests {
         let first = m.trigger("a");
         assert_eq!(m.get_run(first).origin, Origin::Manual(1));
         let second = m.trigger("a");
-        assert_eq!(m.get_run(second).state, RunState::Running, "beside the live one, although overlap is skip");
+        assert_eq!(m.get_run(second).state, RunState::Pending, "it waits for the live one");
         m.pause("a");
         m.trigger("a");
         let task = m.task(id);
@@ -374,7 +421,7 @@ mod tests {
         let Reply::Run(RunReply { run, .. }) = m.run(Command::TriggerTask(trigger)) else {
             panic!("the run did not start")
         };
-        m.run(Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true }));
+        m.run(Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true, only_closes: false }));
         let commands = [
             Command::CancelRun { namespace: namespace(), run },
             Command::StopRun { namespace: namespace(), run, within: Millis::from_secs(9) },
@@ -438,7 +485,7 @@ mod tests {
         for (command, live) in commands.into_iter().zip(1..) {
             let first = m.run(command.clone());
             assert!(matches!(first, Reply::Run(_)), "{first:?}");
-            assert_eq!(m.run(command), first);
+            assert_eq!(m.run(command), Reply::Repeated(Box::new(first)));
             assert_eq!(m.view().counts().unwrap().live_runs, live);
         }
     }

@@ -18,16 +18,14 @@ mod retries;
 mod sets;
 
 use super::notice::{Notice, WorkflowStart};
-pub use on_end::CALLBACK_LABEL;
 pub(super) use outcomes::AttemptReport;
 pub(super) use overlap::OverlapDecision;
-use overlap::can_track_run;
 pub(crate) use retries::RetryKind;
 
 use campanile_model::codec::{Marked, Trailing};
 use campanile_model::{
-    BACKUP_QUEUE, CallLink, FairnessBucket, FanOut, Json, NodeId, Origin, Parts, QueueBinding, QueuedRun, Rule, Run,
-    RunContext, RunDetails, RunId, RunPolicy, RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskName,
+    BACKUP_QUEUE, CallLink, FairnessBucket, FanOut, Json, Labels, NodeId, Origin, Parts, QueueBinding, QueuedRun, Rule,
+    Run, RunContext, RunDetails, RunId, RunPolicy, RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskName,
     TaskState, TaskStatus, Timestamp, Token,
 };
 use campanile_seam::sometimes;
@@ -94,6 +92,13 @@ impl RunInput {
         }
         flow.filter(|flow| *flow != RunPolicy::default())
     }
+
+    /// Returns whether the run is neither a step's, a call's nor one that only undoes.
+    fn is_job(&self) -> bool {
+        let inherited = self.carried.as_ref().and_then(|context| context.inherited.as_ref());
+        let is_step = inherited.is_some_and(|inherited| inherited.step.is_some());
+        !is_step && self.call.is_none() && !self.workflow.chain.only_undoes
+    }
 }
 
 const MAX_STARTERS: usize = 16;
@@ -110,7 +115,7 @@ impl Apply<'_> {
         input: &RunInput,
     ) -> StoreResult<RunReply> {
         let mut flow = input.policy_for(task).unwrap_or_default();
-        flow.dedup.take_if(|_| input.takes_no_dedup_key);
+        flow.dedup = self.dedup_of(task, input)?;
         if let Some(call) = &input.call {
             self.borrow_permit(call.link.run, &mut flow)?;
         }
@@ -157,6 +162,9 @@ impl Apply<'_> {
             has_tagged_id,
             ..input.details.clone()
         });
+        if origin == Origin::Schedule {
+            details.labels.clone_from(&task.details.run_labels);
+        }
         task.details.work.take().into_iter().for_each(|work| details.resend(&work));
         if task.route.as_ref().is_some_and(|route| route.queue == BACKUP_QUEUE) && task.status != TaskStatus::Deleted {
             // The task may be from before level 17.
@@ -178,11 +186,11 @@ impl Apply<'_> {
         let started = RunReply { run: run.id, occurrence: run.occurrence() };
         self.take_dedup_key(&task.namespace, dedup.as_ref(), &started, due_at)?;
         self.update_counts(&task.namespace, |counts| counts.live_runs += 1);
-        sometimes!(RunNotListed, task.tracks_runs() && !can_track_run(task));
+        sometimes!(RunNotListed, task.tracks_runs() && !overlap::can_track_run(task));
         // The undos of a child workflow are part of its parent's, and no policy of the child's task holds them up.
         let undoes_child = input.workflow.chain.only_undoes && !input.workflow.ancestors.is_empty();
-        if task.tracks_runs() && can_track_run(task) && !undoes_child {
-            task.live.push(run.id);
+        if !undoes_child {
+            self.track_run(task, run.id, is_buffered)?;
         }
         self.record_fired(task, &run);
         self.retain_version(task, version)?;
@@ -211,6 +219,11 @@ impl Apply<'_> {
             }
         }
         starters
+    }
+
+    /// Returns the labels of the runs that a run causes.
+    pub fn labels_passed_on(&self, run: &Run) -> Labels {
+        if self.level().has(Rule::InheritedLabels) { run.details.labels.clone() } else { Default::default() }
     }
 
     /// Allocates the id of a run and stores its payload. The caller writes the run, which is pending.
@@ -258,6 +271,9 @@ impl Apply<'_> {
     }
 
     fn start_attempt_of(&mut self, task: Option<&TaskState>, mut run: Run, token: Token) -> StoreResult<()> {
+        if self.is_closed(&run)? {
+            return self.hold_for_deletion(run);
+        }
         if run.shards().is_some() {
             return self.start_fan_out(run, token);
         }
@@ -268,6 +284,9 @@ impl Apply<'_> {
             return Ok(());
         }
         if run.work.is_some() {
+            if !self.admit_to_queue(&mut run)? {
+                return Ok(());
+            }
             self.set_live_state(&mut run, RunState::Pending)?;
             run.retry_at = None;
             self.enqueue(&mut run, self.time);

@@ -7,9 +7,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use campanile_model::api::EndedRun;
 use campanile_model::{
-    AttemptItem, Code, Counts, HttpTarget, Json, Labels, Millis, Next, OnEndState, PreparedPut, PutMode, PutTask,
-    Ratio, Rejection, Reply, Retry, Rule, Run, RunContext, RunId, RunState, Schedule, Target, TaskId, TaskName,
-    TaskSpec, TaskState, TaskStatus, WorkCause, limits,
+    AttemptItem, CALLBACK_LABEL, Code, Counts, HttpTarget, Json, Labels, Millis, Next, OnEndState, PreparedPut,
+    PutMode, PutTask, Ratio, Rejection, Reply, Retry, Rule, Run, RunContext, RunId, RunState, Schedule, Step, Target,
+    TaskId, TaskName, TaskSpec, TaskState, TaskStatus, WorkCause, Workflow, limits,
 };
 use campanile_seam::sometimes;
 
@@ -19,8 +19,8 @@ use crate::effect::Effect;
 use crate::schema::RunBlob;
 use crate::{legacy, lookups, schema};
 
-/// The label of a callback's task. Its value is the run that it reports.
-pub const CALLBACK_LABEL: &str = "campanile/callback-of";
+/// The label of the task that stands for a missing successor. Its value is the run that has ended.
+const SUCCESSOR_LABEL: &str = "campanile/successor-of";
 
 /// The retry policy of callbacks. The receiver may be down for long, so retries last a day and slow down to one an
 /// hour.
@@ -67,19 +67,28 @@ impl Apply<'_> {
         // Nothing may be added to a namespace that is being deleted.
         if self.check_namespace_open(&task.namespace).is_ok() {
             let mut triggered = None;
+            let mut missing = None;
             for name in next.into_iter().chain(&spec.on_end) {
-                let name = TaskName { namespace: task.namespace.clone(), name: name.clone() };
-                let Some(successor) = schema::find_task(&self.read(), self.partition, &name)? else { continue };
+                let payload = lookups::original_payload(&self.read(), &run, &spec, self.level())?;
+                let successor_payload = EndedRun { payload, ..ended.clone() }.to_json(self.level());
+                let task_name = TaskName { namespace: task.namespace.clone(), name: name.clone() };
                 // Two fields may name the same task.
+                let Some(successor) = schema::find_task(&self.read(), self.partition, &task_name)? else {
+                    if missing.replace(name) != Some(name) && self.level().has(Rule::FollowUpsStay) {
+                        self.keep_missing_successor(&run, task_name, successor_payload)?;
+                    }
+                    continue;
+                };
                 if triggered.replace(successor.id) == Some(successor.id) && self.level().has(Rule::OneRunPerSuccessor) {
                     continue;
                 }
-                let payload = lookups::original_payload(&self.read(), &run, &spec, self.level())?;
-                let successor_payload = EndedRun { payload, ..ended.clone() }.to_json(self.level());
                 runs.extend(self.trigger_successor(&run, successor, successor_payload)?);
             }
             let one_task = Counts { tasks: 1, ..Counts::default() };
-            let target = spec.callback.filter(|_| self.check_derived_quota(&task.namespace, one_task).is_none());
+            let has_room = || {
+                self.level().has(Rule::FollowUpsStay) || self.check_derived_quota(&task.namespace, one_task).is_none()
+            };
+            let target = spec.callback.filter(|_| has_room());
             callback = target.map(|target| self.create_callback_task(&run, (&task, spec.labels), target, outcome));
         }
         sometimes!(SuccessorTriggered);
@@ -96,6 +105,7 @@ impl Apply<'_> {
         let id = task.id;
         let mut input = RunInput { payload: Some(outcome), caused_by: Some(run.id), ..RunInput::default() };
         input.details.starters.clone_from(&run.details.starters);
+        input.details.labels = self.labels_passed_on(run);
         input.details.occurrence = self.derived_id(id, WorkCause::Successor { of: run.occurrence(), state: run.state });
         let allowed = self.check_may_trigger((run.task, run.version), &task);
         let started = allowed.and_then(|()| self.resolve_run_keys(&task, input.payload.as_ref())).and_then(|context| {
@@ -119,6 +129,23 @@ impl Apply<'_> {
         }
     }
 
+    /// Creates a one-time workflow whose only step triggers a successor that does not exist. Its run fails, and a retry
+    /// triggers the successor once it does.
+    fn keep_missing_successor(&mut self, run: &Run, successor: TaskName, outcome: Json) -> ApplyResult<()> {
+        let workflow = Workflow::default().step("successor", Step::task(&successor.name));
+        let mut spec = TaskSpec::new(vec![Schedule::At(self.time)], Target::Workflow(Box::new(workflow)));
+        spec.payload = Some(outcome);
+        spec.catch_up = super::parts::ALWAYS_CATCH_UP;
+        spec.labels.insert(SUCCESSOR_LABEL.to_owned(), run.id.to_string());
+        let cause = WorkCause::Successor { of: run.occurrence(), state: run.state };
+        let id = self.make_one_shot(&successor.namespace, spec.clone(), run, cause);
+        // The successor may come back as a backup task, which the run's author may not be allowed to trigger.
+        let mut task = schema::required_task(&self.read(), id)?;
+        task.details.spares_backups_until = task.version;
+        self.save_task(&task);
+        self.recompile_workflow((id, task.version), &spec)
+    }
+
     /// Creates a callback as a one-shot task, which is delivered, retried and retained like any other.
     fn create_callback_task(
         &mut self,
@@ -138,11 +165,11 @@ impl Apply<'_> {
         spec.labels.insert(CALLBACK_LABEL.to_owned(), run.id.to_string());
         spec.carried = Some(context).filter(|context| *context != RunContext::default()).map(Box::new);
         let of = run.occurrence();
-        self.make_one_shot(&task.namespace, spec, of.task, WorkCause::Callback { of, state: run.state })
+        self.make_one_shot(&task.namespace, spec, run, WorkCause::Callback { of, state: run.state })
     }
 
-    /// Creates an unnamed one-shot task that is due now, and does the work of `owner` for a cause.
-    pub fn make_one_shot(&mut self, namespace: &str, spec: TaskSpec, owner: TaskId, cause: WorkCause<'_>) -> TaskId {
+    /// Creates an unnamed one-shot task that is due now, and does the work of the run `owner` for a cause.
+    pub fn make_one_shot(&mut self, namespace: &str, spec: TaskSpec, owner: &Run, cause: WorkCause<'_>) -> TaskId {
         let task = TaskName { namespace: namespace.to_owned(), name: String::new() };
         let (mode, begins) = (PutMode::Create, TaskStatus::Active);
         let next = Some(Next { scheduled_at: self.time, due_at: self.time });
@@ -150,7 +177,8 @@ impl Apply<'_> {
         let put =
             PutTask { task, spec, mode, begins, idempotency: None, prepared: None, author: None, rollback_of: None };
         let mut task = self.create_task(&put, &prepared);
-        if let Some(id) = self.derived_id(owner, cause) {
+        task.details.run_labels = self.labels_passed_on(owner);
+        if let Some(id) = self.derived_id(owner.occurrence().task, cause) {
             task.details.occurrence = Some(Box::new(id));
             self.save_task(&task);
         }
@@ -375,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn callback_is_subject_to_the_task_quota() {
+    fn a_full_task_quota_drops_no_callback() {
         let mut m = Machine::new();
         let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
         m.create("a", TaskSpec { callback: Some(receiver), ..manual_task() }, None);
@@ -384,7 +412,7 @@ mod tests {
         let quota = Quota { tasks: Some(1), ..Quota::default() };
         assert_eq!(m.run(Command::SetQuota { namespace: "default".into(), quota }), Reply::Done);
         assert!(follow(&mut m, run));
-        assert_eq!(m.view().counts().unwrap().tasks, 1);
+        assert_eq!(m.view().counts().unwrap().tasks, 2);
     }
 
     #[test]

@@ -121,6 +121,11 @@ impl Apply<'_> {
             Some(flow) => flow.is_paced = false,
             None => self.release_limits(&mut run)?,
         }
+        self.wait_with_limits(run, state, delay)
+    }
+
+    /// Like [`Self::wait_for_attempt`], but the run keeps what it holds of its limits.
+    pub fn wait_with_limits(&mut self, mut run: Run, state: RunState, delay: Millis) -> StoreResult<()> {
         if let Some(work) = &mut run.work {
             work.stage = QueueStage::Outside;
         }

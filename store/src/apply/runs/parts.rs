@@ -23,7 +23,7 @@ use crate::lookups;
 use crate::schema::{self, RunBlob, Subspace};
 
 /// A catch-up policy under which a part fires however overdue it is.
-const ALWAYS_CATCH_UP: CatchUp =
+pub(super) const ALWAYS_CATCH_UP: CatchUp =
     CatchUp { grace: Millis::from_days(36_500), window: Millis::from_days(36_500), policy: CatchUpPolicy::FireAll };
 
 /// The `start_by` of a part that is missed because its worker is absent. No task has this value.
@@ -154,7 +154,12 @@ impl Apply<'_> {
                     spec.start_by = Some(start_by);
                     spec.deadline = Some(Millis(start_by.0.saturating_add(spec.timeout.0)));
                 }
-                if parent_spec.absent_workers == AbsentWorkers::Fail && self.is_absent(&task, worker)? {
+                let is_missed = match parent_spec.absent_workers {
+                    AbsentWorkers::Wait => false,
+                    AbsentWorkers::LeaveOut => self.level().has(Rule::AbsentMachinesCount),
+                    _ => true,
+                };
+                if is_missed && self.is_absent(&task, worker)? {
                     spec.start_by = ABSENT_START_BY;
                 }
                 spec.for_worker = Some(worker.clone());
@@ -162,7 +167,7 @@ impl Apply<'_> {
             let of = run.occurrence();
             let cause =
                 for_worker.map_or(WorkCause::Shard { of, index, total }, |worker| WorkCause::Broadcast { of, worker });
-            let part_task = self.make_one_shot(&task.namespace, spec, of.task, cause);
+            let part_task = self.make_one_shot(&task.namespace, spec, &run, cause);
             if let Some(earlier) = earlier.and_then(|earlier| earlier.run.as_ref()) {
                 self.continue_part(part_task, earlier, (parent_spec, own_payload.as_ref()))?;
             }
@@ -325,7 +330,10 @@ impl Apply<'_> {
             let Some((_, name)) = schema::parse_subspace_key(&key).filter(|_| has_labels && serves_queue) else {
                 continue;
             };
-            if spec.absent_workers != AbsentWorkers::LeaveOut || self.is_worker_available(&queue, name, &row) {
+            if spec.absent_workers != AbsentWorkers::LeaveOut
+                || self.is_worker_available(&queue, name, &row)
+                || self.is_expected_back(&queue, name, &row)
+            {
                 found.push(name.to_owned());
             } else {
                 absent.push((row.machine.is_none(), name.to_owned(), row.absence(self.time)));
@@ -342,6 +350,15 @@ impl Apply<'_> {
             count if count > limits::SHARDS as usize => Err(self.error_text(AttemptError::TooManyParts { count })),
             _ => Ok(found),
         })
+    }
+
+    /// Returns whether an absent worker is a node or a machine that has not signed off, or is paused.
+    fn is_expected_back(&self, queue: &str, worker: &str, row: &WorkerState) -> bool {
+        let is_lasting = match parse_node_worker(worker).filter(|_| is_node_queue(queue)) {
+            Some(id) => self.cached.nodes.contains_key(&id),
+            None => row.signed_off_at().is_none() && (row.machine.is_some() || row.order == WorkerOrder::Pause),
+        };
+        is_lasting && self.level().has(Rule::AbsentMachinesCount)
     }
 
     fn is_absent(&self, task: &TaskState, worker: &str) -> StoreResult<bool> {
@@ -501,6 +518,9 @@ impl Apply<'_> {
             let mut run = schema::required_live_run(&self.read(), run)?;
             if let Some(deadline) = deadline.filter(|_| run.lease().is_some()) {
                 self.end_lease_by(&mut run, deadline);
+                continue;
+            }
+            if self.stop_permit_holder(&run, &task) {
                 continue;
             }
             let run = self.end_run_as_cancelled(run, &task.namespace)?;

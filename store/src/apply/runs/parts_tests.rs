@@ -121,7 +121,7 @@ fn a_part_that_may_have_arrived_keeps_its_id_for_a_late_retry() {
     let retry = RetryRun { namespace: "default".into(), run: parent, payload: None, idempotency: None };
     let Reply::Run(retry) = m.run(Command::RetryRun(Box::new(retry))) else { panic!("the retry did not start") };
     drive(&mut m, retry.run, AttemptAction::Parts);
-    let resent = m.fire(parts_of(&m, retry.run)[1], None).unwrap();
+    let resent = m.fire(parts_of(&m, retry.run)[0], None).unwrap();
     assert_eq!(m.get_run(resent).work_id(), id);
 
     m.run(Command::TrimLedger { task, before: m.now, max_lines: 9 });
@@ -219,11 +219,9 @@ fn broadcast_has_a_part_for_each_available_worker() {
         queues: vec![queue.to_owned()],
         ..AboutWorker::default()
     };
-    let workers =
-        [("a", "eu", "mail"), ("b", "eu", "mail"), ("c", "eu", "post"), ("d", "us", "mail"), ("e", "eu", "mail")];
+    let workers = [("a", "eu", "mail"), ("b", "eu", "mail"), ("c", "eu", "post"), ("d", "us", "mail")];
     let workers = workers.map(|(name, zone, queue)| (worker(name), about(zone, queue)));
     m.run(Command::HearWorkers { workers: workers.to_vec() });
-    m.run(Command::OrderWorker { worker: worker("e"), spares_backups: Default::default(), order: WorkerOrder::Pause });
     let parent = m.trigger("a");
     assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
     let parts = parts_of(&m, parent);
@@ -245,6 +243,18 @@ fn broadcast_has_a_part_for_each_available_worker() {
     assert_eq!(m.get_run(parent).state, RunState::Succeeded);
     assert_eq!(m.view().first_queues(9).unwrap().len(), 1, "a private queue is removed with its last run");
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
+}
+
+#[test]
+fn a_broadcast_counts_a_paused_worker() {
+    let mut m = Machine::new();
+    m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..queue_task() }, None);
+    let about = AboutWorker { queues: vec!["mail".to_owned()], ..AboutWorker::default() };
+    m.run(Command::HearWorkers { workers: ["a", "b"].map(|name| (worker(name), about.clone())).into() });
+    m.run(Command::OrderWorker { worker: worker("b"), spares_backups: Default::default(), order: WorkerOrder::Pause });
+    let parent = m.trigger("a");
+    drive(&mut m, parent, AttemptAction::Parts);
+    assert_eq!(m.get_run(parent).shards(), Some((2, 2)));
 }
 
 #[test]
@@ -277,7 +287,7 @@ fn worker_claiming_queues_separately_gets_a_part_in_each() {
 }
 
 #[test]
-fn every_node_that_is_up_has_a_part() {
+fn every_node_has_a_part_even_if_it_is_lost() {
     let mut m = Machine::new();
     let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
     m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::new(Vec::new(), target) }, None);
@@ -297,18 +307,18 @@ fn every_node_that_is_up_has_a_part() {
     let about = AboutWorker { queues: vec![EXEC_QUEUE.to_owned()], ..AboutWorker::default() };
     let workers = ["node-1", "node-2"].map(|name| (worker(name), about.clone()));
     m.run(Command::HearWorkers { workers: workers.into() });
-    for (second, expected) in [(3600, 2), (3601, 1)] {
+    for second in [3600, 3601] {
         m.now = at(second);
         let parent = m.trigger("a");
         assert!(is_armed_at(&m, second));
         assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
-        assert_eq!(m.get_run(parent).shards(), Some((expected, expected)));
+        assert_eq!(m.get_run(parent).shards(), Some((2, 2)));
         m.run(Command::NodeLost { node: NodeId(2), shards: Vec::new() });
     }
 }
 
 #[test]
-fn broadcast_waits_for_nodes_to_register_and_skips_lost_ones() {
+fn broadcast_waits_for_nodes_to_register() {
     let mut m = Machine::new();
     let (broadcast, target) = (Some(Broadcast::default()), ExecTarget::new(vec!["/bin/true".into()]));
     m.create("a", TaskSpec { broadcast, ..TaskSpec::new(Vec::new(), Target::Exec(target)) }, None);
@@ -321,7 +331,7 @@ fn broadcast_waits_for_nodes_to_register_and_skips_lost_ones() {
     let armed = Effect::RunTimerArmed { run, token: m.get_run(run).token, wake_at: at(2) };
     assert!(m.effects.contains(&armed), "{:?}", m.effects);
     assert_eq!(drive(&mut m, run, AttemptAction::Parts), 1);
-    assert_eq!(m.get_run(run).shards(), Some((1, 1)));
+    assert_eq!(m.get_run(run).shards(), Some((2, 2)));
 }
 
 #[test]

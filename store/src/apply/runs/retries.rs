@@ -2,13 +2,14 @@
 //! the newest can be retried, unless the caller forces it, or the work is no workflow and has not succeeded yet.
 
 use campanile_model::{
-    Code, Due, Json, OccurrenceId, PartRecords, Plan, Reply, RetryRun, RetrySteps, Rule, Run, RunDetails, RunId,
-    RunState, StepLink, TaskState, TaskStatus, WorkCause, WorkState,
+    Code, Due, EventKey, Json, OccurrenceId, PartRecords, Plan, Reply, RetryRun, RetrySteps, Rule, Run, RunDetails,
+    RunId, RunState, StepLink, TaskState, WorkCause, WorkState,
 };
 
 use super::RunInput;
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::chains::Chains;
+use crate::dead_letters::is_discarded;
 use crate::error::StoreResult;
 use crate::lookups;
 use crate::schema::{self, RunBlob};
@@ -56,7 +57,17 @@ impl Apply<'_> {
             self.check_not_retried(newest.as_ref().unwrap_or(&run))?;
         }
         let details = RunDetails { parts: input.details.parts.take(), ..self.inherited_details(&run) };
-        (input.retry_of, input.details) = (Some(id), details);
+        input.retry_of = Some(id);
+        input.details = details;
+        if kind != RetryKind::Forced {
+            self.keep_made_parts(newest.as_ref().unwrap_or(&run), &task, &mut input)?;
+        }
+        if input.payload.is_none() && !run.own_payload {
+            input.payload = lookups::retry_payload(&self.read(), &run, &task, self.level())?;
+            if input.payload.is_some() {
+                input.carried = Some(self.resolve_run_keys(&task, input.payload.as_ref())?);
+            }
+        }
         if has_records {
             self.plan_retry(&run, newest.as_ref(), &task, &mut input, kind)?;
         }
@@ -102,6 +113,42 @@ impl Apply<'_> {
             }
         }
         Ok(reply)
+    }
+
+    /// Makes the retry of a fan-out repeat only the parts that have failed. Rejects it if it has another payload or
+    /// number of shards than the parts that would stay.
+    fn keep_made_parts(&self, run: &Run, task: &TaskState, input: &mut RunInput) -> ApplyResult<()> {
+        if !run.has_failed_parts() || !self.level().has(Rule::RetriesRepeatFailures) {
+            return Ok(());
+        }
+        let read = self.read();
+        let chains = Chains(&read);
+        let has_made_parts = chains.parts(run.id)?.values().any(|part| part.is_made);
+        let shards = |version| schema::required_spec(&read, task.id, version).map(|spec| spec.shards);
+        if has_made_parts && shards(run.version)? != shards(task.version)? {
+            let message = format!(
+                "parts of run {} have succeeded with another number of shards; retry its failed parts by their ids, or \
+                 use force to repeat all",
+                run.id
+            );
+            return reject(Code::RetryRefused, message);
+        }
+        if input.details.parts.is_some() {
+            return Ok(());
+        }
+        if has_made_parts
+            && input.payload.is_some()
+            && EventKey::of(input.payload.as_ref()) != EventKey::of(chains.payload(run)?.as_ref())
+        {
+            let message = format!(
+                "parts of run {} have succeeded with another payload; retry from `failed` to keep them, or use force to \
+                 repeat them",
+                run.id
+            );
+            return reject(Code::RetryRefused, message);
+        }
+        input.details.parts = Some(Box::new(PartRecords { keeps_made: true, ..PartRecords::default() }));
+        Ok(())
     }
 
     /// Asks the plan about the retry of a run, and gives the new run the work id that it keeps. `newest` is the last of
@@ -319,9 +366,11 @@ impl Apply<'_> {
     pub fn retryable_run(&self, namespace: &str, id: RunId) -> ApplyResult<(Run, TaskState)> {
         let run = lookups::run_or_delayed(&self.read(), id)?;
         let task = run.as_ref().map(|run| schema::required_task(&self.read(), run.task)).transpose()?;
-        let is_visible = |task: &TaskState| task.namespace == namespace && task.status != TaskStatus::Deleted;
-        let (Some(run), Some(task)) = (run, task.filter(is_visible)) else {
-            return reject(Code::RunNotFound, format!("there is no run {id}, or its task was deleted"));
+        let (run, task) = match run.zip(task) {
+            Some((run, task)) if task.namespace == namespace && !is_discarded(&self.read(), &run, &task)? => {
+                (run, task)
+            }
+            _ => return reject(Code::RunNotFound, format!("there is no run {id}, or its task was deleted")),
         };
         // Checked after the namespace, so that other namespaces do not learn that the run exists.
         if let Some(StepLink { run: workflow, step, .. }) = run.owned_step() {

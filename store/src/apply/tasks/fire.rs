@@ -4,7 +4,7 @@
 //! and touches nothing else.
 
 use campanile_model::{
-    Decision, FireItem, Next, Origin, Reason, Reply, TaskId, TaskState, TaskStatus, Timestamp, ZoneOffsets,
+    Decision, FireItem, Next, Origin, Reason, Reply, Rule, TaskId, TaskState, TaskStatus, Timestamp, ZoneOffsets,
 };
 use campanile_seam::{planted, sometimes};
 
@@ -78,6 +78,10 @@ impl Apply<'_> {
         }
         match task.next {
             Some(_) => self.arm_task_timer(&task),
+            // The resume starts the buffered runs, and then finishes the task.
+            None if task.status == TaskStatus::Paused && self.has_buffered_runs(&task)? => {
+                self.emit(Effect::TaskDisarmed { task: task.id })
+            }
             None if task.has_triggers() => self.emit(Effect::TaskDisarmed { task: task.id }),
             None => self.finish_task(&mut task),
         }
@@ -100,17 +104,20 @@ impl Apply<'_> {
     }
 
     fn fire_occurrence(&mut self, task: &mut TaskState, next: Next) -> ApplyResult<()> {
+        if self.level().has(Rule::ClosingComesFirst) && self.cached.closed_namespaces.contains(&task.namespace) {
+            return self.record_skipped(task, next.scheduled_at, next.scheduled_at, 1, Reason::Paused);
+        }
         if self.last_run_still_waits(task)? {
             return self.record_skipped(task, next.scheduled_at, next.scheduled_at, 1, Reason::Coalesced);
         }
-        let dedup = task.flow.as_ref().and_then(|flow| flow.dedup.clone());
+        let dedup = self.dedup_of(task, &RunInput::default())?;
         if task.has_fired_early(next.scheduled_at)
             || self.apply_dedup(task, dedup.as_ref(), Origin::Schedule, next.due_at)?.is_some()
         {
             let reason = Reason::Deduplicated;
             return self.record_skipped(task, next.scheduled_at, next.scheduled_at, 1, reason);
         }
-        let start = self.apply_overlap(task, Origin::Schedule)?;
+        let start = self.apply_overlap(task, Origin::Schedule, false)?;
         if let OverlapDecision::Skip(reason) = start {
             return self.record_skipped(task, next.scheduled_at, next.scheduled_at, 1, reason);
         }

@@ -12,8 +12,8 @@ use crate::apply::CachedNamespace;
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::legacy;
 use crate::schema::{self, TtlKeyKind};
+use crate::{legacy, lookups};
 
 /// How many rate keys, dedup keys and content keys a namespace has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,6 +47,9 @@ impl RunKeyCounts {
     }
 }
 
+/// The longest time for which the row of a key outlasts its run.
+const LONGEST_HOLD: Millis = Millis::from_days(1);
+
 fn is_long(ttl: Option<Millis>) -> bool {
     ttl.is_some_and(|ttl| ttl > limits::IDEMPOTENCY_TTL)
 }
@@ -59,10 +62,10 @@ impl Apply<'_> {
         let limit = knob!(IdempotencyKeys, legacy::idempotency_keys(self.level()));
         let stored = schema::idempotency(&self.read(), &schema::namespaced_key(self.partition, namespace, key))?;
         match stored {
-            Some(row) if row.expires_at > self.time && !planted!(IdempotencyForgotten) => {
+            Some(row) if self.is_key_in_use(&row)? && !planted!(IdempotencyForgotten) => {
                 if row.fingerprint != *fingerprint {
                     let advice = match row.reply {
-                        Reply::Run(first) => {
+                        Reply::Run(first) | Reply::Delayed(first, _) | Reply::Deduplicated(first) => {
                             format!("its job, run {}, stands, and a new key would start a second one", first.run)
                         }
                         _ => "use a new key".to_owned(),
@@ -71,8 +74,7 @@ impl Apply<'_> {
                     return reject(Code::IdempotencyMismatch, message);
                 }
                 sometimes!(ResponseReplayed);
-                self.is_repeated = true;
-                Ok(Some(row.reply))
+                Ok(Some(self.repeat(row.reply)))
             }
             // The expired row will be overwritten, so it needs no quota.
             Some(_) => Ok(None),
@@ -90,6 +92,35 @@ impl Apply<'_> {
         }
     }
 
+    fn is_key_in_use(&self, row: &IdempotencyRow) -> StoreResult<bool> {
+        lookups::is_key_in_use(&self.read(), row, self.time, self.level())
+    }
+
+    /// Returns the reply to a request that repeats one with the reply `first`.
+    fn repeat(&mut self, first: Reply) -> Reply {
+        self.is_repeated = true;
+        let names_run = matches!(first, Reply::Run(_) | Reply::Delayed(..) | Reply::Deduplicated(_));
+        if names_run && self.level().has(Rule::KeysLastWhileLive) { Reply::Repeated(Box::new(first)) } else { first }
+    }
+
+    /// Keeps an idempotency key whose time is over, if its work is still live. Returns whether it is. The caller has
+    /// removed the key from the expiry index.
+    pub fn hold_key(&mut self, row_key: &[u8]) -> StoreResult<bool> {
+        let is_idempotency_key = matches!(schema::ttl_key_kind(row_key), None | Some(TtlKeyKind::Content));
+        if !is_idempotency_key || !self.level().has(Rule::KeysLastWhileLive) {
+            return Ok(false);
+        }
+        let Some(mut row) = schema::idempotency(&self.read(), row_key)? else { return Ok(false) };
+        let Some(since) = lookups::live_since(&self.read(), &row.reply)? else { return Ok(false) };
+        // The checks get rarer as the work gets older.
+        let age = self.time.since(since).max(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL));
+        row.expires_at = self.time.saturating_add(age.min(LONGEST_HOLD));
+        row.is_held = true;
+        self.overlay.put(schema::IDEM_EXPIRY, schema::expiry_key(row.expires_at, row_key), Vec::new());
+        schema::put_idempotency(self.overlay, row_key.to_vec(), &row);
+        Ok(true)
+    }
+
     /// Like [`Self::stored_reply`], for a job. With a content key, `idempotency` stands for a position in a list.
     pub fn stored_job_reply(
         &mut self,
@@ -99,7 +130,8 @@ impl Apply<'_> {
     ) -> ApplyResult<Option<Reply>> {
         if let Some((position, content_key)) = idempotency.zip(content_key) {
             let unexpired = |key: Vec<u8>| -> StoreResult<_> {
-                Ok(schema::idempotency(&self.read(), &key)?.filter(|row| row.expires_at > self.time))
+                let Some(row) = schema::idempotency(&self.read(), &key)? else { return Ok(None) };
+                Ok(self.is_key_in_use(&row)?.then_some(row))
             };
             if let Some(row) = unexpired(schema::content_key(self.partition, namespace, content_key.key))? {
                 if row.fingerprint != content_key.task {
@@ -108,8 +140,7 @@ impl Apply<'_> {
                         "an earlier call with this idempotency key stored this job for another task",
                     );
                 }
-                self.is_repeated = true;
-                return Ok(Some(row.reply));
+                return Ok(Some(self.repeat(row.reply)));
             }
             let earlier = unexpired(schema::namespaced_key(self.partition, namespace, &position.key))?;
             if earlier.is_some_and(|row| row.has_content_key || row.fingerprint != position.fingerprint) {
@@ -148,6 +179,7 @@ impl Apply<'_> {
             expires_at,
             reply: reply.clone(),
             has_content_key: content_key.is_some(),
+            is_held: false,
         };
         if let Some(content_key) = content_key {
             self.put_expiring_key(
@@ -294,6 +326,8 @@ mod tests {
             counts
         };
         assert_eq!(counts(&mut m), (RunKeyCounts { rates: 1, dedups: 1, contents: 0 }, 3));
+        let run = m.view().live_runs(None, 1).unwrap()[0].id;
+        m.outcome(run, Outcome::Succeeded);
         m.now = at(3600);
         assert_eq!(m.run(Command::ExpireKeys { before: at(3600), max_keys: 9 }), Reply::Lines { done: 3 });
         assert_eq!(counts(&mut m), (RunKeyCounts::default(), 0));

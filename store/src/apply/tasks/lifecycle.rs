@@ -1,7 +1,7 @@
 //! Operators' commands on tasks: pause, resume and delete.
 
 use campanile_model::{
-    DELETED_KEPT, DeleteTask, Next, PauseTask, Reason, ResumeTask, TaskChange, TaskState, TaskStatus,
+    DELETED_KEPT, DeleteTask, Next, PauseTask, Reason, ResumeTask, Rule, TaskChange, TaskState, TaskStatus,
 };
 use campanile_seam::knob;
 
@@ -25,8 +25,8 @@ impl Apply<'_> {
         Ok(self.task_reply(&task, TaskChange::Paused, cancelled))
     }
 
-    /// Pauses the task: from now on its occurrences are skipped, or held if it is a one-shot. Cancels its buffered
-    /// occurrences and returns their number.
+    /// Pauses the task: from now on its occurrences are skipped, or held if it is a one-shot. Returns the result
+    /// of [`Self::cancel_buffered_occurrences`].
     pub fn set_paused(&mut self, task: &mut TaskState, author: Option<&campanile_model::Author>) -> ApplyResult<u32> {
         self.record_pause(task, author)?;
         let cancelled = self.cancel_buffered_occurrences(task)?;
@@ -68,6 +68,9 @@ impl Apply<'_> {
         task.failures = 0;
         self.announce_change(&task, TaskChange::Resumed)?;
         self.note_pause(&mut task, false);
+        if self.level().has(Rule::BufferedRunsStay) {
+            self.start_next_buffered_run(&mut task)?;
+        }
         if task.next.is_none() && schema::required_spec(&self.read(), task.id, task.version)?.can_finish() {
             self.finish_task(&mut task);
         }
@@ -80,14 +83,18 @@ impl Apply<'_> {
         let mut task = self.existing_task(&delete.task)?;
         check_version(&task, delete.if_version)?;
         self.check_settled(&task)?;
-        let is_recorded = delete.cancel_runs && self.has_many_runs(&task)?;
+        if !delete.cancel_runs {
+            self.check_nothing_discarded(&task)?;
+        }
+        let takes_steps = delete.cancel_runs && (delete.only_closes || self.has_many_runs(&task)?);
+        let is_recorded = takes_steps || (delete.cancel_runs && self.level().has(Rule::ClosingComesFirst));
         if !is_recorded && self.cancel_jobs_of(task.id, delete.cancel_runs)? {
             task = schema::required_task(&self.read(), task.id)?;
         }
         self.skip_held(&mut task)?;
         let mut cancelled = 0;
         if is_recorded {
-            schema::put_deletion(self.overlay, task.id, schema::Deletion { checked_from: None });
+            self.begin_deletion(&task);
         } else if delete.cancel_runs {
             for id in self.find_live_runs(&task, usize::MAX)? {
                 let run = schema::required_live_run(&self.read(), id)?;
@@ -108,11 +115,15 @@ impl Apply<'_> {
         self.announce_change(&task, TaskChange::Deleted)?;
         self.update_counts(&task.namespace, |counts| counts.tasks -= 1);
         task.status = TaskStatus::Deleted;
+        task.details.keeps_failures = !delete.cancel_runs && self.level().has(Rule::DeletionsSpareWork);
         task.next = None;
         task.open_line = None;
         self.emit(Effect::TaskDisarmed { task: task.id });
         self.arm_expiry(task.id, knob!(DeletedKept, DELETED_KEPT));
         self.save_task(&task);
+        while !takes_steps && self.cached.closed_tasks.contains(&task.id) {
+            self.continue_deletion(task.id)?;
+        }
         Ok(self.task_reply(&task, TaskChange::Deleted, cancelled))
     }
 }
@@ -142,15 +153,16 @@ mod tests {
     }
 
     #[test]
-    fn pause_cancels_buffered_runs_but_not_running_ones() {
+    fn buffered_runs_wait_for_the_resume() {
         let mut m = Machine::new();
         let id = m.create("a", with_overlap(Overlap::BufferAll), next(60));
         let first = m.fire(id, next(120)).unwrap();
         let second = m.fire(id, next(180)).unwrap();
         m.pause("a");
-        assert_eq!(m.get_run(second).state, RunState::Cancelled);
         assert!(m.outcome(first, Outcome::Succeeded));
         assert!(m.ready_attempts().is_empty());
+        m.resume("a");
+        assert_eq!(m.ready_attempts(), [second]);
     }
 
     #[test]
@@ -205,7 +217,12 @@ mod tests {
         m.now = at(120);
         // As the leader does, decide the due occurrence before the change.
         let fire = Command::Fire { lines: vec![m.fire_item(id, Decision::Fire, next(180))] };
-        let delete = Command::DeleteTask(DeleteTask { task: named("a"), if_version: None, cancel_runs: true });
+        let delete = Command::DeleteTask(DeleteTask {
+            task: named("a"),
+            if_version: None,
+            cancel_runs: true,
+            only_closes: false,
+        });
         let replies = m.run_all(vec![fire, delete]);
         assert!(matches!(replies[..], [Reply::Lines { done: 1 }, Reply::Task(_)]));
         let runs = m.view().runs_of(id, &Default::default()).unwrap().items;
@@ -222,7 +239,12 @@ mod tests {
             [
                 Command::PauseTask(PauseTask { task: named("a"), if_version, author: None }),
                 Command::ResumeTask(ResumeTask { task: named("a"), if_version, author: None }),
-                Command::DeleteTask(DeleteTask { task: named("a"), if_version, cancel_runs: false }),
+                Command::DeleteTask(DeleteTask {
+                    task: named("a"),
+                    if_version,
+                    cancel_runs: false,
+                    only_closes: false,
+                }),
             ]
         };
         let before = m.task(id);
@@ -267,14 +289,13 @@ mod tests {
     }
 
     #[test]
-    fn delete_cancels_buffered_runs_but_not_running_ones() {
+    fn buffered_runs_outlast_their_task() {
         let mut m = Machine::new();
         let id = m.create("a", with_overlap(Overlap::BufferAll), next(60));
         let runs = [m.fire(id, next(120)).unwrap(), m.fire(id, next(180)).unwrap()];
         m.delete("a", false);
-        assert_eq!(runs.map(|run| m.get_run(run).state), [RunState::Running, RunState::Cancelled]);
         assert!(m.outcome(runs[0], Outcome::Succeeded));
-        assert!(m.ready_attempts().is_empty());
+        assert_eq!(m.ready_attempts(), [runs[1]]);
     }
 
     #[test]

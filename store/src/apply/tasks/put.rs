@@ -3,11 +3,12 @@
 use campanile_model::codec::Trailing;
 use campanile_model::{
     Code, Counts, Next, OnFinish, Overlap, PreparedPut, PutMode, PutTask, QueueBinding, Reason, Rule, Run, RunPolicy,
-    Tally, TaskChange, TaskId, TaskState, TaskStatus, Timestamp, ZoneOffsets, limits,
+    Tally, TaskChange, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, ZoneOffsets, limits,
 };
 use campanile_seam::knob;
 
 use crate::apply::context::{Apply, ApplyResult, reject};
+use crate::error::StoreResult;
 use crate::schema;
 
 impl Apply<'_> {
@@ -168,13 +169,10 @@ impl Apply<'_> {
             self.record_skipped(task, first.scheduled_at, last, count, reason)?;
             task.decided_until = last;
         }
-        let keeps_count = self.level().has(Rule::RemainingSurvivesUpdates)
-            && put.spec.remaining.is_some()
-            && schema::required_spec(&self.read(), task.id, task.version)?.has_same_fires(&put.spec);
-        let remaining = if keeps_count { task.remaining } else { put.spec.remaining };
+        let remaining = self.remaining_after(task, &put.spec)?;
         self.forget_backup_task(task)?;
         let cancelled = self.cancel_buffered_occurrences(task)?;
-        if matches!(put.spec.overlap, Overlap::Allow | Overlap::Skip) {
+        if matches!(self.overlap_of_jobs(put.spec.overlap), Overlap::Allow | Overlap::Skip) {
             self.release_buffered_runs(task)?;
         }
         self.move_one_shot_to_ledger(task);
@@ -193,6 +191,21 @@ impl Apply<'_> {
         }
         self.set_version(task, put, prepared, remaining);
         Ok(cancelled)
+    }
+
+    /// Returns how many fires a task has left under a new definition.
+    fn remaining_after(&self, task: &mut TaskState, spec: &TaskSpec) -> StoreResult<Option<u32>> {
+        let excess = std::mem::take(&mut task.details.excess_fires);
+        let Some(allowed) = spec.remaining.filter(|_| self.level().has(Rule::RemainingSurvivesUpdates)) else {
+            return Ok(spec.remaining);
+        };
+        let current = schema::required_spec(&self.read(), task.id, task.version)?;
+        if !self.level().has(Rule::FiresCountAcrossVersions) {
+            return Ok(if current.has_same_fires(spec) { task.remaining } else { spec.remaining });
+        }
+        let fired = current.remaining.zip(task.remaining).map_or(0, |(all, left)| all.saturating_sub(left) + excess);
+        task.details.excess_fires = fired.saturating_sub(allowed);
+        Ok(Some(allowed.saturating_sub(fired)))
     }
 
     /// Stores the definition as the task's next version, and copies the settings that `apply` needs into the task's
@@ -380,8 +393,8 @@ mod tests {
     }
 
     #[test]
-    fn the_list_of_live_runs_is_bounded() {
-        let mut m = Machine::new();
+    fn the_list_of_runs_that_start_beside_each_other_is_bounded() {
+        let mut m = Machine::at_level(Level::V19).with_node();
         let spec = TaskSpec { overlap: Overlap::Skip, ..recurring() };
         let id = m.create("a", spec, next(60));
         let runs: Vec<_> = (0..limits::TRACKED_RUNS + 1).map(|_| m.trigger("a")).collect();

@@ -333,7 +333,7 @@ fn audit_records_the_id_of_a_created_task() {
 fn task_addressed_by_id_is_found_in_the_audit_by_name() {
     let mut m = Machine::new();
     let id = m.create("backup", manual_task(), None).to_string();
-    let delete = DeleteTask { task: named(&id), if_version: None, cancel_runs: false };
+    let delete = DeleteTask { task: named(&id), if_version: None, cancel_runs: false, only_closes: false };
     m.run(as_actor("token:ci", Command::DeleteTask(delete)));
     let rows = ["backup", "default/backup", &id].map(|to| {
         let query = AuditQuery { resource: Some(to.into()), max: 9, ..AuditQuery::default() };

@@ -156,6 +156,7 @@ impl Apply<'_> {
         let is_empty = (tasks, live_runs, delayed) == (0, 0, 0);
         namespace.row.closing = true;
         namespace.changed = true;
+        self.cached.closed_namespaces.insert(name.to_owned());
         if !is_empty
             || !self.delete_namespace_keys(name, max_keys)?
             || !self.delete_namespace_workers(name, max_keys)?
@@ -163,6 +164,7 @@ impl Apply<'_> {
             sometimes!(NamespaceClosed);
             return Ok(Reply::Namespace(NamespaceChange::Closing));
         }
+        self.cached.closed_namespaces.remove(name);
         self.delete_namespace_queues(name);
         self.remove_namespace_grants(name)?;
         self.delete_namespace_secrets(name)?;
@@ -281,7 +283,7 @@ mod tests {
         let commands = [
             Command::PauseTask(PauseTask { task: task(), if_version: None, author: None }),
             Command::ResumeTask(ResumeTask { task: task(), if_version: None, author: None }),
-            Command::DeleteTask(DeleteTask { task: task(), if_version: None, cancel_runs: false }),
+            Command::DeleteTask(DeleteTask { task: task(), if_version: None, cancel_runs: false, only_closes: false }),
             Command::TriggerTask(TriggerTask { task: task(), idempotency: idempotency() }),
             Command::StartRun(Box::new(StartRun {
                 namespace: namespace(),
@@ -333,7 +335,7 @@ mod tests {
         let tasks = m.view().list_tasks(&crate::TaskQuery { namespace: "other".into(), ..Default::default() }).unwrap();
         for task in tasks.items {
             let task = TaskName { namespace: "other".into(), name: task.id.to_string() };
-            let delete = DeleteTask { task, if_version: None, cancel_runs: true };
+            let delete = DeleteTask { task, if_version: None, cancel_runs: true, only_closes: false };
             assert!(matches!(m.run(Command::DeleteTask(delete)), Reply::Task(_)));
         }
         // One idempotency key at a time.
@@ -473,7 +475,7 @@ mod tests {
         }
         assert_eq!(m.run(finish()), changed(NamespaceChange::Closing));
         let task = TaskName { namespace: "other".into(), name: "a".into() };
-        m.run(Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true }));
+        m.run(Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true, only_closes: false }));
         assert_eq!(m.run(finish()), changed(NamespaceChange::Deleted));
     }
 }

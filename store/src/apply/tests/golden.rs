@@ -272,7 +272,12 @@ fn record_transcript() -> Transcript {
         5060,
         vec![
             Command::TrimLedger { task: every, before: at(5000), max_lines: 3 },
-            Command::DeleteTask(DeleteTask { task: named("every"), if_version: None, cancel_runs: true }),
+            Command::DeleteTask(DeleteTask {
+                task: named("every"),
+                if_version: None,
+                cancel_runs: true,
+                only_closes: false,
+            }),
         ],
     );
     let run = t.m.trigger("once");

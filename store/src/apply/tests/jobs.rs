@@ -140,6 +140,9 @@ fn a_long_key_leaves_its_quota_when_it_expires() {
     m.create("a", queue_task(), None);
     let submit = || start("1", Some("k"), JobOptions { key_ttl: Some(Millis::from_days(1)), ..JobOptions::default() });
     let first = m.run(submit());
+    let Reply::Run(started) = &first else { panic!("{first:?}") };
+    m.run(Command::CancelRun { namespace: "default".into(), run: started.run });
+    let first = Reply::Repeated(Box::new(first));
     for (secs, is_kept) in [(86_000, true), (87_000, false)] {
         m.now = at(secs);
         m.run(Command::ExpireKeys { before: m.now, max_keys: 10 });

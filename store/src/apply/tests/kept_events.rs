@@ -140,7 +140,8 @@ fn withdraws_a_held_match(caught_up_in: u64) {
 #[test]
 fn the_matches_of_a_deleted_task_are_removed() {
     let mut m = script_kept_events();
-    m.delete("a", false);
+    assert_eq!(code(&m.delete("a", false)), Some(Code::RunLive));
+    m.delete("a", true);
     step(&mut m, EventStep::Tidy);
     assert_eq!((inbox(&m).pending, inbox(&m).unfired.count, inbox(&m).has_rows_to_tidy()), (0, 0, false));
 }

@@ -1,5 +1,6 @@
 //! Tests of the state machine as a whole.
 
+mod accepted;
 mod alerts;
 mod backfills;
 mod calendars;

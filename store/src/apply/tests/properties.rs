@@ -260,9 +260,12 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
         Step::Resume(number) => {
             Command::ResumeTask(ResumeTask { task: task_name(number), if_version: None, author: None })
         }
-        Step::Delete { name: number, cancel } => {
-            Command::DeleteTask(DeleteTask { task: task_name(number), if_version: None, cancel_runs: cancel })
-        }
+        Step::Delete { name: number, cancel } => Command::DeleteTask(DeleteTask {
+            task: task_name(number),
+            if_version: None,
+            cancel_runs: cancel,
+            only_closes: false,
+        }),
         Step::Trigger { name: number, key } => {
             let key = (key > 0).then(|| Idempotency { key: format!("key-{key}"), fingerprint: u128::from(number) });
             Command::TriggerTask(TriggerTask { task: task_name(number), idempotency: key })

@@ -82,7 +82,13 @@ impl Apply<'_> {
             for (run, id) in schema::live_runs(self.base, &runs)?.into_iter().zip(runs) {
                 let run = schema::overlaid_live_run(self.overlay, run, id)?;
                 // A run that was delayed is queued under its turn.
-                let run = run.map_or_else(|| schema::required_live_run(&self.read(), id), Ok)?;
+                let mut run = run.map_or_else(|| schema::required_live_run(&self.read(), id), Ok)?;
+                self.leave_lines(&mut run)?;
+                if self.is_closed(&run)? {
+                    self.free_lease_slot(&claim.worker.namespace, parse_private_queue(queue).map_or(queue, |it| it.0));
+                    self.hold_for_deletion(run)?;
+                    continue;
+                }
                 if let Some(mut run) = self.admit_suspect(run, &claim.worker)? {
                     run.details.may_send_steps = self.may_send_steps(claim, &run, &mut durable)?;
                     let confirms = claim.confirm && self.can_spare_attempt(&run, &mut retried)?;
@@ -280,8 +286,11 @@ impl Apply<'_> {
             }
         }
         let duration = self.renew_lease(&mut run, expiries);
-        let is_cancelled = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
-        Ok(if is_cancelled { HeartbeatReply::ToStop(duration) } else { HeartbeatReply::Leased(duration) })
+        Ok(match run.is_stopping() {
+            true if run.details.has_no_grace => HeartbeatReply::ToStopNow(duration),
+            true => HeartbeatReply::ToStop(duration),
+            false => HeartbeatReply::Leased(duration),
+        })
     }
 
     pub fn handle_complete(&mut self, complete: &Complete) -> ApplyResult {
@@ -343,6 +352,13 @@ impl Apply<'_> {
                 None => CompleteReply::Lost,
             });
         };
+        // A handler may return early because it was cancelled, so its result shows only that it has stopped.
+        if run.details.has_no_grace {
+            if !matches!(item.result, Completion::Declined | Completion::Unhandled) {
+                self.note_interruption(&mut run)?;
+            }
+            return Ok(CompleteReply::Taken(self.end_run_after_stop(run)?));
+        }
         if matches!(item.result, Completion::Succeeded { .. })
             && crate::chains::Chains(&self.read()).has_open_steps(&run)?
         {
@@ -369,10 +385,7 @@ impl Apply<'_> {
                 if !is_declined && (run.node().is_some() || self.has_worker_started(&run)) {
                     self.note_interruption(&mut run)?;
                 }
-                let task = schema::required_task(&self.read(), run.task)?;
-                let run = self.end_stopped_run(run, &task.namespace)?;
-                self.on_run_ended(task, &run, false)?;
-                run.state
+                self.end_run_after_stop(run)?
             }
             Completion::Released | Completion::Postponed(_) if self.is_started_at_most_once(&run)? => {
                 self.set_work_state(&mut run, WorkState::InDoubt);
@@ -409,6 +422,10 @@ impl Apply<'_> {
                 if let Some(output) = output.as_ref() {
                     schema::put_run_blob(self.overlay, run.id, RunBlob::Output, output);
                 }
+                if let Some(count) = self.note_untaken_messages(&run)? {
+                    self.finish_attempt(run, None, Outcome::Succeeded, AttemptReport::default())?;
+                    return Ok(CompleteReply::LeftMessages(count));
+                }
                 self.finish_attempt(run, task, Outcome::Succeeded, AttemptReport::default())?
             }
             Completion::Failed { error, retry, prepared } => {
@@ -437,6 +454,13 @@ impl Apply<'_> {
             }
         };
         Ok(CompleteReply::Taken(state))
+    }
+
+    fn end_run_after_stop(&mut self, run: Run) -> ApplyResult<RunState> {
+        let task = schema::required_task(&self.read(), run.task)?;
+        let run = self.end_stopped_run(run, &task.namespace)?;
+        self.on_run_ended(task, &run, false)?;
+        Ok(run.state)
     }
 
     /// Whether the worker has started the run, which its first heartbeat shows. A node releases a run that it has

@@ -66,7 +66,8 @@ impl Driver<'_, '_> {
             input.version = Some((task.version, Box::new(policy.clone())));
         }
         let has_chains = self.has(Rule::RetryChains);
-        if let Some(dedup) = policy.dedup.as_ref().filter(|_| key.is_undo() && has_chains) {
+        let dedup = self.apply.dedup_of(&task, &input)?;
+        if let Some(dedup) = dedup.as_ref().filter(|_| key.is_undo() && has_chains) {
             self.free_key_of_undo(dedup)?;
         }
         let size = self.child_size(&task)?;
@@ -77,7 +78,8 @@ impl Driver<'_, '_> {
                     row.record.stands &= self.definition(key.step)?.undo.is_some();
                     row.record.is_sealed &= row.record.stands;
                     row.record.made_by.take_if(|_| !row.record.stands && !key.is_undo() && !row.history.is_resent);
-                    (row.record.is_shared, row.record.dedup) = (false, policy.dedup.map(|dedup| dedup.key));
+                    row.record.is_shared = false;
+                    row.record.dedup = dedup.map(|dedup| dedup.key);
                     earlier.map_or(Ok(()), |earlier| self.apply.record_retry(earlier, started.run, &name.namespace))?;
                 }
                 Ok((StepStage::Started, started.run))
@@ -136,6 +138,7 @@ impl Driver<'_, '_> {
             ..RunInput::default()
         };
         input.details.starters.clone_from(&self.run.context.starters);
+        input.details.labels = self.run_labels()?;
         input.details.occurrence = self.step_id(task.id, key, row.rounds, payload.as_ref())?;
         if task.flow.as_ref().is_some_and(|flow| flow.is_workflow) {
             if self.run.ancestors.len() >= limits::WORKFLOW_DEPTH {

@@ -144,13 +144,18 @@ impl Driver<'_, '_> {
         Ok(())
     }
 
-    /// Ends a step that has just started if its event has already arrived, and otherwise makes it wait.
-    pub fn await_event(&mut self, step: u32, row: &StepRow, key: EventKey) -> StoreResult<()> {
+    /// Ends a step that has just started if its event has already arrived, and otherwise makes it wait. `other` is
+    /// the other form of its key, if that is known.
+    pub fn await_event(&mut self, step: u32, row: &StepRow, key: EventKey, other: Option<EventKey>) -> StoreResult<()> {
         let definition = self.definition(step)?;
         let Some(event) = definition.event() else { return Ok(()) };
         let (namespace, listener) = (&self.run.context.namespace, ListenerId::of(event));
         let taken = [&row.events[..], &self.run.events.taken_before, &self.run.recovery.spent_events].concat();
-        let kept = self.apply.kept_event(namespace, (listener, key), (self.run.context.events_from, &taken))?;
+        let mut found = Vec::new();
+        for key in other.filter(|_| self.has(Rule::NumericEventKeys)).into_iter().chain([key]) {
+            found.extend(self.apply.kept_event(namespace, (listener, key), (self.run.context.events_from, &taken))?);
+        }
+        let kept = found.into_iter().min_by_key(|(number, _)| *number);
         if kept.is_none() {
             self.apply.add_wait(namespace, event, wait_of(&self.run, step, Some(key)))?;
             if self.run.recovery.late.is_some() {
@@ -171,7 +176,7 @@ impl Driver<'_, '_> {
         let StepStage::AwaitingEvent(value) = row.stage else { return Ok(()) };
         // The event may meet the listener of an ancestor in one entry, and this step's in the next.
         if row.events.contains(&number) || self.run.events.taken_before.contains(&number) {
-            return self.await_event(step, &row, value);
+            return self.await_event(step, &row, value, None);
         }
         sometimes!(StepGotEvent);
         if self.has(Rule::EventStepPositions) {

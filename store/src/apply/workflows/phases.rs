@@ -1,6 +1,6 @@
 //! Moves a workflow run through its phases, and ends it.
 
-use campanile_model::{AttemptResult, Phase, Rule, RunState, StepState, WorkflowRun, limits, text};
+use campanile_model::{AttemptResult, Phase, Rule, RunState, StepKey, StepState, WorkflowRun, limits, text};
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
@@ -73,6 +73,22 @@ impl Driver<'_, '_> {
         self.run.cleanup_by = self.run.graph.cleanup_timeout.map(|timeout| self.apply.time.saturating_add(timeout));
     }
 
+    /// Returns whether a run with a dedup key leaves results that another run with the key would make again.
+    fn has_standing_work(&mut self) -> StoreResult<bool> {
+        let policy = schema::finished_run(&self.apply.read(), self.run.id)?.and_then(|run| run.flow.0);
+        if policy.is_none_or(|policy| policy.flow.dedup.is_none()) {
+            return Ok(false);
+        }
+        for step in 0..self.run.graph.steps {
+            let row = self.row(StepKey::whole(step))?;
+            let has_made_items = row.items.is_some_and(|items| items.counts.succeeded > 0);
+            if (row.stands() || has_made_items || row.record.holds_latest) && self.definition(step)?.does_work() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Ends the run, unless it has been ended already.
     fn finish(&mut self) -> StoreResult<()> {
         // Force may have cut the undos short.
@@ -108,6 +124,8 @@ impl Driver<'_, '_> {
         self.apply.record_attempt(&mut run, result, AttemptReport::error(self.run.error.clone()));
         let task = schema::required_task(&self.apply.read(), run.task)?;
         let run = self.apply.end_run(run, state, &task.namespace)?;
+        let has_made_work = run.state == RunState::Failed && self.has_standing_work()?;
+        self.apply.free_key_of_failure(&run, has_made_work)?;
         match self.apply.on_run_ended(task, &run, false) {
             Ok(()) | Err(ApplyError::Rejected(_)) => Ok(()),
             Err(ApplyError::Failed(error)) => Err(error),

@@ -74,7 +74,8 @@ impl Apply<'_> {
         }
         let payload = match &retry.payload {
             Some(payload) => Some(payload.clone()),
-            None => schema::run_blob(&self.read(), id, RunBlob::Payload)?,
+            None if version == run.version => schema::run_blob(&self.read(), id, RunBlob::Payload)?,
+            None => lookups::retry_payload(&self.read(), &run, &task, self.level())?,
         };
         let name = TaskName { namespace: namespace.to_owned(), name: task.display_name() };
         let keys = templates::keys(&spec, &name, payload.as_ref(), self.level()).map_err(ApplyError::Rejected)?;

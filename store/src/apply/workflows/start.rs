@@ -1,10 +1,10 @@
 //! Starts steps, items and undos: their runs, sleeps and waits.
 
 use campanile_model::{
-    Action, ActionKind, Code, Concurrency, Counts, EventKey, FairnessBucket, Inherited, Json, Millis, OccurrenceId,
-    Phase, Plan, QueueBinding, Rejection, Rule, RunContext, RunId, RunPolicy, RunPolicyState, StepKey, StepLink,
-    StepPart, StepRecord, StepRow, StepStage, StepState, TaskId, TaskName, TaskSpec, Timestamp, Token, WorkCause,
-    limits, templates, text,
+    Action, ActionKind, Code, Concurrency, Counts, EventKey, FairnessBucket, Inherited, Json, Labels, Millis,
+    OccurrenceId, Phase, Plan, QueueBinding, Rejection, Rule, RunContext, RunId, RunPolicy, RunPolicyState, StepKey,
+    StepLink, StepPart, StepRecord, StepRow, StepStage, StepState, TaskId, TaskName, TaskSpec, Timestamp, Token,
+    WorkCause, limits, templates, text,
 };
 
 use super::driver::{Driver, LIMIT_POLL};
@@ -91,6 +91,7 @@ impl Driver<'_, '_> {
             self.run.held_back.insert(key.step);
             return Ok(());
         }
+        let other_key = definition.event().and_then(|_| EventKey::of_other_form(payload.as_ref()));
         let (stage, run, wait) = match self.begin(key, &mut row, action, payload) {
             Ok(begun) => begun,
             Err(ApplyError::Rejected(rejection)) if is_temporary(&rejection) && self.has(Rule::StepLimits) => {
@@ -114,7 +115,7 @@ impl Driver<'_, '_> {
         if self.run.has_records() && !(key.is_undo() || row.history.is_resent || row.record.stands) {
             row.record.made_by = None;
         }
-        self.enter(key, row, stage, wait)
+        self.enter_with(key, row, stage, wait, other_key)
     }
 
     /// Returns the payload of a step, an item or an undo, unless it is this run's.
@@ -131,7 +132,19 @@ impl Driver<'_, '_> {
     }
 
     /// Moves a step to the stage in which it waits, for at most `wait`.
-    pub fn enter(&mut self, key: StepKey, mut row: StepRow, stage: StepStage, wait: Option<Millis>) -> StoreResult<()> {
+    pub fn enter(&mut self, key: StepKey, row: StepRow, stage: StepStage, wait: Option<Millis>) -> StoreResult<()> {
+        self.enter_with(key, row, stage, wait, None)
+    }
+
+    /// Like [`Self::enter`]. `other` is the other form of an event step's key.
+    fn enter_with(
+        &mut self,
+        key: StepKey,
+        mut row: StepRow,
+        stage: StepStage,
+        wait: Option<Millis>,
+        other: Option<EventKey>,
+    ) -> StoreResult<()> {
         let until = wait.map(|wait| self.apply.time.saturating_add(wait));
         self.set_timer(key, &mut row, until.into_iter().chain(self.run.cleanup_by).min());
         self.set_stage(key, &mut row, stage);
@@ -139,7 +152,7 @@ impl Driver<'_, '_> {
         match (stage, row.run) {
             (StepStage::AwaitingSignal, _) if row.signalled_by.is_none() => self.announce_approval(key.step, &row),
             (StepStage::AwaitingSignal, _) => self.accept_signal(key.step),
-            (StepStage::AwaitingEvent(value), _) => self.await_event(key.step, &row, value),
+            (StepStage::AwaitingEvent(value), _) => self.await_event(key.step, &row, value, other),
             (StepStage::Deduplicated, Some(holder)) => self.wait_for_holder(key, row, holder),
             _ => Ok(()),
         }
@@ -281,11 +294,19 @@ impl Driver<'_, '_> {
         });
         run.details.occurrence = self.step_id(task, key, row.rounds, payload.as_ref())?;
         run.details.resend(&row.work);
+        run.details.labels = self.run_labels()?;
+        schema::put_run_labels(self.apply.overlay, namespace, run.id, &run.details.labels);
         let id = run.id;
         self.apply.join_set(&run, namespace)?;
         self.apply.update_counts(namespace, |counts| counts.live_runs += 1);
         self.apply.start_attempt(run, Token::at(id.place()))?;
         Ok(id)
+    }
+
+    /// Returns the labels of the runs of steps.
+    pub fn run_labels(&self) -> StoreResult<Labels> {
+        let run = schema::live_run(&self.apply.read(), self.run.id)?;
+        Ok(run.map(|run| self.apply.labels_passed_on(&run)).unwrap_or_default())
     }
 
     pub fn or_workflow_payload(&self, payload: Option<Json>) -> StoreResult<Option<Json>> {

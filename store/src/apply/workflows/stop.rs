@@ -101,10 +101,16 @@ impl Driver<'_, '_> {
         Ok(schema::live_run(&self.apply.read(), run)?.is_some_and(|run| run.is_stopping_webhook()))
     }
 
+    fn keeps_others_waiting(&self) -> StoreResult<bool> {
+        let read = self.apply.read();
+        let Some(run) = schema::live_run(&read, self.run.id)? else { return Ok(false) };
+        Ok(self.apply.keeps_others_waiting(&run, &schema::required_task(&read, run.task)?))
+    }
+
     /// Stops the run of a step. The step ends when that run does.
     ///
     /// From level 17 on, an attempt gets time to end: a webhook's answer says whether it had its effect, and no undo or
-    /// `finally` step may overtake a worker.
+    /// `finally` step may overtake a worker, nor may a run that waits for this one.
     pub fn stop_run(&mut self, key: StepKey, mut row: StepRow, id: RunId) -> StoreResult<()> {
         let (now, graph) = (self.apply.time, &self.run.graph);
         let mut grace = self.run.stop_by.map_or(Millis(0), |stop_by| stop_by.since(now));
@@ -115,7 +121,7 @@ impl Driver<'_, '_> {
             && let Some(mut run) = schema::live_run(&self.apply.read(), id)?
         {
             let is_sent = run.state == RunState::Running && run.work.is_none() && !run.is_parent();
-            if grace == Millis(0) && (is_sent || has_cleanup) && !run.is_workflow() {
+            if grace == Millis(0) && (is_sent || has_cleanup || self.keeps_others_waiting()?) && !run.is_workflow() {
                 grace = limits::STOP_WITHIN;
             }
             if let Some(flow) = run.flow.as_mut().filter(|_| is_sent) {

@@ -93,7 +93,10 @@ impl View {
         // For each combined wait queue: whether one of its runs represents it in the concurrency or rate wait queue.
         let mut is_represented = BTreeMap::<Vec<u8>, bool>::new();
         for run in rows.live.values() {
-            let Some(flow) = run.flow.as_deref().filter(|flow| flow.gate != Admission::Outside) else { continue };
+            let Some(flow) = run.flow.as_deref() else { continue };
+            let line_key = |line| schema::subspace_key(self.partition(), Subspace::WaitQueue, &flow.namespace, line);
+            let mut fair_line = flow.lines.fair.as_deref().map(line_key);
+            let mut burst_line = flow.lines.burst.as_deref().map(line_key);
             let limit = flow.flow.concurrency.as_ref().map(|config| &config.key);
             let concurrency_queue =
                 limit.map(|key| schema::subspace_key(self.partition(), Subspace::WaitQueue, &flow.namespace, key));
@@ -108,17 +111,19 @@ impl View {
                 Admission::Slowed { .. } => (concurrency_queue, rate_queue),
                 Admission::Both { lacks: BlockedOn::Time | BlockedOn::TimeToKeep, .. } => (None, rate_queue),
                 Admission::Both { lacks: BlockedOn::Turn, .. } => (None, None),
-                Admission::Outside | Admission::Through => (concurrency_queue, None),
-                Admission::Replaced { .. } => (None, None),
+                Admission::Through => (concurrency_queue, None),
+                Admission::Outside | Admission::Replaced { .. } => (None, None),
+                Admission::Behind { .. } => (None, fair_line.take()),
+                Admission::Backlogged { .. } => (concurrency_queue, burst_line.take()),
             };
             if let Some(key) = &combined_queue {
                 *is_represented.entry(key.clone()).or_default() |= blocked_in.is_some();
             }
             let has_queue = permit_in.is_some() || blocked_in.is_some() || combined_queue.is_some();
-            violations.require(has_queue, || {
+            violations.require(has_queue || flow.gate == Admission::Outside, || {
                 format!("run {} is subject to a limit but is in no wait queue and holds no permit", run.id)
             });
-            if let Some(key) = permit_in {
+            for key in [permit_in, fair_line, burst_line].into_iter().flatten() {
                 expected.entry(key).or_default().under_way += 1;
             }
             for key in blocked_in.into_iter().chain(combined_queue) {

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_client::{Client, RunQuery};
+use campanile_client::{Client, DeleteTask, Error, RunQuery};
 use campanile_definitions::{Faults, Kind};
-use campanile_model::{Code, Need, RunState, TaskSpec};
+use campanile_model::api::TaskWritten;
+use campanile_model::{Code, Need, RunState, TaskId, TaskSpec};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::super::super::failure::Failure;
@@ -14,8 +15,28 @@ use super::{Action, Plan, Step};
 /// The most runs that a warning names.
 const NAMED_RUNS: usize = 20;
 
-/// Returns a warning about a task that is to be pruned, if it has runs that wait: they outlive it.
+/// Deletes a task. If it has work that needs it, pauses it instead and fails with `run_live`.
+pub async fn delete_or_pause(client: &Client, task: TaskId) -> Result<TaskWritten, Error> {
+    let id = task.to_string();
+    let deleted = client.delete_task(&id, DeleteTask::default()).await;
+    if deleted.as_ref().is_err_and(|error| error.code() == Some(Code::RunLive.as_str()))
+        && let Err(error) = client.pause_task(&id, None).await
+        && error.code() != Some(Code::TaskFinished.as_str())
+    {
+        return Err(error);
+    }
+    deleted
+}
+
+/// Returns a warning about a task that is to be pruned, if it has work that needs it, or runs that wait and outlive it.
 pub async fn waiting_runs_warning(client: &Client, task: &str) -> Result<Option<String>, Failure> {
+    let status = match client.get_task_with_status(task).await {
+        Err(error) if error.code() == Some(Code::TaskNotFound.as_str()) => return Ok(None),
+        found => found?.status,
+    };
+    if let Some(work) = status.and_then(|status| status.needed_for) {
+        return Ok(Some(format!("task {task:?} is only paused, and not pruned, while it has {work}")));
+    }
     let mut ids: Vec<String> = Vec::new();
     for state in [RunState::Pending, RunState::Retrying] {
         let mut query = RunQuery { state: Some(state), limit: Some(NAMED_RUNS + 1), page_token: None };
@@ -24,8 +45,7 @@ pub async fn waiting_runs_warning(client: &Client, task: &str) -> Result<Option<
                 Err(error) if error.code() == Some(Code::TaskNotFound.as_str()) => return Ok(None),
                 page => page?,
             };
-            // A delayed job makes the deletion fail.
-            ids.extend(page.items.iter().filter(|run| !run.delayed).map(|run| run.id.to_string()));
+            ids.extend(page.items.iter().map(|run| run.id.to_string()));
             query.page_token = page.next_page_token;
             if query.page_token.is_none() {
                 break;

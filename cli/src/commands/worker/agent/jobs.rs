@@ -115,7 +115,7 @@ async fn run_program(commands: &Commands, resolved: &Resolved, job: &mut Job) ->
     log.add(Stream::Output, &[], true);
     log.add(Stream::Error, &[], true);
     if let Some(note) = end.killed_note() {
-        let _ = writeln!(job.log_writer().errors(), "campanile: {note}; see `keep_processes` of program files");
+        let _ = writeln!(job.log_writer().errors(), "campanile: {note}");
     }
     match (end.completion(&exec, NEVER), captured) {
         (Some(Completion::Succeeded { .. }), Some(captured)) => {

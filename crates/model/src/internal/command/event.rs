@@ -184,6 +184,11 @@ pub enum Match {
     Error(String),
     /// The event of the trigger's `unless` was sent later, but accepted earlier. The text names it. From level 17 on.
     Withdrawn(String),
+    /// Like `Key`, for a value that has another form. See [`EventKey::of_other_form`]. From level 20 on.
+    Keys {
+        own: EventKey,
+        other: EventKey,
+    },
 }
 
 /// A no-op unless `holder` owns the source's shard, and the source is still at `revision`.

@@ -376,6 +376,7 @@ impl Command {
     /// gets an arm with [`since!`](crate::since).
     pub fn since(&self) -> Level {
         match self.inner() {
+            Self::DeleteTask(delete) if delete.only_closes => crate::since!(ClosingComesFirst),
             Self::PutTask(_)
             | Self::PauseTask(_)
             | Self::ResumeTask(_)
@@ -463,7 +464,9 @@ impl Command {
             Self::Fire { lines } => 2 * lines.len(),
             Self::Outcomes { lines } => 2 * lines.len(),
             Self::Attempts { lines } => lines.iter().map(|item| item.action.weight()).sum(),
-            Self::DeleteTask(delete) if delete.cancel_runs => crate::base::limits::LEDGER_LINES as usize,
+            Self::DeleteTask(delete) if delete.cancel_runs && !delete.only_closes => {
+                crate::base::limits::LEDGER_LINES as usize
+            }
             Self::ExpireTask { max_lines, .. } | Self::TrimLedger { max_lines, .. } => 2 + *max_lines as usize,
             Self::ExpireKeys { max_keys, .. }
             | Self::DeleteNamespace { max_keys, .. }

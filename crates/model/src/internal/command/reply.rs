@@ -43,6 +43,9 @@ pub enum Reply {
     /// A job was stored, and is due at this time.
     Delayed(RunReply, crate::Timestamp),
     Steps(Box<super::steps::StepsReply>),
+    /// The request's idempotency key was used before, and nothing was started. Holds the first reply, which names a
+    /// run.
+    Repeated(Box<Reply>),
 }
 
 /// The result of a claim.
@@ -73,6 +76,8 @@ pub enum CompleteReply {
     Lost,
     /// A durable function cannot succeed while a step is open. The worker still holds the run.
     HasOpenSteps,
+    /// A durable function has succeeded, and no wait has taken this many of its messages.
+    LeftMessages(u32),
 }
 
 /// The result of one heartbeat item.
@@ -86,6 +91,8 @@ pub enum HeartbeatReply {
     Lost,
     /// The run was cancelled, and the worker has this long to end it.
     ToStop(Millis),
+    /// Like `ToStop`, but the run ends as cancelled whatever the worker reports.
+    ToStopNow(Millis),
 }
 
 /// The effect of a command on a namespace.

@@ -111,13 +111,17 @@ pub struct ResumeTask {
 
 extended_layout! { ResumeTask, [task, if_version], [author] }
 
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteTask {
     pub task: TaskName,
     pub if_version: Option<u32>,
     /// Cancels the task's unfinished runs; otherwise they finish.
     pub cancel_runs: bool,
+    /// Leaves all cancelling to [`crate::Command::ContinueDeletion`], so that other tasks can be closed first.
+    pub only_closes: bool,
 }
+
+extended_layout! { DeleteTask, [task, if_version, cancel_runs], [only_closes] }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct TriggerTask {

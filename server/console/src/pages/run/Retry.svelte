@@ -45,7 +45,9 @@
     if (onlyUndoes) return { from: 'undo', version, resend };
     const payload = text === original ? undefined : parseField(text, 'payload');
     if (isFunction) return { payload, force: (canKeep && !keepsResults) || resend };
-    if (!isWorkflow) return { payload, from: hasFailedParts && !repeatsParts ? 'failed' : undefined, force: resend };
+    if (!isWorkflow) {
+      return { payload, from: hasFailedParts && !repeatsParts ? 'failed' : undefined, force: repeatsParts || resend };
+    }
     // Without `force`, a workflow that did not succeed would keep its results, and one in doubt would be refused.
     if (!keepsResults) return { payload, force: canKeep || undefined, resend };
     const chosen = (choice: string): string[] | undefined => {

@@ -36,8 +36,8 @@ pub struct Order<'o> {
     dead_letter: Option<RunId>,
     /// The steps that the plan of this run has promised to keep.
     promised: Vec<String>,
-    /// The warnings of all plans.
-    warnings: String,
+    /// Whether a retry was sent although the API would have refused it, and asked what becomes of a result.
+    has_ignored_refusal: bool,
     /// Whether a person has accepted that made work is left out.
     has_accepted: bool,
     /// Whether an earlier run has completed the order, which then has to stay complete.
@@ -64,7 +64,7 @@ impl<'o> Order<'o> {
             may_be_stale: false,
             dead_letter: None,
             promised,
-            warnings: String::new(),
+            has_ignored_refusal: false,
             has_accepted: false,
             was_complete: false,
             has_errors: true,
@@ -210,7 +210,7 @@ impl<'o> Order<'o> {
         self.promised.clear();
         if !retry.only_undoes && self.cluster.view().level().has(Rule::WorkRecords) {
             let plan = plan_steps(&self.cluster.view(), &self.read().1, (1, Some(payload.clone())), &retry).unwrap();
-            self.warnings.extend(plan.warnings.iter().map(|warning| warning.message.as_str()));
+            self.has_ignored_refusal |= plan.refusal.is_some();
             let kept =
                 plan.steps.into_iter().filter(|it| it.action == "keep" && it.why.is_empty() && it.items.is_none());
             self.promised.extend(kept.map(|planned| planned.step));
@@ -304,7 +304,7 @@ impl<'o> Order<'o> {
                 let is_current =
                     standing.last().is_some_and(|last| self.may_be_stale || books.is_current(last, &self.payload));
                 let is_outlived = name == "note" && books.newest(name) < books.newest("reserve");
-                let is_known = self.repeats > 0 || self.warnings.contains("note");
+                let is_known = self.repeats > 0 || self.has_ignored_refusal;
                 is_current && standing.len() <= max && (!is_outlived || is_known)
             }
         }

@@ -111,12 +111,14 @@ fn messages_are_taken_in_order_and_once_also_by_a_retry() {
 }
 
 #[test]
-fn a_message_after_a_timeout_goes_to_the_next_wait() {
+fn a_message_after_a_timeout_is_refused_until_the_next_wait() {
     let (mut m, held) = start(function(), queue_task());
     park(&mut m, held, "first", listen());
     let held = wake(&mut m, held.0, 60).unwrap();
-    assert_eq!(send(&mut m, held.0, "inbox", 1, None), None);
+    assert_eq!(send(&mut m, held.0, "inbox", 1, None), Some(Code::SignalRefused));
     assert!(store(&mut m, held, "first", listen()).unwrap().view(held.0).timed_out);
+    store(&mut m, held, "second", listen()).unwrap();
+    assert_eq!(send(&mut m, held.0, "inbox", 1, None), None);
     assert_eq!(store(&mut m, held, "second", listen()).unwrap().output, number(1));
 }
 

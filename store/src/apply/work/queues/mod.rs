@@ -195,6 +195,12 @@ impl Apply<'_> {
             );
             return reject(Code::QueueNotEmpty, message);
         }
+        if self.level().has(Rule::DeletionsSpareWork) && crate::dead_letters::has_any(&self.read(), &key)? {
+            return reject(
+                Code::QueueNotEmpty,
+                format!("queue {queue:?} still has dead letters; replay or purge them"),
+            );
+        }
         self.cached.queues.remove(&key);
         self.overlay.delete(schema::NAMES, key);
         Ok(Reply::Done)
