@@ -234,7 +234,7 @@ fn hint(code: &str) -> Option<&'static str> {
         "backfill_running" => "wait for it with `campanile task backfill NAME --wait`, or stop it with --cancel",
         "backfill_not_found" => "`campanile task backfill NAME --list` lists the task's backfills",
         "queue_not_found" => "`campanile queue list` shows the queues of the namespace",
-        "queue_not_empty" => "let workers finish its runs, or cancel them",
+        "queue_not_empty" => "`campanile queue runs NAME` and `campanile queue dead NAME` list what it has",
         "version_mismatch" | "conflict" => "another request changed it: read it again, then retry",
         "task_finished" | "run_finished" => "it has ended and can no longer be changed",
         "step_not_found" => "`campanile workflow show RUN` lists the steps of a run",

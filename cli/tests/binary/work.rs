@@ -97,6 +97,7 @@ async fn a_run_waits_in_its_queue_until_a_worker_has_done_it() {
     cli.assert_prints(&["queue", "purge", "mail"], &["RUN"]);
     assert_eq!(cli.json(&["queue", "dead", "mail"])["items"], json!([]));
     cli.text(&["run", "cancel", &replayed]);
+    cli.assert_prints(&["queue", "purge", "mail"], &[&again]);
     cli.text(&["queue", "delete", "mail"]);
     assert_eq!(cli.json(&["queue", "list"]), json!({"items": []}));
 }

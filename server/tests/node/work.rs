@@ -460,6 +460,8 @@ async fn failed_webhooks_share_one_dead_letter_queue() {
     assert_eq!(call_api(api, "GET", "queues", Value::Null).await.1["items"], json!([]));
     let (status, queue) = call_api(api, "PUT", "queues/@http", json!({"retention": "30d"})).await;
     assert_eq!((status, &queue["retention"]), (200, &json!("30d")), "the retention of its dead letters can be set");
+    assert_eq!(call_api(api, "DELETE", "queues/@http", Value::Null).await.1["code"], "queue_not_empty");
+    call_api(api, "POST", "queues/@http/dead/purge", json!({})).await;
     assert_eq!(call_api(api, "DELETE", "queues/@http", Value::Null).await.0, 204);
     node.shutdown(common::DRAIN).await.unwrap();
 }

@@ -309,7 +309,8 @@ mod tests {
         assert!(matches!(check(&expired), Finding::Held { .. }), "the key was free again");
         let replayed =
             history_of(&[(1, 2, trigger("k"), triggered(1, 1)), (later, later + 1, trigger("k"), triggered(1, 1))]);
-        assert!(violation_text(&check(&replayed)).contains("key had expired"));
+        assert!(matches!(check(&replayed), Finding::Held { .. }), "the run may be live");
+        assert!(violation_text(&check(&with_finished_run(replayed, RunId(1)))).contains("key had expired"));
     }
 
     #[test]

@@ -404,3 +404,10 @@ pub fn with_manual_runs(history: History, runs: u32) -> History {
     }
     recorder.finish()
 }
+
+/// Adds a run that has succeeded at the start.
+pub fn with_finished_run(history: History, run: RunId) -> History {
+    let mut recorder = Recorder { history, ..Recorder::new() };
+    recorder.run(1, 1, run, 0, RunState::Succeeded);
+    recorder.finish()
+}
