@@ -41,11 +41,16 @@ def test_the_sdks_and_the_chart_have_our_licence():
         assert (directory / "LICENSE").read_text() == (ROOT / "LICENSE").read_text(), directory
 
 
-def test_no_page_installs_an_sdk_by_its_name():
-    by_name = re.compile(r"""(pip3? install|uv add|npm install|go get)( -\S+)* ['"]?campanile(?![-/\w])""")
-    for page in (ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("sdk/*/README.md")):
-        assert not by_name.search(page.read_text()), page
-    assert "on PyPI is another project" in (ROOT / "docs/guide/python.md").read_text()
+def test_no_command_installs_a_package_of_ours_by_its_name():
+    """We publish in no registry, so a name there is a stranger's."""
+    commands = "(pip[3x]?|npm|cargo|go|apt|apt-get) install|(uv|poetry|pnpm|yarn|cargo) add|npm i|npx|uvx|go get"
+    by_name = rf"""({commands})( -[^ ]+)* ['"]?campanile(-[a-z]+|_sdk)?([^-/_[:alnum:]]|$)"""
+    found = subprocess.run(["git", "grep", "-nIE", by_name], cwd=ROOT, capture_output=True, text=True)
+    assert (found.stdout, found.stderr) == ("", "")
+
+
+def test_the_python_distribution_does_not_have_the_name_of_another_project():
+    assert tomllib.loads((ROOT / "sdk/python/pyproject.toml").read_text())["project"]["name"] == "campanile-sdk"
 
 
 class Units(Case):

@@ -188,7 +188,7 @@ class Processes(Case):
         subprocess.run(build, cwd=SDK, check=True)
         subprocess.run([sys.executable, "-m", "venv", "--without-pip", self.directory / "venv"], check=True)
         pip = [sys.executable, "-m", "pip", "--python", python, "--quiet", "--disable-pip-version-check"]
-        subprocess.run([*pip, "install", "--no-compile", *self.directory.glob("campanile-*.whl")], check=True)
+        subprocess.run([*pip, "install", "--no-compile", *self.directory.glob("campanile_sdk-*.whl")], check=True)
 
         # This is where protoc puts generated code.
         (self.directory / "campanile/v1").mkdir(parents=True)

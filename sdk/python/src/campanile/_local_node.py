@@ -112,13 +112,13 @@ def _find_binary() -> str:
         raise CampanileError(f"CAMPANILE_BINARY is {given}, which is not an executable file")
     # The wheel's binary is not in PATH unless its environment is activated.
     with suppress(importlib.metadata.PackageNotFoundError):
-        for file in importlib.metadata.files("campanile") or ():
+        for file in importlib.metadata.files("campanile-sdk") or ():
             if file.name == "campanile" and (found := shutil.which(str(file.locate()))):
                 return found
     if found := shutil.which("campanile"):
         return found
     raise CampanileError(
-        "no campanile binary was found: install the wheel that has it (campanile-*linux*.whl), put it in PATH, "
+        "no campanile binary was found: install the wheel that has it (campanile_sdk-*linux*.whl), put it in PATH, "
         "or set CAMPANILE_BINARY to its path"
     )
 
