@@ -368,7 +368,13 @@ func resultOfAttempt(ctx context.Context, l *lease, output any, err error) (comp
 		err = l.journal.overrule(err)
 	}
 	if err == nil {
-		encoded, err := marshalStored(output)
+		encoded, err := marshalStored("output", output)
+		if errors.Is(err, errArrivesEmpty) {
+			// A handler may return a library's value without meaning to, and its work is done.
+			l.job.log("campanile: the "+err.Error()+"\n", true)
+			l.session.report("run %s (task %q): the %w", l.Run, l.job.Task, err)
+			err = nil
+		}
 		if err == nil {
 			return completion{Result: "succeed", Output: encoded}, ending{}
 		}

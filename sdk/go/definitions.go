@@ -42,6 +42,9 @@ func (d Definition) MarshalJSON() ([]byte, error) {
 	type object = map[string]any
 	fields := object{}
 	maps.Copy(fields, d.Fields)
+	if _, err := marshalWhole("Fields", d.Fields); err != nil {
+		return nil, err
+	}
 	var schedules []object
 	if d.Cron != "" {
 		schedules = append(schedules, object{"cron": d.Cron})

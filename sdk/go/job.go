@@ -115,9 +115,10 @@ func (j *Job) FirstRunID() string {
 func (j *Job) LoadCheckpoint(out any) error { return unmarshal(j.Checkpoint, out) }
 
 // SaveCheckpoint stores a value for the next attempt, and returns once the cluster has it or the lease has ended. It
-// takes no context, so that a handler can still save its place when it is told to stop.
+// takes no context, so that a handler can still save its place when it is told to stop. It refuses a struct
+// without exported fields, of which JSON would keep nothing.
 func (j *Job) SaveCheckpoint(value any) error {
-	checkpoint, err := marshalStored(value)
+	checkpoint, err := marshalStored("checkpoint", value)
 	if err == nil && checkpoint == nil {
 		err = errors.New("null means that there is none")
 	}

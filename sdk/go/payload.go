@@ -1,11 +1,12 @@
 package campanile
 
-// A payload must not lose its value on the way to JSON.
+// A caller's value must not be lost on the way to JSON, so each one goes through marshalWhole.
 
 import (
 	"bytes"
 	"encoding"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
@@ -16,15 +17,19 @@ import (
 // maxPayloadDepth ends a cycle through fields that JSON leaves out because they have the same name.
 const maxPayloadDepth = 1000
 
+var errArrivesEmpty = errors.New("would arrive empty")
+
 func marshalPayload(payload any) (json.RawMessage, error) { return marshalWhole("payload", payload) }
 
-// marshalWhole refuses a value that has, at any depth, a struct with values of which JSON can write none.
+// marshalWhole refuses a value that has, at any depth, a struct with values of which JSON can write none. That
+// error is errArrivesEmpty, and comes with what JSON has written.
 func marshalWhole(name string, value any) (json.RawMessage, error) {
 	encoded, err := marshal(value)
 	if err == nil && bytes.Contains(encoded, []byte("{}")) {
 		if path, lost := findLostStruct(reflect.ValueOf(value), 0); lost != nil {
-			return nil, fmt.Errorf("%s%s would arrive empty, because %s has no exported fields: export them, "+
-				`give it MarshalJSON (a pointer's method needs a pointer), or leave it out with json:"-"`, name, path, lost)
+			err = fmt.Errorf("%s%s %w, because %s has no exported fields: export them, "+
+				`give it MarshalJSON (a pointer's method needs a pointer), or leave it out with json:"-"`,
+				name, path, errArrivesEmpty, lost)
 		}
 	}
 	return withoutNull(encoded), err

@@ -28,6 +28,11 @@ func TestAPayloadThatWouldArriveEmptyIsRefused(t *testing.T) {
 		f.contains(err, "at index 1")
 		_, err = f.client.SendEvent(f.ctx, Event{Type: "placed", Source: "/shop", Data: payload})
 		f.contains(err, "would arrive empty")
+		f.contains(new(Job).SaveCheckpoint(payload), "checkpoint"+path+" would arrive empty")
+		_, err = f.client.PutTask(f.ctx, "job", Definition{Queue: "jobs", Fields: object{"payload": payload}})
+		f.contains(err, `Fields["payload"]`+path+" would arrive empty")
+		err = f.client.Do(f.ctx, Request{Method: "POST", Path: "tasks/job/trigger", Body: object{"payload": payload}}, nil)
+		f.contains(err, `Body["payload"]`+path+" would arrive empty")
 	}
 	f.equal(f.countRuns(), 0)
 
@@ -39,6 +44,18 @@ func TestAPayloadThatWouldArriveEmptyIsRefused(t *testing.T) {
 	}
 	whole := []any{struct{}{}, &sync.Mutex{}, optional{Cache: hidden{7}, private: 7}, big.NewInt(7), time.Unix(0, 0).UTC()}
 	f.equal(string(f.get(f.enqueue(whole)).Payload), `[{},{},{},7,"1970-01-01T00:00:00Z"]`)
+}
+
+func TestAnOutputThatArrivesEmptyIsReported(t *testing.T) {
+	f := setUp(t)
+	type place struct{ done int }
+	f.start(&Worker{Default: returning(object{"pages": 2, "place": place{3}})})
+	run := f.ended(f.enqueue(nil), "succeeded")
+	f.equal(string(run.Output), `{"pages":2,"place":{}}`)
+	f.waitForError(run.ID + ` (task "job"): the output["place"] would arrive empty`)
+	var logged []byte
+	f.ok(f.client.Do(f.ctx, Request{Path: "runs/" + run.ID + "/logs"}, &logged))
+	f.contains(string(logged), "would arrive empty")
 }
 
 func echo[P any]() Handler {

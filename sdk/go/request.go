@@ -32,7 +32,7 @@ type Request struct {
 	// unless it starts with a slash, as in "/v1/cluster".
 	Path   string
 	Header http.Header
-	// Body is sent as JSON. A []byte is sent as it is.
+	// Body is sent as JSON, and checked like a payload. A []byte is sent as it is.
 	Body any
 	// Idempotent allows the client to repeat a write whose response was lost. An unconditional PUT is always repeated.
 	Idempotent bool
@@ -61,7 +61,7 @@ func (c *Client) do(ctx context.Context, req *Request, out any) error {
 	body, isRaw := req.Body.([]byte)
 	if !isRaw && req.Body != nil {
 		var err error
-		if body, err = marshal(req.Body); err != nil {
+		if body, err = marshalWhole("Body", req.Body); err != nil {
 			return fmt.Errorf("campanile: invalid request body: %w", err)
 		}
 	}

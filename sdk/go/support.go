@@ -35,13 +35,13 @@ func unmarshal(value json.RawMessage, out any) error {
 }
 
 // marshalStored encodes an output or a checkpoint.
-func marshalStored(value any) (json.RawMessage, error) {
+func marshalStored(name string, value any) (json.RawMessage, error) {
 	const limit = 64 << 10
-	encoded, err := marshal(value)
+	encoded, err := marshalWhole(name, value)
 	if len(encoded) > limit {
 		return nil, fmt.Errorf("it has %d bytes as JSON, and the limit is %d", len(encoded), limit)
 	}
-	return withoutNull(encoded), err
+	return encoded, err
 }
 
 // A duration is sent in whole milliseconds, as the API requires. A negative one counts as zero.
