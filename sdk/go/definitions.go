@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -17,7 +16,9 @@ import (
 	"time"
 )
 
-// A Definition describes a task. Each short form that is set replaces the field of Fields that it stands for.
+// A Definition describes a task. Its short forms are merged with Fields at any depth, so MaxAttempts keeps the rest of
+// "retry", and Queue the queue's "labels". Two different values for one field are an error, and so are two lists, such as
+// Cron beside "schedules".
 type Definition struct {
 	// Queue makes this queue the "target".
 	Queue string
@@ -27,7 +28,7 @@ type Definition struct {
 	Every time.Duration
 	// Timeout is the "timeout" of one attempt.
 	Timeout time.Duration
-	// MaxAttempts is a "retry" policy with the default delays.
+	// MaxAttempts is "max_attempts" of "retry".
 	MaxAttempts int
 	// Durable makes the task a "durable" function, for [Worker.HandleDurable].
 	Durable bool
@@ -39,12 +40,20 @@ type Definition struct {
 
 // MarshalJSON returns the definition as the API takes it.
 func (d Definition) MarshalJSON() ([]byte, error) {
-	type object = map[string]any
-	fields := object{}
-	maps.Copy(fields, d.Fields)
-	if _, err := marshalWhole("Fields", d.Fields); err != nil {
+	short, err := d.shortForms()
+	if err != nil {
 		return nil, err
 	}
+	fields, err := marshalWhole("Fields", d.Fields)
+	if err != nil {
+		return nil, err
+	}
+	return merge("Fields", fields, short)
+}
+
+func (d Definition) shortForms() (map[string]any, error) {
+	type object = map[string]any
+	fields := object{}
 	var schedules []object
 	if d.Cron != "" {
 		schedules = append(schedules, object{"cron": d.Cron})
@@ -70,12 +79,52 @@ func (d Definition) MarshalJSON() ([]byte, error) {
 	if d.MaxAttempts != 0 {
 		fields["retry"] = object{"max_attempts": d.MaxAttempts}
 	}
-	if d.Durable {
-		fields["durable"] = object{"calls": append([]string{}, d.Calls...)}
-	} else if len(d.Calls) > 0 {
+	switch {
+	case d.Durable && len(d.Calls) > 0:
+		fields["durable"] = object{"calls": d.Calls}
+	case d.Durable:
+		fields["durable"] = object{}
+	case len(d.Calls) > 0:
 		return nil, errors.New("Calls needs Durable")
 	}
+	return fields, nil
+}
+
+// merge adds a short form to the JSON that Fields has at this path. It drops nothing of either.
+func merge(path string, given json.RawMessage, short any) (json.RawMessage, error) {
+	if withoutNull(given) == nil || string(given) == "[]" {
+		return marshal(short)
+	}
+	var fields map[string]json.RawMessage
+	added, isObject := short.(map[string]any)
+	if !isObject || json.Unmarshal(given, &fields) != nil {
+		if isSame(given, short) {
+			return given, nil
+		}
+		encoded, _ := marshal(short)
+		return nil, fmt.Errorf("%s is %s, but a short form makes it %s: set it in one place", path, given, encoded)
+	}
+	for name, value := range added {
+		merged, err := merge(fmt.Sprintf("%s[%q]", path, name), fields[name], value)
+		if err != nil {
+			return nil, err
+		}
+		fields[name] = merged
+	}
+	if path == `Fields["target"]` && len(fields) > 1 {
+		return nil, fmt.Errorf("a task has one target, but %s has another beside Queue", path)
+	}
 	return marshal(fields)
+}
+
+func isSame(given json.RawMessage, short any) bool {
+	if length, isDuration := short.(duration); isDuration {
+		var other duration
+		return json.Unmarshal(given, &other) == nil && other == length
+	}
+	first, _ := canonicalJSON(given)
+	second, _ := canonicalJSON(short)
+	return first == second
 }
 
 // TaskInfo is a task as the cluster has it.
@@ -106,9 +155,9 @@ func taskPath(name string) string { return "tasks/" + url.PathEscape(name) }
 // PutTask creates a task, or replaces its whole definition. If that takes the task from a named app of another SDK, it
 // adds the warning "app_task_replaced", and logs it with [slog]. Noticing that needs the permission to read.
 func (c *Client) PutTask(ctx context.Context, name string, definition Definition) (*TaskInfo, error) {
-	body, err := marshal(definition)
+	body, err := definition.MarshalJSON()
 	if err != nil {
-		return nil, fmt.Errorf("campanile: invalid request body: %w", err)
+		return nil, fmt.Errorf("campanile: invalid definition: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
