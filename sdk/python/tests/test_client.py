@@ -53,6 +53,19 @@ class Calls(Case):
         task = self.client.get_task("a")
         self.assertEqual((task["target"]["queue"]["name"], task["priority"], task["version"]), ("other", 3, 2))
 
+    def test_a_short_form_keeps_the_rest_of_the_bodys_target(self):
+        self.client.put_task("a", {"target": {"queue": {"labels": {"gpu": "yes"}}}}, queue="q")
+        self.assertEqual(self.client.get_task("a")["target"], {"queue": {"name": "q", "labels": {"gpu": "yes"}}})
+        self.client.put_task("b", {"target": {"http": {"method": "PUT"}}}, url=f"{self.endpoint}/livez")
+        self.assertEqual(self.client.get_task("b")["target"]["http"]["method"], "PUT")
+
+    def test_a_short_form_drops_the_bodys_schedules_only_if_asked(self):
+        body = {"schedules": [{"cron": "0 3 * * *", "time_zone": "Europe/Berlin"}]}
+        with self.assertRaisesRegex(ValueError, "the body has schedules, and cron is another"):
+            self.client.put_task("a", body, queue="q", cron="0 4 * * *")
+        self.client.put_task("a", body, queue="q", every="1h", schedules=[])
+        self.assertEqual(self.client.get_task("a")["schedules"], [{"every": "1h"}])
+
     def test_a_step_is_rejected_and_its_run_is_retried_once(self):
         steps = {"approve": {"signal": {}}, "poll": {"needs": ["approve"], "target": {"queue": {"name": "q"}}}}
         steps["poll"]["repeat"] = {"until": "output", "every": timedelta(minutes=1), "max": 3}

@@ -81,8 +81,10 @@ class Client(Operations):
         """Creates or replaces a task. Keyword arguments replace the fields of `body`.
 
         The keywords are the fields of a definition, and short forms: `queue` or `url` for the target, and `cron` with
-        `time_zone`, `every`, `at` or `delay` for a schedule. This adds no job: writing a one-time task again replaces
-        it, with a warning.
+        `time_zone`, `every`, `at` or `delay` for a schedule. `queue` and `url` keep the other fields of such a target
+        in `body`. If `body` has schedules, a short form of one needs `schedules=[…]` with those that stay.
+
+        This adds no job: writing a one-time task again replaces it, with a warning.
         """
         fields = definition(body, options)
         written = super().put_task(name, fields, if_match=if_match, if_none_match=if_none_match, headers=headers)

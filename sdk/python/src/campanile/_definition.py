@@ -31,13 +31,14 @@ class TaskOptions(HandlerOptions, total=False):
 
 def definition(body: Mapping[str, Any] | None, options: Mapping[str, Any]) -> Any:
     """Expands the short forms. The cluster validates the result."""
+    body = body or {}
     fields = dict(options)
     if len(targets := fields.keys() & {"queue", "url", "target"}) > 1:
         raise ValueError(f"a task has one target, but got {' and '.join(sorted(targets))}")
     if "queue" in fields:
-        fields["target"] = {"queue": {"name": fields.pop("queue")}}
+        fields["target"] = _target(body, "queue", name=fields.pop("queue"))
     if "url" in fields:
-        fields["target"] = {"http": {"url": fields.pop("url")}}
+        fields["target"] = _target(body, "http", url=fields.pop("url"))
     kinds = [kind for kind in ("cron", "every", "at", "delay") if kind in fields]
     schedules: list[dict[str, str]] = [{kind: fields.pop(kind)} for kind in kinds]
     if "time_zone" in fields:
@@ -45,8 +46,19 @@ def definition(body: Mapping[str, Any] | None, options: Mapping[str, Any]) -> An
             raise ValueError("time_zone needs cron")
         schedules[0]["time_zone"] = fields.pop("time_zone")
     if schedules:
+        if body.get("schedules") and "schedules" not in fields:
+            raise ValueError(
+                f"the body has schedules, and {kinds[0]} is another. Change them in the body, "
+                "or pass schedules=[…] with those that stay: schedules=[] drops all"
+            )
         fields["schedules"] = [*fields.get("schedules", ()), *schedules]
-    return {**(body or {}), **fields}
+    return {**body, **fields}
+
+
+def _target(body: Mapping[str, Any], kind: str, **changed: str) -> dict[str, Any]:
+    """Keeps the other fields of the body's target, such as a queue's labels or a webhook's headers."""
+    given = (body.get("target") or {}).get(kind) or {}
+    return {kind: {**given, **changed}}
 
 
 def queue_of(task: Mapping[str, Any]) -> str:
