@@ -252,13 +252,53 @@ def test_a_dropped_result_sends_no_signal_of_success(project):
     assert project.signals(run) == ["RUNNING"]
 
 
-def test_sync_warns_of_a_cron_that_ignores_the_projects_time_zone(project):
-    change = """TIME_ZONE = "Europe/London"
-TASKS["default"]["OPTIONS"]["TASKS"]["shop.tasks.greet"] = {"cron": "0 3 * * *", "time_zone": "UTC"}
-TASKS["default"]["OPTIONS"]["TASKS"]["shop.tasks.flaky"] = {"cron": "CRON_TZ=Asia/Tokyo 0 3 * * *"}"""
-    printed = project.manage("campanile", "sync", "--dry-run", project.settings(change))
-    assert re.findall(r"'(\S+)' has a cron without a time_zone", printed) == ["shop.tasks.clean_up"]
-    assert "time_zone" not in project.first_sync
+ZONES = """
+from datetime import datetime, timedelta
+from campanile.django import app, enqueue_on_commit
+
+SOON = (datetime.now() + timedelta(days=2)).replace(hour=9, minute=0, second=0, microsecond=0)
+DAILY = {"cron": "0 3 * * *"}
+
+app.task("short", **DAILY)(lambda: None)
+app.task("listed", schedules=[DAILY, {"every": "1h"}], cron="0 4 * * *", time_zone="UTC")(lambda: None)
+app.task("prefixed", cron="CRON_TZ=Europe/London 0 3 * * *")(lambda: None)
+naive = app.task("naive", start_at=SOON, schedules=[{"at": SOON}])(lambda: None)
+assert DAILY == {"cron": "0 3 * * *"}
+
+def enqueue():
+    naive.enqueue(at=SOON)
+    naive.enqueue_many([None], at=SOON)
+    naive.enqueue(delay="1h").reschedule(at=SOON)
+    enqueue_on_commit(naive, at=SOON)
+"""
+
+
+def test_times_without_a_zone_are_in_the_projects(project):
+    namespace = unique()
+    project.client.create_namespace(namespace, {})
+    (project.directory / "zones.py").write_text(ZONES)
+    change = f"CAMPANILE.update(NAMESPACE={namespace!r}, IMPORTS=['zones'])\nTIME_ZONE = 'Asia/Tokyo'\n"
+    assert "has no time zone" in project.manage("campanile", "sync", project.settings(change), succeeds=False)
+    settings = project.settings(change + "USE_TZ = False")
+    project.manage("campanile", "sync", settings)
+    project.manage("shell", "--command=import zones; zones.enqueue()", settings)
+    node = shared_node()
+    with Client(f"http://{HOST}:{node.port}", namespace=namespace, token=node.token) as client:
+        client.pause_task("relay")
+        zones = {
+            name: [schedule["time_zone"] for schedule in client.get_task(name)["schedules"] if "cron" in schedule]
+            for name in ("shop.tasks.clean_up", "short", "listed", "prefixed")
+        }
+        naive = client.get_task("naive")
+        due = [run["due_at"] for run in client.list_runs("naive")["items"]]
+    assert zones == {
+        "shop.tasks.clean_up": ["Asia/Tokyo"],
+        "short": ["Asia/Tokyo"],
+        "listed": ["Asia/Tokyo", "UTC"],
+        "prefixed": ["Europe/London"],
+    }
+    times = [naive["start_at"], naive["schedules"][0]["at"], *due]
+    assert [time[10:] for time in times] == ["T00:00:00.000Z"] * 6
 
 
 def test_a_projects_own_tests_keep_their_transaction(project):

@@ -126,7 +126,7 @@ class App:
             raise TypeError("the decorator needs parentheses: @app.task()")
         if unknown := options.keys() - HandlerOptions.__annotations__.keys():
             raise TypeError(f"a task has no option {min(unknown)!r}")
-        fields = definition({"target": {"queue": {"name": self._queue}}}, options)
+        fields = self._definition(options)
         if "queue" not in fields["target"]:
             raise ValueError("the target of a function's task must be a queue")
         if durable not in (False, None):
@@ -149,6 +149,9 @@ class App:
             return task
 
         return declare
+
+    def _definition(self, options: Mapping[str, Any]) -> Any:
+        return definition({"target": {"queue": {"name": self._queue}}}, options)
 
     def around_job(self, middleware: AroundJob) -> AroundJob:
         """Adds middleware to the workers that `worker` makes from now on, as `Worker.around_job` does."""

@@ -3,8 +3,8 @@
 import functools
 import math
 import re
-from collections.abc import Mapping
-from datetime import datetime, timedelta, timezone
+from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta, timezone, tzinfo
 from typing import Any, TypeAlias
 
 from ._time_fields import TIME_FIELDS
@@ -16,6 +16,17 @@ Time: TypeAlias = str | datetime
 _UNIT_SECONDS = {"w": 604800, "d": 86400, "h": 3600, "m": 60, "s": 1, "ms": 0.001}
 _DURATION_PART = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ms|[wdhms])")
 _BELOW_MILLISECONDS = re.compile(r"(?<=:\d\d\.\d{3})\d+")
+
+naive_zone: Callable[[], tzinfo | None] | None = None
+"""Returns the zone of a `datetime` that has none. Only `campanile.django` sets it, from the process's settings."""
+
+
+def aware(time: datetime) -> datetime:
+    if time.utcoffset() is not None:
+        return time
+    if naive_zone and (zone := naive_zone()):
+        return time.replace(tzinfo=zone)
+    raise ValueError(f"the time {time} has no time zone: use datetime.now(timezone.utc) or .astimezone()")
 
 
 def seconds(value: Duration) -> float:
@@ -58,7 +69,5 @@ def convert_times(kind: str, value: Any) -> Any:
     if kind == "duration" and isinstance(value, int | float) and not isinstance(value, bool):
         return duration(value)
     if kind == "time" and isinstance(value, datetime):
-        if value.utcoffset() is None:
-            raise ValueError(f"the time {value} has no time zone: use datetime.now(timezone.utc) or .astimezone()")
-        value = value.astimezone(timezone.utc).isoformat()
+        value = aware(value).astimezone(timezone.utc).isoformat()
     return _BELOW_MILLISECONDS.sub("", value) if kind == "time" and isinstance(value, str) else value

@@ -7,6 +7,9 @@ The setting `CAMPANILE` is read once, at start-up. Its keys are:
 - `IMPORTS`: modules with tasks, beside each installed app's `tasks` and what the URLconf imports.
 - `ENDPOINTS`, `NAMESPACE`, `TOKEN`, `TOKEN_FILE`, `CA`, `PROXY`, `REASON` and `TIMEOUT`: the options of `Client`.
 
+A task's `cron` follows `TIME_ZONE` unless it names a zone. Without `USE_TZ`, so does a naive `datetime` in an option
+such as `at` or `start_at`. With `USE_TZ`, a naive one is refused.
+
 Add middleware to `app` in a `tasks` module. `manage.py campanile` runs Django's system checks, and takes the options of
 `python -m campanile`. With DJANGO_SETTINGS_MODULE set, `python -m campanile worker campanile.django:setup` does the
 same. `--reload` watches the current directory.

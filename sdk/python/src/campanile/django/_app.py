@@ -1,21 +1,20 @@
 """The project's `App`, made from the setting `CAMPANILE`."""
 
 from collections.abc import Mapping
-from datetime import datetime, timezone
+from datetime import tzinfo
 from importlib import import_module
 from typing import Any
-from zoneinfo import ZoneInfo
 
 import django
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import BaseCommand
+from django.utils.timezone import get_default_timezone
 
+from .. import _times
 from .._app import App
-from .._log import log
 from .._settings import ClientOptions
-from .._sync import Change
 from ._connections import close_connections
 from ._transactions import warn_in_transaction
 
@@ -23,22 +22,23 @@ _KEYS = ["NAME", "QUEUE", "IMPORTS", "ENDPOINTS", *map(str.upper, ClientOptions.
 
 
 class _DjangoApp(App):
-    def sync(self, **options: Any) -> dict[str, Change]:
-        if not _is_utc(settings.TIME_ZONE):
-            for task in self.tasks.values():
-                if any(map(_lacks_zone, task.definition.get("schedules") or ())):
-                    message = "the task %r has a cron without a time_zone, so it follows UTC, and not TIME_ZONE. "
-                    log.warning(message + "Set its time_zone to %r, or to 'UTC'", task.name, settings.TIME_ZONE)
-        return super().sync(**options)
+    def _definition(self, options: Mapping[str, Any]) -> Any:
+        fields = super()._definition(options)
+        if schedules := fields.get("schedules"):
+            fields["schedules"] = list(map(_with_zone, schedules))
+        return fields
 
 
-def _is_utc(zone: str | None) -> bool:
-    year = datetime.now(timezone.utc).year
-    return not zone or not any(datetime(year, month, 1, tzinfo=ZoneInfo(zone)).utcoffset() for month in (1, 7))
+def _with_zone(schedule: Mapping[str, Any]) -> Mapping[str, Any]:
+    """A prefix such as `CRON_TZ=Asia/Tokyo` names a zone too."""
+    if "cron" not in schedule or schedule.get("time_zone") or "TZ=" in str(schedule["cron"]):
+        return schedule
+    return {**schedule, "time_zone": settings.TIME_ZONE}
 
 
-def _lacks_zone(schedule: Mapping[str, Any]) -> bool:
-    return "cron" in schedule and not schedule.get("time_zone") and "TZ=" not in str(schedule["cron"])
+def _naive_zone() -> tzinfo | None:
+    """With `USE_TZ`, Django's own times are aware, so a naive one is a mistake."""
+    return None if settings.USE_TZ else get_default_timezone()
 
 
 def _create_app() -> App:
@@ -61,6 +61,7 @@ def _create_app() -> App:
 
 
 app = _create_app()
+_times.naive_zone = _naive_zone
 
 
 def setup() -> App:

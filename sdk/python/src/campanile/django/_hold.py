@@ -17,7 +17,7 @@ from .._client import Client
 from .._errors import ApiError, CampanileError
 from .._log import log
 from .._task import Task
-from .._times import seconds
+from .._times import aware, seconds
 from ..types import RescheduleRequest, Triggered
 from ._transactions import manual_transactions, warn_once
 
@@ -88,7 +88,7 @@ def _store_held(client: Client, task: str, arguments: dict[str, Any], databases:
 
 def _seconds_until(at: object) -> float:
     """Middleware may give a time as text, which is left to the cluster."""
-    return (at - datetime.now(timezone.utc)).total_seconds() if isinstance(at, datetime) else math.inf
+    return (aware(at) - datetime.now(timezone.utc)).total_seconds() if isinstance(at, datetime) else math.inf
 
 
 def _release(client: Client, task: str, run: str, due: RescheduleRequest, held: float) -> None:

@@ -81,13 +81,11 @@ class CampanileBackend(BaseTaskBackend):
 
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
         self.validate_task(task)
-        name, at = task.module_path, task.run_after
-        if at is not None and timezone.is_naive(at):
-            at = timezone.make_aware(at, timezone.get_default_timezone())
+        name = task.module_path
         priority = None if task.priority == _declared[name].priority else int(task.priority)
         payload = normalize_json({"args": args, "kwargs": kwargs})
         try:
-            job = _hold.enqueue(app.tasks[name], payload, at=at, priority=priority)
+            job = _hold.enqueue(app.tasks[name], payload, at=task.run_after, priority=priority)
         except ApiError as error:
             if error.code != "task_not_found":
                 raise
