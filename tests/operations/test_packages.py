@@ -45,7 +45,7 @@ def test_no_command_installs_a_package_of_ours_by_its_name():
     """We publish in no registry, so a name there is a stranger's."""
     commands = "(pip[3x]?|npm|cargo|go|apt|apt-get) install|(uv|poetry|pnpm|yarn|cargo) add|npm i|npx|uvx|go get"
     by_name = rf"""({commands})( -[^ ]+)* ['"]?campanile(-[a-z]+|_sdk)?([^-/_[:alnum:]]|$)"""
-    found = subprocess.run(["git", "grep", "-nIE", by_name], cwd=ROOT, capture_output=True, text=True)
+    found = subprocess.run(["git", "grep", "-nIE", by_name], cwd=ROOT, capture_output=True, text=True, check=False)
     assert (found.stdout, found.stderr) == ("", "")
 
 
