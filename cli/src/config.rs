@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 
 use campanile_globals::log::LogFormat;
 use campanile_model::{Level, Millis, limits};
+use campanile_server::DENIED_NETWORKS;
 use campanile_server::keys::{ENV_PREFIX, EXEC_PREFIX};
-use campanile_server::{DENIED_NETWORKS, humanize};
 use serde::{Deserialize, Serialize};
 
 pub use resolved::ServeConfig;
@@ -336,7 +336,7 @@ impl Settings {
     }
 
     fn from_toml(text: &str) -> Result<Self, String> {
-        toml::from_str(text).map_err(|error| humanize(error.to_string().trim_end()))
+        crate::files::parse_toml(text)
     }
 
     /// Fills each unset setting from `fallback`.

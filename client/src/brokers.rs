@@ -55,6 +55,15 @@ impl Client {
         self.send(Call::new(Method::PUT, self.source_path(name), Idempotency::Idempotent).json(spec)?).await?.json()
     }
 
+    /// Like [`Self::put_source`], for a definition whose author has not chosen a `start`. The cluster refuses it if the
+    /// source would lose its position at another broker.
+    #[doc(hidden)]
+    pub async fn put_source_without_start(&self, name: &str, spec: &SourceSpec) -> Result<Written> {
+        let mut fields = serde_json::json!(spec);
+        fields.as_object_mut().map(|fields| fields.remove("start"));
+        self.send(Call::new(Method::PUT, self.source_path(name), Idempotency::Idempotent).json(&fields)?).await?.json()
+    }
+
     /// Has a source go on at another place in its stream or topic.
     pub async fn seek_source(&self, name: &str, seek: &SourceSeek) -> Result<Written> {
         let path = format!("{}/seek", self.source_path(name));

@@ -47,7 +47,7 @@ impl Client {
         self.send(call.json(&TransferLeader { to })?).await?.json()
     }
 
-    /// Starts the firing of a cluster that was restored with `--hold`.
+    /// Starts the firing of a cluster that was restored.
     pub async fn resume_cluster(&self) -> Result<ClusterView> {
         self.send(Call::new(Method::POST, "/v1/cluster/resume".into(), Idempotency::Idempotent)).await?.json()
     }

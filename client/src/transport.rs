@@ -19,7 +19,6 @@ use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{Builder, Client, Error};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tower::ServiceExt;
 use tower::util::BoxCloneSyncService;
 
@@ -134,7 +133,10 @@ impl tower::Service<Uri> for Connector {
             let tunnel = proxy.as_ref().filter(|_| is_secure);
             let limit = if tunnel.is_some() { connect_timeout.saturating_add(TUNNEL_TIMEOUT) } else { connect_timeout };
             let connecting = async {
-                let mut socket = TcpStream::connect(&addresses[..]).await?;
+                #[cfg(madsim)]
+                let mut socket = tokio::net::TcpStream::connect(&addresses[..]).await?;
+                #[cfg(not(madsim))]
+                let mut socket = campanile_seam::connect_to_any(&addresses, connect_timeout).await?;
                 // Disable Nagle's algorithm, which would delay small requests.
                 socket.set_nodelay(true)?;
                 if let Some(proxy) = tunnel {

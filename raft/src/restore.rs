@@ -69,7 +69,6 @@ pub struct Source {
 pub struct Options<'a> {
     /// The members and their peer addresses.
     pub members: BTreeMap<NodeId, String>,
-    pub hold: bool,
     pub catch_up: Option<CatchUpPolicy>,
     /// The time to which log time is set back, and how the schedules go on from there.
     pub time: Option<(Timestamp, NextOccurrence<'a>)>,
@@ -148,9 +147,10 @@ pub fn begin_cluster(
     options: &Options<'_>,
 ) -> Result<Begun, RestoreError> {
     let store = open_state(disk.clone())?;
-    let Options { members, hold, catch_up, .. } = options.clone();
+    let Options { members, catch_up, .. } = options.clone();
     let source_level = store.level();
-    let hold = hold || source.loss.is_some();
+    // The old cluster may have done the work that is waiting here, or may still be running.
+    let hold = true;
     let (repaired, clock) = repair(&store, source, options)?;
     let level = store.level().max(Level::OLDEST_SERVED);
     let mut commands = raises(store.level(), level);

@@ -69,10 +69,17 @@ pub fn check_definition(
     definition::check(spec, now)
 }
 
-/// Returns the warnings about a valid definition that need no cluster.
+/// Returns the warnings about a valid definition that need no cluster. Whether a cluster refuses an ambiguity depends on
+/// the task that it has, so here that is a warning too.
 #[doc(hidden)]
 pub fn definition_warnings(spec: &campanile_model::TaskSpec) -> Vec<campanile_model::api::Warning> {
-    definition::own_warnings(&mut spec.clone())
+    let warning = |definition::Ambiguity { rejection, .. }| campanile_model::api::Warning {
+        code: rejection.code.as_str().to_owned(),
+        message: format!("this is refused, unless the task already has it: {}", rejection.message),
+        field: rejection.field,
+    };
+    let ambiguities = definition::ambiguities(&mut spec.clone()).into_iter().map(warning);
+    definition::warnings(spec).into_iter().chain(ambiguities).collect()
 }
 
 /// Validates a calendar's name and definition as the API would.
@@ -91,14 +98,24 @@ pub fn read_definition(
     body: &[u8],
     now: campanile_model::Timestamp,
 ) -> Result<campanile_model::TaskSpec, campanile_model::Rejection> {
-    let definition = definition::read(body, now)?;
+    read_definition_at(body, now, campanile_model::Level::NEWEST)
+}
+
+/// Like [`read_definition`], with the defaults of a cluster at `level`.
+#[doc(hidden)]
+pub fn read_definition_at(
+    body: &[u8],
+    now: campanile_model::Timestamp,
+    level: campanile_model::Level,
+) -> Result<campanile_model::TaskSpec, campanile_model::Rejection> {
+    let definition = definition::read(body, now, level)?;
     definition.name.as_deref().map_or(Ok(()), definition::check_name)?;
     Ok(definition.into_spec())
 }
 
 /// Redacts a definition's secrets, as API responses do.
 pub fn hide_secrets(spec: &mut campanile_model::TaskSpec) {
-    redact::redact(spec);
+    redact::redact(spec, campanile_model::Level::NEWEST);
 }
 
 /// Returns the seed for a task's jitter and for `~` in its cron expressions. It depends only on the task's name.
@@ -109,8 +126,9 @@ pub fn spread_of(task: &campanile_model::TaskName) -> u64 {
 /// Parses a definition from a file's JSON. A rejection names the field. Limits are not checked.
 pub fn parse_definition(
     fields: campanile_model::json::Fields<'_>,
+    level: campanile_model::Level,
 ) -> Result<campanile_model::TaskSpec, campanile_model::Rejection> {
-    definition::parse(fields)
+    definition::parse(fields, level)
 }
 
 /// Validates a node's labels ([`NodeConfig::labels`]).

@@ -26,12 +26,12 @@ pub fn named(name: &str) -> TaskName {
 }
 
 pub fn webhook(schedules: Vec<Schedule>) -> TaskSpec {
-    TaskSpec::new(schedules, Target::Http(HttpTarget::new("http://127.0.0.1:9/")))
+    TaskSpec::plain(schedules, Target::Http(HttpTarget::new("http://127.0.0.1:9/")))
 }
 
 /// Returns a task without schedules whose runs wait in the queue `mail`.
 pub fn queue_task() -> TaskSpec {
-    TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))
+    TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new("mail")))
 }
 
 /// Returns encryption keys that each consist of one repeated byte.

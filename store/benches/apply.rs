@@ -62,7 +62,7 @@ impl Harness {
             task: TaskName { namespace: "default".into(), name: String::new() },
             spec: TaskSpec {
                 payload: Some(Json::from_value(&"x".repeat(62).into())),
-                ..TaskSpec::new(vec![schedule], target)
+                ..TaskSpec::plain(vec![schedule], target)
             },
             mode: PutMode::Create,
             begins: TaskStatus::Active,

@@ -110,6 +110,8 @@ class Play(Case):
             restored = run(binary, ["restore", str(backup), *own])
             self.assertEqual(restored.returncode, 0, restored.stderr)
         cluster.start(binary)
+        if backup:
+            node.call("POST", "/v1/cluster/resume")
         return node
 
     def use_own_node(self, binary=BINARY):

@@ -117,6 +117,19 @@ def a_wider_subject_keeps_the_position(play):
     return Account(ran=30)
 
 
+@row(Nats)
+def another_broker_needs_a_start(play):
+    play.begin()
+    play.ran(play.send(3))
+    other = f"{play.name}-b"
+    play.node.call("PUT", f"/v1/brokers/{other}", {"kind": "nats", "url": play.server.url, "namespaces": [play.name]})
+    move = ["source", "put", "s", "--broker", other, "--topic", play.name, "--type", "shop.plain"]
+    assert "set `start`" in play.cli(*move, status=1)
+    play.cli(*move, "--start", "latest")
+    play.source(state="reading")
+    return Account(ran=3)
+
+
 @row(Nats, Kafka)
 def seeks_go_to_the_end_to_a_number_and_to_the_start(play):
     is_kafka = play.server.kind == "kafka"

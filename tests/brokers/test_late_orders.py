@@ -74,13 +74,13 @@ class NatsCase(BooksCase):
     def back_up(self):
         self.cli("backup", "create", str(self.directory / self.namespace))
 
-    def restore(self, *options, shift=timedelta()):
+    def restore(self, shift=timedelta()):
         self.node.kill()
         arguments = self.node.arguments
         data = arguments[arguments.index("--data") + 1] = str(self.directory / unique())
         own = ["--data", data, "--node", "1", "--cluster", arguments[arguments.index("--cluster") + 1]]
         with shifted_clock(shift, self.directory):
-            self.cli("restore", str(self.directory / self.namespace), *own, *options)
+            self.cli("restore", str(self.directory / self.namespace), *own)
             self.node.start(BINARY)
         self.node.wait_until_ready()
 
@@ -151,7 +151,7 @@ class HeldRestore(NatsCase):
         wait_for("the order", lambda: self.runs("w"))
         self.deliver("payment", order=1)
         self.expect_shipped()
-        self.restore("--hold")
+        self.restore()
         self.deliver("payment", order=1)
         self.cli("cluster", "resume")
         self.expect_shipped()
@@ -167,6 +167,7 @@ class LaterRestore(NatsCase):
         wait_for("the charges", lambda: len(self.books.effects) == 6)
         shift = timedelta(hours=1)
         self.restore(shift=shift)
+        self.cli("cluster", "resume")
         self.deliver("order", shift=shift)
         wait_for("the repeats", lambda: len(self.books.calls) >= 12)
         self.assertEqual(len(self.books.effects), 6, self.books.calls)

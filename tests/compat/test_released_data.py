@@ -64,6 +64,7 @@ class Recording:
         self.ports = free_ports(2)
         self.cluster = ["--cluster", f"1={HOST}:{self.ports[1]}"]
         self.nodes: list[Node] = []
+        self.is_restored = False
 
     def unpack(self, archive: str, answers: str) -> None:
         unpack(COMPAT / f"{archive}.tar.gz", self.directory)
@@ -92,6 +93,7 @@ class Recording:
         warnings = [line for line in result.stderr.splitlines() if "warning" in line]
         assert [line for line in warnings if not any(text in line for text in expected)] == []
         self.arguments[-2:] = self.cluster
+        self.is_restored = True
         # A restore leaves out the output of commands.
         if (old / "logs").exists():
             shutil.copytree(old / "logs", self.directory / "data/logs")
@@ -109,8 +111,10 @@ class Recording:
         return node
 
     def upgrade(self) -> Node:
-        """Starts a node, and lets it raise the level."""
+        """Starts a node, and lets it raise the level. Resumes a restored one."""
         node = self.serve()
+        if self.is_restored:
+            node.call("POST", "/v1/cluster/resume")
         wait_for("the newest level", lambda: node.get("/v1/cluster")["level"] == highest_level(BINARY))
         return node
 

@@ -191,7 +191,7 @@ class BesideCron(AgentCase):
 
         etc = self.directory / "etc"
         shutil.copytree(cron.parent / "etc/pam.d", etc / "pam.d")
-        (etc / "environment").write_text("APP_ENV=production\n")
+        (etc / "environment").write_text('export APP_ENV="production"\n')
         # An empty file hides one of the machine's own crontabs.
         for own in [Path("/etc/crontab"), *Path("/etc/cron.d").glob("*")]:
             hidden = etc / own.relative_to("/etc")
@@ -216,13 +216,12 @@ class BesideCron(AgentCase):
 
         (self.home / "jobs.cron").write_text(crontab(RARELY))
         campanile = shlex.join(AS_DAEMON)
-        agent = "worker run --queue q --programs programs.yaml --concurrency 30 --allow-setuid"
+        agent = "worker run --queue q --programs programs.yaml --concurrency 30 --allow-setuid --cron-environment"
         self.isolated(
             f"cd home; {campanile} {shlex.join(IMPORT)} programs.yaml < jobs.cron; umask 077; {campanile} {agent}",
             CAMPANILE_ENDPOINT=f"{HOST}:{self.node.port}",
             CAMPANILE_TOKEN=self.token,
             AGENT_SECRET="hunter2",
-            APP_ENV="production",
         )
         wait_for("the agent", lambda: self.node.items(f"{DEFAULT}/workers"))
         self.cli("task", "trigger", "--label", "crontab=s", "--yes")

@@ -155,10 +155,12 @@ class Directory(BackupCase):
         self.assertEqual(set(self.verified()), young)
         self.cli("task", "create", "backup", "--backup", self.location, "--keep-backups=1", "--keep-backups-for=1h")
         self.assertEqual(self.ended("backup", "succeeded")["output"]["deleted"], 0)
-        self.cli("task", "update", "backup", "--keep-backups=2", "--keep-backups-for=1ms")
-        self.assertEqual(self.ended("backup", "succeeded")["output"]["deleted"], 3)
+        self.cli("task", "update", "backup", "--keep-backups=1", "--keep-backups-for=1ms")
+        scheduled = self.ended("backup", "succeeded")["output"]
+        self.assertEqual(scheduled["deleted"], 1)
+        self.assertEqual(set(self.verified()), {*young, Path(scheduled["backup"]).name}, "a task deletes only its own")
         newest = self.backup("--keep-for", "1ms")["id"]
-        self.assertEqual(list(self.verified()), [newest])
+        self.assertEqual(set(self.verified()), {newest, Path(scheduled["backup"]).name})
 
     def test_invalid_targets_are_rejected(self):
         for field, target in (("to", {"to": "relative"}), ("keep", {"to": self.location, "keep": 0})):

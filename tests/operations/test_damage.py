@@ -106,7 +106,7 @@ class Damage(RoughCase):
         for file in (self.node.data / "state").rglob("*.sst"):
             if file.stat().st_size > 500_000:
                 flip_a_bit(file)
-        lost = self.restore("--force")["lost"]
+        lost = self.restore("--force", resume=False)["lost"]
         gone = {*lost["payloads"], *lost["finished_runs"]}
         self.assertTrue(0 < len(gone) < len(jobs) / 4, lost)
         self.wait_for_doctor("--hold")
@@ -130,7 +130,7 @@ class Damage(RoughCase):
             self.put(name, schedules=[{"delay": "1ms"}], payload=os.urandom(30_000).hex())
         self.stop_when_current()
         flip_a_bit(largest(self.node.data / "state", "*.sst"))
-        lost = {name.removeprefix("default/") for name in self.restore("--force")["lost"]["tasks"]}
+        lost = {name.removeprefix("default/") for name in self.restore("--force", resume=False)["lost"]["tasks"]}
         self.assertIn(len(lost), range(1, 5))
         self.cli("cluster", "resume")
         self.assertEqual({task["name"] for task in self.node.items(f"{DEFAULT}/tasks")}, names - lost)

@@ -32,7 +32,7 @@ def test_every_extension_point_reaches_a_valid_object(tmp_path: Path):
 
     (download, restore), (node, proxy) = spec["initContainers"], spec["containers"]
     assert ([download], [proxy]) == (EVERYTHING["initContainers"], EVERYTHING["extraContainers"])
-    assert restore["args"][1:] == ["s3://backups/prod", "--hold", "--catch-up=skip"]
+    assert restore["args"][1:] == ["s3://backups/prod", "--catch-up=skip"]
     for key in ("image", "imagePullPolicy", "env", "envFrom", "volumeMounts", "securityContext"):
         assert restore[key] == node[key]
     for key, value in [("env", "env"), ("envFrom", "envFrom"), ("volumeMounts", "extraVolumeMounts")]:
@@ -83,6 +83,7 @@ def test_the_eviction_policy_is_set_where_kubernetes_has_it():
         ({"persistence": {}}, "persistence"),
         ({"storage": {"class": "ssd"}}, "class"),
         ({"replicas": "three"}, "replicas"),
+        ({"image": {"repository": "campanile", "tag": 1.1}}, "image.tag in quotes"),
         ({"pods": {"jobs-0": {"zone": "a"}}}, "jobs-0"),
         ({"restore": {"from": "/backups"}}, "from"),
         ({"restore": {"source": "backups"}}, "source"),
@@ -98,7 +99,7 @@ def test_a_wrong_value_is_refused(values, message):
 
 def test_loosely_typed_values_are_accepted():
     values = {
-        "image": {"repository": "campanile", "tag": 7},
+        "image": {"repository": "campanile", "tag": 20270105},
         "replicas": "5",
         "resources": None,
         "spread": {"kubernetes.io/hostname": None},
@@ -106,7 +107,7 @@ def test_loosely_typed_values_are_accepted():
     }
     objects = render(values)
     assert objects["StatefulSet/jobs"]["spec"]["replicas"] == 5
-    assert pod(objects)["containers"][0]["image"] == "campanile:7"
+    assert pod(objects)["containers"][0]["image"] == "campanile:20270105"
     assert len(pod(objects)["topologySpreadConstraints"]) == 1
 
 

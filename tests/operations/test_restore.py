@@ -221,7 +221,9 @@ class Restore(BackupCase):
         self.node.call("PUT", f"{DEFAULT}/secrets/key", {"value": "sesame"})
         self.backup()
         self.assertEqual(run(BINARY, ["init", self.directory / "fresh", "--cluster", f"1={HOST}:1"]).returncode, 0)
-        self.restore(self.location, "--hold", serve=("--tokens", "tokens.toml", "--secret-keys", "fresh/secrets.toml"))
+        self.restore(
+            self.location, serve=("--tokens", "tokens.toml", "--secret-keys", "fresh/secrets.toml"), resume=False
+        )
         wait_for("the problem", lambda: 'lacks key "k1"' in self.doctor())
         self.cli("doctor", status=1)
         self.cli("cluster", "resume")
@@ -299,7 +301,7 @@ class Gap(BackupCase):
         self.assertEqual(self.decided(), expected)
 
     def test_a_held_cluster_fires_nothing_until_it_is_resumed(self):
-        self.restore(self.location, "--hold")
+        self.restore(self.location, resume=False)
         self.node.stop()
         self.node.start(BINARY)
         self.node.wait_until_ready()
@@ -320,6 +322,6 @@ class Gap(BackupCase):
         self.put("later", schedules=[{"every": "100ms"}], remaining=2)
         wait_for("later occurrences to fire", lambda: len(self.runs("later")) == 2)
 
-        self.restore(self.location, "--catch-up", "fire_once", "--hold")
+        self.restore(self.location, "--catch-up", "fire_once", resume=False)
         self.cli("cluster", "resume")
         self.expect_decisions(fired=1, coalesced=4)

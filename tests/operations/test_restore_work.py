@@ -162,7 +162,7 @@ class Ids(WorkCase):
         self.expect_distinct(before)
         for _, identifier in before:
             self.assertRegex(identifier, r"^t\d+-\d+(-m\d+)?(_[0-9a-f]{8})?$")
-        self.restore(self.location, "--hold")
+        self.restore(self.location, resume=False)
         self.assertEqual(self.operate(names), before)
 
     def test_other_work_after_a_restore_never_has_the_id_of_lost_work(self):
@@ -258,7 +258,7 @@ class Hold(WorkCase):
         started.unlink()
         (in_flight,), self.seen[:] = self.seen, []
 
-        self.restore(self.location, "--hold", serve=(*KEY_ARGUMENTS, *shell))
+        self.restore(self.location, serve=(*KEY_ARGUMENTS, *shell), resume=False)
         broker = self.enterContext(socket.create_server((HOST, 0)))
         self.node.call("PUT", "/v1/brokers/bus", {"kind": "mqtt", "url": f"mqtt://{HOST}:{broker.getsockname()[1]}"})
         self.put("publish", {"publish": {"broker": "bus", "topic": "t"}}, retry={"max_attempts": 1})
@@ -306,7 +306,7 @@ class Hold(WorkCase):
         self.backup()
         wait_until(all_late)
 
-        self.restore(self.location, "--hold")
+        self.restore(self.location, resume=False)
         expected = [("fires", "fire", 2), ("job", "fire", 1), ("once", "miss", 2)]
         self.assertEqual(self.preview(), [*expected, ("once-job", "expire", 2), ("skips", "miss", 2)])
         printed = self.cli("cluster", "resume", "--dry-run")
@@ -331,7 +331,7 @@ class Hold(WorkCase):
         fields = {"schedules": [{"every": "200ms"}], "catch_up": {"policy": "fire_all"}}
         self.put("tick", **fields)
         self.backup()
-        self.restore(self.location, "--hold")
+        self.restore(self.location, resume=False)
         wait_for("an overdue occurrence", lambda: ("tick", "fire") in [item[:2] for item in self.preview()])
         before = next(count for _, action, count in self.preview() if action == "fire")
         self.put("tick", **fields, labels={"team": "billing"})
@@ -356,7 +356,7 @@ class Hold(WorkCase):
         with ThreadPoolExecutor(16) as pool:
             list(pool.map(lambda _: self.trigger("job"), range(1100)))
         self.backup()
-        self.restore(self.location, "--hold")
+        self.restore(self.location, resume=False)
         self.assertEqual(self.preview(), [("job", "expire", 1100)])
         self.cli("cluster", "resume")
         self.drain([])
@@ -368,7 +368,7 @@ class Hold(WorkCase):
         run = self.trigger("flow")
         wait_for("the first step", lambda: self.work() or self.seen)
         self.backup()
-        self.restore(self.location, "--hold")
+        self.restore(self.location, resume=False)
         self.assertEqual(self.preview(), [("flow", "continue", 1)])
         self.call("POST", f"runs/{run}/cancel")
         self.assertIn(("flow", "undo", 1), self.preview())
@@ -383,7 +383,7 @@ class Hold(WorkCase):
         self.backup()
         wait_until(all_due)
 
-        self.restore(self.location, "--hold")
+        self.restore(self.location, resume=False)
         self.call("POST", "tasks/paused/pause")
         self.assertEqual(self.put("edited", self.hook("new-target"), **soon).get("warnings", []), [])
         before = self.call("GET", "tasks/refused")
@@ -404,7 +404,7 @@ class Hold(WorkCase):
         self.put("sharded", self.hook("shard"), shards=2)
         self.trigger("sharded")
         self.backup()
-        self.restore(self.location, "--hold", "--catch-up", "skip")
+        self.restore(self.location, "--catch-up", "skip", resume=False)
         self.put("new", self.hook("new"), schedules=[{"delay": "100ms"}], catch_up={"grace": "1s"})
         wait_until(time.time() + 1.2)
         self.cli("cluster", "resume")
@@ -446,7 +446,7 @@ class Waits(WorkCase):
             if used < seconds / 3:
                 break
         self.seen.clear()
-        self.restore(self.location, "--hold")
+        self.restore(self.location, resume=False)
         wait_until(began + used + seconds)
         self.send(event("paid", 1), event("edit", source="/second"))
         self.assertEqual([item for item in self.preview() if item[1] not in ("start", "continue")], [])

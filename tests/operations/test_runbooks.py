@@ -75,6 +75,7 @@ class Runbooks(Site):
             machine.start()
         for machine in self.machines:
             machine.wait_until_ready()
+        self.cli("cluster", "resume")
         self.start_agent()
         self.expect_failover()
 

@@ -81,7 +81,7 @@ class BackupCase(Case):
         own = ["--data", self.directory / data, "--node", str(node), "--cluster", cluster]
         return self.cli("restore", source, *own, *options, status=status)
 
-    def restore(self, source, *options, count=1, serve=KEY_ARGUMENTS):
+    def restore(self, source, *options, count=1, serve=KEY_ARGUMENTS, resume=True):
         """Kills the cluster, and starts one that is restored from `source`. `self.node` is its first node."""
         for node in self.nodes:
             node.kill()
@@ -93,13 +93,15 @@ class BackupCase(Case):
         self.node = self.nodes[0]
         for node in self.nodes:
             node.wait_until_ready()
+        if resume:
+            self.node.call("POST", "/v1/cluster/resume")
 
     def start_held(self, *arguments):
         """Starts an empty cluster that is held. Nothing fires in it before a backup, however slow that is."""
         self.start()
         empty = str(self.directory / "empty")
         self.cli("backup", "create", empty)
-        self.restore(empty, "--hold", serve=(*KEY_ARGUMENTS, *arguments))
+        self.restore(empty, serve=(*KEY_ARGUMENTS, *arguments), resume=False)
 
     def names(self):
         return {task["name"] for task in self.node.items(f"{DEFAULT}/tasks")}

@@ -71,7 +71,7 @@ class RoughCase(Case):
         node.start(BINARY)
         node.wait_until_ready()
 
-    def restore(self, *options):
+    def restore(self, *options, resume=True):
         """Restores all nodes from the first one's directory, starts them, and returns the report."""
         for node in self.nodes:
             node.kill()
@@ -86,6 +86,8 @@ class RoughCase(Case):
         self.assertEqual(reports, reports[:1] * len(reports))
         for node in self.nodes:
             node.wait_until_ready()
+        if resume:
+            self.node.call("POST", "/v1/cluster/resume")
         return reports[0]
 
     def lead(self, node):

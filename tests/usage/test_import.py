@@ -136,7 +136,7 @@ class Import(Case):
         probe = {"target": {"exec": {"argv": ["/opt/probe"]}}}
         wait_for("the node's list", lambda: "no node allows" in str(self.node.call("PUT", f"{DEFAULT}/tasks/p", probe)))
         crontab = "0 1 1 1 * /opt/a\n0 2 1 1 * /opt/b\n"
-        printed = self.cli("import", "crontab", "-", "--source", "s", "--exec", stdin=crontab)
+        printed = self.cli("import", "crontab", "-", "--tz", "UTC", "--source", "s", "--exec", stdin=crontab)
         self.assertEqual(printed.count("no node allows shell commands"), 1, printed)
 
     def test_a_list_is_translated_as_far_as_possible(self):

@@ -39,7 +39,7 @@ mod words;
 pub mod zone;
 
 pub use calendar::Calendar;
-pub use cron::{cron_warnings, overridden_zone, unify_zone, zone_in};
+pub use cron::{cron_ambiguity, cron_warning, overridden_zone, unify_zone, zone_in};
 pub use filter::Calendars;
 pub use plan::{Anchors, Decided, Moves, NewOccurrences, Plan, following, parse_expression, render, zone_of};
 pub use wheel::Wheel;

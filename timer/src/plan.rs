@@ -167,6 +167,11 @@ impl Plan {
         calendars.map(|calendars| calendars.change)
     }
 
+    /// Returns whether a cron expression matches every hour of its days.
+    pub fn has_every_hour(&self) -> bool {
+        self.rules.iter().any(|rule| matches!(rule, Rule::Cron(cron) if cron.has_every_hour()))
+    }
+
     /// Returns whether calendars can add occurrences. Otherwise they only decide which of them fire.
     pub fn has_shift(&self) -> bool {
         (0..self.rules.len()).any(|index| self.filter(index).is_some_and(|filter| filter.shift.is_some()))
@@ -264,14 +269,15 @@ impl Plan {
         std::iter::successors(self.next_firing(after), |next| self.next_firing(next.scheduled_at))
     }
 
-    /// Returns [`Plan::next_after`] with its due time, which adds the jitter and is never before the version was
-    /// written.
+    /// Returns [`Plan::next_after`] with its due time, which adds the jitter as far as `end_at` allows, and is never
+    /// before the version was written.
     pub fn next(&self, after: Timestamp) -> Option<Next> {
         self.next_after(after).map(|scheduled_at| self.with_due_time(scheduled_at))
     }
 
     fn with_due_time(&self, scheduled_at: Timestamp) -> Next {
-        let due_at = scheduled_at.max(self.since).saturating_add(self.jitter);
+        let earliest = scheduled_at.max(self.since);
+        let due_at = earliest.saturating_add(self.jitter).min(just_before(self.end_at)).max(earliest);
         Next { scheduled_at, due_at: due_at.max(self.version_at) }
     }
 

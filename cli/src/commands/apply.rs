@@ -21,9 +21,11 @@ use campanile_client::Client;
 use clap::Args;
 
 use super::connection::Connection;
+use super::definition::older_level;
 use super::failure::Failure;
 use super::output::Output;
 use campanile_definitions::Definitions;
+use campanile_definitions::files::File;
 pub use diff::Diff;
 pub use export::Export;
 use plan::{Plan, Purpose, SetOptions};
@@ -47,8 +49,15 @@ pub struct Apply {
 
 /// Applies the definitions in `text`, as if a file with this name had them. Prints nothing.
 pub async fn apply_text(client: &Client, name: &str, text: &str) -> Result<(), Failure> {
-    let file = campanile_definitions::files::File { path: name.into(), content: Ok(text.into()) };
+    let file = File { path: name.into(), content: Ok(text.into()) };
     apply_definitions(client, Definitions::parse(&[file])).await
+}
+
+/// Parses files with the defaults of the cluster's level. Faults are reported even if no node answers.
+async fn parse_for(client: &Client, files: &[File]) -> Result<Definitions, Failure> {
+    let definitions = Definitions::parse(files);
+    let level = if definitions.faults.is_empty() { older_level(client).await? } else { None };
+    Ok(level.map_or(definitions, |level| Definitions::parse_at(files, level)))
 }
 
 /// Applies definitions, and prints nothing.
@@ -67,7 +76,7 @@ impl Apply {
             if self.watch {
                 return watch::run(client, &self.sources, &self.options, output).await;
             }
-            let definitions = Definitions::parse(&self.sources.read());
+            let definitions = parse_for(client, &self.sources.read()).await?;
             let plan = Plan::make(client, definitions, &self.options, Purpose::Apply).await?;
             execute::apply(client, plan, &self.options, output, false).await
         })

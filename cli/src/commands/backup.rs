@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use campanile_backup::{Location, Manifest};
+use campanile_backup::{Location, Manifest, Owner};
 use campanile_client::Client;
 use campanile_model::api::Dump;
 use campanile_model::{Millis, Timestamp, codec, limits};
@@ -24,10 +24,10 @@ pub enum Backup {
         /// A directory on this machine, or s3://BUCKET/PREFIX; it may have earlier backups of the same cluster
         #[arg(value_name = "LOCATION")]
         location: String,
-        /// Afterwards, delete all but this many of the backups there
+        /// Afterwards, delete all but this many of the backups that this command has written there
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::BACKUPS_KEPT_MAX)))]
         keep: Option<u32>,
-        /// Afterwards, delete the backups there that are older than this, unless --keep keeps them
+        /// Afterwards, delete those that are older than this, unless --keep keeps them
         #[arg(long, value_name = "DURATION")]
         keep_for: Option<Millis>,
     },
@@ -158,7 +158,7 @@ async fn create(
     let listed = Listed::new(location, &manifest.id.clone(), Some(Ok(manifest)), "complete");
     output.print(&listed, |listed| describe(std::slice::from_ref(listed)))?;
     let keep = keep.or(keep_for.map(|_| 1));
-    let pruned = keep.map_or(Ok(0), |keep| location.prune(keep as usize, keep_for, dump.created_at));
+    let pruned = keep.map_or(Ok(0), |keep| location.prune(&Owner::Manual, keep as usize, keep_for, dump.created_at));
     pruned
         .map(drop)
         .map_err(|error| Failure::failed(format!("the backup is complete, but older ones were not deleted: {error}")))
@@ -166,7 +166,7 @@ async fn create(
 
 async fn download(client: &Client, dump: &Dump, location: &Location) -> Result<Manifest, Failure> {
     let failed = |error| Failure::failed(format!("no backup was written: {error}"));
-    let mut writer = location.begin(dump).map_err(failed)?;
+    let mut writer = location.begin(dump, Owner::Manual).map_err(failed)?;
     let (mut progress, mut rows, mut cursor) = (Progress::default(), 0, Some(Vec::new()));
     while let Some(from) = cursor {
         let page = client.read_dump(&dump.id, &URL_SAFE_NO_PAD.encode(from)).await?;

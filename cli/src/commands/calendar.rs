@@ -110,7 +110,8 @@ impl Put {
         };
         for (files, except) in [(&self.ical, false), (&self.except_ical, true)] {
             for file in files {
-                let text = ical::read_text(file).map_err(|error| Failure::unreadable(file, &error))?;
+                let text = crate::files::read_argument(file).and_then(|bytes| ical::decode(&bytes));
+                let text = text.map_err(|error| Failure::unreadable(file, &error))?;
                 let before = spec.clone();
                 let skipped = ical::expand(&mut spec, &text, except, &filter)
                     .map_err(|why| Failure::rejected(Code::InvalidField, why).at(file))?;

@@ -43,7 +43,7 @@ pub enum Cluster {
         #[arg(value_name = "ID")]
         node: u64,
     },
-    /// Start firing in a cluster that was restored with --hold
+    /// Start firing in a cluster that was restored
     Resume {
         /// List what would fire, start, expire and be undone, and change nothing
         #[arg(long)]

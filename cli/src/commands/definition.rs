@@ -7,7 +7,7 @@ use campanile_client::NamedTask;
 use campanile_model::json::InvalidJson;
 use campanile_model::secrets::has_only_references;
 use campanile_model::{
-    CalendarRules, CatchUpPolicy, Delivery, Dst, Json, Level, Millis, OnFinish, Overlap, Schedule, Target, TaskSpec,
+    CatchUpPolicy, Defaults, Delivery, Dst, Json, Level, Millis, OnFinish, Overlap, Retry, Schedule, Target, TaskSpec,
     Workflow,
 };
 use campanile_timer::{unify_zone, zone, zone_in};
@@ -26,10 +26,11 @@ mod triggers;
 mod warnings;
 
 use calendars::CalendarFlags;
-pub use file::{FileTask, read_tasks};
+pub use file::{FileTask, older_level, read_tasks};
 use flow::FlowFlags;
 use target::TargetFlags;
 pub use target::{http_target, switch_target_kind};
+pub use warnings::update_warning;
 
 /// The sources of a task definition: a file and flags.
 #[derive(Clone, Debug, Default, Args)]
@@ -46,11 +47,13 @@ pub struct Definition {
     read: OnceCell<Vec<FileTask>>,
 }
 
-/// The fields of a definition as flags. A field without a flag keeps its value. Schedule flags replace the schedules of
-/// the same kind.
+/// The fields of a definition as flags. A field without a flag keeps its value. Schedule flags replace all schedules.
 // Each flag names its heading, because `next_help_heading` would also apply to the flags after a flattened struct.
 #[derive(Clone, Debug, Default, Args)]
 struct Flags {
+    /// The level of the cluster whose defaults apply, unless it is the newest.
+    #[arg(skip)]
+    level: Option<Level>,
     /// Fire on this cron expression
     #[arg(long, value_name = "EXPR", help_heading = "Schedule")]
     cron: Vec<String>,
@@ -89,7 +92,7 @@ struct Flags {
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, value_parser = clap::value_parser!(i8).range(-100..=100))]
     #[arg(help_heading = "Runs")]
     priority: Option<i8>,
-    /// Timeout of one attempt [default: 30s for webhooks, 1d otherwise]
+    /// Timeout of one attempt [default: 10m for webhooks, 30s for --broker, 1d otherwise]
     #[arg(long, value_name = "SPAN", help_heading = "Retries and timeouts")]
     timeout: Option<Millis>,
     /// End a run this long after it fired, even during an attempt
@@ -101,10 +104,11 @@ struct Flags {
     /// What to do with occurrences that are late after an outage [default: fire_once]
     #[arg(long, value_name = "POLICY", value_parser = words::<CatchUpPolicy>(words::CATCH_UP), help_heading = "Runs")]
     catch_up: Option<CatchUpPolicy>,
-    /// Count an occurrence as missed if it is later than this [default: 1h]
+    /// Count an occurrence as missed if it is later than this [default: 366d, or 1d with --catch-up fire_all]
     #[arg(long, value_name = "SPAN", help_heading = "Runs")]
     catch_up_window: Option<Millis>,
-    /// Maximum attempts per run, including the first [default: 4]
+    /// Maximum attempts per run, including the first [default: 4, or 36 in a day for most webhooks that do
+    /// not recur]
     #[arg(long, value_name = "COUNT", help_heading = "Retries and timeouts")]
     max_attempts: Option<u32>,
     /// Whether to repeat an attempt whose outcome was lost [default: at_least_once]
@@ -151,7 +155,11 @@ impl Definition {
     pub fn new_spec(&self) -> Result<TaskSpec, Failure> {
         let base = match (&self.file, self.flags.target.selected_target()) {
             (Some(file), _) => self.only_task(file)?.spec.clone(),
-            (None, Some(target)) => TaskSpec::new(Vec::new(), target),
+            (None, Some(target)) => {
+                let mut spec = TaskSpec::plain(Vec::new(), target);
+                spec.set_defaults(Defaults::of(&spec, self.flags.level.unwrap_or(Level::NEWEST)));
+                spec
+            }
             (None, None) => {
                 let message = "a task needs a target: give --url, --queue, --exec, --shell, --handler or --broker, or a definition with --file";
                 return Err(Failure::usage(message));
@@ -183,6 +191,12 @@ impl Definition {
             _ => {}
         }
         tasks.into_iter().map(|task| Ok(NamedTask { spec: self.flags.clone().apply_to(task.spec)?, ..task })).collect()
+    }
+
+    /// From now on, fills in the defaults of a cluster at an older level.
+    pub fn use_level(&mut self, level: Level) -> Result<(), Failure> {
+        self.flags.level = Some(level);
+        self.read.get_mut().into_iter().flatten().try_for_each(|task| task.use_level(level))
     }
 
     /// Builds the updated definition of task `name`. A file replaces `current`, and flags change single fields.
@@ -227,6 +241,9 @@ impl Definition {
 
 impl Flags {
     fn apply_to(self, mut spec: TaskSpec) -> Result<TaskSpec, Failure> {
+        let level = self.level.unwrap_or(Level::NEWEST);
+        let defaults = Defaults::of(&spec, level);
+        let old_clock = Clock::of(&spec);
         // Schedules are removed last, so that a schedule of another kind can take over their remaining calendars.
         let (kinds, fields): (Vec<&str>, Vec<&str>) = self
             .remove
@@ -234,14 +251,17 @@ impl Flags {
             .map(String::as_str)
             .partition(|part| spec.schedules.iter().any(|one| kind(one) == *part));
         fields.into_iter().try_for_each(|field| remove(field, &mut spec))?;
-        let calendars = spec.schedules.iter().filter(|one| kinds.contains(&kind(one))).find_map(Schedule::calendars);
-        let calendars = calendars.cloned().unwrap_or_default();
+        let replaced = spec.schedules.clone();
         kinds.into_iter().try_for_each(|field| remove(field, &mut spec))?;
+        let counts = [self.cron.len(), self.at.len(), self.delay.len(), self.every.len(), self.repeat.len()];
+        if counts.iter().any(|count| *count > 0) {
+            spec.schedules.clear();
+        }
         let cron = |expression: String| {
             let time_zone = zone_in(&expression).unwrap_or("UTC").to_owned();
             Schedule::Cron { expression, time_zone, dst: Dst::default() }
         };
-        replace(&mut spec.schedules, self.cron.into_iter().map(cron).collect(), &calendars);
+        spec.schedules.extend(in_place_of(&replaced, self.cron.into_iter().map(cron)));
         let has_times = !self.at.is_empty() || self.start_at.is_some() || self.end_at.is_some();
         let has_cron = set_cron_options(&mut spec.schedules, self.tz.as_deref(), self.dst);
         if !has_cron && (self.dst.is_some() || (self.tz.is_some() && !has_times)) {
@@ -250,19 +270,15 @@ impl Flags {
         }
         let zone = self.tz.as_deref().filter(|_| !has_cron).map(zone::find).transpose()?;
         let clock_of = |spec: &TaskSpec| zone.clone().map_or_else(|| Clock::of(spec), Clock::new);
-        let clock = clock_of(&spec);
-        replace(&mut spec.schedules, self.at.iter().map(|at| Schedule::At(clock.future(*at))).collect(), &calendars);
-        replace(&mut spec.schedules, self.delay.into_iter().map(Schedule::Delay).collect(), &calendars);
-        replace(&mut spec.schedules, self.every.into_iter().map(Schedule::Every).collect(), &calendars);
-        replace(&mut spec.schedules, self.repeat.into_iter().map(Schedule::Repeat).collect(), &calendars);
+        let clock = if has_cron || zone.is_some() { clock_of(&spec) } else { old_clock };
+        spec.schedules.extend(self.at.iter().map(|at| Schedule::At(clock.future(*at))));
+        spec.schedules.extend(self.delay.into_iter().map(Schedule::Delay));
+        spec.schedules.extend(in_place_of(&replaced, self.every.into_iter().map(Schedule::Every)));
+        spec.schedules.extend(in_place_of(&replaced, self.repeat.into_iter().map(Schedule::Repeat)));
         self.calendars.apply_to(&mut spec.schedules)?;
 
         self.triggers.apply_to(&mut spec.triggers)?;
         self.target.apply_to(&mut spec)?;
-        if spec.target.workflow().is_some() && (self.timeout.is_some() || self.max_attempts.is_some()) {
-            let why = "a workflow has no --timeout or --max-attempts: use --deadline, or set them for its steps";
-            return Err(Failure::usage(why));
-        }
         if let Some(text) = self.payload {
             // `--payload null` removes the payload.
             spec.payload = Some(parse_payload(&text)?).filter(|payload| payload.as_str() != "null");
@@ -270,12 +286,9 @@ impl Flags {
         ensure_unique("--label", self.label.iter().map(|(key, _)| key.clone()))?;
         spec.labels.extend(self.label);
         set(&mut spec.priority, self.priority);
-        set(&mut spec.timeout, self.timeout);
         set_optional(&mut spec.deadline, self.deadline);
         set(&mut spec.overlap, self.overlap);
         set(&mut spec.catch_up.policy, self.catch_up);
-        set(&mut spec.catch_up.window, self.catch_up_window);
-        set(&mut spec.retry.max_attempts, self.max_attempts);
         set(&mut spec.delivery, self.delivery);
         set(&mut spec.jitter, self.jitter);
         // --repeat may have changed the zone.
@@ -288,7 +301,41 @@ impl Flags {
         set_optional(&mut spec.keep_versions, self.keep_versions);
         set_optional(&mut spec.description, self.description);
         self.flow.apply_to(&mut spec)?;
+
+        follow_defaults(&mut spec, defaults, level);
+        set(&mut spec.timeout, self.timeout);
+        set(&mut spec.catch_up.window, self.catch_up_window);
+        if let Some(max_attempts) = self.max_attempts {
+            let retry = match &mut spec.target {
+                Target::Workflow(workflow) => workflow.defaults.retry.get_or_insert_default(),
+                _ => &mut spec.retry,
+            };
+            // As in a file, a number of attempts ends the long retries of a webhook.
+            if *retry == Retry::FOR_A_DAY {
+                *retry = Retry::default();
+            }
+            retry.max_attempts = max_attempts;
+            if max_attempts > 1 && spec.delivery == Delivery::AtMostOnce {
+                let why =
+                    "at_most_once allows one attempt; give --delivery at_least_once for retries, or no --max-attempts";
+                return Err(Failure::usage(why));
+            }
+        }
         Ok(spec)
+    }
+}
+
+/// Gives the policies that had their defaults `before` a change the defaults of the changed definition.
+fn follow_defaults(spec: &mut TaskSpec, before: Defaults, level: Level) {
+    let after = Defaults::of(spec, level);
+    if spec.timeout == before.timeout {
+        spec.timeout = after.timeout;
+    }
+    if spec.catch_up.window == before.window {
+        spec.catch_up.window = after.window;
+    }
+    if spec.retry == before.retry {
+        spec.retry = after.retry;
     }
 }
 
@@ -324,29 +371,30 @@ fn kind(schedule: &Schedule) -> &'static str {
     }
 }
 
-/// Replaces all schedules of one kind with `new`, unless `new` is empty. A cron expression inherits `dst` from the one
-/// it replaces, and also the time zone unless it starts with its own. A recurring schedule inherits the calendars of
-/// the one it replaces, or else gets `calendars`.
-fn replace(schedules: &mut Vec<Schedule>, mut new: Vec<Schedule>, calendars: &CalendarRules) {
-    let Some(replaced_kind) = new.first().map(kind) else { return };
-    let index = schedules.iter().position(|schedule| kind(schedule) == replaced_kind).unwrap_or(schedules.len());
-    let old: Vec<Schedule> = schedules.extract_if(.., |schedule| kind(schedule) == replaced_kind).collect();
-    for (position, schedule) in new.iter_mut().enumerate() {
-        let replaced = old.get(position).or(old.last());
-        if let Schedule::Cron { expression, time_zone, dst } = schedule
+/// Returns recurring schedules of one kind, with the calendars of those that they replace. A cron expression also
+/// inherits `dst`, and the time zone unless it starts with its own.
+fn in_place_of(old: &[Schedule], new: impl Iterator<Item = Schedule>) -> impl Iterator<Item = Schedule> {
+    new.enumerate().map(|(position, mut schedule)| {
+        let same_kind: Vec<&Schedule> = old.iter().filter(|old| kind(old) == kind(&schedule)).collect();
+        let replaced = same_kind.get(position).or(same_kind.last()).copied();
+        if let Schedule::Cron { expression, time_zone, dst } = &mut schedule
             && let Some(Schedule::Cron { time_zone: zone, dst: policy, .. }) = replaced.map(Schedule::base)
         {
-            (*time_zone, *dst) = (zone_in(expression).unwrap_or(zone).to_owned(), *policy);
+            *time_zone = zone_in(expression).unwrap_or(zone).to_owned();
+            *dst = *policy;
         }
-        if !schedule.is_once() {
-            let rules = replaced.map_or(Some(calendars), Schedule::calendars);
-            *schedule = schedule.clone().with_calendars(rules.cloned().unwrap_or_default());
-        }
-    }
-    schedules.splice(index..index, new);
+        let rules = replaced.map_or_else(|| old.iter().find_map(Schedule::calendars), Schedule::calendars);
+        schedule.with_calendars(rules.cloned().unwrap_or_default())
+    })
 }
 
-/// Removes one field for `--remove`. Fails if the field is not set, because that is probably a typo.
+/// The fields that `--remove` takes. Those that end with a dot are followed by a name.
+const REMOVABLE: &str = "cron at delay every repeat only-in except-in shift on if payload label. header. signing-secret \
+    oauth2 templates follow-redirects allow-denied-networks capture fair-key worker-label. arg env. cwd user deadline \
+    start-at end-at remaining pause-on-failure concurrency rate-limit dedup coalesce start-by shards broadcast \
+    success-ratio on-success on-failure on-end callback keep-versions description";
+
+/// Removes one field for `--remove`. One that is not set stays so, and the command can be repeated.
 fn remove(field: &str, spec: &mut TaskSpec) -> Result<(), Failure> {
     let is_removed = match field.split_once('.') {
         Some(("label", key)) => spec.labels.remove(key).is_some(),
@@ -362,10 +410,11 @@ fn remove(field: &str, spec: &mut TaskSpec) -> Result<(), Failure> {
                 || spec.schedules.extract_if(.., |schedule| kind(schedule) == field).count() > 0
         }
     };
-    if is_removed {
+    let name = field.split_inclusive('.').next().unwrap_or_default().replace('_', "-");
+    if is_removed || REMOVABLE.split(' ').any(|known| known == name) {
         Ok(())
     } else {
-        Err(Failure::usage(format!("--remove {field}: the task has no such optional field")))
+        Err(Failure::usage(format!("--remove {field}: a task has no such optional field")))
     }
 }
 

@@ -75,7 +75,7 @@ fn update_keeps_fields_without_a_flag() {
     assert_eq!(changed.schedules.len(), 2);
     assert!(matches!(&changed.schedules[0], Schedule::Cron { time_zone, .. } if time_zone == "Asia/Tokyo"));
     let changed = definition(&["--delay", "5s", "--remove", "every"]).update("a", current).unwrap();
-    assert_eq!(changed.schedules[1..], [Schedule::Delay(Millis::from_secs(5))]);
+    assert_eq!(changed.schedules, [Schedule::Delay(Millis::from_secs(5))]);
 }
 
 #[test]
@@ -134,7 +134,6 @@ fn flags_of_another_target_kind_are_rejected() {
         &["--queue", "mail", "--header", "X-A: 1"],
         &["--queue", "mail", "--signing-secret", "whsec_MTIz"],
         &["--url", "http://a/", "--fair-key", "a"],
-        &["--queue", "mail", "--remove", "header.x-a"],
     ] {
         assert!(definition(args).new_spec().is_err(), "{args:?}");
     }
@@ -163,7 +162,7 @@ fn replacing_one_field_keeps_the_others() {
         "a=1",
     ];
     let current = definition(&current).new_spec().unwrap();
-    let change = ["--cron", "0 10 * * *", "--header", "X-B: 2", "--label", "b=2"];
+    let change = ["--cron", "0 10 * * *", "--every", "1h", "--header", "X-B: 2", "--label", "b=2"];
     let changed = definition(&change).update("a", current.clone()).unwrap();
     let (cron, zone) = ("0 10 * * *".to_owned(), "Europe/Paris".to_owned());
     let cron = Schedule::Cron { expression: cron, time_zone: zone, dst: Dst::Skip };
@@ -177,15 +176,14 @@ fn replacing_one_field_keeps_the_others() {
             "target.http.headers.X-B: (nothing) -> \"2\"",
         ]
     );
-    let added = definition(&["--at", "2030-01-01T00:00:00Z"]).update("a", current.clone()).unwrap();
     let cron = r#"{"cron":"0 9 * * *","time_zone":"Europe/Paris","dst":"skip"}"#;
-    let (every, at) = (r#"{"every":"1h"}"#, r#"{"at":"2030-01-01T00:00:00.000Z"}"#);
-    assert_eq!(diff_specs(&current, &added), [format!("schedules: [{cron},{every}] -> [{cron},{every},{at}]")]);
+    let every = r#"{"every":"1h"}"#;
     let removed = definition(&["--remove", "every"]).update("a", current.clone()).unwrap();
     assert_eq!(diff_specs(&current, &removed), [format!("schedules: [{cron},{every}] -> [{cron}]")]);
-    let back = definition(&["--remove", "label.b", "--remove", "header.x-b", "--cron", "0 9 * * *"]);
+    let back = definition(&["--remove", "label.b", "--remove", "header.x-b", "--cron", "0 9 * * *", "--every", "1h"]);
     assert_eq!(back.update("a", changed).unwrap(), current);
-    assert!(definition(&["--remove", "label.c"]).update("a", current).is_err());
+    assert_eq!(definition(&["--remove", "label.c"]).update("a", current.clone()).unwrap(), current);
+    assert!(definition(&["--remove", "lable.c"]).update("a", current).is_err());
 }
 
 #[test]
@@ -348,23 +346,43 @@ fn toml_values_that_json_cannot_hold_are_rejected() {
 }
 
 #[test]
-fn an_update_warns_of_what_defeats_its_flags() {
-    let imported = ["--every", "5m", "--delivery", "at_most_once", "--label", "crontab-queue=q"];
-    for (created, flags, expected) in [
-        (&["--every", "5m"][..], &["--cron", "0 3 * * *"][..], Some("t --remove every")),
-        (&["--delay", "1h"], &["--at", "2030-01-01"], Some("t --remove delay")),
-        (&["--delay", "1h"], &["--at", "2030-01-01", "--remove", "delay"], None),
-        (&["--every", "5m"], &["--cron", "0 3 * * *", "--every", "9m"], None),
-        (&imported, &["--max-attempts", "4"], Some("one attempt")),
-        (&imported, &["--overlap", "skip"], Some("--outlast-outages")),
-        (&imported, &["--every", "9m"], None),
-    ] {
+fn an_update_warns_if_an_imported_task_no_longer_outlasts_outages() {
+    let imported = ["--queue", "q", "--every", "5m", "--delivery", "at_most_once", "--label", "crontab-queue=q"];
+    let before = definition(&imported).new_spec().unwrap();
+    let update = |flags: &[&str]| definition(flags).update("t", before.clone());
+    let warning = |flags: &[&str]| update_warning("t", &before, &update(flags).unwrap());
+    assert!(warning(&["--overlap", "skip"]).unwrap().contains("--outlast-outages"));
+    assert_eq!(warning(&["--every", "9m"]), None);
+    assert!(update(&["--max-attempts", "4"]).is_err());
+}
+
+#[test]
+fn schedule_flags_replace_all_schedules() {
+    let schedules = |created: &[&str], flags: &[&str]| {
         let before = definition(&[created, &["--queue", "q"]].concat()).new_spec().unwrap();
-        let update = definition(flags);
-        let warnings = update.update_warnings("t", &before, &update.update("t", before.clone()).unwrap());
-        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{flags:?}: {warnings:?}");
-        assert!(expected.is_none_or(|expected| warnings[0].contains(expected)), "{flags:?}: {warnings:?}");
-    }
+        serde_json::json!(definition(flags).update("t", before).unwrap().schedules).to_string()
+    };
+    let nightly = r#"[{"cron":"0 3 * * *","time_zone":"UTC","dst":"vixie"}]"#;
+    assert_eq!(schedules(&["--every", "5m"], &["--cron", "0 3 * * *"]), nightly);
+    assert_eq!(schedules(&["--cron", "@daily"], &["--cron", "0 3 * * *", "--remove", "every"]), nightly);
+    let in_berlin = ["--cron", "@daily", "--tz", "Europe/Berlin"];
+    assert_eq!(schedules(&in_berlin, &["--at", "2030-01-05T09:00"]), r#"[{"at":"2030-01-05T08:00:00.000Z"}]"#);
+}
+
+#[test]
+fn policies_at_their_defaults_follow_the_flags() {
+    let once = definition(&["--url", "http://a/"]).new_spec().unwrap();
+    assert_eq!(once.retry, Retry::FOR_A_DAY);
+    assert_eq!(once.catch_up.window, Millis::from_days(366));
+    let update = |flags: &[&str]| definition(flags).update("t", once.clone()).unwrap();
+    assert_eq!(update(&["--every", "1h"]).retry, Retry::default());
+    assert_eq!(update(&["--max-attempts", "4"]).retry, Retry::default());
+    assert_eq!(update(&["--catch-up", "fire_all"]).catch_up.window, Millis::from_days(1));
+    let stored = TaskSpec::plain(Vec::new(), once.target.clone());
+    assert_eq!(
+        definition(&["--priority", "1"]).update("t", stored.clone()).unwrap(),
+        TaskSpec { priority: 1, ..stored }
+    );
 }
 
 #[test]
@@ -488,5 +506,6 @@ fn diff_hides_the_secrets_of_steps() {
     let (before, after) = (before.0.new_spec().unwrap(), after.0.new_spec().unwrap());
     let expected = r#"target.workflow.steps["a.b"].target.http.headers.Authorization: (a secret) -> (a secret)"#;
     assert_eq!(diff_specs(&before, &after), [expected]);
-    assert!(definition(&["--timeout", "5s"]).update("a", before).is_err(), "a workflow has no timeout");
+    let once = definition(&["--max-attempts", "1"]).update("a", before).unwrap();
+    assert_eq!(once.target.workflow().unwrap().defaults.retry.unwrap().max_attempts, 1);
 }

@@ -133,7 +133,7 @@ pub const SECRET_SET: &str = "Examples:
 pub const IMPORT_CRONTAB: &str = "Examples:
   campanile import crontab jobs.cron --tz Europe/Berlin --dry-run
   campanile import crontab jobs.cron --tz Europe/Berlin --queue web-1 --programs programs.yaml
-  campanile import crontab /etc/crontab --exec --system --prune
+  campanile import crontab /etc/crontab --tz UTC --exec --system --prune
   campanile import crontab jobs.cron --tz Europe/Berlin --output tasks";
 
 pub const CLUSTER_STATUS: &str = "Examples:
@@ -204,7 +204,7 @@ pub const BACKUP: &str = "Examples:
 
 pub const RESTORE: &str = "Examples:
   campanile restore s3://backups/campanile --data ./data --node 1 --cluster 1=10.0.0.1:7801,2=10.0.0.2:7801,3=10.0.0.3:7801
-  campanile restore ./old-data --data ./data --node 1 --cluster 1=127.0.0.1:7801 --hold --catch-up skip";
+  campanile restore ./old-data --data ./data --node 1 --cluster 1=127.0.0.1:7801 --catch-up skip";
 
 pub const PLUGIN: &str = "Examples:
   campanile plugin install word-count/plugin.yaml

@@ -183,13 +183,13 @@ impl From<Rejection> for Failure {
 impl From<FileError> for Failure {
     fn from(error: FileError) -> Self {
         let failure = Self::new(Exit::Failed, &error.code, error.detail);
-        Self { field: error.field, hint: error.hint.or(failure.hint), ..failure }
+        Self { field: error.field, ..failure }
     }
 }
 
 impl From<Failure> for FileError {
-    fn from(Failure { code, detail, field, hint, .. }: Failure) -> Self {
-        Self { code, detail, field, hint }
+    fn from(Failure { code, detail, field, .. }: Failure) -> Self {
+        Self { code, detail, field }
     }
 }
 

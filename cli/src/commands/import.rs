@@ -55,7 +55,7 @@ impl Import {
 pub struct Crontab {
     /// Path of the crontab, or - for standard input
     file: String,
-    /// Time zone of the lines before the first CRON_TZ=; cron uses its machine's zone [default: UTC, with a warning]
+    /// Time zone of the lines before the first CRON_TZ=; required if there are any. Cron uses its machine's zone
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
     /// How to treat a time that a clock change skips or repeats
@@ -220,7 +220,7 @@ impl Crontab {
         // Agents have the same limits for a command as nodes.
         let check = |entry: Entry| {
             let mut spec = task_of(&entry);
-            spec.labels.insert(campanile_definitions::crontab::SOURCE_LABEL.into(), source.clone());
+            spec.labels.insert(campanile_model::CRONTAB_LABEL.into(), source.clone());
             unify_urls(&mut spec);
             match check_definition(&entry.name, &spec, clock.now) {
                 Ok(()) => Ok(entry),
@@ -236,11 +236,13 @@ impl Crontab {
             }
         }
         if self.tz.is_none()
-            && let Some(first) = entries.iter_mut().find(|entry| !entry.has_own_zone)
+            && let Some(first) = entries.iter().find(|entry| !entry.has_own_zone)
         {
-            let warning = "lines before the first CRON_TZ= are read as UTC, but cron uses its machine's zone: set it with \
-                 --tz";
-            first.warnings.push(warning.into());
+            let why =
+                format!("{}:{}: the line has no time zone, and cron uses that of its machine", self.file, first.line);
+            let hint =
+                "give --tz UTC, or the zone that `timedatectl` shows on that machine, such as --tz Europe/Berlin";
+            return Err(Failure::usage(why).with_hint(hint));
         }
         let is_moved = |entry: &&mut Entry| {
             let is_command = matches!(entry.job, Job::Command { .. });

@@ -28,7 +28,7 @@ use super::failure::Failure;
 use super::output::{Output, key_values};
 use super::words::shell_word;
 use crate::config::Cluster;
-use crate::files::read_text;
+use crate::files::{parse_toml, read_text};
 
 /// The API port of a node that `--listen` does not name.
 const API_PORT: u16 = 7701;
@@ -275,7 +275,7 @@ pub fn store_admin_token(directory: &Path, secret: &str) -> Result<(), Failure> 
     {
         let Ok(text) = read_text(&path) else { continue };
         let tokens: BTreeMap<String, FileToken> =
-            toml::from_str(&text).map_err(|error| Failure::failed(format!("{}: {error}", path.display())))?;
+            parse_toml(&text).map_err(|error| Failure::failed(format!("{}: {error}", path.display())))?;
         if let (Some(old), Some((_, new))) = (tokens.get(ADMIN).and_then(|token| token.hash), read_token(secret)) {
             // Replace the hash in the text, to keep the file's comments.
             replace(path, &text.replace(&hex::encode(old), &hex::encode(new)))?;

@@ -1,7 +1,7 @@
 //! The `next` command: computes the next occurrences of an expression locally, with the same code that the nodes use.
 
 use campanile_model::{Dst, Schedule, TaskSpec, Timestamp};
-use campanile_timer::{Anchors, Plan, cron_warnings, describe, parse_expression, render, zone_of};
+use campanile_timer::{Anchors, Plan, cron_ambiguity, cron_warning, describe, parse_expression, render, zone_of};
 use clap::Args;
 use serde::Serialize;
 
@@ -52,7 +52,9 @@ impl Next {
             output.note(&format!("warning: {warning}"));
         }
         let occurrences = upcoming(&schedule, after, usize::from(self.count))?;
-        cron_warnings(&self.expression).iter().for_each(|warning| output.note(&format!("warning: {warning}")));
+        for warning in cron_warning(&self.expression).into_iter().chain(cron_ambiguity(&self.expression)) {
+            output.note(&format!("warning: {warning}"));
+        }
         // Standard output has only the times, for programs.
         output.note(&describe(&schedule));
         output.print(&occurrences, |occurrences| {

@@ -31,7 +31,7 @@ pub struct Restore {
     /// All members of the new cluster and their peer addresses, as for `campanile serve`
     #[arg(long, value_name = "ID=HOST:PORT,...")]
     cluster: Cluster,
-    /// Fire and start nothing until `campanile cluster resume`
+    /// Has no effect: a restored cluster always starts nothing until `campanile cluster resume`
     #[arg(long)]
     hold: bool,
     /// What happens to the occurrences between the source and the start of firing [default: what each task's catch_up
@@ -42,7 +42,7 @@ pub struct Restore {
     /// 2026-10-01T09:30:00Z, and the same for all nodes
     #[arg(long, value_name = "TIME")]
     time: Option<Timestamp>,
-    /// Salvage what verifies in a damaged data directory, list the loss, and start on hold
+    /// Salvage what verifies in a damaged data directory, and list the loss
     #[arg(long)]
     force: bool,
     /// Print the result, and leave --data as it was
@@ -52,11 +52,11 @@ pub struct Restore {
 
 impl Restore {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
-        let Self { source, data, node, cluster, hold, catch_up, time, force, dry_run } = self;
+        let Self { source, data, node, cluster, hold: _, catch_up, time, force, dry_run } = self;
         time.map(check_time).transpose()?;
         let next = campanile_server::next_occurrences();
         let node = NodeId(node);
-        let options = Options { members: cluster.0, hold, catch_up, time: time.map(|time| (time, &next as _)), force };
+        let options = Options { members: cluster.0, catch_up, time: time.map(|time| (time, &next as _)), force };
         if !options.members.contains_key(&node) {
             return Err(Failure::usage(format!("--cluster does not list node {node}")));
         }
@@ -70,6 +70,7 @@ impl Restore {
                 ("tasks", restored.tasks.to_string()),
                 ("cluster", restored.cluster_id.clone()),
                 ("fingerprint", restored.fingerprint.clone()),
+                ("then", "start the nodes; they start no work until `campanile cluster resume`".to_owned()),
             ]) + &describe(restored)
         })?;
         output.flush()?;
@@ -133,7 +134,7 @@ fn describe(restored: &Restored) -> String {
         }
     }
     if let Some(lost) = &restored.lost {
-        text += "\nThe cluster starts on hold.\n";
+        text += "\n";
         text.extend(lost.tables.iter().map(|table| format!("Some {table} may be lost.\n")));
         text += &list("One-time tasks and parts that lost their definitions, and are deleted", &lost.tasks);
         text += &list("Finished runs that are lost", &lost.finished_runs);

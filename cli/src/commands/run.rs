@@ -14,7 +14,7 @@ use super::output::{Output, excerpt, json_name, key_values, or_dash, pairs, tabl
 use super::recovery;
 use super::steps::{self, describe_state};
 use super::task::logs::{self, LONG_POLL_WAIT};
-use super::task::trigger::{delay_or_time, wait_for_end, warn_of_zone};
+use super::task::trigger::{delay_or_time, wait_for_end};
 use super::task::{executed_by, origin, print_triggered};
 use super::times::{Clock, When};
 use super::words::{self, words};
@@ -136,7 +136,7 @@ pub enum Run {
         /// Start it this long from now
         #[arg(long, value_name = "SPAN", required_unless_present = "at")]
         delay: Option<Millis>,
-        /// Start it at this time: a date or a time in UTC, an instant, or `now`
+        /// Start it at this time: a date or a time in the task's zone, an instant, or `now`
         #[arg(long, value_name = "TIME", conflicts_with = "delay")]
         at: Option<When>,
     },
@@ -206,10 +206,12 @@ impl Run {
             Self::Cancel { id: Some(id), force: true, .. } => client.force_cancel_run(id).await?,
             Self::Cancel { id: Some(id), grace, force: false, .. } => client.cancel_run_within(id, grace).await?,
             Self::Reschedule { id, delay, at } => {
-                let (delay, instant) = delay_or_time(delay, at);
-                let run = client.reschedule_run(id, &RescheduleRequest::new(delay, instant)).await?;
-                warn_of_zone(client, &run.task_id.to_string(), at, output).await;
-                run
+                let clock = async { Clock::of_task(client, &client.get_run(id).await?.task_id.to_string()).await };
+                let (delay, instant) = match at {
+                    Some(at) => delay_or_time(at, clock).await?,
+                    None => (delay, None),
+                };
+                client.reschedule_run(id, &RescheduleRequest::new(delay, instant)).await?
             }
             Self::Prioritize { id, priority } => client.prioritize_run(id, priority).await?,
         };

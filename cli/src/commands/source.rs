@@ -89,9 +89,9 @@ pub struct Put {
     /// For NATS: stream to read; a mirror needs it, and so does a subject that several streams store
     #[arg(long, value_name = "NAME")]
     stream: Option<String>,
-    /// Where to begin in a stream or a Kafka topic
-    #[arg(long, value_name = "PLACE", default_value = "earliest", value_parser = words::<SourceStart>(&["earliest", "latest"]))]
-    start: SourceStart,
+    /// Where to begin in a stream or a Kafka topic; required to move a source to another broker [default: earliest]
+    #[arg(long, value_name = "PLACE", value_parser = words::<SourceStart>(&["earliest", "latest"]))]
+    start: Option<SourceStart>,
     /// Media type of messages that declare none, such as text/plain [default: JSON]
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
@@ -107,10 +107,16 @@ impl Source {
         match self {
             Self::Put(put) => {
                 let mut spec = SourceSpec::new(put.broker, put.topic);
-                (spec.kind, spec.start, spec.content_type) = (put.kind, put.start, put.content_type);
+                spec.kind = put.kind;
+                spec.start = put.start.unwrap_or_default();
+                spec.content_type = put.content_type;
                 spec.stream = put.stream;
                 spec.labels.extend(put.label);
-                output.written("source", &client.put_source(&put.name, &spec).await?)
+                let written = match put.start {
+                    Some(_) => client.put_source(&put.name, &spec).await?,
+                    None => client.put_source_without_start(&put.name, &spec).await?,
+                };
+                output.written("source", &written)
             }
             Self::Get(Name { name }) => output.print(&client.get_source(&name).await?, describe),
             Self::List => output.print(client.list_sources().await?.as_slice(), describe_all),

@@ -208,25 +208,33 @@ pub struct Ledger {
 impl Task {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         match self {
-            Self::Create { name, idempotency_key, strict, definition } => {
+            Self::Create { name, idempotency_key, strict, mut definition } => {
                 // The key lets the client retry safely if a response is lost.
                 let key = idempotency_key.unwrap_or_else(random_key);
-                let tasks = definition.new_tasks(name)?;
+                let mut tasks = definition.new_tasks(name.clone())?;
+                if let Some(level) = definition::older_level(client).await? {
+                    definition.use_level(level)?;
+                    tasks = definition.new_tasks(name)?;
+                }
                 if strict {
                     super::apply::references::refuse_warnings(client, &tasks).await?;
                 }
                 create(client, output, &definition, tasks, &key).await
             }
-            Self::Update { name, version, definition } => {
+            Self::Update { name, version, mut definition } => {
                 let current = client.get_task(&name).await?;
                 let version = version.unwrap_or(current.version);
-                let spec = definition.update(&current.name, current.spec.clone())?;
-                let warnings = definition.update_warnings(&current.name, &current.spec, &spec);
+                let mut spec = definition.update(&current.name, current.spec.clone())?;
+                if let Some(level) = definition::older_level(client).await? {
+                    definition.use_level(level)?;
+                    spec = definition.update(&current.name, current.spec.clone())?;
+                }
+                let warning = definition::update_warning(&current.name, &current.spec, &spec);
                 let task = NamedTask { name: Some(current.name), state: None, decided_until: None, spec };
                 let written = client.put_task(&name, &task.spec, Condition::Version(version)).await;
                 let written = written.map_err(|error| definition.locate(0, &task, error))?;
                 output.notes(&definition::diff_specs(&current.spec, &task.spec));
-                warnings.iter().for_each(|warning| output.note(&format!("warning: {warning}")));
+                warning.iter().for_each(|warning| output.note(&format!("warning: {warning}")));
                 print_written(output, &written)
             }
             Self::Get { name, status } if status || !output.is_json() => {

@@ -104,6 +104,14 @@ impl Clock {
         }
     }
 
+    /// Returns when a job is due. A duration stays one, so that a repeated command is the same request.
+    pub fn delay_or_time(&self, at: When) -> (Option<Millis>, Option<Timestamp>) {
+        match at {
+            When::Span(span) => (Some(span), None),
+            _ => (None, Some(self.future(at))),
+        }
+    }
+
     /// Replaces a date with its last millisecond, for the end of a range that includes the whole day.
     pub fn end_of(&self, when: When) -> When {
         let When::Day(day) = when else { return when };

@@ -311,7 +311,7 @@ fn a_configuration_that_cannot_work_names_the_key() {
 #[test]
 fn a_crontab_is_checked_without_a_cluster() {
     let crontab = example_crontab();
-    let dry_run = ["import", "crontab", &crontab, "--dry-run", "--endpoint", "http://127.0.0.1:1"];
+    let dry_run = ["import", "crontab", "--tz=UTC", &crontab, "--dry-run", "--endpoint", "http://127.0.0.1:1"];
     let lines = succeeds_json(&[&dry_run[..], &["--json"]].concat());
     let lines = lines.as_array().unwrap();
     assert!(lines.len() >= 5);
@@ -326,8 +326,16 @@ fn a_crontab_is_checked_without_a_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let random = ["a", "b", "c"].map(|name| format!("# name: {name}\n0~59 0~23 * * * http://127.0.0.1:9000/\n"));
     let random = write(&dir, "drawn", &random.concat());
-    let lines =
-        succeeds_json(&["import", "crontab", &random, "--dry-run", "--json", "--endpoint", "http://127.0.0.1:1"]);
+    let lines = succeeds_json(&[
+        "import",
+        "crontab",
+        "--tz=UTC",
+        &random,
+        "--dry-run",
+        "--json",
+        "--endpoint",
+        "http://127.0.0.1:1",
+    ]);
     assert!(lines[0]["next"] != lines[1]["next"] || lines[0]["next"] != lines[2]["next"], "{lines}");
 }
 
@@ -342,12 +350,12 @@ fn invalid_crontab_is_rejected_with_every_error() {
     );
     for dry_run in [&[][..], &["--dry-run"]] {
         let errors = ["line 2: ", "line 3: ", "line 5: ", "line 7: ", "line 8: ", "nothing was imported"];
-        fails(&[&["import", "crontab", &crontab], dry_run].concat(), 1, &errors);
+        fails(&[&["import", "crontab", "--tz=UTC", &crontab], dry_run].concat(), 1, &errors);
     }
-    fails(&["import", "crontab", "/nonexistent"], 1, &["unreadable", "/nonexistent"]);
+    fails(&["import", "crontab", "--tz=UTC", "/nonexistent"], 1, &["unreadable", "/nonexistent"]);
     let old = dir.path().join("latin1");
     std::fs::write(&old, b"@daily http://h/\n# at the caf\xe9\n@hourly http://h/\n").unwrap();
-    fails(&["import", "crontab", old.to_str().unwrap()], 1, &["unreadable", "latin1: line 2 ", "UTF-8"]);
+    fails(&["import", "crontab", "--tz=UTC", old.to_str().unwrap()], 1, &["unreadable", "latin1: line 2 ", "UTF-8"]);
     fails(&["import", "crontab", &crontab, "--tz", "Mars"], 1, &["unknown_time_zone"]);
 }
 

@@ -34,8 +34,14 @@ impl MockApi {
             for socket in listener.incoming() {
                 let mut socket = socket.unwrap();
                 let request = read_request(&mut socket);
-                recorded.lock().unwrap().push(request);
-                let (status, body) = script.pop_front().unwrap_or((500, json!("the script has ended")));
+                // A write asks for the level, which the scripts leave out.
+                let has_level = script.front().is_some_and(|(_, body)| body.get("level").is_some());
+                let (status, body) = if request.line == "GET /v1/cluster" && !has_level {
+                    problem(403, "forbidden")
+                } else {
+                    recorded.lock().unwrap().push(request);
+                    script.pop_front().unwrap_or((500, json!("the script has ended")))
+                };
                 // A JSON string is sent as the raw body.
                 let body = body.as_str().map_or_else(|| body.to_string(), str::to_owned);
                 let length = body.len();
@@ -460,7 +466,7 @@ fn import_creates_updates_skips_and_prunes() {
         (200, written("moved", "updated")),
         problem(429, "quota_exceeded"),
     ]);
-    let output = api.run(&["import", "crontab", "--source", "crontab", file.to_str().unwrap(), "--json"]);
+    let output = api.run(&["import", "crontab", "--tz=UTC", "--source", "crontab", file.to_str().unwrap(), "--json"]);
     assert_eq!(output.status.code(), Some(1));
     let lines: Value = serde_json::from_slice(&output.stdout).unwrap();
     let results: Vec<_> = lines.as_array().unwrap().iter().map(|line| (&line["line"], &line["result"])).collect();
@@ -479,11 +485,18 @@ fn import_creates_updates_skips_and_prunes() {
     std::fs::write(&file, "# name: same\n* * * * * GET http://127.0.0.1:9000/a\n").unwrap();
     let page = json!({"items": [imported("same", 1), imported("gone", 1)]});
     let answers = vec![(200, imported("same", 1)), (200, page.clone())];
-    let left = MockApi::start(answers).succeeds(&["import", "crontab", "--source", "crontab", file.to_str().unwrap()]);
+    let left = MockApi::start(answers).succeeds(&[
+        "import",
+        "crontab",
+        "--tz=UTC",
+        "--source",
+        "crontab",
+        file.to_str().unwrap(),
+    ]);
     assert!(left.contains("1 unchanged, 1 left_over") && left.contains("--prune"), "{left}");
     let api = MockApi::start(vec![(200, page), (200, written("gone", "deleted"))]);
     assert!(
-        api.succeeds(&["import", "crontab", "--source", "crontab", file.to_str().unwrap(), "--prune"])
+        api.succeeds(&["import", "crontab", "--tz=UTC", "--source", "crontab", file.to_str().unwrap(), "--prune"])
             .contains("1 deleted")
     );
     let expected =
@@ -499,7 +512,8 @@ fn import_dry_run_reports_changes_and_writes_nothing() {
                    # name: same\n* * * * * GET http://127.0.0.1:9000/a\n\
                    # name: moved\n0 * * * * GET http://127.0.0.1:9000/a\n";
     std::fs::write(&file, crontab).unwrap();
-    let dry_run = ["import", "crontab", "--source", "crontab", file.to_str().unwrap(), "--dry-run", "--json"];
+    let dry_run =
+        ["import", "crontab", "--tz=UTC", "--source", "crontab", file.to_str().unwrap(), "--dry-run", "--json"];
     let existing = || vec![problem(404, "task_not_found"), (200, imported("same", 1)), (200, imported("moved", 5))];
     let page = (200, json!({"items": [imported("same", 1), imported("moved", 5), imported("gone", 1)]}));
     let quota = (200, namespace(json!({})));
@@ -534,7 +548,7 @@ fn import_over_quota_writes_nothing() {
     let new = || problem(404, "task_not_found");
     let none = || (200, json!({"items": []}));
     let api = MockApi::start(vec![none(), new(), new(), (200, namespace(json!({"tasks": 4})))]);
-    let output = api.run(&["import", "crontab", "--source", "crontab", file.to_str().unwrap()]);
+    let output = api.run(&["import", "crontab", "--tz=UTC", "--source", "crontab", file.to_str().unwrap()]);
     let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 4), "nothing is written: {printed}");
     assert!(printed.contains("nothing was imported") && printed.contains("has 3 tasks and 2 more"), "{printed}");
@@ -542,8 +556,10 @@ fn import_over_quota_writes_nothing() {
     std::fs::write(&file, "* * * * * x\n* * * * * cat%long text\n* * * * * y\n").unwrap();
     for dry_run in [&[][..], &["--dry-run"]] {
         let api = MockApi::start(vec![none(), new(), new(), new(), (200, namespace(json!({"payload_bytes": 5})))]);
-        let output = api
-            .run(&[&["import", "crontab", "--source", "crontab", "--exec", file.to_str().unwrap()], dry_run].concat());
+        let output = api.run(
+            &[&["import", "crontab", "--tz=UTC", "--source", "crontab", "--exec", file.to_str().unwrap()], dry_run]
+                .concat(),
+        );
         let printed = String::from_utf8(output.stderr).unwrap();
         assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 5), "nothing is written: {printed}");
         assert!(printed.contains("nothing was imported") && printed.contains("line 2: the payload has"), "{printed}");
@@ -592,7 +608,7 @@ fn import_keeps_command_fields_that_a_crontab_lacks() {
         (200, written("job", "updated")),
         (200, json!({"items": []})),
     ]);
-    api.succeeds(&["import", "crontab", "--source", "crontab", "--exec", file.to_str().unwrap()]);
+    api.succeeds(&["import", "crontab", "--tz=UTC", "--source", "crontab", "--exec", file.to_str().unwrap()]);
     let mut expected = existing;
     (expected["argv"], expected["env"], expected["cwd"]) = (json!(["new"]), json!({"HOME": "/srv"}), json!("/srv"));
     assert_eq!(api.requests()[2].body["target"]["exec"], expected);
@@ -606,7 +622,7 @@ fn import_without_exec_permission_writes_nothing() {
     let new = || problem(404, "task_not_found");
     let none = (200, json!({"items": []}));
     let api = MockApi::start(vec![none, new(), new(), (200, namespace(json!({}))), problem(403, "forbidden")]);
-    let output = api.run(&["import", "crontab", "--source", "crontab", "--exec", file.to_str().unwrap()]);
+    let output = api.run(&["import", "crontab", "--tz=UTC", "--source", "crontab", "--exec", file.to_str().unwrap()]);
     let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{printed}");
     assert_eq!(api.request_lines()[4..], ["PUT /v1/namespaces/default/tasks/b"], "nothing is written");
@@ -626,7 +642,7 @@ fn import_turns_a_queue_target_into_a_webhook() {
         (200, written("a", "updated")),
         (200, json!({"items": []})),
     ]);
-    api.succeeds(&["import", "crontab", "--source", "crontab", file.to_str().unwrap()]);
+    api.succeeds(&["import", "crontab", "--tz=UTC", "--source", "crontab", file.to_str().unwrap()]);
     let body = &api.requests()[2].body;
     assert_eq!(body["target"]["http"]["url"], "http://127.0.0.1:9000/a");
     assert_eq!((&body["target"]["http"]["method"], &body["timeout"]), (&json!("PUT"), &json!("30s")));
@@ -638,7 +654,7 @@ fn import_overwrites_other_tasks_only_with_take_over() {
     let file = dir.path().join("crontab");
     std::fs::write(&file, "# name: new\n@daily http://127.0.0.1:9000/\n# name: a\n@daily http://127.0.0.1:9000/\n")
         .unwrap();
-    let import = ["import", "crontab", "--source", "crontab", file.to_str().unwrap()];
+    let import = ["import", "crontab", "--tz=UTC", "--source", "crontab", file.to_str().unwrap()];
     let mut foreign = task_view("a", 5);
     for labels in [json!({}), json!({"crontab": "of-another-host"})] {
         foreign["labels"] = labels;
@@ -672,14 +688,14 @@ fn crontabs_with_the_same_file_name_or_piped_stay_distinct() {
     // The list request shows which tasks `--prune` would delete.
     let requests_of = |args: &[&str]| {
         let api = MockApi::start(vec![(200, json!({"items": []}))]);
-        api.succeeds(&[&["import", "crontab", "--prune"][..], args].concat());
+        api.succeeds(&[&["import", "crontab", "--tz=UTC", "--prune"][..], args].concat());
         api.request_lines()
     };
     assert_ne!(requests_of(&[&one]), requests_of(&[&other]));
     for file in ["-", "/dev/null"] {
         let requests = requests_of(&[file, "--exec", "--user", "ann"]);
         assert_eq!(requests, ["GET /v1/namespaces/default/tasks?label=crontab%3Dann"]);
-        let output = MockApi::start(Vec::new()).run(&["import", "crontab", file]);
+        let output = MockApi::start(Vec::new()).run(&["import", "crontab", "--tz=UTC", file]);
         assert_eq!(output.status.code(), Some(2), "piped input needs --source or --user");
     }
 }

@@ -39,7 +39,7 @@ fn puts() -> Entry {
             task: TaskName { namespace: "default".into(), name: String::new() },
             spec: TaskSpec {
                 payload: Some(Json::from_value(&"x".repeat(62).into())),
-                ..TaskSpec::new(vec![Schedule::At(next(n).scheduled_at)], target.clone())
+                ..TaskSpec::plain(vec![Schedule::At(next(n).scheduled_at)], target.clone())
             },
             mode: PutMode::Create,
             begins: TaskStatus::Active,

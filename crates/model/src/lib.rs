@@ -82,6 +82,7 @@ pub use {
         work::*,
         workflow::*,
     },
+    spec::defaults::Defaults,
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},
     spec::references::*,

@@ -21,6 +21,8 @@ pub mod tls;
 
 pub use clock::Clock;
 pub use hyper_io::{Executor, Timer};
+#[cfg(not(madsim))]
+pub use net::connect_to_any;
 pub use net::{KnownHosts, Listener, Stream, connect, max_open_files, resolve};
 pub use supervisor::{Failure, Supervisor, panic_message};
 pub use tasks::{

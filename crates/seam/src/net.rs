@@ -132,11 +132,38 @@ async fn connect_to(name: &str, addresses: &[SocketAddr], deadline: Duration) ->
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
         }
-        TcpStream::connect(addresses).await
+        #[cfg(madsim)]
+        return TcpStream::connect(addresses).await;
+        #[cfg(not(madsim))]
+        connect_to_any(addresses, deadline).await
     };
     match timeout(deadline, connecting).await {
         Some(stream) => Stream::new(stream?),
         None => Err(io::Error::new(io::ErrorKind::TimedOut, format!("cannot connect to {name} within {deadline:?}"))),
+    }
+}
+
+/// Connects to the first address that accepts. The next one is tried when an attempt has failed or is slow, as in RFC
+/// 8305, and early enough for each to be tried within `deadline`.
+#[cfg(not(madsim))]
+pub async fn connect_to_any(addresses: &[SocketAddr], deadline: Duration) -> io::Result<TcpStream> {
+    use futures::StreamExt as _;
+    const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+    let Some((last, others)) = addresses.split_last() else { return Err(io::ErrorKind::AddrNotAvailable.into()) };
+    let delay = ATTEMPT_DELAY.min(deadline / addresses.len() as u32);
+    let mut attempts = futures::stream::FuturesUnordered::new();
+    for address in others {
+        attempts.push(TcpStream::connect(address));
+        if let Some(Some(Ok(stream))) = timeout(delay, attempts.next()).await {
+            return Ok(stream);
+        }
+    }
+    attempts.push(TcpStream::connect(last));
+    loop {
+        match attempts.next().await {
+            Some(Err(_)) if !attempts.is_empty() => {}
+            result => return result.expect("an attempt is left"),
+        }
     }
 }
 
@@ -256,5 +283,17 @@ mod tests {
             // With a full backlog, connecting takes at least a second.
             waiting.push(connect(&address, Duration::from_millis(900)).await.expect("the backlog is not full"));
         }
+    }
+
+    #[tokio::test]
+    async fn the_next_address_is_tried_while_the_first_is_silent() {
+        // A listener whose backlog is full drops further packets.
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        rustix::net::listen(&silent, 0).unwrap();
+        let _waiting = TcpStream::connect(silent.local_addr().unwrap()).await.unwrap();
+        let open = Listener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = [silent.local_addr().unwrap(), open.local_addr().unwrap()];
+        let stream = connect_to_any(&addresses, Duration::from_secs(60)).await.unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), addresses[1]);
     }
 }

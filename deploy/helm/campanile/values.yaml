@@ -36,8 +36,6 @@ pods: {}
 restore:
   # One backup (LOCATION/ID) or a location, in S3 or on a volume of extraVolumeMounts.
   source: ""
-  # No schedule fires until `campanile cluster resume`.
-  hold: false
   # skip, fire_once or fire_all. The default is each task's catch_up.
   catchUp: ""
 

@@ -55,7 +55,7 @@ pub fn put(name: &str) -> Command {
     let target = HttpTarget::new("http://127.0.0.1:9/");
     Command::PutTask(Box::new(PutTask {
         task: task_name(name),
-        spec: TaskSpec::new(Vec::new(), Target::Http(target)),
+        spec: TaskSpec::plain(Vec::new(), Target::Http(target)),
         mode: PutMode::Upsert,
         begins: TaskStatus::Active,
         idempotency: None,

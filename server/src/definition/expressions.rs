@@ -1,12 +1,11 @@
 //! Looks at all expressions of a definition, wherever they stand.
 
-use campanile_model::api::Warning;
 use campanile_model::{Json, TaskSpec, Workflow};
 
 use crate::expression::Template;
 
 /// Returns the templates of a definition that can be parsed, each with its field.
-fn templates(spec: &TaskSpec) -> Vec<(String, Template)> {
+pub(super) fn templates(spec: &TaskSpec) -> Vec<(String, Template)> {
     let mut found: Vec<(String, Json)> = Vec::new();
     let text = |expression: &String| Json::from_value(&expression.as_str().into());
     for (position, trigger) in spec.triggers.iter().enumerate() {
@@ -35,14 +34,4 @@ fn templates(spec: &TaskSpec) -> Vec<(String, Template)> {
         }
     }
     found.into_iter().filter_map(|(field, json)| Some((field, Template::parse(&json).ok()?))).collect()
-}
-
-/// Warns about text that lacks its quotes, and so is read as a number or as arithmetic.
-pub(super) fn unquoted_text(spec: &TaskSpec) -> Vec<Warning> {
-    let warning = |(field, template): (String, Template)| {
-        let text = template.unquoted_text()?;
-        let message = format!("{text} is an expression, and gives a number; for the text, write \"'{text}'\"");
-        Some(Warning::new("unquoted_text", message).with_field(field))
-    };
-    templates(spec).into_iter().filter_map(warning).collect()
 }

@@ -1,6 +1,7 @@
 //! Parses and validates task definitions. An error names the field, and the rule or limit that it breaks.
 
 mod alerts;
+mod ambiguities;
 mod ancestors;
 mod brokers;
 mod calendar_cache;
@@ -22,22 +23,22 @@ use campanile_model::api::{READ_ONLY_FIELDS, Warning};
 use campanile_model::json::{Fields, MAX_DEPTH, Text, check as check_json, object};
 use campanile_model::secrets::{has_malformed_reference, parts as secret_parts};
 use campanile_model::{
-    BackupTarget, Code, ExecTarget, Labels, Level, Millis, NODE_LABEL, OnFinish, Rejection, Schedule, Target, TaskId,
-    TaskSpec, TaskStatus, Timestamp, limits,
+    BackupTarget, Code, Defaults, ExecTarget, Labels, Level, Millis, NODE_LABEL, OnFinish, Rejection, Schedule, Target,
+    TaskId, TaskSpec, TaskStatus, Timestamp, limits,
 };
 use campanile_timer::{Anchors, Plan, unify_zone};
 
 use crate::auth::check_no_token;
 use crate::secrets::vault::is_sealed;
 pub use alerts::{ANOMALY_MIN_RUNS, alert_placeholder, check_alert};
+pub use ambiguities::{Ambiguity, ambiguities};
 pub use brokers::{check_broker, check_source};
 use json_errors::{invalid_body, invalid_json};
 pub use plugins::{hook_task, read_plugin};
 use policies::check_policies;
 pub use triggers::check_hook;
 pub use warnings::calendar_warnings;
-use warnings::warnings;
-pub use warnings::{PastInstants, spent_delays};
+pub use warnings::{PastInstants, spent_delays, warnings};
 use webhook::check_http;
 pub use webhook::{check_url, unify_urls};
 
@@ -56,13 +57,26 @@ pub struct Definition {
     /// The schedule watermark of a definition that was read back. The new task skips the occurrences up to it.
     pub decided_until: Option<Timestamp>,
     pub warnings: Vec<Warning>,
+    pub ambiguities: Vec<Ambiguity>,
 }
 
 impl Definition {
     /// Wraps a definition that was read from the state, and so has been validated.
     pub fn stored(spec: TaskSpec) -> Self {
-        let (bytes, initial_status) = (spec.bytes(), TaskStatus::Active);
-        Self { name: None, id: None, spec, bytes, initial_status, decided_until: None, warnings: Vec::new() }
+        Self {
+            name: None,
+            id: None,
+            bytes: spec.bytes(),
+            spec,
+            initial_status: TaskStatus::Active,
+            decided_until: None,
+            warnings: Vec::new(),
+            ambiguities: Vec::new(),
+        }
+    }
+
+    pub(crate) fn spec(&self) -> &TaskSpec {
+        &self.spec
     }
 
     pub(crate) fn is_in_set(&self) -> bool {
@@ -81,8 +95,8 @@ impl Definition {
 /// Maximum nesting of a definition. A task list wraps it in two more levels.
 const MAX_DEFINITION_DEPTH: usize = MAX_DEPTH - 2;
 
-/// Parses and validates a definition. Does not check that it has a future occurrence.
-pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
+/// Parses and validates a definition for a cluster at `level`. Does not check that it has a future occurrence.
+pub fn read(body: &[u8], now: Timestamp, level: Level) -> Result<Definition, Rejection> {
     if body.len() > limits::BODY_BYTES && !defines_workflow(body) {
         return Err(Rejection::new(
             Code::BodyTooLarge,
@@ -107,7 +121,7 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
         fields.remove(field);
     }
     let schedules = fields.get("schedules").copied();
-    let mut spec = parse(fields)?;
+    let mut spec = parse(fields, level)?;
     check_limits(&spec)?;
     placeholders::check_scheduled_values(&spec, now)?;
     if let Some((field, _)) = spec.secrets_mut(Level::NEWEST).into_iter().find(|(_, text)| is_sealed(text)) {
@@ -117,19 +131,13 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
     }
     // The leader checks whether an occurrence must remain: a finished task needs none.
     Plan::compile_existing(&spec, Anchors::new(now, 0))?;
-    let mut warnings = own_warnings(&mut spec);
-    warnings.extend(warnings::overridden_zones(schedules));
-    Ok(Definition { name, id, spec, bytes: body.len(), initial_status, decided_until, warnings })
+    let warnings = [warnings(&spec), warnings::overridden_zones(schedules)].concat();
+    let ambiguities = ambiguities(&mut spec);
+    Ok(Definition { name, id, spec, bytes: body.len(), initial_status, decided_until, warnings, ambiguities })
 }
 
-/// Returns the warnings that need nothing but the definition. It is not changed.
-pub fn own_warnings(spec: &mut TaskSpec) -> Vec<Warning> {
-    [warnings(spec), placeholders::warnings(spec), expressions::unquoted_text(spec), warnings::masked_output(spec)]
-        .concat()
-}
-
-/// Parses a definition that has no read-only fields. Does not check limits.
-pub fn parse(fields: Fields<'_>) -> Result<TaskSpec, Rejection> {
+/// Parses a definition that has no read-only fields, and fills in the defaults of `level`. Does not check limits.
+pub fn parse(fields: Fields<'_>, level: Level) -> Result<TaskSpec, Rejection> {
     match fields.get("target").map(|target| target.fields().map_or(0, |kinds| kinds.len())) {
         None | Some(1) => {}
         Some(0) => {
@@ -146,7 +154,22 @@ pub fn parse(fields: Fields<'_>) -> Result<TaskSpec, Rejection> {
         let message = "on_finish must be keep or delete; to trigger a task after each run, use on_end";
         return Err(invalid("on_finish", message));
     }
+    let has_timeout = fields.contains_key("timeout");
+    let has_retry = fields.contains_key("retry");
+    let catch_up = fields.get("catch_up").and_then(|catch_up| catch_up.fields());
+    let has_window = catch_up.is_some_and(|catch_up| catch_up.contains_key("window"));
     let mut spec: TaskSpec = serde_path_to_error::deserialize(object(fields)).map_err(invalid_body)?;
+    let defaults = Defaults::of(&spec, level);
+    if !has_timeout {
+        spec.timeout = defaults.timeout;
+    }
+    if !has_retry {
+        spec.retry = defaults.retry;
+    }
+    if !has_window {
+        spec.catch_up.window = defaults.window;
+    }
+    spec.fill_in_steps(level);
     unify_urls(&mut spec);
     spec.schedules.iter_mut().for_each(unify_zone);
     Ok(spec)
@@ -454,6 +477,63 @@ mod tests {
     use super::*;
 
     const NOW: Timestamp = Timestamp::from_millis(1_800_000_000_000);
+
+    fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
+        super::read(body, now, Level::NEWEST)
+    }
+
+    /// Returns a field of a webhook task with the further fields `more`, as a cluster at `level` stores it.
+    fn stored(more: serde_json::Value, level: Level, pointer: &str) -> serde_json::Value {
+        let mut task = json!({"target": {"http": {"url": "http://a/"}}});
+        task.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        let spec = super::read(task.to_string().as_bytes(), NOW, level).unwrap().spec;
+        json!(spec).pointer(pointer).cloned().unwrap_or_default()
+    }
+
+    #[test]
+    fn defaults_suit_an_outage_and_a_slow_receiver() {
+        let attempts = "/retry/max_attempts";
+        let window = "/catch_up/window";
+        for (more, pointer, expected, at_level_19) in [
+            (json!({}), window, json!("366d"), json!("1h")),
+            (json!({"catch_up": {"grace": "5s"}}), window, json!("366d"), json!("1h")),
+            (json!({"catch_up": {"policy": "fire_all"}}), window, json!("1d"), json!("1h")),
+            (json!({"catch_up": {"window": "1h"}}), window, json!("1h"), json!("1h")),
+            (json!({}), "/timeout", json!("10m"), json!("30s")),
+            (json!({"timeout": "30s"}), "/timeout", json!("30s"), json!("30s")),
+            (json!({"target": {"publish": {"broker": "b", "topic": "t"}}}), "/timeout", json!("30s"), json!("30s")),
+            (json!({}), attempts, json!(36), json!(4)),
+            (json!({"schedules": [{"delay": "1h"}]}), attempts, json!(36), json!(4)),
+            (json!({"concurrency": {"key": "a", "limit": 1}}), attempts, json!(36), json!(4)),
+            (json!({"retry": {}}), attempts, json!(4), json!(4)),
+            (json!({"schedules": [{"every": "1h"}]}), attempts, json!(4), json!(4)),
+            (json!({"concurrency": {"key": "a", "limit": 1, "ordered": true}}), attempts, json!(4), json!(4)),
+            (json!({"overlap": "buffer_all"}), attempts, json!(4), json!(4)),
+            (json!({"delivery": "at_most_once"}), attempts, json!(4), json!(4)),
+            (json!({"target": {"queue": {"name": "q"}}}), attempts, json!(4), json!(4)),
+        ] {
+            assert_eq!(stored(more.clone(), Level::NEWEST, pointer), expected, "{more}");
+            assert_eq!(stored(more.clone(), Level::V19, pointer), at_level_19, "{more}");
+        }
+    }
+
+    #[test]
+    fn steps_get_the_retry_of_their_workflow_and_the_timeout_of_a_webhook() {
+        let webhook = json!({"http": {"url": "http://a/"}});
+        let steps = json!({"a": {"target": webhook, "undo": {"target": webhook, "timeout": "5s"}}});
+        let task = json!({"target": {"workflow": {"steps": steps}}, "retry": {"max_attempts": 1}});
+        let field = |level, pointer| stored(task.clone(), level, &format!("/target/workflow/{pointer}"));
+        assert_eq!(field(Level::NEWEST, "defaults/retry/max_attempts"), 1);
+        assert_eq!(field(Level::NEWEST, "steps/a/timeout"), "10m");
+        assert_eq!(field(Level::NEWEST, "steps/a/undo/timeout"), "5s");
+        assert!(field(Level::NEWEST, "steps/a/retry").is_null());
+
+        let mut old = super::read(task.to_string().as_bytes(), NOW, Level::V19).unwrap().spec;
+        old.spell_out_steps();
+        let exported = json!(old);
+        assert!(stored(exported.clone(), Level::NEWEST, "/target/workflow/defaults").is_null());
+        assert_eq!(stored(exported, Level::NEWEST, "/target/workflow/steps/a/timeout"), "30s");
+    }
 
     #[test]
     fn a_mistyped_secret_placeholder_is_rejected() {

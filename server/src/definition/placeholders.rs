@@ -1,15 +1,14 @@
 //! Validates the placeholders of targets. Whoever may trigger a task chooses their values, so none may stand where it
 //! would choose a host or be run as code.
 
-use campanile_model::api::Warning;
 use campanile_model::secrets::parts;
 use campanile_model::variables::loads_code;
-use campanile_model::{BodyFormat, ExecTarget, HttpTarget, Rejection, Target, TaskSpec, Timestamp};
+use campanile_model::{ExecTarget, HttpTarget, Rejection, Target, TaskSpec, Timestamp};
 
 use super::{invalid, scripts};
 use crate::policy::placeholders::{ROOTS, Values, path_of, paths};
 
-fn is_known(path: &str) -> bool {
+pub(super) fn is_known(path: &str) -> bool {
     ROOTS.contains(&path.split('.').next().unwrap_or_default())
 }
 
@@ -30,19 +29,14 @@ pub(super) fn check_text(field: &str, text: &str) -> Result<(), Rejection> {
 
 /// Checks where a URL's placeholders stand, and returns it with a value in each.
 pub(super) fn sample_url(http: &HttpTarget) -> Result<String, String> {
-    if !http.templates {
-        return match paths(&http.url).find(|path| is_known(path)) {
-            Some(path) => Err(format!("set `templates: true` to fill in {{{{ {path} }}}}")),
-            None => Ok(http.url.clone()),
-        };
+    if http.templates {
+        problem(&http.url).map_or(Ok(()), Err)?;
+    } else if let Some(path) = paths(&http.url).find(|path| is_known(path)) {
+        return Err(format!("set `templates: true` to fill in {{{{ {path} }}}}"));
     }
-    problem(&http.url).map_or(Ok(()), Err)?;
     let mut url = String::new();
     for (part, secret) in parts(&http.url) {
-        if secret.is_some() {
-            return Err("a URL cannot refer to a secret: send it in a header".to_owned());
-        }
-        if path_of(part).is_none() {
+        if secret.is_none() && !(http.templates && path_of(part).is_some()) {
             url.push_str(part);
             continue;
         }
@@ -121,45 +115,6 @@ pub(super) fn check_scheduled_values(spec: &TaskSpec, now: Timestamp) -> Result<
     filled.map_err(|why| invalid("payload", format!("every scheduled run would fail: {why}")))
 }
 
-/// Warns about text that looks like a placeholder but is sent as it is, and about a form that is sent as JSON.
-pub(super) fn warnings(spec: &mut TaskSpec) -> Vec<Warning> {
-    let mut warnings = Vec::from_iter(spec.callback.iter().flat_map(|http| of_webhook("callback", http)));
-    for (path, target) in spec.targets_mut() {
-        match target {
-            Target::Http(http) => warnings.extend(of_webhook(&format!("{path}.http"), http)),
-            Target::Exec(exec) if !exec.templates => {
-                warnings.extend(unfilled(
-                    format!("{path}.exec"),
-                    exec.argv.iter().chain(exec.env.values()).chain(exec.vars.values()),
-                ));
-            }
-            Target::Publish(publish) if !publish.templates => {
-                warnings.extend(unfilled(format!("{path}.publish"), [&publish.topic].into_iter()));
-            }
-            _ => {}
-        }
-    }
-    warnings
-}
-
-fn of_webhook(path: &str, http: &HttpTarget) -> Vec<Warning> {
-    let mut warnings = Vec::from_iter(unfilled(path.to_owned(), http.headers.values().filter(|_| !http.templates)));
-    let declares_form = |(name, value): (&String, &String)| {
-        name.eq_ignore_ascii_case("content-type") && value.to_ascii_lowercase().contains("x-www-form-urlencoded")
-    };
-    if http.body == BodyFormat::Json && http.headers.iter().any(declares_form) {
-        let message = "the content type is a form, but the payload is sent as JSON; set `body: form`";
-        warnings.push(Warning::new("body_is_json", message).with_field(format!("{path}.body")));
-    }
-    warnings
-}
-
-fn unfilled<'a>(path: String, texts: impl Iterator<Item = &'a String>) -> Option<Warning> {
-    let placeholder = texts.flat_map(|text| paths(text)).find(|path| is_known(path))?;
-    let message = format!("{{{{ {placeholder} }}}} is sent as it is written; set `templates: true` to fill it in");
-    Some(Warning::new("literal_placeholder", message).with_field(format!("{path}.templates")))
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -169,7 +124,7 @@ mod tests {
 
     /// Returns the codes of a definition's warnings, or the field and message of its rejection.
     fn outcome(definition: &Value) -> Result<Vec<String>, String> {
-        match read(definition.to_string().as_bytes(), at(0)) {
+        match read(definition.to_string().as_bytes(), at(0), campanile_model::Level::NEWEST) {
             Ok(read) => Ok(read.warnings.into_iter().map(|warning| warning.code).collect()),
             Err(rejection) => Err(format!("{}: {}", rejection.field.unwrap_or_default(), rejection.message)),
         }
@@ -191,7 +146,7 @@ mod tests {
             ("http://a/%2{{ payload.x }}", "percent-encoded"),
             ("http://a/{{ paylod.x }}", "unknown placeholder"),
             ("http://a/{{ payload.x }", "not well-formed"),
-            ("http://a/{{ secrets.x }}", "cannot refer to a secret"),
+            ("http://{{ secrets.x }}/", "path or query"),
         ];
         for (url, expected) in cases {
             assert_rejected(json!({ "http": { "url": url, "templates": true } }), expected);
@@ -199,6 +154,9 @@ mod tests {
         for url in ["http://a/{{ payload.x }}/b", "http://a?q={{payload.x}}%20{{ scheduled_at }}"] {
             assert_eq!(outcome(&json!({ "target": { "http": { "url": url, "templates": true } } })), Ok(Vec::new()));
         }
+        let with_secrets = json!({ "url": "http://a/{{ secrets.x }}?token={{ secrets.y }}" });
+        assert_eq!(outcome(&json!({ "target": { "http": with_secrets } })), Ok(Vec::new()));
+        assert_rejected(json!({ "http": { "url": "http://a/{{ secret.x }}" } }), "write it as {{ secrets.NAME }}");
         assert_rejected(json!({ "http": { "url": "http://a/{{ payload.x }}" } }), "set `templates: true`");
     }
 
@@ -219,22 +177,6 @@ mod tests {
         }
         let exec = json!({ "argv": ["ps {{.Id}} \"$1\"", x], "shell": true, "env": { "ID": x }, "templates": true });
         assert_eq!(outcome(&json!({ "target": { "exec": exec } })), Ok(Vec::new()));
-    }
-
-    #[test]
-    fn placeholders_without_the_flag_get_a_warning() {
-        let x = "{{ payload.x }}";
-        let targets = [
-            json!({ "http": { "url": "http://a/", "headers": { "x-a": x } } }),
-            json!({ "exec": { "argv": ["/bin/a", x] } }),
-            json!({ "publish": { "broker": "b", "topic": x } }),
-            json!({ "workflow": { "steps": { "a": { "target": { "exec": { "argv": ["/a"], "env": { "A": x } } } } } } }),
-        ];
-        for target in targets {
-            assert_eq!(outcome(&json!({ "target": target })).unwrap(), ["literal_placeholder"], "{target}");
-        }
-        let http = json!({ "url": "http://a/", "headers": { "Content-Type": "application/x-www-form-urlencoded" } });
-        assert_eq!(outcome(&json!({ "target": { "http": http } })).unwrap(), ["body_is_json"]);
     }
 
     #[test]

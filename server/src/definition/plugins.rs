@@ -35,7 +35,7 @@ pub(super) fn check_plugin_target(target: &PluginTarget) -> Result<(), Rejection
 
 /// Returns the definition of the task that calls a plug-in for its hooks.
 pub fn hook_task(plugin: &str, hooks: Vec<Trigger>) -> TaskSpec {
-    TaskSpec { triggers: hooks, ..TaskSpec::new(Vec::new(), Target::Plugin(PluginTarget::new(plugin))) }
+    TaskSpec { triggers: hooks, ..TaskSpec::plain(Vec::new(), Target::Plugin(PluginTarget::new(plugin))) }
 }
 
 /// Validates a plug-in, and returns the rows to store. This compiles the module, which can take a second.

@@ -1,16 +1,15 @@
-//! Warnings about definitions that are valid, but may not do what the user intended.
+//! Warnings about definitions that are right, but unusual.
 
 use std::collections::BTreeSet;
 
 use campanile_model::api::Warning;
 use campanile_model::json::Text;
 use campanile_model::{
-    CalendarSpec, Delivery, Join, Millis, Overlap, Retry, Schedule, Step, Target, TaskChange, TaskReply, TaskSpec,
-    TaskStatus, Timestamp, limits,
+    CalendarSpec, Join, Millis, Overlap, Schedule, Step, TaskChange, TaskReply, TaskSpec, TaskStatus, Timestamp, limits,
 };
 use campanile_timer::Calendar;
 
-/// Warns about surprising schedules, for both a new task and an update.
+/// Returns the warnings that need nothing but the definition.
 pub fn warnings(spec: &TaskSpec) -> Vec<Warning> {
     let of_schedule = |(position, schedule): (usize, &Schedule)| -> Vec<Warning> {
         if matches!(schedule.base(), Schedule::Repeat(text) if !text.starts_with('R')) {
@@ -24,22 +23,10 @@ pub fn warnings(spec: &TaskSpec) -> Vec<Warning> {
             message,
             field: Some(format!("schedules[{position}].cron")),
         };
-        campanile_timer::cron_warnings(expression).into_iter().map(warning).collect()
+        campanile_timer::cron_warning(expression).into_iter().map(warning).collect()
     };
     let of_schedules = spec.schedules.iter().enumerate().flat_map(of_schedule);
-    of_schedules.chain(unused_attempts(spec)).chain(unused_by_workflow(spec)).chain(races_with_undos(spec)).collect()
-}
-
-/// Warns of attempts that `at_most_once` does not allow. The default number was not asked for.
-fn unused_attempts(spec: &TaskSpec) -> Option<Warning> {
-    let attempts = spec.retry.max_attempts;
-    let is_asked = attempts > 1 && attempts != Retry::default().max_attempts;
-    (is_asked && spec.delivery == Delivery::AtMostOnce && spec.target.workflow().is_none()).then(|| {
-        let message = format!(
-            "a run gets one attempt, not {attempts}, because its delivery is at_most_once; retries need at_least_once"
-        );
-        Warning::new("one_attempt", message).with_field("retry.max_attempts")
-    })
+    of_schedules.chain(races_with_undos(spec)).collect()
 }
 
 /// Warns of a race between steps that have undos: a loser that succeeds too is not undone.
@@ -68,42 +55,6 @@ pub fn calendar_warnings(spec: &CalendarSpec, now: Timestamp) -> Vec<Warning> {
         Warning::new("calendar_runs_out", message).with_field(field)
     };
     calendar.lists_ending_before(now.saturating_add(limits::CALENDAR_NOTICE)).into_iter().map(warning).collect()
-}
-
-/// Warns about policies of attempts that a workflow's task sets, although only its steps make attempts.
-fn unused_by_workflow(spec: &TaskSpec) -> Vec<Warning> {
-    if spec.target.workflow().is_none() {
-        return Vec::new();
-    }
-    let plain = TaskSpec::new(Vec::new(), Target::Workflow(Box::default()));
-    let fields = [("retry", spec.retry != plain.retry), ("timeout", spec.timeout != plain.timeout)];
-    let warning = |(field, _): (&str, bool)| {
-        let message = format!("a workflow run has one attempt and no timeout; set `defaults.{field}` for its steps");
-        Warning::new("unused_by_workflow", message).with_field(field)
-    };
-    fields.into_iter().filter(|(_, is_set)| *is_set).map(warning).collect()
-}
-
-/// Warns where a captured output would have `***` in place of a hidden value.
-pub(super) fn masked_output(spec: &mut TaskSpec) -> Vec<Warning> {
-    use campanile_model::Level;
-    use campanile_model::secrets::{is_secret_header, is_secret_variable};
-    let warning = |(path, target): (std::borrow::Cow<'_, str>, &mut Target)| {
-        let (field, name, advice) = match &*target {
-            Target::Exec(exec) if exec.capture => (
-                "exec.env",
-                exec.env.keys().find(|name| is_secret_variable(name))?,
-                "; if it is no secret, move it to `vars`",
-            ),
-            Target::Http(http) if http.capture => {
-                ("http.headers", http.headers.keys().find(|name| is_secret_header(name, Level::NEWEST))?, "")
-            }
-            _ => return None,
-        };
-        let message = format!("{name} is hidden, so its value becomes *** in the captured output{advice}");
-        Some(Warning::new("output_masked", message).with_field(format!("{path}.{field}.{name}")))
-    };
-    spec.targets_mut().filter_map(warning).collect()
 }
 
 /// Warns where `CRON_TZ=` overrides a `time_zone`. Needs the schedules as `written`, because only the raw JSON
@@ -222,7 +173,7 @@ pub fn spent_delays(spec: &TaskSpec, now: Timestamp) -> Vec<Warning> {
 
 #[cfg(test)]
 mod tests {
-    use campanile_model::{Dedup, DedupMode, HttpTarget, LogPosition, Next, Partition, QueueTarget, TaskId};
+    use campanile_model::{Dedup, DedupMode, HttpTarget, LogPosition, Next, Partition, Target, TaskId};
 
     use super::*;
 
@@ -234,7 +185,7 @@ mod tests {
 
     fn at(instants: &[Timestamp]) -> TaskSpec {
         let schedules = instants.iter().copied().map(Schedule::At).collect();
-        TaskSpec::new(schedules, Target::Http(HttpTarget::new("http://a/")))
+        TaskSpec::plain(schedules, Target::Http(HttpTarget::new("http://a/")))
     }
 
     /// Builds the reply to a write whose next occurrence is `next`, due at once.
@@ -255,16 +206,6 @@ mod tests {
     fn fires(spec: &TaskSpec, reply: &TaskReply) -> Vec<bool> {
         let warnings = PastInstants::of(spec, NOW).warnings(reply);
         warnings.iter().map(|warning| !warning.message.ends_with("does not fire then")).collect()
-    }
-
-    #[test]
-    fn a_value_that_another_setting_defeats_gets_a_warning() {
-        let codes = |spec: &TaskSpec| warnings(spec).into_iter().map(|warning| warning.code).collect::<Vec<_>>();
-        let mut spec = TaskSpec { delivery: Delivery::AtMostOnce, ..at(&[]) };
-        assert_eq!(codes(&spec), [""; 0]);
-        spec.retry.max_attempts = 3;
-        spec.target = Target::Queue(QueueTarget::new("q"));
-        assert_eq!(codes(&spec), ["one_attempt"]);
     }
 
     #[test]

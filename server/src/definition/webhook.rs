@@ -14,6 +14,7 @@ const INVALID_HEADER_VALUE: &str = "a header value must be one line, without con
 
 pub(super) fn check_http(path: &str, http: &HttpTarget) -> Result<(), Rejection> {
     check_max(&format!("{path}.url"), "the URL's length in bytes", http.url.len(), limits::URL_BYTES)?;
+    check_secret_placeholders(&format!("{path}.url"), &http.url)?;
     let url = placeholders::sample_url(http).map_err(|why| invalid(format!("{path}.url"), why))?;
     check_url(&url).map_err(|why| invalid(format!("{path}.url"), why))?;
     if http.body != BodyFormat::Json && http.format == EventFormat::Cloudevents {

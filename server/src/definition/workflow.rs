@@ -234,7 +234,7 @@ impl Checker<'_> {
             });
         }
         if let Some(retry) = step.retry.filter(|_| step.task.is_some()) {
-            let spec = TaskSpec { retry, ..TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("any"))) };
+            let spec = TaskSpec { retry, ..TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new("any"))) };
             check_limits(&spec).map_err(|rejection| {
                 let name = field(rejection.field.as_deref().unwrap_or("retry"));
                 rejection.with_field(name)

@@ -22,7 +22,7 @@ fn attempt(number: u64) -> Attempt {
             fired_at: Timestamp::from_millis(0),
             ..running_run()
         },
-        spec: Arc::new(TaskSpec::new(Vec::new(), Target::Http(target))),
+        spec: Arc::new(TaskSpec::plain(Vec::new(), Target::Http(target))),
         task_name: "t".into(),
         namespace: "default".into(),
     }

@@ -283,7 +283,7 @@ async fn queued_attempts_are_reloaded_after_key_rotation() {
     (dispatcher.key_generation, dispatcher.fence) = (vault.generation(), Some(Token(0)));
     let old = vault.seal("hush");
     let http = HttpTarget { signing_secret: Some(old.clone()), ..HttpTarget::new("http://127.0.0.1:9/") };
-    let task = node.put("a", TaskSpec::new(Vec::new(), Target::Http(http))).await;
+    let task = node.put("a", TaskSpec::plain(Vec::new(), Target::Http(http))).await;
     dispatcher.queue(vec![node.run(node.trigger("a").await)]).unwrap();
     vault.replace(vault_keys("b", &[("a", 1), ("b", 2)])).unwrap();
     let new = vault.seal("hush");
@@ -304,7 +304,7 @@ async fn spilled_attempts_are_reloaded_and_sent_once() {
     let node = OneNode::start().await;
     node.put("a", webhook(Vec::new())).await;
     let elsewhere = Target::Http(HttpTarget::new("http://127.0.0.1:8/"));
-    node.put("b", TaskSpec::new(Vec::new(), elsewhere)).await;
+    node.put("b", TaskSpec::plain(Vec::new(), elsewhere)).await;
     let mut runs = Vec::new();
     for name in ["a", "b", "a", "a", "b", "a", "a", "b", "b"] {
         runs.push(node.run(node.trigger(name).await));
@@ -373,7 +373,7 @@ async fn reload_reads_every_page() {
     let node = OneNode::start().await;
     node.put("a", webhook(Vec::new())).await;
     let elsewhere = Target::Http(HttpTarget::new("http://127.0.0.1:8/"));
-    node.put("b", TaskSpec::new(Vec::new(), elsewhere)).await;
+    node.put("b", TaskSpec::plain(Vec::new(), elsewhere)).await;
     let mut runs = Vec::new();
     for name in ["b", "a", "b", "a", "b"] {
         runs.push(node.trigger(name).await);

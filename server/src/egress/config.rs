@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use http::Uri;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 
@@ -21,11 +23,6 @@ impl Proxies {
     /// unusable proxy is an error, because webhooks must not bypass it or send its password in the clear.
     pub fn try_from_env() -> Result<Self, String> {
         Self::from_variables(|name| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()))
-    }
-
-    /// Like [`Self::try_from_env`], but does not check the variables. Prefer that function.
-    pub fn from_env() -> Self {
-        Self(Arc::new(Matcher::from_env()))
     }
 
     fn from_variables(get: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
@@ -56,6 +53,17 @@ impl Proxies {
         // Do not repeat the value: it may contain a password.
         uri.ok_or("it is not the URL of an HTTP proxy, such as http://proxy.example:3128; https:// and SOCKS proxies are not supported")?;
         Ok(Self(Arc::new(Matcher::builder().all(proxy.to_owned()).build())))
+    }
+
+    /// Returns the URL of the proxy for a request, with its login, for a client other than the node's own.
+    #[doc(hidden)]
+    pub fn url_for(&self, url: &str) -> Option<String> {
+        let proxy = self.for_uri(&url.parse().ok()?)?;
+        let login = proxy.basic_auth().and_then(|header| {
+            String::from_utf8(STANDARD.decode(header.as_bytes().strip_prefix(b"Basic ")?).ok()?).ok()
+        });
+        let login = login.map(|login| login + "@").unwrap_or_default();
+        Some(format!("http://{login}{}", proxy.uri().authority()?))
     }
 
     /// Returns the proxy for a request. Requests to loopback addresses bypass it.
@@ -218,7 +226,7 @@ mod tests {
         let proxy_for =
             |url: &'static str| proxies.for_uri(&Uri::from_static(url)).map(|proxy| proxy.uri().to_string());
         assert_eq!(proxy_for("https://a.example/hook").as_deref(), Some("http://proxy.example:3128/"));
-        assert!(proxy_for("http://a.example/hook").is_some());
+        assert_eq!(proxies.url_for("http://a.example/hook").as_deref(), Some("http://user:word@proxy.example:3128"));
         for loopback in ["http://localhost:9/", "https://127.0.0.3/", "http://127.1/", "http://[::1]:9/"] {
             assert_eq!(proxy_for(loopback), None, "{loopback}");
         }

@@ -128,7 +128,7 @@ pub fn with_body(mut event: CloudEvent, content_type: Option<&str>, body: &[u8])
     let media_type = media_type(content_type);
     // curl declares a form unless it is told otherwise.
     let is_form = media_type == FORM;
-    let as_text = encodings::text(content_type, body);
+    let as_text = encodings::text(content_type.and_then(encodings::declared_encoding), body);
     let as_json = || {
         let json = check(without_bom(as_text.as_deref().map_or(body, str::as_bytes)), EVENT_DEPTH - 1)
             .and_then(|json| json.as_str().parse::<Json>());

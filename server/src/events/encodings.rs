@@ -5,10 +5,8 @@ use std::io::Read;
 
 use campanile_model::text::percent_decode;
 use campanile_model::{Code, Rejection};
+use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
-
-/// The characters 128 to 159 of Windows-1252, which senders and browsers also mean by Latin-1.
-const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
 
 /// Decompresses a body to at most `max` bytes. Other values of `Content-Encoding` are ignored, because clients of AMQP
 /// put character sets there.
@@ -29,25 +27,19 @@ pub fn decompress<'b>(encoding: Option<&str>, body: &'b [u8], max: usize) -> Res
     }
 }
 
-/// Returns a body as text, in the character set that its content type declares, or else in UTF-8.
-pub fn text<'b>(content_type: Option<&str>, body: &'b [u8]) -> Option<Cow<'b, str>> {
-    let parameters = content_type.unwrap_or_default().to_ascii_lowercase();
-    let charset = parameters.split(';').find_map(|parameter| parameter.trim().strip_prefix("charset="));
-    let utf_16 = |unit: fn([u8; 2]) -> u16| {
-        let (units, []) = body.as_chunks() else { return None };
-        char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<String, _>>().ok().map(Cow::Owned)
-    };
-    let latin =
-        |byte: &u8| byte.checked_sub(128).and_then(|at| WINDOWS_1252.chars().nth(at.into())).unwrap_or((*byte).into());
-    match charset.unwrap_or_default().trim_matches('"') {
-        "utf-16le" => utf_16(u16::from_le_bytes),
-        "utf-16" if body.starts_with(b"\xff\xfe") => utf_16(u16::from_le_bytes),
-        "utf-16" | "utf-16be" => utf_16(u16::from_be_bytes),
-        // Some clients declare Latin-1 by default, and send UTF-8.
-        _ if let Ok(text) = str::from_utf8(body) => Some(Cow::Borrowed(text)),
-        "iso-8859-1" | "latin1" | "latin-1" | "windows-1252" | "cp1252" => Some(body.iter().map(latin).collect()),
-        _ => None,
-    }
+/// Returns the character set that a content type declares.
+pub fn declared_encoding(content_type: &str) -> Option<&'static Encoding> {
+    let parameters = content_type.to_ascii_lowercase();
+    let charset = parameters.split(';').find_map(|parameter| parameter.trim().strip_prefix("charset="))?;
+    Encoding::for_label(charset.trim_matches('"').as_bytes())
+}
+
+/// Returns a body as text, in its declared character set, or else in UTF-8. Returns `None` if it is malformed.
+pub fn text<'b>(declared: Option<&'static Encoding>, body: &'b [u8]) -> Option<Cow<'b, str>> {
+    // Many programs declare Latin-1 or ASCII by default, and send UTF-8.
+    let declared = declared.filter(|encoding| *encoding != WINDOWS_1252 || str::from_utf8(body).is_err());
+    let (text, _, is_malformed) = declared.unwrap_or(UTF_8).decode(body);
+    (!is_malformed).then_some(text)
 }
 
 /// Returns the attribute that a header of HTTP or NATS carries: it may be quoted, and is percent-encoded.
@@ -78,9 +70,11 @@ mod tests {
 
     #[test]
     fn text_is_read_in_its_character_set() {
-        let read = |content_type, body| text(Some(content_type), body).map(Cow::into_owned);
+        let read = |content_type, body| text(declared_encoding(content_type), body).map(Cow::into_owned);
         assert_eq!(read("text/plain; charset=ISO-8859-1", b"caf\xe9 \x80\x9f").as_deref(), Some("café €Ÿ"));
         assert_eq!(read("text/plain;charset=\"utf-16le\"", b"h\0\xe9\0").as_deref(), Some("hé"));
+        assert_eq!(read("text/plain; charset=GBK", b"\xc4\xe3\xba\xc3").as_deref(), Some("你好"));
+        assert_eq!(read("text/plain; charset=ISO-8859-1", "café".as_bytes()).as_deref(), Some("café"));
         assert_eq!(read("text/plain", b"caf\xe9"), None);
     }
 

@@ -178,6 +178,7 @@ impl Backends {
         if let (Completion::Succeeded { .. }, Some(captured)) = (&ended.completion, captured) {
             let mut captured = captured.lock().unwrap_or_else(PoisonError::into_inner);
             captured.is_text = exec.capture_text;
+            captured.may_be_masked = claimed.spec.target.masks_output();
             let output = captured.output(secrets, true).map_err(JobError::unusable_output);
             return Some(output.map_or_else(Ended::from, Ended::succeeded));
         }
@@ -253,16 +254,19 @@ impl Backends {
     pub async fn back_up(
         &self,
         service: &Service,
+        namespace: &str,
         claimed: &LocalRun,
         target: &BackupTarget,
         deadline: watch::Receiver<AttemptDeadline>,
     ) -> Option<Ended> {
         let Some(writer) = self.backups.clone() else { return Some(Completion::Released.into()) };
-        let (service, target) = (service.clone(), target.clone());
+        let service = service.clone();
+        let target = target.clone();
+        let task = format!("{namespace}/{}", claimed.task);
         let write = |mut context: HandlerContext, _| async move {
             tokio::select! {
                 biased;
-                result = service.write_backup(writer, target) => result.map(Some).map_err(JobError::new),
+                result = service.write_backup(writer, task, target) => result.map(Some).map_err(JobError::new),
                 () = context.cancelled() => Err(JobError::new("the backup was stopped")),
             }
         };

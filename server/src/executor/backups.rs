@@ -6,10 +6,11 @@ use campanile_store::DumpPage;
 
 /// Writes backups to directories and buckets. The `campanile` binary provides it.
 pub trait BackupWriter: Send + Sync {
-    /// Writes a backup, applies the target's retention, and returns the output of the run. It may block for long, and
-    /// must stop at the first page that is an error.
+    /// Writes a backup, applies the target's retention to those of `task`, and returns the output of the run. It may
+    /// block for long, and must stop at the first page that is an error.
     fn write(
         &self,
+        task: &str,
         target: &BackupTarget,
         dump: &Dump,
         pages: &mut (dyn Iterator<Item = Result<DumpPage, String>> + Send),

@@ -603,7 +603,9 @@ impl Executor {
                         backends.call_handler(&service, &secret_namespace, &claimed, handler, deadline_rx).await
                     }
                     Target::Publish(target) => backends.publish(&secret_namespace, &claimed, target, deadline_rx).await,
-                    Target::Backup(target) => backends.back_up(&service, &claimed, target, deadline_rx).await,
+                    Target::Backup(target) => {
+                        backends.back_up(&service, &secret_namespace, &claimed, target, deadline_rx).await
+                    }
                     #[cfg(feature = "plugins")]
                     Target::Plugin(target) => {
                         backends.call_plugin(&service, &secret_namespace, &claimed, target, deadline_rx).await

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use appended::Appended;
 use files::OutputFiles;
-pub use redact::Redactor;
+pub use redact::{MASK, Redactor};
 
 /// Consecutive chunks of one stream are merged up to this length.
 const MAX_MERGED_BYTES: usize = 4 << 10;

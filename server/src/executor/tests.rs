@@ -24,7 +24,7 @@ fn executor(node: &OneNode) -> Executor {
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_claim_id_returns_the_same_runs() {
     let node = OneNode::start().await;
-    node.put("a", TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("h")))).await;
+    node.put("a", TaskSpec::plain(Vec::new(), Target::Handler(HandlerTarget::new("h")))).await;
     let run = node.trigger("a").await;
     let (mut executor, queue) = (executor(&node), format!("{HANDLER_QUEUE}h"));
     executor.claim(("default".to_owned(), queue.clone()), 1);

@@ -53,6 +53,16 @@ impl Scope {
         Self { variables, steps, context, converted, constants, meter, cost: 0 }
     }
 
+    /// Returns the entries of `steps`.
+    pub(crate) fn steps(&self) -> &BTreeMap<String, Json> {
+        &self.steps
+    }
+
+    /// Returns a new scope with the same variables, in which `steps` has other entries.
+    pub(crate) fn with_steps(&self, engine: &Engine, steps: BTreeMap<String, Json>) -> Self {
+        Self { variables: self.variables.clone(), ..Self::new(engine, steps) }
+    }
+
     /// Sets a variable. Only the item and its index may change after the first evaluation.
     pub fn set(&mut self, variable: Variable, value: Json) {
         self.variables.insert(variable, value);

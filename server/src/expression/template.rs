@@ -64,9 +64,9 @@ impl Template {
         all
     }
 
-    /// Returns the first expression that looks like text, such as `2026-03-01` or `3.10`, but gives a number that is
-    /// written differently.
-    pub fn unquoted_text(&self) -> Option<&str> {
+    /// Returns the expressions that look like text, such as `2026-03-01` or `3.10`, but give a number that is written
+    /// differently.
+    pub fn unquoted_texts(&self) -> Vec<&str> {
         let is_unquoted = |text: &&str| {
             let is_same =
                 serde_json::from_str::<serde_json::Number>(text).is_ok_and(|number| number.to_string() == *text);
@@ -74,7 +74,7 @@ impl Template {
                 && text.chars().all(|c| c.is_ascii_hexdigit() || "-./x".contains(c))
                 && !is_same
         };
-        self.expressions().into_iter().map(|expression| expression.text.as_str()).find(is_unquoted)
+        self.expressions().into_iter().map(|expression| expression.text.as_str()).filter(is_unquoted).collect()
     }
 
     fn expressions(&self) -> Vec<&Expression> {

@@ -77,7 +77,7 @@ fn extensions_work() {
 
 #[test]
 fn a_constant_that_looks_like_text_is_found() {
-    let unquoted = |text: &str| Template::expression(text).unwrap().unquoted_text().is_some();
+    let unquoted = |text: &str| !Template::expression(text).unwrap().unquoted_texts().is_empty();
     assert_eq!(["2026-03-01", "3.10", "01234", "1/2", "1234e56"].map(unquoted), [true; 5]);
     assert_eq!(["5", "3.5", "60 * 60", "10 - 1", "'3.10'"].map(unquoted), [false; 5]);
 }

@@ -21,7 +21,7 @@ pub const MEMBERSHIP_PENDING: &str =
 
 pub const REMOVED: &str = "was removed from the cluster: stop it, and delete its data";
 
-pub const HELD: &str = "the cluster was restored with --hold, and fires nothing until `campanile cluster resume`";
+pub const HELD: &str = "the cluster was restored, and fires nothing until `campanile cluster resume`";
 
 /// Returns the findings from the cluster status.
 pub fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {

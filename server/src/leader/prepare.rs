@@ -26,7 +26,7 @@ use crate::definition::unify_urls;
 use crate::node_commands::node_commands;
 use crate::policy::attempt::{self, ResultKind, SendResult};
 use crate::policy::occurrence::{count_overdue, covered_after_update, decide, decided_until, uses_up_fires};
-use crate::policy::zone_data;
+use crate::policy::{zone_change, zone_data};
 use crate::secrets::redact;
 use crate::secrets::vault::Vault;
 
@@ -46,9 +46,9 @@ impl Preparer {
 
     /// Returns whether two definitions are equal, whichever keys sealed their secrets. It normalizes the stored one
     /// first, because earlier builds stored URLs and time zones as submitted.
-    fn is_equivalent(&self, new: &TaskSpec, stored: &TaskSpec) -> bool {
+    fn is_equivalent(&self, new: &TaskSpec, stored: &TaskSpec, level: Level) -> bool {
         let mut stored = stored.clone();
-        self.vault.renew(&mut stored);
+        self.vault.renew(&mut stored, level);
         unify_urls(&mut stored);
         stored.schedules.iter_mut().for_each(unify_zone);
         *new == stored
@@ -71,7 +71,7 @@ impl Preparer {
         let Some(current) = current else {
             redact::restore(&mut put.spec, None)?;
             // Seal again under the active key: the receiving node may not know that key yet.
-            self.vault.renew(&mut put.spec);
+            self.vault.renew(&mut put.spec, level);
             let spread = if put.task.name.is_empty() { self.random() } else { spread_of(&put.task) };
             let (anchors, is_finished) = (Anchors::new(time, spread), put.begins == TaskStatus::Finished);
             let plan = self.plan_of(proposal.view, put, anchors, !is_finished)?;
@@ -89,12 +89,12 @@ impl Preparer {
         let row = reload_if_has_secrets(proposal.view, &current, &compiled.spec)?;
         let stored = row.as_ref().unwrap_or(&compiled.spec);
         redact::restore(&mut put.spec, Some(stored))?;
-        self.vault.renew(&mut put.spec);
+        self.vault.renew(&mut put.spec, level);
         // The trace context is not part of the definition, so compare without it.
         let trace_of = |spec: &TaskSpec| spec.carried.as_ref().and_then(|carried| carried.trace.clone());
         let trace = trace_of(&put.spec);
         set_trace(&mut put.spec, trace_of(&compiled.spec));
-        let is_same = put.spec == *stored || self.is_equivalent(&put.spec, stored);
+        let is_same = put.spec == *stored || self.is_equivalent(&put.spec, stored, level);
         set_trace(&mut put.spec, trace);
         if is_same {
             let TaskState { since, next, period, spread, .. } = current;
@@ -130,7 +130,11 @@ impl Preparer {
         let delay_start = delay_anchor(&current, &compiled, &put.spec, decided_until).filter(|_| !is_used_up);
         let TaskState { created_at, spread, .. } = current;
         let since = delay_start.or_else(|| jittered.map(|jittered| jittered.saturating_sub(Millis(1)))).unwrap_or(time);
-        let since = if keeps_overdue { current.since } else { since };
+        let at_update = Anchors { created_at, version_at: time, since, spread };
+        let since = zone_change::since(&compiled.spec, &put.spec, at_update, decided_until).unwrap_or(since);
+        // An earlier change of zone may have put off the task's occurrences.
+        let is_put_off = keeps_times && current.since > time.max(current.version_at);
+        let since = if keeps_overdue || is_put_off { current.since } else { since };
         let is_in_gap = proposal.view.restored().is_some_and(Restored::is_in_gap);
         let anchors = Anchors { created_at, version_at: if is_in_gap { since } else { time }, since, spread };
         // Unchanged schedules are allowed to have no occurrences left.

@@ -12,7 +12,7 @@ fn create(name: &str, schedule: Schedule) -> Command {
     let target = HttpTarget::new("http://127.0.0.1:9000/");
     Command::PutTask(Box::new(PutTask {
         task: TaskName { namespace: "default".into(), name: name.into() },
-        spec: TaskSpec::new(vec![schedule], Target::Http(target)),
+        spec: TaskSpec::plain(vec![schedule], Target::Http(target)),
         mode: PutMode::Create,
         begins: TaskStatus::Active,
         idempotency: None,
@@ -128,7 +128,7 @@ fn secrets_are_resealed_under_the_active_key() {
     let Target::Http(http) = &mut put.spec.target else { unreachable!("expected a webhook") };
     http.signing_secret = Some("hush".into());
     // Seal like a node that does not know the new key yet.
-    old.seal_command(&mut command);
+    old.seal_command(&mut command, Level::NEWEST);
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), new.clone(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);

@@ -1,8 +1,9 @@
 //! Checks whether other machines can reach a node that lacks authentication or TLS. Such a node does not start unless
-//! the operator explicitly allows it.
+//! the operator explicitly allows it. Also chooses the address at which they can reach a node that is meant for them.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
+use super::NodeConfig;
 use crate::egress::Networks;
 
 /// A node's listen addresses and their security settings.
@@ -58,6 +59,32 @@ impl Ports<'_> {
         };
         format!("{auth}; {tls}; webhooks may reach {networks}")
     }
+}
+
+/// Returns the address to listen at. Debian and others map a machine's own name to loopback, where no other machine
+/// would reach the node, so it then listens on all interfaces. Nodes that share a machine keep their addresses, and so
+/// does a single node without authentication and TLS.
+pub(super) async fn reachable(address: &str, config: &NodeConfig) -> String {
+    let replica = &config.replica;
+    let others: Vec<_> = replica.cluster.iter().filter(|(node, _)| **node != replica.node).collect();
+    let is_meant_for_others = !others.is_empty() || config.ports().check().is_ok();
+    let is_name = !is_loopback(address) && address.parse::<SocketAddr>().is_err();
+    // The simulator has no such names.
+    if cfg!(madsim) || !is_name || !is_meant_for_others {
+        return address.to_owned();
+    }
+    let Some(local) = resolve_to_loopback(address).await else { return address.to_owned() };
+    for (_, other) in others {
+        if resolve_to_loopback(other).await.is_some() {
+            return address.to_owned();
+        }
+    }
+    tracing::info!(address, "this machine maps the name to loopback, so the node listens on all interfaces");
+    format!("0.0.0.0:{}", local.port())
+}
+
+async fn resolve_to_loopback(name: &str) -> Option<SocketAddr> {
+    campanile_seam::resolve(name).await.ok()?.first().copied().filter(|address| address.ip().is_loopback())
 }
 
 /// Returns whether only this machine can reach an address.

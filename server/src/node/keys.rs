@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio::signal::unix::Signal;
 use wait_timeout::ChildExt;
 
-use crate::files::{read_text, text_from};
+use crate::files::{parse_toml, read_text, text_from};
 use crate::{Egress, FileTokens, IssuerConfig, Issuers, ReceiverTls, Vault, VaultKeys};
 
 /// Marks secret keys that are in an environment variable.
@@ -266,7 +266,7 @@ fn run_key_program(program: &str) -> io::Result<String> {
 
 pub fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T, KeyError> {
     let text = read_text(path).map_err(|error| unusable(path, &error))?;
-    toml::from_str(&text).map_err(|error| unusable(path, &error))
+    parse_toml(&text).map_err(|error| unusable(path, &error))
 }
 
 fn unusable(path: &Path, why: &dyn std::fmt::Display) -> KeyError {

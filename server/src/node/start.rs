@@ -12,6 +12,7 @@ use campanile_store::engine::Disk;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
+use super::bind_check::reachable;
 use super::config::NodeConfig;
 use super::fd_budget::ConnectionLimits;
 use super::reload::Reloadable;
@@ -82,13 +83,14 @@ impl Node {
     ) -> Result<Self, NodeError> {
         check_node_labels(&config.labels).map_err(|rejection| NodeError::Labels(rejection.message))?;
         let listening = match &config.listen {
-            Some(address) => Some(listen(address).await?),
+            Some(address) => Some(listen(&reachable(address, &config).await).await?),
             None => None,
         };
         let address = listening.as_ref().map(|(_, address)| *address);
         if let Some(address) = address.filter(|_| config.replica.api_advertise.is_empty()) {
             config.replica.api_advertise = advertised_address(address, &config);
         }
+        config.replica.peer_listen = reachable(&config.replica.peer_listen, &config).await;
         config.replica.asks_callers = config.access.is_some();
         let node = config.replica.node;
         let plans = Arc::new(PlanCache::default());

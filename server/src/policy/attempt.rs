@@ -62,7 +62,7 @@ pub enum ResultKind {
 }
 
 fn has_url_placeholders(spec: &TaskSpec) -> bool {
-    matches!(&spec.target, Target::Http(http) if http.templates && http.url.contains("{{"))
+    matches!(&spec.target, Target::Http(http) if http.templates && super::placeholders::paths(&http.url).next().is_some())
 }
 
 /// Builds the outcome to report for an attempt that ended at `now`. `random` places the next attempt within the
@@ -200,7 +200,7 @@ mod tests {
         let http = HttpTarget::new("http://127.0.0.1:9/");
         TaskSpec {
             retry: Retry { max_attempts: 2, jitter: Ratio(0), ..Retry::default() },
-            ..TaskSpec::new(Vec::new(), Target::Http(http))
+            ..TaskSpec::plain(Vec::new(), Target::Http(http))
         }
     }
 

@@ -6,4 +6,5 @@ pub mod attempt;
 mod backoff;
 pub mod occurrence;
 pub(crate) mod placeholders;
+pub mod zone_change;
 pub mod zone_data;

@@ -252,7 +252,7 @@ mod tests {
 
     fn every(period: &str, catch_up: CatchUp) -> (TaskState, TaskSpec, Plan) {
         let target = Target::Http(HttpTarget::new("http://127.0.0.1:9000/"));
-        let mut spec = TaskSpec::new(vec![Schedule::Every(period.parse().unwrap())], target);
+        let mut spec = TaskSpec::plain(vec![Schedule::Every(period.parse().unwrap())], target);
         spec.catch_up = catch_up;
         let plan = Plan::compile(&spec, Anchors::new(CREATED, 0)).unwrap();
         let task = TaskState {

@@ -15,9 +15,9 @@ pub const REDACTED: &str = "whsec_***";
 /// The prefix of a Standard Webhooks secret. Base64 follows.
 const PREFIX: &str = "whsec_";
 
-/// Redacts a definition for a response.
-pub fn redact(spec: &mut TaskSpec) {
-    for (_, text) in spec.secrets_mut(Level::NEWEST).into_iter().filter(|(_, text)| !has_only_references(text)) {
+/// Redacts a definition for a response. The leader of a cluster at `level` can restore all that this hides.
+pub fn redact(spec: &mut TaskSpec, level: Level) {
+    for (_, text) in spec.secrets_mut(level).into_iter().filter(|(_, text)| !has_only_references(text)) {
         *text = REDACTED.into();
     }
 }
@@ -134,9 +134,9 @@ mod tests {
         exec.env.insert("KEY".into(), "hush".into());
         exec.env.insert("OPTIONS".into(), "--db {{ secrets.db }} --key hush".into());
         for (target, hidden) in [(Target::Http(http), "target.http.headers"), (Target::Exec(exec), "target.exec.env")] {
-            let stored = TaskSpec::new(Vec::new(), target);
+            let stored = TaskSpec::plain(Vec::new(), target);
             let mut spec = stored.clone();
-            redact(&mut spec);
+            redact(&mut spec, Level::NEWEST);
             let shown = serde_json::to_string(&spec).unwrap();
             assert!(shown.contains(REDACTED) && !shown.contains("hush"), "{shown}");
             assert_eq!(shown.contains("billing"), shown.contains("{{ secrets.key }}"), "{shown}");
@@ -155,16 +155,16 @@ mod tests {
             http.signing_secret = Some("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw".into());
             http
         };
-        let webhook = |url: &str| TaskSpec::new(Vec::new(), Target::Http(hook(url)));
+        let webhook = |url: &str| TaskSpec::plain(Vec::new(), Target::Http(hook(url)));
         let with_callback = |url: &str| TaskSpec { callback: Some(hook(url)), ..webhook("http://a/") };
         let command = |argv: [&str; 2], shell| {
             let mut exec = ExecTarget::new(argv.map(str::to_owned).into());
             (exec.shell, exec.env) = (shell, [("KEY".to_owned(), "hush".to_owned())].into());
-            TaskSpec::new(Vec::new(), Target::Exec(exec))
+            TaskSpec::plain(Vec::new(), Target::Exec(exec))
         };
         let round_trip = |stored: &TaskSpec, mut new: TaskSpec| {
             let whole = new.clone();
-            redact(&mut new);
+            redact(&mut new, Level::NEWEST);
             restore(&mut new, Some(stored)).map(|()| assert_eq!(new, whole)).map_err(|refused| refused.field.unwrap())
         };
         for (url, is_same) in [

@@ -14,7 +14,7 @@ use aes_gcm_siv::aead::{Aead, KeyInit};
 use aes_gcm_siv::{Aes256GcmSiv, Nonce};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use campanile_model::secrets::{has_only_references, is_secret_header, is_secret_variable, parts, reference};
+use campanile_model::secrets::{has_only_references, is_secret_header, is_secret_variable, names, parts, reference};
 use campanile_model::text::percent_encode;
 use campanile_model::{
     BrokerSpec, Command, DEFAULT_NAMESPACE, HttpTarget, Level, NodeInfo, OAuth2, SEALED_PREFIX, Secret, TaskSpec,
@@ -217,9 +217,9 @@ impl Vault {
 
     /// Reseals the secrets of a definition, including unsealed ones, with the active key. Returns pairs of old and new
     /// text.
-    pub fn renew(&self, spec: &mut TaskSpec) -> Vec<(String, String)> {
+    pub fn renew(&self, spec: &mut TaskSpec, level: Level) -> Vec<(String, String)> {
         let mut renewed = Vec::new();
-        for text in literal_secrets(spec).filter(|text| self.is_outdated(text)) {
+        for text in literal_secrets(spec, level).filter(|text| self.is_outdated(text)) {
             if let Ok(new) = self.reseal(text) {
                 renewed.push((std::mem::replace(text, new.clone()), new));
             }
@@ -229,14 +229,14 @@ impl Vault {
 
     /// Returns why a secret of the definition cannot be resealed with the active key, if there is such a secret.
     pub fn lost(&self, spec: &mut TaskSpec) -> Option<String> {
-        literal_secrets(spec).find_map(|text| self.open(text).err())
+        literal_secrets(spec, Level::NEWEST).find_map(|text| self.open(text).err())
     }
 
-    /// Seals the secrets in a command's definition.
-    pub fn seal_command(&self, command: &mut Command) {
+    /// Seals the secrets in a command's definition. Every node of a cluster at `level` knows to open them.
+    pub fn seal_command(&self, command: &mut Command, level: Level) {
         let Command::PutTask(put) = command else { return };
         // The definition of a rollback is sealed already.
-        literal_secrets(&mut put.spec).filter(|text| !is_sealed(text)).for_each(|text| *text = self.seal(text));
+        literal_secrets(&mut put.spec, level).filter(|text| !is_sealed(text)).for_each(|text| *text = self.seal(text));
     }
 }
 
@@ -250,8 +250,8 @@ fn record_missing(missing: &mut BTreeSet<String>, id: &str) {
 }
 
 /// Returns a definition's literal secrets: neither [`REDACTED`] nor references to named secrets.
-fn literal_secrets(spec: &mut TaskSpec) -> impl Iterator<Item = &mut String> {
-    let secrets = spec.secrets_mut(Level::NEWEST).into_iter().map(|(_, text)| text);
+fn literal_secrets(spec: &mut TaskSpec, level: Level) -> impl Iterator<Item = &mut String> {
+    let secrets = spec.secrets_mut(level).into_iter().map(|(_, text)| text);
     secrets.filter(|text| *text != REDACTED && !has_only_references(text))
 }
 
@@ -333,7 +333,7 @@ impl Secrets {
             let text =
                 if is_secret(name) { self.vault.open(text).map_err(FillError::Secret)? } else { text.to_owned() };
             let filled = parts(&text).into_iter().map(|(part, secret)| match secret {
-                Some(_) => self.fill(&view, namespace, url, part, |secret| secret).map_err(FillError::Secret),
+                Some(_) => self.fill(&view, namespace, url, part).map_err(FillError::Secret),
                 None => fill_values(name, part).map_err(FillError::Value),
             });
             filled.collect()
@@ -345,8 +345,8 @@ impl Secrets {
     /// Returns a webhook's client secret. A named secret must allow the receiver's host too, which gets the token.
     pub fn client_secret(&self, namespace: &str, url: &str, oauth2: &OAuth2) -> Result<String, String> {
         let (view, text) = (self.replica.store().view(), self.vault.open(&oauth2.client_secret)?);
-        self.fill(&view, namespace, Some(url), &text, |secret| secret)?;
-        self.fill(&view, namespace, Some(&oauth2.token_url), &text, |secret| secret)
+        self.fill(&view, namespace, Some(url), &text)?;
+        self.fill(&view, namespace, Some(&oauth2.token_url), &text)
     }
 
     /// Returns the strings to redact from output: the existing secrets that `texts` refer to, and the literal parts of
@@ -377,10 +377,27 @@ impl Secrets {
         values
     }
 
-    /// Fills in a URL's secret placeholders, percent-encoding the values.
+    /// Fills in a URL's secret placeholders, percent-encoding the values. In the path, a `/` stays as it is.
     pub fn fill_in_url(&self, namespace: &str, url: &str) -> Result<String, String> {
         let bare: String = parts(url).into_iter().filter(|(_, name)| name.is_none()).map(|(part, _)| part).collect();
-        self.fill(&self.replica.store().view(), namespace, Some(&bare), url, |secret| percent_encode(&secret))
+        let mut filled = String::new();
+        for (part, name) in parts(url) {
+            let Some(name) = name else {
+                filled.push_str(part);
+                continue;
+            };
+            let encoded = percent_encode(&self.value_for(namespace, name, &bare)?);
+            let is_in_path =
+                filled.split_once("://").is_some_and(|(_, rest)| rest.contains('/') && !rest.contains('?'));
+            filled.push_str(&if is_in_path { encoded.replace("%2F", "/") } else { encoded });
+        }
+        Ok(filled)
+    }
+
+    /// Returns the strings to redact from a response for the secrets in its request's URL, also as they were sent.
+    pub fn values_in_url(&self, namespace: &str, url: &str) -> Vec<String> {
+        let values = names(url).filter_map(|name| self.value_for(namespace, name, url).ok());
+        values.flat_map(|value| [percent_encode(&value), percent_encode(&value).replace("%2F", "/"), value]).collect()
     }
 
     /// Returns the URL of an alert's receiver. It may be one secret as a whole.
@@ -399,16 +416,9 @@ impl Secrets {
         self.vault.open(&find_secret_for(&self.replica.store().view(), namespace, name, Some(url))?.value)
     }
 
-    fn fill(
-        &self,
-        view: &View,
-        namespace: &str,
-        url: Option<&str>,
-        text: &str,
-        write: impl Fn(String) -> String,
-    ) -> Result<String, String> {
+    fn fill(&self, view: &View, namespace: &str, url: Option<&str>, text: &str) -> Result<String, String> {
         let filled = parts(text).into_iter().map(|(part, name)| match name {
-            Some(name) => Ok(write(self.vault.open(&find_secret_for(view, namespace, name, url)?.value)?)),
+            Some(name) => self.vault.open(&find_secret_for(view, namespace, name, url)?.value),
             None => Ok(part.to_owned()),
         });
         filled.collect()
@@ -529,23 +539,25 @@ mod tests {
     fn a_definition_is_resealed_with_the_active_key() {
         let vault = Vault::new(keys("a", &[("a", 1)])).unwrap();
         let http = |text: &str| HttpTarget { signing_secret: Some(text.to_owned()), ..HttpTarget::new("http://a/") };
-        let mut spec = TaskSpec::new(Vec::new(), Target::Http(http(&vault.seal("hush"))));
+        let mut spec = TaskSpec::plain(Vec::new(), Target::Http(http(&vault.seal("hush"))));
         spec.callback = Some(http("{{ secrets.hook }}"));
         let mut exec = ExecTarget::new(vec!["/bin/true".into()]);
         exec.env = [("KEY", vault.seal("hush")), ("OTHER", "{{ secrets.other }}".into())]
             .map(|(name, text)| (name.to_owned(), text))
             .into();
-        let mut command = TaskSpec::new(Vec::new(), Target::Exec(exec));
-        assert!(vault.renew(&mut spec).is_empty() && vault.renew(&mut command).is_empty());
+        let mut command = TaskSpec::plain(Vec::new(), Target::Exec(exec));
+        assert!(
+            vault.renew(&mut spec, Level::NEWEST).is_empty() && vault.renew(&mut command, Level::NEWEST).is_empty()
+        );
         vault.replace(keys("b", &[("a", 1), ("b", 2)])).unwrap();
         let before = spec.receivers()[0].unwrap().signing_secret.clone().unwrap();
         let renewed = [(before, vault.seal("hush"))];
-        assert_eq!(vault.renew(&mut spec), renewed);
-        assert_eq!(vault.renew(&mut command), renewed);
+        assert_eq!(vault.renew(&mut spec, Level::NEWEST), renewed);
+        assert_eq!(vault.renew(&mut command, Level::NEWEST), renewed);
         assert_eq!(spec.callback, Some(http("{{ secrets.hook }}")));
         assert_eq!(vault.lost(&mut spec), None);
         vault.replace(keys("c", &[("c", 3)])).unwrap();
-        assert!(vault.renew(&mut spec).is_empty(), "it does not open");
+        assert!(vault.renew(&mut spec, Level::NEWEST).is_empty(), "it does not open");
         assert!(vault.lost(&mut spec).is_some_and(|why| why.contains("\"b\", which this node does not have")));
     }
 
@@ -581,8 +593,8 @@ mod tests {
         assert_eq!(node.write(put).await, Reply::Done);
         let mut exec = ExecTarget::new(vec!["/bin/true".into()]);
         exec.env.insert("DB".into(), "pg://app:hush@{{ secrets.host }}/".into());
-        let mut spec = TaskSpec::new(Vec::new(), Target::Exec(exec));
-        assert_eq!(vault.renew(&mut spec).len(), 1);
+        let mut spec = TaskSpec::plain(Vec::new(), Target::Exec(exec));
+        assert_eq!(vault.renew(&mut spec, Level::NEWEST).len(), 1);
         let Target::Exec(exec) = &spec.target else { unreachable!("it is a command") };
         assert!(is_sealed(&exec.env["DB"]));
         let secrets = Secrets::new(vault, node.replica.clone());

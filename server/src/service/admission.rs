@@ -105,7 +105,7 @@ mod tests {
 
     fn request(name: &str) -> PutRequest {
         let body = br#"{"target": {"queue": {"name": "mail"}}}"#;
-        let definition = definition::read(body, Timestamp::default()).unwrap();
+        let definition = definition::read(body, Timestamp::default(), campanile_model::Level::NEWEST).unwrap();
         let task = TaskName { namespace: "default".into(), name: name.into() };
         PutRequest { task, definition, mode: PutMode::Create, idempotency: None, trace: None, rollback_of: None }
     }

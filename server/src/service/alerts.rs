@@ -3,7 +3,7 @@
 use campanile_model::api::{AlertRuleView, AlertTest, Warning, Written};
 use campanile_model::{
     Alert, AlertCondition, AlertRule, AlertSelector, AlertSpec, AlertSubject, Code, Command, EventAction, Millis,
-    Notification, Secret, TaskName, limits, secrets,
+    Notification, TaskName, limits,
 };
 use campanile_seam as seam;
 use campanile_store::{TaskQuery, View};
@@ -63,6 +63,7 @@ impl Service {
     ) -> ServiceResult<Written> {
         self.authorize(&op::PUT_ALERT, by, Some(&namespace)).await?;
         check_alert(&name, &spec)?;
+        self.check_new_receivers(by, &namespace, &name, &spec).await?;
         let set = EventAction::SetAlert { name: name.clone(), spec: Some(spec.clone()) };
         let mut written = self.store(by, command(namespace.clone(), set), name).await?;
         // The write is committed, so a failed read only leaves out the warnings.
@@ -108,20 +109,11 @@ impl Service {
     pub(super) fn rule_warnings(&self, view: &View, namespace: &str, spec: &AlertSpec) -> ServiceResult<Vec<Warning>> {
         let mut warnings =
             Vec::from_iter(match_warning(view, namespace, spec)?.map(|warning| warning.with_field("match")));
-        let in_url = spec.notify.iter().flat_map(|to| to.urls()).filter(|url| secrets::reference(url).is_none());
-        let in_path: Vec<_> =
-            in_url.flat_map(|url| secrets::parts(url.split('?').next().unwrap_or_default())).collect();
         for name in spec.named_secrets() {
-            let has_slash = |secret: &Secret| self.vault.open(&secret.value).is_ok_and(|value| value.contains('/'));
-            let (code, message) = match view.secret(namespace, name)? {
-                None => ("no_secret", format!("there is no secret {name:?}, so the rule cannot notify")),
-                Some(secret) if in_path.iter().any(|(_, used)| *used == Some(name)) && has_slash(&secret) => (
-                    "encoded_secret",
-                    format!("secret {name:?} has a /, which is sent as %2F; store the whole URL as one secret"),
-                ),
-                Some(_) => continue,
-            };
-            warnings.push(Warning::new(code, message).with_field("notify"));
+            if view.secret(namespace, name)?.is_none() {
+                let message = format!("there is no secret {name:?}, so the rule cannot notify");
+                warnings.push(Warning::new("no_secret", message).with_field("notify"));
+            }
         }
         Ok(warnings)
     }

@@ -133,6 +133,7 @@ impl Service {
         namespace: String,
         name: String,
         source: SourceSpec,
+        has_start: bool,
     ) -> ServiceResult<Written> {
         self.authorize(&op::PUT_SOURCE, by, Some(&namespace)).await?;
         check_source(&name, &source)?;
@@ -147,6 +148,12 @@ impl Service {
                 ));
             }
             if let Some(old) = self.view().named::<SourceRow>(&namespace, &name)? {
+                let has_position = old.position.as_ref().is_some_and(|position| !position.stream.is_empty());
+                if has_position && old.spec.broker != source.broker && broker.kind != BrokerKind::Mqtt && !has_start {
+                    let message = "the source loses its position at another broker; set `start` to earliest to read \
+                                   every message that the topic has, or to latest to read only new ones";
+                    return Err(ServiceError::field(Code::InvalidField, "start", message));
+                }
                 warnings.extend(position_warning(&old, &source, broker.kind));
                 warnings.extend(kept_warning(&name, &old));
                 let mut resumed = old.spec.clone();

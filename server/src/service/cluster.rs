@@ -175,7 +175,7 @@ impl Service {
         result.and_then(|()| self.cluster())
     }
 
-    /// Starts the firing of a cluster that was restored with `--hold`. Changes nothing in any other cluster.
+    /// Starts the firing of a cluster that was restored. Changes nothing in any other cluster.
     pub async fn resume_cluster(&self, by: &Principal) -> ServiceResult<ClusterView> {
         self.authorize(&op::RESUME_CLUSTER, by, None).await?;
         self.write(by, Command::ResumeCluster).await?;

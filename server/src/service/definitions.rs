@@ -11,6 +11,7 @@ use campanile_store::View;
 use campanile_timer::Plan;
 use futures::future::join_all;
 
+use super::new_text::needs_stored_version;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
 use crate::definition::plan_cache::PlanCache;
 use crate::definition::{self, Definition, PastInstants};
@@ -75,6 +76,11 @@ impl Put {
 pub type BatchItem = Result<(Definition, Option<Idempotency>), Rejection>;
 
 impl Service {
+    /// Returns the cluster's feature level, which decides the defaults of a definition.
+    pub fn level(&self) -> campanile_model::Level {
+        self.replica.levels().current()
+    }
+
     /// Creates a task or gives it a new version, as the request's mode allows.
     pub async fn put_task(&self, by: &Principal, request: PutRequest) -> ServiceResult<TaskWritten> {
         self.authorize(&op::PUT_TASK, by, Some(&request.task.namespace)).await?;
@@ -84,6 +90,10 @@ impl Service {
     /// Like [`Self::put_task`], within an operation that has been authorized.
     pub(super) async fn put_authorized(&self, by: &Principal, mut request: PutRequest) -> ServiceResult<TaskWritten> {
         self.check_task_name(&request).await?;
+        if needs_stored_version(by, &request.task.namespace, &request.definition) {
+            self.barrier(Consistency::Linearizable).await?;
+            self.check_new_text(by, &request.task, &request.definition)?;
+        }
         self.take_copies_out_of_sets(vec![(request.task.clone(), &mut request.definition)]).await?;
         self.check_partition(&request.task, request.idempotency.as_ref())?;
         self.wait_for_name(&request.task).await;
@@ -173,10 +183,14 @@ impl Service {
         let read_back = items.iter_mut().flatten().filter(|(definition, _)| definition.id.is_some());
         self.take_copies_out_of_sets(read_back.map(|(definition, _)| (name_of(definition), definition)).collect())
             .await?;
+        if items.iter().flatten().any(|(definition, _)| needs_stored_version(by, namespace, definition)) {
+            self.barrier(Consistency::Linearizable).await?;
+        }
         let now = self.clock.now();
         let to_put = |(definition, idempotency): (Definition, _)| {
             definition.name.as_deref().map_or(Ok(()), definition::check_name)?;
             let task = name_of(&definition);
+            self.check_new_text(by, &task, &definition).map_err(|error| error.0)?;
             let mode = if batch_mode == BatchMode::Create { PutMode::Create } else { PutMode::Upsert };
             Ok(Put::new(
                 PutRequest { task, definition, mode, idempotency, trace: trace.clone(), rollback_of: None },

@@ -36,7 +36,7 @@ impl Service {
             let mut check = |Put { command, mut warnings, past }| -> ServiceResult<TaskWritten> {
                 let mut command = Command::PutTask(Box::new(command));
                 command.extra_rights().into_iter().try_for_each(|right| by.check(right, Some(&name)))?;
-                vault.seal_command(&mut command);
+                vault.seal_command(&mut command, view.level());
                 let Command::PutTask(mut put) = command else { unreachable!("sealing keeps the command's kind") };
                 preparer.dry_run(view, now.max(view.time()), &mut put)?;
                 let reply = expected_reply(view, &put)?;

@@ -93,7 +93,12 @@ impl Service {
     }
 
     /// Writes the backup of a `backup` task. Dropping the future ends the backup at its next page.
-    pub async fn write_backup(&self, writer: Arc<dyn BackupWriter>, target: BackupTarget) -> Result<Json, String> {
+    pub async fn write_backup(
+        &self,
+        writer: Arc<dyn BackupWriter>,
+        task: String,
+        target: BackupTarget,
+    ) -> Result<Json, String> {
         let (view, dump) = self.dump().await.map_err(ServiceError::detail)?;
         let (waiting, mut cursor) = (Arc::new(()), Some(Vec::new()));
         let caller = Arc::downgrade(&waiting);
@@ -105,6 +110,8 @@ impl Service {
             let page = view.dump_page(&from).map_err(|error| error.to_string()).transpose()?;
             Some(page.inspect(|page| cursor.clone_from(&page.next)))
         });
-        seam::run_blocking(move || writer.write(&target, &dump, &mut pages)).await.map_err(|error| error.to_string())?
+        seam::run_blocking(move || writer.write(&task, &target, &dump, &mut pages))
+            .await
+            .map_err(|error| error.to_string())?
     }
 }

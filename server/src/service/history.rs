@@ -39,7 +39,7 @@ impl Service {
         self.barrier(consistency).await?;
         let view = self.view();
         let mut found = find_version(&view, &find_task(&view, task)?, version)?;
-        redact::redact(&mut found.spec);
+        redact::redact(&mut found.spec, view.level());
         Ok(found)
     }
 

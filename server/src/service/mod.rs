@@ -38,6 +38,7 @@ mod logs;
 mod machines;
 mod matches;
 mod namespaces;
+mod new_text;
 mod old_queues;
 pub mod operations;
 mod partitioning;

@@ -180,7 +180,7 @@ fn task_view(
 ) -> ServiceResult<TaskView> {
     let missing = || ServiceError::new(Code::Internal, format!("task {} has no version {}", state.id, state.version));
     let mut spec = spec.ok_or_else(missing)?;
-    redact::redact(&mut spec);
+    redact::redact(&mut spec, view.level());
     let next =
         if spec.calendars().is_empty() || state.next.is_none() { state.next } else { next_firing(plans, view, &state) };
     let mut status = extra.map(|_| view.results(&state).map(ResultsView::from)).transpose()?;
@@ -273,7 +273,7 @@ mod tests {
         let node = OneNode::start().await;
         let headers = (0..limits::HEADERS).map(|number| (format!("x-{number}"), "x".repeat(4000)));
         let large = HttpTarget { headers: headers.collect(), ..HttpTarget::new("http://127.0.0.1:9/") };
-        let spec = TaskSpec { callback: Some(large.clone()), ..TaskSpec::new(Vec::new(), Target::Http(large)) };
+        let spec = TaskSpec { callback: Some(large.clone()), ..TaskSpec::plain(Vec::new(), Target::Http(large)) };
         for number in 0..20 {
             node.put(&format!("{number:02}"), spec.clone()).await;
         }

@@ -115,7 +115,7 @@ impl Service {
     ) -> ServiceResult<Vec<Reply>> {
         self.wait_for_level(commands.iter().map(Command::since).fold(Level::OLDEST_SERVED, Ord::max)).await;
         for command in &mut commands {
-            self.vault.seal_command(command);
+            self.vault.seal_command(command, self.level());
             set_author(command, by);
         }
         if !self.auth.is_enabled() {

@@ -183,7 +183,7 @@ fn definition() -> Value {
         "target": {"http": {"url": "http://127.0.0.1:9/hook", "method": "PUT", "headers": {"x-a": "b", "x-b": {"secret": "hook"}}}},
         "payload": {"a": [1, 2]}, "labels": {"team": "night"}, "priority": 3, "timeout": "5s", "overlap": "skip",
         "catch_up": {"grace": "2s", "window": "1h", "policy": "skip"}, "jitter": "1s", "remaining": 7, "deadline": "1h",
-        "retry": {"max_attempts": 2, "initial": "1s", "factor": 2, "max": "1m", "jitter": 0.1},
+        "retry": {"max_attempts": 1, "initial": "1s", "factor": 2, "max": "1m", "jitter": 0.1},
         "retention": {"runs": 5, "age": "1d"}, "delivery": "at_most_once", "on_finish": "keep", "pause_on_failure": 3,
         "start_at": "2099-01-01T00:00:00Z", "end_at": "2100-01-01T00:00:00Z",
     })

@@ -126,7 +126,7 @@ pub fn request(row: &RunRow, at_s: i64) -> Request {
 
 pub fn spec() -> TaskSpec {
     let target = Target::Http(HttpTarget::new("http://receiver/"));
-    TaskSpec::new(vec![Schedule::Every(Millis::from_secs(10))], target)
+    TaskSpec::plain(vec![Schedule::Every(Millis::from_secs(10))], target)
 }
 
 /// Returns a definition's HTTP target.

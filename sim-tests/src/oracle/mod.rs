@@ -142,7 +142,7 @@ mod tests {
 
     fn spec(schedules: serde_json::Value) -> TaskSpec {
         let target = HttpTarget::new("http://r/");
-        TaskSpec::new(serde_json::from_value(schedules).unwrap(), Target::Http(target))
+        TaskSpec::plain(serde_json::from_value(schedules).unwrap(), Target::Http(target))
     }
 
     fn at(text: &str) -> Timestamp {

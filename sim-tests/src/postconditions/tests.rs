@@ -59,7 +59,7 @@ fn worker_row() -> WorkerState {
 
 fn waiting() -> Run {
     let route =
-        QueueBinding::of("default", &TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))).unwrap();
+        QueueBinding::of("default", &TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new("mail")))).unwrap();
     let route = QueueBinding { timeout: Millis::from_secs(60), ..route };
     let work = QueuedRun {
         returns: 0,

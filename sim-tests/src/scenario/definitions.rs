@@ -141,6 +141,14 @@ impl Definitions {
         self.tasks.get_key_value(step.task.as_ref()?).filter(|(_, spec)| spec.target.workflow().is_some())
     }
 
+    /// Gives webhooks the timeout of those that are written in a scenario, which a crontab's line cannot state.
+    pub fn with_short_timeouts(mut self) -> Self {
+        for spec in self.tasks.values_mut().filter(|spec| matches!(spec.target, Target::Http(_))) {
+            spec.timeout = LONGEST_PLAIN_WAIT;
+        }
+        self
+    }
+
     /// Returns the tasks that every checker can judge: active plain webhooks that no other definition reacts to or
     /// triggers.
     pub fn plain_tasks(&self) -> BTreeSet<String> {
@@ -261,7 +269,7 @@ fn is_plain(spec: &TaskSpec) -> bool {
         pause_on_failure: spec.pause_on_failure,
         retention: spec.retention,
         on_finish: spec.on_finish,
-        ..TaskSpec::new(spec.schedules.clone(), Target::Http(http))
+        ..TaskSpec::plain(spec.schedules.clone(), Target::Http(http))
     };
     known == *spec && has_own_headers && spec.calendars().is_empty() && spec.named_secrets().is_empty()
 }

@@ -73,7 +73,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
     } = parsed.workload;
     let folder = file.parent().unwrap_or(Path::new(""));
     let crontab = crontab.map(|path| Definitions::of_crontab(&files::File::read(&folder.join(path)), "UTC", false));
-    let crontab = crontab.map(|read| read.map(|(tasks, _)| tasks));
+    let crontab = crontab.map(|read| read.map(|(tasks, _)| tasks.with_short_timeouts()));
     let from_dir = tasks_dir.map(|path| read_definitions(&folder.join(path)));
     // Those in `definitions` stay there, so that a scenario which was written out runs the same.
     let stay: Vec<String> = definitions.tasks.keys().cloned().collect();

@@ -192,8 +192,13 @@ fn tasks_load_from_a_crontab_and_a_directory() {
     write("tasks/shown.json", r#"{"name":"shown","version":3,"schedules":[],"target":{"http":{"url":"http://r/"}}}"#);
     write("tasks/README.md", "not a task");
     write("scenario.toml", "[workload]\ncrontab = \"tab\"\ntasks_dir = \"tasks\"\n");
-    let names: Vec<String> = read(&file).unwrap().workload.tasks.into_keys().collect();
-    assert_eq!(names, ["by-file", "nightly", "own", "shown"]);
+    let workload = read(&file).unwrap().workload;
+    assert_eq!(Vec::from_iter(workload.tasks.keys()), ["nightly"]);
+    assert_eq!(
+        Vec::from_iter(workload.definitions.tasks.keys()),
+        ["by-file", "own", "shown"],
+        "they may wait for long"
+    );
 
     let error = || read(&file).unwrap_err().to_string();
     write("tasks/bad.toml", "schedules = []\ntarget.http.url = \"http://r/\"\nprioritty = 1\n");

@@ -81,7 +81,7 @@ impl Script {
     /// Returns the task of one version of the workflow.
     pub fn spec(&self, definition: &Workflow) -> TaskSpec {
         let target = Target::Workflow(Box::new(definition.clone()));
-        TaskSpec { deadline: self.deadline, ..TaskSpec::new(Vec::new(), target) }
+        TaskSpec { deadline: self.deadline, ..TaskSpec::plain(Vec::new(), target) }
     }
 
     /// Returns the workflows and steps that the script signals or rejects. `own` is the name of its own workflow.

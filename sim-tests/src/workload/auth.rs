@@ -246,7 +246,7 @@ async fn probe_denied_network(nodes: &mut VecDeque<String>, stop: &AtomicBool, r
     let networks = Some(NetworkRules { deny: vec!["10.0.9.0/24".into()], ..NetworkRules::default() });
     let put = PutNamespace { quota: Some(Quota::default()), networks };
     let retry = Retry { max_attempts: 1, ..Retry::default() };
-    let spec = TaskSpec { retry, ..TaskSpec::new(Vec::new(), Target::Http(HttpTarget::new("http://10.0.9.1:1/"))) };
+    let spec = TaskSpec { retry, ..TaskSpec::plain(Vec::new(), Target::Http(HttpTarget::new("http://10.0.9.1:1/"))) };
     let sent = call_with_retry(nodes, stop, |client| {
         let (put, spec) = (put.clone(), spec.clone());
         async move {
@@ -280,7 +280,7 @@ async fn probe_denied_network(nodes: &mut VecDeque<String>, stop: &AtomicBool, r
 /// Tries to write a task that bypasses the denied networks, with a token that lacks the permission.
 async fn probe_network_override(nodes: &VecDeque<String>, key: &str, recorder: &Recorder) {
     let target = HttpTarget { reach_denied: true, ..HttpTarget::new("http://10.0.9.1:1/") };
-    let spec = TaskSpec::new(Vec::new(), Target::Http(target));
+    let spec = TaskSpec::plain(Vec::new(), Target::Http(target));
     let outcome = outcome_of(
         async {
             connect_with_token(&nodes[0], NAMESPACE, key)?.put_task(DENIED_WEBHOOK_TASK, &spec, Condition::None).await
@@ -384,7 +384,7 @@ async fn probe_task_quota(nodes: &mut VecDeque<String>, stop: &AtomicBool, recor
     // A create that an earlier round gave up on may have applied while there was no quota.
     let Some(tasks_before) = set_quota(nodes, stop, quota).await else { return };
     let target = Target::Queue(QueueTarget::new(QUEUE));
-    let task = NamedTask { name: None, state: None, decided_until: None, spec: TaskSpec::new(Vec::new(), target) };
+    let task = NamedTask { name: None, state: None, decided_until: None, spec: TaskSpec::plain(Vec::new(), target) };
     if let Ok(client) = connect(&nodes[0], NAMESPACE) {
         let payload = Some(Json::from_value(&"x".repeat(PAYLOAD_QUOTA as usize).into()));
         let oversized = NamedTask { spec: TaskSpec { payload, ..task.spec.clone() }, ..task.clone() };
@@ -424,7 +424,7 @@ async fn probe_replace_at_quota(nodes: &mut VecDeque<String>, stop: &AtomicBool,
         return;
     }
     let dedup = Some(Dedup { key: name.to_owned(), ttl: Millis::from_hours(1), mode: DedupMode::Replace });
-    let spec = TaskSpec { dedup, ..TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(QUEUE))) };
+    let spec = TaskSpec { dedup, ..TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new(QUEUE))) };
     let put = call_with_retry(nodes, stop, |client| {
         let spec = spec.clone();
         async move { client.put_task(REPLACE_TASK, &spec, Condition::None).await }

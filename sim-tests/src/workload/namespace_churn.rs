@@ -160,5 +160,5 @@ async fn send(client: &Client, step: Step) -> Result<(u64, u64), Error> {
 
 /// Returns a task without schedules whose webhook goes to an address where nothing listens.
 fn unreachable_webhook() -> TaskSpec {
-    TaskSpec::new(Vec::new(), Target::Http(HttpTarget::new("http://10.0.9.1:1/")))
+    TaskSpec::plain(Vec::new(), Target::Http(HttpTarget::new("http://10.0.9.1:1/")))
 }

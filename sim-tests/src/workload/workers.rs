@@ -215,6 +215,7 @@ fn tasks() -> [(&'static str, TaskSpec); 3] {
             SINGLE_TASK,
             TaskSpec {
                 delivery: Delivery::AtMostOnce,
+                retry: Retry::default(),
                 ..queue_task(Vec::new(), RATE_QUEUE, Some(SINGLE_TASK_FAIR_KEY))
             },
         ),
@@ -243,7 +244,7 @@ fn queue_task(schedules: Vec<Schedule>, queue: &str, fair_key: Option<&str>) -> 
         },
         // Every run is read at the end, even after a day-long test.
         retention: if cfg!(madsim) { Retention::default() } else { Retention { runs: 10_000, ..Retention::default() } },
-        ..TaskSpec::new(schedules, Target::Queue(target))
+        ..TaskSpec::plain(schedules, Target::Queue(target))
     }
 }
 

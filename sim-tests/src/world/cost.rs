@@ -74,7 +74,7 @@ async fn run(workload: CostWorkload) -> Result<Measurement> {
         }
         CostWorkload::Submit => {
             let later = Schedule::Delay(Millis::from_days(1));
-            let tasks = (0..REQUESTS).map(|_| TaskSpec::new(vec![later.clone()], webhook())).collect();
+            let tasks = (0..REQUESTS).map(|_| TaskSpec::plain(vec![later.clone()], webhook())).collect();
             machine.spawn(put_tasks(client, tasks)).await??;
             REQUESTS
         }
@@ -94,7 +94,7 @@ fn webhook() -> Target {
 fn standing_tasks(workload: CostWorkload) -> Vec<TaskSpec> {
     let every = |period: u64, offset: u64| TaskSpec {
         start_at: Some(START.saturating_add(Millis(offset))),
-        ..TaskSpec::new(vec![Schedule::Every(Millis::from_secs(period))], webhook())
+        ..TaskSpec::plain(vec![Schedule::Every(Millis::from_secs(period))], webhook())
     };
     match workload {
         CostWorkload::Standing => (0..10).map(|number| every(1, number * 100)).collect(),
@@ -105,7 +105,7 @@ fn standing_tasks(workload: CostWorkload) -> Vec<TaskSpec> {
         }
         CostWorkload::Submit => Vec::new(),
         CostWorkload::Job | CostWorkload::LoneJob => {
-            vec![TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(QUEUE)))]
+            vec![TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new(QUEUE)))]
         }
     }
 }

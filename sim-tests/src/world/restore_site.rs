@@ -91,7 +91,7 @@ impl Site for &mut RestoreSite {
     }
 }
 
-/// Does what `campanile restore --hold` does.
+/// Does what `campanile restore` does.
 fn load(
     disk: &MemDisk,
     Backup { dump, pages }: Backup,
@@ -102,6 +102,6 @@ fn load(
     loader.finish(dump.index)?;
     let cluster = dump.cluster_id.parse().map_err(|_| "invalid cluster id")?;
     let mut source = Source { cluster, replaces: Vec::new(), index: dump.index, loss: None };
-    begin_cluster(disk.attach(), &mut source, NODE, &Options { members, hold: true, ..Options::default() })?;
+    begin_cluster(disk.attach(), &mut source, NODE, &Options { members, ..Options::default() })?;
     Ok(())
 }

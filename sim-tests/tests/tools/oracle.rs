@@ -11,7 +11,7 @@ const ZONES: [&str; 6] =
 
 fn spec(schedules: Vec<Schedule>) -> TaskSpec {
     let target = HttpTarget::new("http://127.0.0.1:9000/");
-    TaskSpec::new(schedules, Target::Http(target))
+    TaskSpec::plain(schedules, Target::Http(target))
 }
 
 /// The oracle's occurrences, or its error.

@@ -26,21 +26,21 @@ fn target() -> Target {
 
 /// A task that fires every minute. The tests supply the actual occurrences.
 pub fn recurring() -> TaskSpec {
-    TaskSpec::new(vec![Schedule::Every(Millis::from_secs(60))], target())
+    TaskSpec::plain(vec![Schedule::Every(Millis::from_secs(60))], target())
 }
 
 pub fn one_shot(secs: i64) -> TaskSpec {
-    TaskSpec::new(vec![Schedule::At(at(secs))], target())
+    TaskSpec::plain(vec![Schedule::At(at(secs))], target())
 }
 
 /// A webhook task without schedules.
 pub fn manual_task() -> TaskSpec {
-    TaskSpec::new(Vec::new(), target())
+    TaskSpec::plain(Vec::new(), target())
 }
 
 /// A task without schedules whose runs wait in the queue `mail`.
 pub fn queue_task() -> TaskSpec {
-    TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))
+    TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new("mail")))
 }
 
 pub fn worker(name: &str) -> WorkerName {

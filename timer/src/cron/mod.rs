@@ -9,6 +9,7 @@
 //! converts those to instants. [`words`] describes an expression.
 
 mod dst;
+mod eventbridge;
 mod pattern;
 mod syntax;
 mod words;
@@ -36,8 +37,10 @@ impl Cron {
     pub fn compile(expression: &str, time_zone: &str, dst: Dst, spread: u64) -> Result<Self, Rejection> {
         let in_cron = |rejection: Rejection| rejection.with_field("cron");
         let (zone, expression) = split_zone(expression, time_zone)?;
-        let pattern = Pattern::parse(expression, spread)
-            .map_err(|rejection| in_cron(with_extra_field_hint(rejection, expression, spread)))?;
+        let explain = |rejection| {
+            eventbridge::hint(expression).unwrap_or_else(|| with_extra_field_hint(rejection, expression, spread))
+        };
+        let pattern = Pattern::parse(expression, spread).map_err(|rejection| in_cron(explain(rejection)))?;
         let cron = Self { pattern, zone, dst };
         if cron.next_after(YEAR_ONE).is_none() {
             return Err(in_cron(Rejection::new(Code::NeverOccurs, format!("{expression:?} never occurs"))));
@@ -93,37 +96,40 @@ fn with_extra_field_hint(rejection: Rejection, expression: &str, spread: u64) ->
     }
 }
 
-/// Returns warnings for a valid expression that may not mean what its author intended.
-pub fn cron_warnings(expression: &str) -> Vec<String> {
-    let (_, expression) = syntax::split_zone(expression);
-    let Ok(fields) = syntax::fields(expression, 0) else { return Vec::new() };
-    let mut warnings: Vec<String> = fields
-        .wide_steps
-        .iter()
-        .map(|step| {
-            format!("the step in {step:?} is wider than its field, so only the first value matches, as in cron")
-        })
-        .collect();
+/// Returns a warning for a valid expression that has one reading, but an unusual one.
+pub fn cron_warning(expression: &str) -> Option<String> {
+    let fields = syntax::fields(syntax::split_zone(expression).1, 0).ok()?;
     let [day, weekday] = [DAY, WEEKDAY].map(|field| (fields.starred[field], fields.texts[field].as_str()));
     let is_stepped = |(starred, text): (bool, &str)| starred && text != "*";
-    if (is_stepped(day) && weekday.1 != "*") || (is_stepped(weekday) && day.1 != "*") {
-        warnings.push(
-            "a day field begins with *, so a day must match both day-of-month and day-of-week, as in cron".into(),
-        );
-    }
-    warnings.extend(quartz_weekday_warning(expression));
-    warnings
+    let needs_both = (is_stepped(day) && weekday.1 != "*") || (is_stepped(weekday) && day.1 != "*");
+    needs_both
+        .then(|| "a day field begins with *, so a day must match both day-of-month and day-of-week, as in cron".into())
 }
 
-/// Only Quartz needs `?` as the day of the month, and it counts weekdays from 1 for Sunday.
-fn quartz_weekday_warning(expression: &str) -> Option<String> {
+/// Describes the two readings of a valid expression that cron reads in one way, and its author may have meant in another.
+pub fn cron_ambiguity(expression: &str) -> Option<String> {
+    let (_, expression) = syntax::split_zone(expression);
+    let fields = syntax::fields(expression, 0).ok()?;
+    if let Some(step) = fields.wide_steps.first() {
+        return Some(format!(
+            "the step in {step:?} is wider than its field, so in cron only the first value matches; write that value, \
+             or use an `every` schedule for the interval"
+        ));
+    }
     let given: Vec<&str> = expression.split_ascii_whitespace().collect();
+    // Cron has no seconds. The schedulers that do have them disagree on this.
+    if given.len() > 5 && !fields.starred[DAY] && !fields.starred[WEEKDAY] {
+        return Some(
+            "with both day fields set, Spring fires when both match, and cron when either does; write a weekday such \
+             as MON#1 for the first Monday, or two schedules for either day"
+                .into(),
+        );
+    }
+    // Only Quartz needs `?` as the day of the month, and it counts weekdays from 1 for Sunday.
     let [.., "?", _, weekday] = given[..given.len().min(6)] else { return None };
     let days = weekday.split(',').map(|part| part.split(['/', '#']).next().unwrap_or_default());
     days.flat_map(str::chars).any(|c| c.is_ascii_digit()).then(|| {
-        format!(
-            "in the weekday {weekday:?}, 1 is Monday as in cron, not Sunday as in Quartz; write names such as MON-FRI"
-        )
+        format!("in the weekday {weekday:?}, 1 is Monday in cron, but Sunday in Quartz; write names such as MON-FRI")
     })
 }
 

@@ -5,6 +5,8 @@
 //! `L-n`, and rejects text that croner would misread. croner validates the rest: ranges, steps, bounds, `L`, `W` and
 //! `#`.
 
+use std::cmp::Ordering;
+
 use campanile_model::{Code, Rejection};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -156,7 +158,8 @@ fn field(index: usize, text: &str, spread: u64, fields: &mut Fields) -> Result<S
             fields.before_last.push(days);
             continue;
         }
-        let is_wide = item.split_once('/').map_or(Ok(false), |(_, step)| is_wide_step(index, text, step))?;
+        let step = item.split_once('/').map(|(_, step)| compare_step(index, text, step)).transpose()?;
+        let is_wide = step.is_some_and(Ordering::is_ge);
         let numbered = replace_names(index, text, item)?;
         if let Some((_, nth)) = numbered.split_once('#').filter(|_| index == WEEKDAY)
             && !matches!(nth, "1" | "2" | "3" | "4" | "5" | "L")
@@ -174,7 +177,7 @@ fn field(index: usize, text: &str, spread: u64, fields: &mut Fields) -> Result<S
             None if numbered == "*" && text != "*" => full_range(index),
             None => expand_wrapping_range(index, text, expand_step(index, numbered))?,
         });
-        if is_wide {
+        if step.is_some_and(Ordering::is_gt) {
             fields.wide_steps.push(item.to_owned());
         }
     }
@@ -248,13 +251,13 @@ pub(super) fn full_range(index: usize) -> String {
     format!("{}-{}", rule.min, if index == WEEKDAY { 6 } else { rule.max })
 }
 
-/// Returns whether a step is wider than its field. Cron then matches only the first value, so `*/90` minutes is hourly.
-fn is_wide_step(index: usize, text: &str, step: &str) -> Result<bool, Rejection> {
+/// Compares a step with the width of its field. From there on, cron matches only the first value, so `*/90` minutes is hourly.
+fn compare_step(index: usize, text: &str, step: &str) -> Result<Ordering, Rejection> {
     let rule = &FIELDS[index];
     let widest = rule.max - rule.min + u16::from(index != WEEKDAY);
     match step.parse::<u64>() {
         Ok(0) | Err(_) => Err(field_error(index, text, format!("a step of {step} is not a positive integer"))),
-        Ok(step) => Ok(step >= u64::from(widest)),
+        Ok(step) => Ok(step.cmp(&u64::from(widest))),
     }
 }
 

@@ -311,7 +311,8 @@ fn parse_task(text: &str, zone: &str, dst: Dst, environment: Option<&Environment
         compiled => compiled.is_ok(),
     };
     let (user, command) = environment.map_or(Ok((None, command)), |environment| environment.split_user(command))?;
-    let mut warnings = cron::cron_warnings(&expression);
+    let mut warnings = Vec::from_iter(cron::cron_warning(&expression));
+    warnings.extend(cron::cron_ambiguity(&expression));
     warnings.extend(pitfalls::wrapping_ranges(&expression));
     if !occurs {
         warnings.push("the schedule never occurs, so the task has none, and runs only when it is triggered".into());

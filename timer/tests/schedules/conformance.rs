@@ -432,10 +432,13 @@ fn wrapping_ranges_wide_steps_and_last_day_offsets() {
         [("*/90 * * * *", "0 * * * *"), ("*/60 * * * *", "0 * * * *"), ("5-50/70 */25 * * *", "5 0 * * *")]
     {
         assert_eq!(times(wide, 5), times(same, 5), "{wide}");
-        assert!(!campanile_timer::cron_warnings(wide).is_empty(), "{wide}");
+        assert_eq!(campanile_timer::cron_ambiguity(wide).is_some(), !wide.starts_with("*/60"), "{wide}");
     }
-    assert_eq!(campanile_timer::cron_warnings("0 0 */2 * 1").len(), 1);
-    for usual in ["*/5 * * * *", "0 0 13 * 5", "0 0 * * 1", "TZ=UTC 0 0 ? * mon"] {
-        assert!(campanile_timer::cron_warnings(usual).is_empty(), "{usual}");
+    assert!(campanile_timer::cron_warning("0 0 */2 * 1").is_some());
+    for ambiguous in ["0 0 9 1-7 * MON", "TZ=UTC 0 0 9 13 * 5 2030", "0 0 9 ? * 2-6"] {
+        assert!(campanile_timer::cron_ambiguity(ambiguous).is_some(), "{ambiguous}");
+    }
+    for usual in ["*/5 * * * *", "0 0 13 * 5", "0 0 * * 1", "TZ=UTC 0 0 ? * mon", "0 0 9 ? * MON#1"] {
+        assert_eq!(campanile_timer::cron_warning(usual).or(campanile_timer::cron_ambiguity(usual)), None, "{usual}");
     }
 }

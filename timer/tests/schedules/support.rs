@@ -17,7 +17,7 @@ pub fn cron(expression: &str, time_zone: &str, dst: Dst) -> Schedule {
 
 pub fn spec(schedules: Vec<Schedule>) -> TaskSpec {
     let target = HttpTarget::new("http://127.0.0.1:9000/hook");
-    TaskSpec::new(schedules, Target::Http(target))
+    TaskSpec::plain(schedules, Target::Http(target))
 }
 
 /// Returns the anchors of a task that was created and last written at one instant.

@@ -8,11 +8,10 @@ use std::time::Duration;
 use campanile_model::{Millis, Timestamp};
 use rusty_s3::Credentials;
 use serde::Deserialize;
-use ureq::Agent;
 use ureq::http::Response;
 
 use crate::Result;
-use crate::http::{direct_agent, element, variable};
+use crate::http::{aws_agent, direct_agent, element, variable};
 use crate::retry::{Failure, with_retries};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -87,14 +86,12 @@ impl Source {
     }
 
     /// Reads or requests the current keys.
-    pub fn keys(&self, agent: &Agent, region: &str) -> Result<Keys> {
+    pub fn keys(&self, region: &str) -> Result<Keys> {
         let (keys, name) = match self {
             Self::Static(keys) => return Ok(keys.clone()),
-            Self::WebIdentity { role, token_file } => {
-                (assume_role(agent, region, role, token_file), "the web identity")
-            }
+            Self::WebIdentity { role, token_file } => (assume_role(region, role, token_file), "the web identity"),
             Self::Profile => match profile::source() {
-                Ok(source) => return source.keys(agent, region),
+                Ok(source) => return source.keys(region),
                 Err(error) => (Err(error), "the profile"),
             },
             Self::Process { command } => (process::keys(command), "the profile's credential_process"),
@@ -116,8 +113,8 @@ fn keys_from(setting: impl Fn(&str) -> Option<String>) -> Option<Keys> {
 }
 
 fn read_file(path: &str) -> Result<String> {
-    let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))?;
-    Ok(campanile_model::text::without_bom(&text).trim().to_owned())
+    let text = campanile_server::files::read_text(path).map_err(|error| format!("cannot read {path}: {error}"))?;
+    Ok(text.trim().to_owned())
 }
 
 /// Sends a request with retries, and returns the body of its response.
@@ -135,9 +132,10 @@ fn parse_json(body: &str) -> Result<Keys> {
     serde_json::from_str(body).map_err(|_| "the answer has no AccessKeyId and SecretAccessKey".to_owned())
 }
 
-fn assume_role(agent: &Agent, region: &str, role: &str, token_file: &str) -> Result<Keys> {
+fn assume_role(region: &str, role: &str, token_file: &str) -> Result<Keys> {
     let endpoint = variable(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"]);
     let endpoint = endpoint.unwrap_or_else(|| format!("https://sts.{region}.amazonaws.com"));
+    let agent = aws_agent(&endpoint)?;
     let session = variable(&["AWS_ROLE_SESSION_NAME"]).unwrap_or_else(|| "campanile".to_owned());
     let token = read_file(token_file)?;
     let form = [

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use campanile_server::Proxies;
+use roxmltree::{Document, Node};
 use ureq::Agent;
 use ureq::http::StatusCode;
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
@@ -10,10 +12,14 @@ use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use crate::Result;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Returns a client that follows no redirects, and uses the proxy that the environment names. If `ca_file` is given, it
-/// trusts only the certificates there. Otherwise it trusts those of the system, or without any the built-in ones.
-pub fn http_agent(timeout: Duration, ca_file: Option<String>) -> Result<Agent> {
+/// Returns a client for `url` that follows no redirects, and uses the proxy that the environment names for it. If
+/// `ca_file` is given, it trusts only the certificates there. Otherwise it trusts those of the system, or without any the
+/// built-in ones.
+pub fn http_agent(url: &str, timeout: Duration, ca_file: Option<String>) -> Result<Agent> {
+    let proxy = Proxies::try_from_env()?.url_for(url).map(|proxy| ureq::Proxy::new(&proxy));
+    let proxy = proxy.transpose().map_err(|error| format!("the proxy cannot be used: {error}"))?;
     let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
     let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
     if let Some(file) = ca_file {
@@ -32,7 +38,12 @@ pub fn http_agent(timeout: Duration, ca_file: Option<String>) -> Result<Agent> {
         }
     }
     let config = Agent::config_builder().tls_config(tls.build()).http_status_as_error(false).max_redirects(0);
-    Ok(config.timeout_connect(Some(CONNECT_TIMEOUT)).timeout_global(Some(timeout)).build().into())
+    Ok(config.proxy(proxy).timeout_connect(Some(CONNECT_TIMEOUT)).timeout_global(Some(timeout)).build().into())
+}
+
+/// Returns a client for a service of AWS, or one like it.
+pub(crate) fn aws_agent(url: &str) -> Result<Agent> {
+    http_agent(url, REQUEST_TIMEOUT, variable(&["AWS_CA_BUNDLE"]))
 }
 
 /// Returns a client for a service on the same machine or its network link, which no proxy could reach.
@@ -50,17 +61,12 @@ pub(crate) fn variable(names: &[&str]) -> Option<String> {
 
 /// Returns the text of the first element with this name in a response of AWS.
 pub(crate) fn element(xml: &str, name: &str) -> Option<String> {
-    let text = xml.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0;
-    let entities = [
-        ("&lt;", "<"),
-        ("&gt;", ">"),
-        ("&quot;", "\""),
-        ("&#34;", "\""),
-        ("&apos;", "'"),
-        ("&#39;", "'"),
-        ("&amp;", "&"),
-    ];
-    Some(entities.iter().fold(text.trim().to_owned(), |text, (entity, plain)| text.replace(entity, plain)))
+    texts(Document::parse(xml.trim_start()).ok()?.root(), name).next().map(|text| text.trim().to_owned())
+}
+
+/// Returns the texts of the elements with this name, in any namespace.
+pub(crate) fn texts<'a>(root: Node<'a, '_>, name: &str) -> impl Iterator<Item = &'a str> {
+    root.descendants().filter(move |node| node.tag_name().name() == name).filter_map(|node| node.text())
 }
 
 /// Describes a response of AWS that is an error, with the server's own code and explanation.

@@ -19,7 +19,7 @@ mod storage;
 pub use check::{Verdict, check, request_repair};
 pub use http::http_agent;
 pub use location::{Backup, Location};
-pub use manifest::Manifest;
+pub use manifest::{Manifest, Owner};
 pub use parts::Writer;
 pub use restore::{Restored, STAGING, restore};
 

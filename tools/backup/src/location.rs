@@ -9,7 +9,7 @@ use campanile_store::DumpPage;
 use crate::Result;
 use crate::directory::Directory;
 use crate::id::{id_of, index_in};
-use crate::manifest::{self, Manifest};
+use crate::manifest::{self, Manifest, Owner};
 use crate::parts::{self, Writer};
 use crate::s3::S3;
 use crate::storage::Storage;
@@ -110,7 +110,7 @@ impl Location {
     }
 
     /// Begins the backup of a dump. Fails if the location has the backups of another cluster.
-    pub fn begin(&self, dump: &Dump) -> Result<Writer<'_>> {
+    pub fn begin(&self, dump: &Dump, owner: Owner) -> Result<Writer<'_>> {
         let (backups, id) = (self.list_readable()?, id_of(dump.created_at, dump.index));
         if backups.iter().any(|backup| backup.id.is_empty()) {
             return Err(format!(
@@ -124,7 +124,7 @@ impl Location {
         // A damaged or archived backup must not prevent new ones, so its manifest is passed over.
         for backup in backups.iter().rev().filter(|backup| backup.is_complete()) {
             match self.manifest(backup) {
-                Err(error) if !error.contains("(InvalidObjectState)") => return Err(error),
+                Err(error) if !is_archived(&error) => return Err(error),
                 Ok(Ok(manifest)) if manifest.cluster_id != dump.cluster_id => {
                     return Err(format!(
                         "{} has the backups of another cluster, {}; choose another place for those of cluster {}",
@@ -135,13 +135,30 @@ impl Location {
                 Ok(Err(_)) | Err(_) => {}
             }
         }
-        Ok(Writer::new(&*self.storage, id, dump))
+        Ok(Writer::new(&*self.storage, id, dump, owner))
     }
 
-    /// Deletes the complete backups that are neither among the newest `keep` nor younger than `keep_for`, and old
-    /// incomplete ones. Returns how many it has deleted.
-    pub fn prune(&self, keep: usize, keep_for: Option<Millis>, now: Timestamp) -> Result<usize> {
-        let (complete, incomplete): (Vec<_>, Vec<_>) = self.list_readable()?.into_iter().partition(Backup::is_complete);
+    /// Returns whether a complete backup is this owner's, or names none.
+    fn belongs_to(&self, backup: &Backup, owner: &Owner) -> Result<bool> {
+        match self.manifest(backup) {
+            Ok(Ok(manifest)) => Ok(manifest.owner.is_none_or(|named| named == *owner)),
+            Err(error) if !is_archived(&error) => Err(error),
+            Ok(Err(_)) | Err(_) => Ok(true),
+        }
+    }
+
+    /// Deletes the owner's complete backups that are neither among its newest `keep` nor younger than `keep_for`, and
+    /// old incomplete ones. Returns how many it has deleted.
+    pub fn prune(&self, owner: &Owner, keep: usize, keep_for: Option<Millis>, now: Timestamp) -> Result<usize> {
+        let mut complete = Vec::new();
+        let mut incomplete = Vec::new();
+        for backup in self.list_readable()? {
+            if !backup.is_complete() {
+                incomplete.push(backup);
+            } else if self.belongs_to(&backup, owner)? {
+                complete.push(backup);
+            }
+        }
         let oldest_kept = id_of(now.saturating_sub(INCOMPLETE_KEPT), 0);
         let abandoned = incomplete.into_iter().filter(|backup| backup.id < oldest_kept);
         let is_old = |backup: &Backup| keep_for.is_none_or(|age| backup.id < id_of(now.saturating_sub(age), 0));
@@ -156,4 +173,9 @@ impl Location {
         }
         Ok(doomed.len())
     }
+}
+
+/// Returns whether an error says that S3 has moved a file to its archive.
+fn is_archived(error: &str) -> bool {
+    error.contains("(InvalidObjectState)")
 }

@@ -29,6 +29,18 @@ pub struct Manifest {
     /// The names of the keys that its secrets are sealed with.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub keys: BTreeSet<String>,
+    /// Who wrote it, and so may delete it. Releases before 0.7 did not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<Owner>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Owner {
+    /// `campanile backup create`.
+    Manual,
+    /// A task, as `NAMESPACE/NAME`.
+    Task(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

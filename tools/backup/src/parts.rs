@@ -8,7 +8,7 @@ use campanile_store::{Digester, DumpPage};
 use lz4_flex::frame::{FrameDecoder, FrameEncoder};
 
 use crate::Result;
-use crate::manifest::{self, Manifest, Part, sha256};
+use crate::manifest::{self, Manifest, Owner, Part, sha256};
 use crate::storage::{MAX_FILE_BYTES, Storage};
 
 /// A part ends with the page that reaches this size, before compression.
@@ -28,7 +28,7 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(crate) fn new(storage: &'a dyn Storage, id: String, dump: &Dump) -> Self {
+    pub(crate) fn new(storage: &'a dyn Storage, id: String, dump: &Dump, owner: Owner) -> Self {
         let Dump { cluster_id, created_at, index, level, tasks, .. } = dump.clone();
         let (format, digest, parts) = (manifest::FORMAT, String::new(), Vec::new());
         let manifest = Manifest {
@@ -43,6 +43,7 @@ impl<'a> Writer<'a> {
             bytes: 0,
             parts,
             keys: [].into(),
+            owner: Some(owner),
         };
         Self { storage, manifest, digester: Digester::default(), pages: Vec::new(), is_finished: false }
     }

@@ -5,19 +5,18 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use campanile_model::text::percent_decode;
 use md5::{Digest, Md5};
-use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use ureq::Agent;
 use ureq::http::{Method, Request};
 
 use crate::Result;
 use crate::credentials::{Keys, Source};
-use crate::http::{element, variable};
+use crate::http::{aws_agent, element, texts, variable};
 use crate::retry::{Failure, with_retries};
 use crate::storage::{MAX_FILE_BYTES, Storage};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(3600);
 
 pub struct S3 {
@@ -54,22 +53,19 @@ impl S3 {
         let encryption =
             [("x-amz-server-side-encryption", algorithm), ("x-amz-server-side-encryption-aws-kms-key-id", key)];
         Ok(Self {
+            agent: aws_agent(bucket.base_url().as_str())?,
             bucket,
             prefix,
             source: Source::from_env()?,
             keys: RefCell::default(),
             encryption: encryption.into_iter().filter_map(|(name, value)| Some((name, value?))).collect(),
-            agent: crate::http_agent(REQUEST_TIMEOUT, variable(&["AWS_CA_BUNDLE"]))?,
         })
     }
 
     /// Returns the keys, and renews them if they are about to expire.
     fn credentials(&self) -> Result<Credentials> {
         let mut cached = self.keys.borrow_mut();
-        let keys = cached
-            .take()
-            .filter(Keys::is_fresh)
-            .map_or_else(|| self.source.keys(&self.agent, self.bucket.region()), Ok)?;
+        let keys = cached.take().filter(Keys::is_fresh).map_or_else(|| self.source.keys(self.bucket.region()), Ok)?;
         Ok(cached.insert(keys).credentials())
     }
 
@@ -116,6 +112,28 @@ impl S3 {
     }
 }
 
+/// One page of a bucket's list. Servers other than Amazon's may use another XML namespace.
+struct ListPage {
+    keys: Vec<String>,
+    /// Leads to the next page.
+    token: Option<String>,
+}
+
+impl ListPage {
+    fn parse(xml: &str) -> Result<Self> {
+        let document = roxmltree::Document::parse(xml.trim_start()).map_err(|error| error.to_string())?;
+        let root = document.root_element();
+        if root.tag_name().name() != "ListBucketResult" {
+            return Err("it is no ListBucketResult".to_owned());
+        }
+        let is_encoded = texts(root, "EncodingType").any(|encoding| encoding == "url");
+        let decode =
+            |key: &str| String::from_utf8_lossy(&percent_decode(key.replace('+', " ").as_bytes())).into_owned();
+        let keys = texts(root, "Key").map(|key| if is_encoded { decode(key) } else { key.to_owned() }).collect();
+        Ok(Self { keys, token: texts(root, "NextContinuationToken").next().map(str::to_owned) })
+    }
+}
+
 impl Storage for S3 {
     fn list(&self) -> Result<Vec<String>> {
         let (mut paths, mut token) = (Vec::new(), None::<String>);
@@ -125,11 +143,10 @@ impl Storage for S3 {
             action.with_prefix(&self.prefix);
             token.into_iter().for_each(|token| action.with_continuation_token(token));
             let body = self.send((Method::GET, ""), action, &[])?;
-            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&body));
+            let page = ListPage::parse(&String::from_utf8_lossy(&body));
             let page = page.map_err(|error| format!("the S3 server's list of files is invalid: {error}"))?;
-            paths
-                .extend(page.contents.iter().filter_map(|file| file.key.strip_prefix(&self.prefix).map(str::to_owned)));
-            token = page.next_continuation_token.filter(|token| !token.is_empty());
+            paths.extend(page.keys.iter().filter_map(|key| key.strip_prefix(&self.prefix).map(str::to_owned)));
+            token = page.token;
             if token.is_none() {
                 return Ok(paths);
             }
@@ -148,5 +165,26 @@ impl Storage for S3 {
     fn delete(&self, path: &str) -> Result<()> {
         self.send((Method::DELETE, path), self.bucket.delete_object(Some(&self.credentials()?), &self.key(path)), &[])
             .map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_read_in_any_namespace() {
+        for namespace in ["http://s3.amazonaws.com/doc/2006-03-01/", "http://doc.s3.amazonaws.com/2006-03-01", ""] {
+            let xml = format!(
+                "<?xml version='1.0'?><ListBucketResult xmlns='{namespace}'><EncodingType>url</EncodingType>\
+                 <Contents><Key>a+b%2Bc/part</Key></Contents><NextContinuationToken>t&amp;</NextContinuationToken>\
+                 </ListBucketResult>"
+            );
+            let page = ListPage::parse(&xml).unwrap();
+            assert_eq!(page.keys, ["a b+c/part"]);
+            assert_eq!(page.token.as_deref(), Some("t&"));
+            assert!(ListPage::parse(&xml[..xml.len() - 1]).is_err(), "a list that is cut off is no list");
+        }
+        assert!(ListPage::parse("<html/>").is_err());
     }
 }

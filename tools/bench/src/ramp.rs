@@ -76,7 +76,7 @@ fn lock(lateness: &Mutex<Latencies>) -> MutexGuard<'_, Latencies> {
 
 impl Ramp {
     async fn measure(&self, report_progress: &mut dyn FnMut(&str)) -> Result<Vec<Row>> {
-        let spec = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(QUEUE)));
+        let spec = TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new(QUEUE)));
         self.client.put_task(TASK, &spec, Condition::None).await.context("creating the task")?;
         let origin = Instant::now();
         let _workers = self.start_workers(origin)?;

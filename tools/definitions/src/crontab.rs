@@ -1,16 +1,19 @@
 //! Turns a line of a crontab into a task.
 
-use campanile_model::{Delivery, HttpTarget, Json, QueueTarget, Target, TaskSpec};
+use campanile_model::{Delivery, HttpTarget, Json, Millis, QueueTarget, Target, TaskSpec};
 use campanile_timer::crontab::{Entry, Job};
 
-/// The label that names the crontab that a task was imported from.
-pub const SOURCE_LABEL: &str = "crontab";
 /// The label with the `--queue` of a task's import, which a webhook's target does not tell. Release 0.4 did not set it.
 pub const QUEUE_LABEL: &str = "crontab-queue";
 
 /// Returns the definition that a line gets when it is first imported.
 pub fn task_of(entry: &Entry) -> TaskSpec {
-    let new = |target| TaskSpec::new(entry.schedules(), target);
+    let new = |target| {
+        let mut spec = TaskSpec::new(entry.schedules(), target);
+        // A line was written for its time of day, and cron makes up for nothing.
+        spec.catch_up.window = Millis::from_hours(1);
+        spec
+    };
     match &entry.job {
         Job::Webhook { url, method } => new(Target::Http(HttpTarget { method: *method, ..HttpTarget::new(url) })),
         Job::Command { exec, input } => {

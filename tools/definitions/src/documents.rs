@@ -3,14 +3,13 @@
 //! The JSON keeps the order of fields and the digits of numbers. [`to_yaml`] writes it back. This module does not know
 //! what a document defines.
 
-use std::io::Read;
 use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 
 use campanile_model::api::Warning;
 use campanile_model::json::{self, InvalidJson, Text};
-use campanile_model::text::without_bom;
+use campanile_server::files;
 use serde::de::IgnoredAny;
 
 use crate::Error;
@@ -30,7 +29,7 @@ pub(crate) const MAX_LISTED: usize = 100_000;
 /// The distance between the places of a file whose line and column are kept.
 const MARK_BYTES: usize = 256;
 
-/// Limits that keep the reading of a definition file within 1 GiB of memory.
+/// Limits that keep the reading of a file within 1 GiB of memory.
 const MAX_VALUES: usize = 3_000_000;
 const MAX_TOML_BYTES: usize = 4 << 20;
 /// Each opening bracket and each dot can make a table, for which the parser needs over a kilobyte.
@@ -40,8 +39,6 @@ const MAX_TOML_TABLES: usize = 400_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
     Any,
-    /// Its size is limited.
-    Definitions,
     /// Kubernetes reads YAML 1.1, in which `0777` is an octal number and `yes` is true.
     Manifests,
 }
@@ -108,13 +105,12 @@ pub fn parse_all(name: &str, text: String, content: Content) -> (Vec<Document>, 
     let mut errors = Vec::new();
     let mut file = File { name: name.to_owned(), marks: marks(&text), text, converted: None };
     let extension = Path::new(name).extension().unwrap_or_default().to_ascii_lowercase();
-    let is_limited = content == Content::Definitions;
     let (parsed, format) = match extension.to_str() {
-        Some("toml") if is_limited && file.text.len() > MAX_TOML_BYTES => {
+        Some("toml") if file.text.len() > MAX_TOML_BYTES => {
             let why = format!("a TOML file may have at most {} MiB; split it, or use YAML", MAX_TOML_BYTES >> 20);
             return (Vec::new(), vec![Error::invalid(why).at(name)]);
         }
-        Some("toml") if is_limited && file.text.matches(['{', '[', '.']).count() > MAX_TOML_TABLES => {
+        Some("toml") if file.text.matches(['{', '[', '.']).count() > MAX_TOML_TABLES => {
             let why = format!(
                 "a TOML file may have at most {MAX_TOML_TABLES} opening brackets and dots; split it, or use YAML"
             );
@@ -138,7 +134,7 @@ pub fn parse_all(name: &str, text: String, content: Content) -> (Vec<Document>, 
             Ok(roots.iter().map(|root| converted.append(root)).collect())
         }
         Some(Err(error)) => Err(error),
-        None if is_limited && let Some(offset) = excess_value(&file.text) => Err(SyntaxError::too_many_values(offset)),
+        None if let Some(offset) = excess_value(&file.text) => Err(SyntaxError::too_many_values(offset)),
         None => split_json(&file.text).map_err(|error| file.json_error(&error.to_string())),
     };
     let ranges = ranges.map_err(|error| errors.push(error)).unwrap_or_default();
@@ -317,29 +313,12 @@ fn find<'a>(value: Text<'a>, path: &str) -> (usize, Text<'a>) {
     reached.min_by_key(|(rest, _)| *rest).unwrap_or((path.len(), value))
 }
 
-/// Reads a UTF-8 file, or standard input for `-`, without its byte order mark.
+/// Reads a text file, or standard input for `-`.
 pub fn read_text(file: &str) -> Result<String, Error> {
-    let mut bytes = Vec::new();
-    let result = match file {
-        "-" => std::io::stdin().read_to_end(&mut bytes).map(drop),
-        path => std::fs::read(path).map(|content| bytes = content),
-    };
-    result.map_err(|error| Error::unreadable(file, &error))?;
-    decode(file, &bytes)
+    decode(file, &files::read_argument(file).map_err(|error| Error::unreadable(file, &error))?)
 }
 
-/// Returns the text of a UTF-8 file, without its byte order mark.
+/// Returns the text of a file that has been read.
 pub fn decode(file: &str, bytes: &[u8]) -> Result<String, Error> {
-    let wrong_encoding = |why: String, encoding: &str| {
-        Error::unreadable(file, &std::io::Error::other(why))
-            .with_hint(format!("convert the file, for example with `iconv -f {encoding} -t utf-8`"))
-    };
-    if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] | [1..=0x7f, 0, ..]) {
-        return Err(wrong_encoding("it is saved as UTF-16; save it as UTF-8".into(), "utf-16"));
-    }
-    let text = str::from_utf8(bytes).map_err(|error| {
-        let line = bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count() + 1;
-        wrong_encoding(format!("line {line} is not valid UTF-8"), "latin1")
-    })?;
-    Ok(without_bom(text).to_owned())
+    files::decode(bytes).map_err(|error| Error::unreadable(file, &error))
 }

@@ -10,7 +10,6 @@ pub struct Error {
     pub code: String,
     pub detail: String,
     pub field: Option<String>,
-    pub hint: Option<String>,
 }
 
 impl Error {
@@ -19,11 +18,7 @@ impl Error {
     }
 
     pub(crate) fn unreadable(name: &str, error: &io::Error) -> Self {
-        Self { code: "unreadable".into(), detail: format!("{name}: {error}"), field: None, hint: None }
-    }
-
-    pub(crate) fn with_hint(self, hint: impl Into<String>) -> Self {
-        Self { hint: Some(hint.into()), ..self }
+        Self { code: "unreadable".into(), detail: format!("{name}: {error}"), field: None }
     }
 
     /// Puts the name of a file, or a position in one, before the detail.
@@ -40,13 +35,13 @@ impl Error {
 
 impl From<Rejection> for Error {
     fn from(rejection: Rejection) -> Self {
-        Self { code: rejection.code.as_str().into(), detail: rejection.message, field: rejection.field, hint: None }
+        Self { code: rejection.code.as_str().into(), detail: rejection.message, field: rejection.field }
     }
 }
 
 impl From<Problem> for Error {
     fn from(problem: Problem) -> Self {
-        Self { code: problem.code, detail: sanitize(&problem.detail, false), field: problem.field, hint: None }
+        Self { code: problem.code, detail: sanitize(&problem.detail, false), field: problem.field }
     }
 }
 

@@ -6,7 +6,6 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-const MAX_FILE_BYTES: u64 = 64 << 20;
 const EXTENSIONS: [&str; 4] = ["yaml", "yml", "json", "toml"];
 /// The path that stands for standard input.
 pub const STDIN: &str = "-";
@@ -31,14 +30,7 @@ impl File {
     }
 
     fn from_reader(path: &Path, reader: io::Result<impl Read>) -> Self {
-        let mut bytes = Vec::new();
-        let content = match reader.and_then(|reader| reader.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)) {
-            Ok(length) if length as u64 > MAX_FILE_BYTES => {
-                Err(format!("the file is larger than {} MiB; split it", MAX_FILE_BYTES >> 20))
-            }
-            Ok(_) => Ok(bytes),
-            Err(error) => Err(error.to_string()),
-        };
+        let content = reader.and_then(campanile_server::files::bytes_from).map_err(|error| error.to_string());
         Self { path: path.to_owned(), content }
     }
 }

@@ -3,7 +3,7 @@
 //! The result depends only on the file and the calendar's zone, never on the current time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read};
+use std::io;
 
 use campanile_model::{CalendarSpec, TimeWindow, Timestamp, limits};
 use jiff::civil::{Date, Time};
@@ -12,22 +12,24 @@ use jiff::{Span, Zoned};
 
 mod rule;
 mod syntax;
+mod zones;
 
 use rule::Rule;
 use syntax::{Event, Moment, Property};
 
-/// Reads a file, or standard input for `-`. It need not be valid UTF-8: some programs fold lines inside a character or
-/// write titles in another encoding.
-pub fn read_text(file: &str) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    match file {
-        "-" => drop(io::stdin().read_to_end(&mut bytes)?),
-        path => bytes = std::fs::read(path)?,
+/// Returns the text of a file. Some programs fold a line inside a character, which RFC 5545 asks readers to repair.
+pub fn decode(mut bytes: &[u8]) -> io::Result<String> {
+    let mut whole = Vec::with_capacity(bytes.len());
+    while let [first, rest @ ..] = bytes {
+        match bytes {
+            [b'\r', b'\n', b' ' | b'\t', 0x80..=0xbf, ..] => bytes = &bytes[3..],
+            _ => {
+                whole.push(*first);
+                bytes = rest;
+            }
+        }
     }
-    if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, b'B', ..] | [b'B', 0, ..]) {
-        return Err(io::Error::other("it is saved as UTF-16; save it as UTF-8"));
-    }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    campanile_server::files::decode(&whole)
 }
 
 /// The most entries of a calendar that get a title, so that the titles never make it too large for a request.

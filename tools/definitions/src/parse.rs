@@ -7,7 +7,9 @@ use std::path::Path;
 use campanile_client::NamedTask;
 use campanile_model::api::{CALENDAR_READ_ONLY_FIELDS, QUEUE_READ_ONLY_FIELDS, SOURCE_READ_ONLY_FIELDS};
 use campanile_model::json::{Fields, Text, object};
-use campanile_model::{BrokerKind, CalendarSpec, Code, QueueSettings, Rejection, SET_LABEL, TaskSpec, Timestamp};
+use campanile_model::{
+    BrokerKind, CalendarSpec, Code, Level, QueueSettings, Rejection, SET_LABEL, TaskSpec, Timestamp,
+};
 
 use serde::de::DeserializeOwned;
 
@@ -58,6 +60,8 @@ pub struct Definitions {
     count: usize,
     /// A task without a name gets that of its file.
     takes_file_names: bool,
+    /// The level of the cluster whose defaults the tasks get, unless it is the newest.
+    level: Option<Level>,
 }
 
 pub fn now() -> Timestamp {
@@ -69,6 +73,11 @@ impl Definitions {
         Self::default().with_files(files)
     }
 
+    /// Like [`Self::parse`], with the defaults of a cluster at `level`.
+    pub fn parse_at(files: &[File], level: Level) -> Self {
+        Self { level: Some(level), ..Self::default() }.with_files(files)
+    }
+
     /// Like [`Self::parse`], but a task without a name gets that of its file, and a `namespace` is ignored.
     pub fn parse_with_file_names(files: &[File]) -> Self {
         Self { takes_file_names: true, ..Self::default() }.with_files(files)
@@ -78,11 +87,9 @@ impl Definitions {
         let mut all = self;
         for file in files {
             let name = file.path.to_string_lossy();
-            let parsed = file.text().map(|text| documents::parse_all(&name, text, Content::Definitions));
-            let is_empty = file
-                .content
-                .as_ref()
-                .is_ok_and(|bytes| bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes).trim_ascii().is_empty());
+            let text = file.text();
+            let is_empty = text.as_ref().is_ok_and(|text| text.trim_ascii().is_empty());
+            let parsed = text.map(|text| documents::parse_all(&name, text, Content::Any));
             all.empty_files.extend(is_empty.then(|| name.to_string()));
             all.count = 0;
             let (documents, faults): (_, Vec<String>) = match parsed {
@@ -218,8 +225,9 @@ impl Definitions {
         let was_read_back = fields.remove("id").is_some();
         let mut fields: Fields<'_> = fields;
         fields.insert("name".into(), Text::of(&quoted_name));
+        let level = self.level.unwrap_or(Level::NEWEST);
         let mut spec = self.validate(document, fields, |fields| -> Result<TaskSpec, Rejection> {
-            campanile_server::read_definition(to_object(fields).as_bytes(), now())
+            campanile_server::read_definition_at(to_object(fields).as_bytes(), now(), level)
         })?;
         // A copy must not join the set of its original. The original stays in its set without the label.
         if was_read_back {
@@ -255,8 +263,8 @@ impl Definitions {
             let Some(path) = path else { continue };
             let file = File::read(&directory.join(path));
             let in_file = |message: String| format!("{}: {message}", file.path.display());
-            let result =
-                file.text().and_then(|text| ical::expand(&mut spec, &text, is_except, &filter).map_err(in_file));
+            let text = file.content.clone().and_then(|bytes| ical::decode(&bytes).map_err(|error| error.to_string()));
+            let result = text.and_then(|text| ical::expand(&mut spec, &text, is_except, &filter)).map_err(in_file);
             self.included.push(file);
             let skipped = result.map_err(|message| self.faults.add_field(document, field, message)).ok()?;
             self.notes.extend(skipped.note().map(|note| format!("{}: {note}", document.position(field))));

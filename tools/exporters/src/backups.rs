@@ -1,6 +1,6 @@
 //! Writes the backups of `backup` tasks for a node.
 
-use campanile_backup::Location;
+use campanile_backup::{Location, Owner};
 use campanile_model::api::Dump;
 use campanile_model::{BackupTarget, Json};
 use campanile_server::BackupWriter;
@@ -15,6 +15,7 @@ pub struct Backups;
 impl BackupWriter for Backups {
     fn write(
         &self,
+        task: &str,
         target: &BackupTarget,
         dump: &Dump,
         pages: &mut (dyn Iterator<Item = Result<DumpPage, String>> + Send),
@@ -25,7 +26,8 @@ impl BackupWriter for Backups {
                 let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
             }
             let location = Location::open(&target.to)?;
-            let mut writer = location.begin(dump)?;
+            let owner = Owner::Task(task.to_owned());
+            let mut writer = location.begin(dump, owner.clone())?;
             for page in pages {
                 writer.add(&page?)?;
             }
@@ -33,7 +35,7 @@ impl BackupWriter for Backups {
             let mut output =
                 json!({"backup": location.path_of(&manifest.id), "index": manifest.index, "bytes": manifest.bytes});
             // Failing the run would only add another backup.
-            match location.prune(target.keep as usize, target.keep_for, dump.created_at) {
+            match location.prune(&owner, target.keep as usize, target.keep_for, dump.created_at) {
                 Ok(deleted) => output["deleted"] = deleted.into(),
                 Err(error) => {
                     tracing::warn!(error, "cannot delete old backups");

@@ -53,14 +53,16 @@ impl Otlp {
             );
             return Ok(None);
         }
-        if let Some(url) = setting("ENDPOINT").filter(|url| !url.starts_with("http://") && !url.starts_with("https://"))
-        {
-            return Err(format!("the endpoint {url:?} is not an http or https URL"));
+        let url = setting("ENDPOINT").unwrap_or_else(|| "http://localhost".to_owned());
+        if !url.starts_with("http://") && !url.starts_with("https://") {
+            // OTLP allows an endpoint without a scheme for gRPC.
+            tracing::warn!("no traces are exported: the endpoint must be an http or https URL, usually on port 4318");
+            return Ok(None);
         }
         let timeout =
             setting("TIMEOUT").and_then(|millis| millis.parse().ok()).map_or(DEFAULT_TIMEOUT, Duration::from_millis);
         let timeout = if timeout.is_zero() { NO_TIMEOUT } else { timeout };
-        let client = Client(campanile_backup::http_agent(timeout, setting("CERTIFICATE"))?);
+        let client = Client(campanile_backup::http_agent(&url, timeout, setting("CERTIFICATE"))?);
         let exporter = opentelemetry_otlp::SpanExporter::builder()
             .with_http()
             .with_http_client(client)

@@ -16,8 +16,8 @@ use super::export::task_document;
 use super::plan::{Action, Plan, Purpose, SetOptions, Step, is_same, without_titles};
 use super::rehearsal::Rehearsal;
 use super::sources::Sources;
+use campanile_definitions::Kind;
 use campanile_definitions::checks::has_secrets;
-use campanile_definitions::{Definitions, Kind};
 
 const MAX_REHEARSAL: Millis = Millis::from_days(3660);
 
@@ -82,7 +82,8 @@ impl Diff {
 
     async fn print(&self, client: &Client, output: &mut Output) -> Result<bool, Failure> {
         let purpose = if self.rehearse.is_some() { Purpose::Rehearse } else { Purpose::Diff };
-        let plan = Plan::make(client, Definitions::parse(&self.sources.read()), &self.options, purpose).await?;
+        let definitions = super::parse_for(client, &self.sources.read()).await?;
+        let plan = Plan::make(client, definitions, &self.options, purpose).await?;
         let rehearsal = self.rehearse.map(|span| Rehearsal::of(&plan, client.namespace(), span, self.show));
         let changes = plan.steps.iter().map(|step| entry(&plan, step, self.options.set.as_ref())).collect();
         let report = Report { changes, unchanged: plan.unchanged, warnings: &plan.warnings, rehearsal };

@@ -14,7 +14,7 @@ use super::plan::{Action, Plan, SetOptions, Step};
 use super::writes;
 use campanile_definitions::Faults;
 use campanile_definitions::documents::Document;
-use campanile_definitions::{Defined, Definitions, Kind};
+use campanile_definitions::{Defined, Definitions, Kind, Resource};
 
 const CONCURRENT_DELETES: usize = 16;
 
@@ -138,7 +138,13 @@ pub async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report:
 
 async fn write_resource(client: &Client, plan: &Plan, step: &Step, report: &mut Report) -> Result<(), Failure> {
     let Defined { value, document } = &plan.definitions.resources[&(step.kind, step.name.clone())];
-    report.warn(document, &value.put(client, &step.name).await.map_err(|error| document.locate(error))?);
+    let warnings = match value {
+        Resource::Source(source) if document.json().fields().is_some_and(|fields| !fields.contains_key("start")) => {
+            client.put_source_without_start(&step.name, source).await.map(|written| written.warnings)
+        }
+        _ => value.put(client, &step.name).await,
+    };
+    report.warn(document, &warnings.map_err(|error| document.locate(error))?);
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use campanile_client::{Client, NamedTask};
 use campanile_model::api::TaskView;
 use campanile_model::json::Text;
-use campanile_model::{APPLIED_LABEL, HttpTarget, Json, QueueSettings, Schedule, Target, TaskSpec, TaskStatus};
+use campanile_model::{APPLIED_LABEL, Defaults, Json, Level, QueueSettings, Schedule, Target, TaskSpec, TaskStatus};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
@@ -121,15 +121,14 @@ fn portable(task: TaskView) -> NamedTask {
 
 /// Returns a task as JSON, without the fields that have their default.
 pub fn task_document(task: &NamedTask) -> serde_json::Result<Json> {
-    // The default timeout depends on the kind of target.
-    let target = match &task.spec.target {
-        Target::Http(_) | Target::Publish(_) => Target::Http(HttpTarget::new("")),
-        _ => Target::Workflow(Default::default()),
-    };
-    let defaults = Json::of(&TaskSpec::new(Vec::new(), target))?;
+    let mut task = task.clone();
+    task.spec.spell_out_steps();
+    let mut defaults = TaskSpec::plain(Vec::new(), Target::Workflow(Default::default()));
+    defaults.set_defaults(Defaults::of(&task.spec, Level::NEWEST));
+    let defaults = Json::of(&defaults)?;
     let defaults = Text::from(&defaults).fields().unwrap_or_default();
     let is_default = |name: &str, value: &str| defaults.get(name).is_some_and(|default| default.as_str() == value);
-    without_fields(&Json::of(task)?, is_default)
+    without_fields(&Json::of(&task)?, is_default)
 }
 
 fn without_fields(json: &Json, is_omitted: impl Fn(&str, &str) -> bool) -> serde_json::Result<Json> {

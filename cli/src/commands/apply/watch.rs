@@ -13,7 +13,6 @@ use super::super::signals::stop_signal;
 use super::execute;
 use super::plan::{Action, Plan, Purpose, SetOptions};
 use super::sources::Sources;
-use campanile_definitions::Definitions;
 use campanile_definitions::files::File;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -54,14 +53,17 @@ async fn watch(client: &Client, sources: &Sources, options: &SetOptions, output:
         if due.is_none_or(|due| Instant::now() < due) {
             continue;
         }
-        let mut definitions = Definitions::parse(&files);
-        included = std::mem::take(&mut definitions.included);
-        // Such a file is probably being written, and its definitions would be deleted.
-        for file in definitions.empty_files.iter().filter(|_| options.prune) {
-            definitions.faults.push(&format!("{file}: the file is empty; remove it to prune"));
-        }
         let is_settled = changed_at.elapsed() >= PRUNE_DELAY;
-        let result = match Plan::make(client, definitions, options, Purpose::Apply).await {
+        let planning = async {
+            let mut definitions = super::parse_for(client, &files).await?;
+            included = std::mem::take(&mut definitions.included);
+            // Such a file is probably being written, and its definitions would be deleted.
+            for file in definitions.empty_files.iter().filter(|_| options.prune) {
+                definitions.faults.push(&format!("{file}: the file is empty; remove it to prune"));
+            }
+            Plan::make(client, definitions, options, Purpose::Apply).await
+        };
+        let result = match planning.await {
             Ok(plan) if !is_settled && plan.steps.iter().any(|step| step.action == Action::Delete) => {
                 due = Some(changed_at + PRUNE_DELAY);
                 continue;

@@ -1,9 +1,9 @@
 //! Reads task definitions from the documents of a file.
 
-use campanile_client::NamedTask;
+use campanile_client::{Client, NamedTask};
 use campanile_model::api::READ_ONLY_FIELDS;
 use campanile_model::json::Fields;
-use campanile_model::{Code, Rejection, TaskId};
+use campanile_model::{Code, Level, Rejection, TaskId, since};
 use serde::de::DeserializeOwned;
 
 use super::super::failure::{Failure, Locate};
@@ -17,6 +17,12 @@ pub struct FileTask {
 }
 
 impl FileTask {
+    /// Parses the task again, with the defaults of `level`.
+    pub(super) fn use_level(&mut self, level: Level) -> Result<(), Failure> {
+        self.task = parse_task(&self.document, level)?;
+        Ok(())
+    }
+
     /// Adds the position in the file to the cluster's error about `sent`, unless flags have changed the invalid field.
     pub fn locate(&self, sent: &NamedTask, error: impl Into<Failure>) -> Failure {
         let failure: Failure = error.into();
@@ -24,6 +30,14 @@ impl FileTask {
         let value = |task: &NamedTask| serde_json::to_value(task).ok()?.get_mut(field).map(serde_json::Value::take);
         let is_from_file = *sent == self.task || value(sent) == value(&self.task);
         if is_from_file { self.document.locate(failure) } else { failure }
+    }
+}
+
+/// Returns the cluster's level, if it has older defaults. A caller that may not see it gets the newest.
+pub async fn older_level(client: &Client) -> Result<Option<Level>, Failure> {
+    match client.cluster().await {
+        Err(error) if error.code() == Some(Code::Forbidden.as_str()) => Ok(None),
+        cluster => Ok(Some(cluster?.level).filter(|level| *level < since!(BufferedRunsStay))),
     }
 }
 
@@ -44,7 +58,7 @@ pub fn read_tasks(file: &str) -> Result<Vec<FileTask>, Failure> {
     }
     let (count, mut tasks, mut errors) = (definitions.len(), Vec::new(), Vec::new());
     for (index, document) in definitions.into_iter().enumerate() {
-        match parse_task(&document) {
+        match parse_task(&document, Level::NEWEST) {
             Ok(task) => tasks.push(FileTask { task, document }),
             Err(rejection) if count == 1 => return Err(document.locate(rejection)),
             Err(rejection) => {
@@ -62,7 +76,7 @@ pub fn read_tasks(file: &str) -> Result<Vec<FileTask>, Failure> {
 }
 
 /// Parses one definition. Ignores the read-only fields that `task get --json` adds.
-fn parse_task(document: &Document) -> Result<NamedTask, Rejection> {
+fn parse_task(document: &Document, level: Level) -> Result<NamedTask, Rejection> {
     let Some(mut fields) = document.json().fields() else {
         return Err(Rejection::new(Code::InvalidField, "a task definition must be an object with a `target`"));
     };
@@ -70,7 +84,7 @@ fn parse_task(document: &Document) -> Result<NamedTask, Rejection> {
     let name = optional::<String>(&fields, "name")?.filter(|name| name.parse::<TaskId>().is_err());
     let (state, decided_until) = (optional(&fields, "state")?, optional(&fields, "decided_until")?);
     fields.retain(|field, _| !READ_ONLY_FIELDS.contains(&field.as_str()));
-    Ok(NamedTask { name, state, decided_until, spec: campanile_server::parse_definition(fields)? })
+    Ok(NamedTask { name, state, decided_until, spec: campanile_server::parse_definition(fields, level)? })
 }
 
 fn optional<T: DeserializeOwned>(fields: &Fields<'_>, name: &str) -> Result<Option<T>, Rejection> {

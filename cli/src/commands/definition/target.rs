@@ -284,9 +284,9 @@ pub fn switch_target_kind(spec: &mut TaskSpec, target: Target) {
     if discriminant(&spec.target) == discriminant(&target) {
         return;
     }
-    let default_timeout = |target: &Target| TaskSpec::new(Vec::new(), target.clone()).timeout;
-    if spec.timeout == default_timeout(&spec.target) {
-        spec.timeout = default_timeout(&target);
+    let defaults = [TaskSpec::new, TaskSpec::plain].map(|new| new(Vec::new(), spec.target.clone()).timeout);
+    if defaults.contains(&spec.timeout) {
+        spec.timeout = TaskSpec::new(Vec::new(), target.clone()).timeout;
     }
     spec.target = target;
 }

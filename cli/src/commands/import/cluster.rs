@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_client::{Client, Condition, NamedTask, TaskQuery};
-use campanile_definitions::crontab::SOURCE_LABEL;
+use campanile_model::CRONTAB_LABEL;
 use campanile_model::api::{Change, TaskView};
 use campanile_model::{Code, Counts, Target, TaskId, TaskName, TaskSpec, TaskStatus, Timestamp};
 use campanile_server::{check_definition, hide_secrets, spread_of};
@@ -310,7 +310,7 @@ impl Crontab {
 
 /// Adds the tasks of all crontabs of this name.
 async fn list_tasks(client: &Client, source: &str, tasks: &mut Tasks) -> Result<(), Failure> {
-    let mut query = TaskQuery { label: Some((SOURCE_LABEL.into(), source.into())), ..TaskQuery::default() };
+    let mut query = TaskQuery { label: Some((CRONTAB_LABEL.into(), source.into())), ..TaskQuery::default() };
     loop {
         let page = client.list_tasks(&query).await?;
         tasks.extend(page.items.into_iter().map(|task| (task.name.clone(), task)));

@@ -139,7 +139,8 @@ impl CronJobs {
         task["labels"] = json!(manifest.take::<BTreeMap<String, String>>("/metadata", "labels")?.unwrap_or_default());
         task["overlap"] = match manifest.take::<String>(SPEC, "concurrencyPolicy")?.as_deref() {
             None | Some("Allow") => "allow".into(),
-            Some("Forbid") => "skip".into(),
+            // Kubernetes starts the latest missed Job when the running one ends.
+            Some("Forbid") => "buffer_one".into(),
             Some("Replace") => "cancel_other".into(),
             Some(other) => return Err(format!("concurrencyPolicy {other:?} is not Allow, Forbid or Replace")),
         };

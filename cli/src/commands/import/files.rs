@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use campanile_client::NamedTask;
-use campanile_model::{Code, DEFAULT_NAMESPACE, Json, TaskSpec};
+use campanile_model::{Code, DEFAULT_NAMESPACE, Defaults, Json, Level, TaskSpec};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -57,7 +57,9 @@ impl Translation {
         if is_paused {
             definition["state"] = "paused".into();
         }
-        let mut defaults = json!(TaskSpec::new(Vec::new(), spec.target.clone()));
+        let mut defaults = TaskSpec::plain(Vec::new(), spec.target.clone());
+        defaults.set_defaults(Defaults::of(spec, Level::NEWEST));
+        let mut defaults = json!(defaults);
         defaults["target"] = Value::Null;
         let mut fields = json!(spec);
         remove_defaults(&mut fields, &defaults);

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_definitions::crontab::{QUEUE_LABEL, SOURCE_LABEL, task_for_agents, task_of};
-use campanile_model::{Code, Delivery, ExecTarget, Schedule, Target, TaskSpec, Timestamp, limits};
+use campanile_definitions::crontab::{QUEUE_LABEL, task_for_agents, task_of};
+use campanile_model::{CRONTAB_LABEL, Code, Delivery, ExecTarget, Schedule, Target, TaskSpec, Timestamp, limits};
 use campanile_server::{hide_secrets, unify_urls};
 use campanile_timer::crontab::{Entry, Job, shell_line};
 
@@ -83,7 +83,7 @@ impl<'a> Planner<'a> {
     }
 
     fn has_source(&self, spec: &TaskSpec) -> bool {
-        spec.labels.get(SOURCE_LABEL) == Some(&self.input.source)
+        spec.labels.get(CRONTAB_LABEL) == Some(&self.input.source)
     }
 
     fn is_own(&self, spec: &TaskSpec) -> bool {
@@ -161,7 +161,7 @@ impl<'a> Planner<'a> {
     fn check_spelling(&self) -> Result<(), Failure> {
         let spellings = self.options.other_spellings();
         let here = self.tasks.values().filter(|task| self.other_queue(&task.spec).is_none());
-        let old = here.filter_map(|task| task.spec.labels.get(SOURCE_LABEL)).find(|source| spellings.contains(source));
+        let old = here.filter_map(|task| task.spec.labels.get(CRONTAB_LABEL)).find(|source| spellings.contains(source));
         let is_new = self.own_tasks().next().is_none() && !self.options.take_over;
         let Some(old) = old.filter(|_| is_new) else { return Ok(()) };
         let hint = format!("give --source {old:?} if it is the same crontab, or another name if not");
@@ -359,7 +359,7 @@ impl<'a> Planner<'a> {
             _ => {}
         }
 
-        spec.labels.insert(SOURCE_LABEL.into(), self.input.source.clone());
+        spec.labels.insert(CRONTAB_LABEL.into(), self.input.source.clone());
         let had_queue_label = spec.labels.remove(QUEUE_LABEL).is_some();
         if let Some(queue) = queue.filter(|_| !is_own || had_queue_label) {
             spec.labels.insert(QUEUE_LABEL.into(), queue.clone());

@@ -12,13 +12,11 @@ use serde_json::json;
 use super::super::failure::Failure;
 use super::super::output::{Output, excerpt};
 use super::super::words::shell_word;
-use super::super::worker::programs::{Entry as Program, ProgramFile, read_file};
+use super::super::worker::programs::{Entry as Program, ProgramFile, cron_environment, read_file};
 use super::destination::Destination;
 
 /// The agent's variables that a new program gets. Cron passes on none of its own secrets either.
 pub const INHERITED: [&str; 3] = ["LANG", "PATH", "TZ"];
-/// The files from which Debian's cron sets further variables.
-const CRON_ENVIRONMENT: [&str; 2] = ["/etc/environment", "/etc/default/locale"];
 const CRON_UMASK: &str = "022";
 /// The least `--concurrency` that is suggested. Cron starts all jobs at once, also beside their earlier runs.
 const MIN_CONCURRENCY: usize = 20;
@@ -56,17 +54,9 @@ pub fn updated(old: Option<&Program>, exec: &ExecTarget, needed: &[String]) -> P
 
 /// Returns the program for a new line of a crontab, which gets the process that cron gave it.
 pub fn like_cron(exec: &ExecTarget) -> Program {
-    let files = CRON_ENVIRONMENT.into_iter().filter_map(|file| std::fs::read(file).ok());
-    let names: Vec<String> = files.flat_map(|bytes| variable_names(&String::from_utf8_lossy(&bytes))).collect();
+    let names: Vec<String> = cron_environment::read().into_keys().collect();
     let exec = ExecTarget { umask: Some(CRON_UMASK.to_owned()), ..exec.clone() };
     Program { keep_processes: true, ..updated(None, &exec, &names) }
-}
-
-/// Returns the names that a file such as `/etc/environment` sets, without those that are the agent's own.
-fn variable_names(text: &str) -> Vec<String> {
-    let names = text.lines().filter_map(|line| Some(line.split_once('=')?.0.trim().trim_start_matches("export ")));
-    let is_name = |name: &&str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    names.filter(is_name).filter(|name| !name.starts_with("CAMPANILE_")).map(str::to_owned).collect()
 }
 
 /// Returns the names of the variables that differ between two commands.
@@ -130,7 +120,7 @@ impl Destination {
         let path = shell_word(&name);
         let mut options = format!("--queue {queue} --programs {path} --concurrency {concurrency} --outlast-outages");
         if programs.values().any(|program| program.keep_processes) {
-            options.push_str(" --allow-setuid");
+            options.push_str(" --allow-setuid --cron-environment");
         }
         if namespace != DEFAULT_NAMESPACE {
             options.push_str(&format!(" --namespace {namespace}"));
@@ -179,15 +169,4 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())?;
     file.as_file().sync_all()?;
     file.persist(&path).map(drop).map_err(|error| error.error)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_names_are_read_from_the_machines_variables() {
-        let text = "# A=1\nAPP_ENV=production\r\n  export B=\"a=b\"\nCAMPANILE_TOKEN=x\nno name=1\n=2\n";
-        assert_eq!(variable_names(text), ["APP_ENV", "B"]);
-    }
 }

@@ -41,8 +41,8 @@ pub struct RestorePod {
     /// As for `campanile restore`
     source: String,
     /// As for `campanile restore`
-    #[arg(long)]
-    hold: bool,
+    #[arg(long = "hold")]
+    _hold: bool,
     /// As for `campanile restore`
     #[arg(long, value_name = "POLICY", value_parser = words::<CatchUpPolicy>(&["skip", "fire_once", "fire_all"]))]
     catch_up: Option<CatchUpPolicy>,
@@ -102,11 +102,10 @@ impl RestorePod {
         let staging = config.data.join(STAGING);
         let members: Vec<_> = config.cluster.iter().map(|(node, address)| format!("{node}={address}")).collect();
         let arguments = format!(
-            "--data={} --node={} --cluster={}{}{} -- {}",
+            "--data={} --node={} --cluster={}{} -- {}",
             staging.display(),
             config.node,
             members.join(","),
-            if self.hold { " --hold" } else { "" },
             self.catch_up.map(|policy| format!(" --catch-up={}", json_name(policy))).unwrap_or_default(),
             self.source
         );
@@ -126,7 +125,7 @@ impl RestorePod {
             data: staging.clone(),
             node: config.node.0,
             cluster: Cluster(config.cluster.clone()),
-            hold: self.hold,
+            hold: true,
             catch_up: self.catch_up,
             time: None,
             force: false,

@@ -16,6 +16,7 @@ use serde::Serialize;
 use super::super::failure::Failure;
 use super::super::output::{Output, json_name, table};
 use super::super::terminal::{Progress, confirm};
+use super::super::times::{Clock, When};
 use super::super::words::{self, plural};
 use super::{print_triggered, print_written, show};
 
@@ -43,8 +44,15 @@ pub struct Selection {
 
 pub enum Action {
     Pause,
-    Resume { skip: bool },
-    Trigger { job: Box<JobRequest>, options: SubmitOptions },
+    Resume {
+        skip: bool,
+    },
+    /// Each task reads `at` in its own zone.
+    Trigger {
+        job: Box<JobRequest>,
+        at: Option<When>,
+        options: SubmitOptions,
+    },
     Delete(DeleteTask),
 }
 
@@ -58,6 +66,8 @@ struct Item {
     state: TaskStatus,
     #[serde(skip)]
     schedule: String,
+    #[serde(skip)]
+    clock: Clock,
     done: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     run: Option<RunId>,
@@ -75,6 +85,7 @@ impl From<TaskView> for Item {
             version,
             state,
             schedule: show::schedules(&spec),
+            clock: Clock::of(&spec),
             done: false,
             run: None,
             error: None,
@@ -239,7 +250,7 @@ impl Action {
             Self::Resume { skip: false } => client.resume_task(name, None).await?,
             Self::Resume { skip: true } => client.resume_task_skipping(name, None).await?,
             Self::Delete(options) => delete(client, name, options).await?,
-            Self::Trigger { job, options } => {
+            Self::Trigger { job, options, .. } => {
                 return print_triggered(output, &client.submit_job(name, &job, &options).await?);
             }
         };
@@ -251,7 +262,7 @@ impl Action {
         let total = items.len();
         let is_reachable = &Cell::new(true);
         let requests = items.iter_mut().take_while(|_| is_reachable.get()).map(|item| async move {
-            match self.apply_to_item(client, item.id, item.version).await {
+            match self.apply_to_item(client, item).await {
                 Ok(run) => (item.done, item.run) = (true, run),
                 Err(error) => {
                     is_reachable.set(is_reachable.get() && error.kind() != ErrorKind::Unreachable);
@@ -266,8 +277,9 @@ impl Action {
         }
     }
 
-    async fn apply_to_item(&self, client: &Client, id: TaskId, version: u32) -> Result<Option<RunId>, Error> {
-        let id = id.to_string();
+    async fn apply_to_item(&self, client: &Client, item: &Item) -> Result<Option<RunId>, Error> {
+        let id = item.id.to_string();
+        let version = item.version;
         let written = match self {
             Self::Pause => client.pause_task(&id, None).await,
             Self::Resume { skip: false } => client.resume_task(&id, None).await,
@@ -278,10 +290,14 @@ impl Action {
                 Err(error) if error.code() == Some("task_not_found") => return Ok(None),
                 written => written,
             },
-            Self::Trigger { job, options } => {
+            Self::Trigger { job, at, options } => {
+                let mut job = job.clone();
+                if let Some(at) = at {
+                    (job.delay, job.at) = item.clock.delay_or_time(*at);
+                }
                 let mut options = options.clone();
                 options.idempotency_key = options.idempotency_key.map(|key| format!("{key}-{id}"));
-                return Ok(Some(client.submit_job(&id, job, &options).await?.run));
+                return Ok(Some(client.submit_job(&id, &job, &options).await?.run));
             }
         };
         written.map(|_| None)

@@ -5,7 +5,7 @@ use std::time::Instant;
 use campanile_client::{Client, SubmitOptions};
 use campanile_model::api::{JobLine, JobRequest, RunView, Triggered};
 use campanile_model::json::{MAX_DEPTH, check};
-use campanile_model::{Code, ContentKeys, Millis, RunId, RunState, limits};
+use campanile_model::{Code, ContentKeys, Millis, RunId, RunState, Timestamp, limits};
 use clap::Args;
 
 use super::super::definition::parse_payload;
@@ -27,7 +27,7 @@ pub struct Trigger {
     /// Start the run this long from now
     #[arg(long, value_name = "SPAN")]
     delay: Option<Millis>,
-    /// Start the run at this time: a date or a time in UTC, or an instant
+    /// Start the run at this time: a date or a time in the task's zone, or an instant
     #[arg(long, value_name = "TIME", conflicts_with = "delay")]
     at: Option<When>,
     /// Use this priority instead of the task's, from -100 to 100
@@ -57,11 +57,16 @@ impl Trigger {
         (options.idempotency_key, options.idempotency_ttl) = (Some(key), self.idempotency_ttl);
         let mut job = JobRequest::new(self.payload.as_deref().map(parse_payload).transpose()?);
         (job.priority, job.labels) = (self.priority, self.run_label.into_iter().collect());
-        (job.delay, job.at) = delay_or_time(self.delay, self.at);
+        job.delay = self.delay;
         let Some(task) = self.tasks.name() else {
-            return self.tasks.apply(Action::Trigger { job: Box::new(job), options }, client, output).await;
+            return self
+                .tasks
+                .apply(Action::Trigger { job: Box::new(job), at: self.at, options }, client, output)
+                .await;
         };
-        warn_of_zone(client, task, self.at, output).await;
+        if let Some(at) = self.at {
+            (job.delay, job.at) = delay_or_time(at, Clock::of_task(client, task)).await?;
+        }
         if let Some(file) = &self.file {
             return submit_file(client, output, task, file, options).await;
         }
@@ -81,25 +86,19 @@ impl Trigger {
     }
 }
 
-/// Converts the flags `--delay` and `--at`. A duration stays one, so that a repeated command is the same request.
-pub fn delay_or_time(delay: Option<Millis>, at: Option<When>) -> (Option<Millis>, Option<campanile_model::Timestamp>) {
+/// Converts `--at`. Only a time without an offset needs the task's `clock`, which the caller may be unable to read.
+pub async fn delay_or_time(
+    at: When,
+    clock: impl Future<Output = Result<Clock, Failure>>,
+) -> Result<(Option<Millis>, Option<Timestamp>), Failure> {
     match at {
-        Some(When::Span(span)) => (Some(span), None),
-        at => (delay, at.map(|at| Clock::utc().future(at))),
-    }
-}
-
-/// Warns if a time without an offset is another instant in the task's zone. The caller may be unable to read the task.
-pub async fn warn_of_zone(client: &Client, task: &str, at: Option<When>, output: &mut Output) {
-    let Some(at @ (When::Day(_) | When::Local(_))) = at else { return };
-    let Ok(clock) = Clock::of_task(client, task).await else { return };
-    let (read, meant) = (Clock::utc().future(at), clock.future(at));
-    if read != meant {
-        output.note(&format!(
-            "warning: --at is read as UTC, which is {} in the task's zone; for that zone, write {}",
-            clock.local(read),
-            clock.local(meant)
-        ));
+        When::Span(_) | When::Instant(_) => Ok(Clock::utc().delay_or_time(at)),
+        When::Day(_) | When::Local(_) => match clock.await {
+            Err(failure) if failure.has_code(Code::Forbidden) => Err(failure.with_hint(
+                "--at is read in the task's zone; add an offset, as in 2027-03-01T09:00:00+01:00, or Z for UTC",
+            )),
+            clock => Ok(clock?.delay_or_time(at)),
+        },
     }
 }
 
@@ -132,7 +131,7 @@ async fn submit_file(
     file: &str,
     options: SubmitOptions,
 ) -> Result<(), Failure> {
-    let text = if file == "-" { files::text_from(std::io::stdin()) } else { files::read_text(file) };
+    let text = files::read_argument(file).and_then(|bytes| files::decode(&bytes));
     let key = options.idempotency_key.clone().unwrap_or_default();
     let (numbers, jobs) = read_jobs(file, &text.map_err(|error| Failure::unreadable(file, &error))?, &key)?;
     let ttl = options.idempotency_ttl.unwrap_or(limits::IDEMPOTENCY_TTL);

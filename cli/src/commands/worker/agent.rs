@@ -59,6 +59,9 @@ pub struct Agent {
     /// Let programs gain privileges, as sudo, sendmail and crontab must. The agent may be unable to stop them
     #[arg(long, overrides_with = "allow_setuid")]
     allow_setuid: bool,
+    /// Let programs inherit the variables of /etc/environment and /etc/default/locale, with the values that cron reads
+    #[arg(long, overrides_with = "cron_environment")]
+    cron_environment: bool,
     /// When drained by `worker drain`, wait for `worker resume` instead of exiting
     #[arg(long)]
     wait_for_resume: bool,
@@ -89,7 +92,7 @@ impl Agent {
         tokio::spawn(started.map_err(|error| Failure::failed(error.to_string()))?.0.report_suppressed());
         let hangups = hangups()?;
         process::raise_file_limit();
-        let programs = Programs::of_command_line(self.program.clone(), self.capture)?;
+        let programs = Programs::of_command_line(self.program.clone(), self.capture, self.cron_environment)?;
         let programs = Arc::new(Reloader::new(programs, self.programs.as_deref(), self.allow_setuid)?);
         // Wrong options must fail at once, and the name is known only when a node has answered.
         self.builder(client, "").build()?;

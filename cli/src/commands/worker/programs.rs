@@ -1,6 +1,7 @@
 //! The program file of an agent, which maps the names of tasks and of workflow steps to programs.
 
 pub mod checks;
+pub mod cron_environment;
 pub mod resolve;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +86,7 @@ pub fn is_program_file(file: &File) -> bool {
     if !["programs", "steps", "undos"].into_iter().any(|key| text.contains(key)) {
         return false;
     }
-    let (documents, _) = documents::parse_all(&file.path.to_string_lossy(), text, Content::Definitions);
+    let (documents, _) = documents::parse_all(&file.path.to_string_lossy(), text, Content::Any);
     let fields = documents.first().and_then(|document| document.json().fields()).unwrap_or_default();
     let is_definition = ["name", "kind", "target"].into_iter().any(|key| fields.contains_key(key));
     !is_definition && fields.keys().any(|key| Section::of(key).is_some())

@@ -40,7 +40,7 @@ pub struct ClusterView {
     /// voters and a majority of the new ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub membership_pending: bool,
-    /// The cluster was restored with `--hold`, and fires nothing until it is resumed.
+    /// The cluster was restored, and fires nothing until it is resumed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
     /// The zone in which the responding node wants the leader to be.

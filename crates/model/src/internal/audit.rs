@@ -290,7 +290,7 @@ mod tests {
     fn exec_and_denied_networks_need_extra_permissions() {
         let extra_rights = |target: Target, callback: Option<HttpTarget>| {
             let task = TaskName { namespace: "a".into(), name: "b".into() };
-            let spec = TaskSpec { callback, ..TaskSpec::new(Vec::new(), target) };
+            let spec = TaskSpec { callback, ..TaskSpec::plain(Vec::new(), target) };
             let (mode, begins) = (PutMode::Create, TaskStatus::Active);
             let put = PutTask {
                 task,

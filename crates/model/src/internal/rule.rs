@@ -217,6 +217,10 @@ rules! {
         UntakenMessages,
         /// An event's key matches a number and the text of that number alike.
         NumericEventKeys,
+        /// A header is a credential if its name has a credential's word anywhere.
+        CredentialWords,
+        /// A webhook's URL can refer to secrets.
+        SecretsInUrls,
     }
 }
 

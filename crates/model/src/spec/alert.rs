@@ -55,7 +55,15 @@ impl AlertSpec {
         let texts = to.urls().chain(to.headers.values()).chain(password).chain(client_secret).map(String::as_str);
         // JSON has no `{{` outside its strings.
         let texts = texts.chain(to.body.as_ref().map(Json::as_str));
-        texts.flat_map(secrets::parts).filter_map(|(_, name)| name).collect()
+        texts.flat_map(secrets::names).collect()
+    }
+
+    /// Returns each secret that the notifications need, with each URL that may get it.
+    #[doc(hidden)]
+    pub fn sent_secrets(&self) -> BTreeSet<(&str, &str)> {
+        let token_url = self.mail().and_then(|mail| mail.oauth2.as_ref()).map(|oauth2| &oauth2.token_url);
+        let urls = self.notify.iter().flat_map(AlertReceiver::urls).chain(token_url);
+        urls.flat_map(|url| self.named_secrets().into_iter().map(|name| (name, url.as_str()))).collect()
     }
 }
 

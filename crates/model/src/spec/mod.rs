@@ -3,6 +3,7 @@
 pub(crate) mod alert;
 pub(crate) mod broker;
 pub(crate) mod calendar;
+pub(crate) mod defaults;
 pub(crate) mod event;
 pub(crate) mod flow;
 pub(crate) mod graph;

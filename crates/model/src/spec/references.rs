@@ -11,6 +11,8 @@ pub const SET_LABEL: &str = "campanile/set";
 pub const APP_LABEL: &str = "campanile/app";
 /// The label of a one-time task that `apply` has written without a set.
 pub const APPLIED_LABEL: &str = "campanile/applied";
+/// The label that names the crontab that a task was imported from.
+pub const CRONTAB_LABEL: &str = "crontab";
 /// The label of a callback's task. Its value is the run that it reports.
 pub const CALLBACK_LABEL: &str = "campanile/callback-of";
 /// The label that names the app of a task.
@@ -72,6 +74,13 @@ impl<'a> Reference<'a> {
                 let version = version.as_ref().map(|version| format!("version {version:?} of ")).unwrap_or_default();
                 ("no_plugin", format!("{version}plug-in {name:?} is not installed; attempts will fail until it is"))
             }
+            Need::Command(exec) if !exec.shell && exec.argv.first().is_some_and(|program| program.contains(' ')) => (
+                "no_command_node",
+                format!(
+                    "no node allows {:?}, which is one path; give each argument on its own, with --arg or in `argv`",
+                    exec.argv[0]
+                ),
+            ),
             Need::Command(exec) => {
                 let (what, flag) = match exec.argv.first().filter(|_| !exec.shell) {
                     Some(program) => (program.as_str(), "--exec-allow"),

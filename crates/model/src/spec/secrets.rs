@@ -36,6 +36,27 @@ const MORE_CREDENTIAL_SUFFIXES: [&str; 14] = [
 /// The exception: this suffix matches `-key`, but only identifies a request.
 const NON_CREDENTIAL_SUFFIX: &str = "idempotency-key";
 
+/// Words that mark a credential anywhere in a name, from [`Level::V20`] on.
+const CREDENTIAL_WORDS: [&str; 15] = [
+    "auth",
+    "cookie",
+    "token",
+    "secret",
+    "signature",
+    "password",
+    "passwd",
+    "pwd",
+    "passphrase",
+    "credential",
+    "key",
+    "jwt",
+    "assertion",
+    "bearer",
+    "session",
+];
+/// Words that contain one of those, but name no credential.
+const HARMLESS_NAMES: [&str; 3] = [NON_CREDENTIAL_SUFFIX, "keyword", "author"];
+
 /// Variables that never hold secrets, such as those common in crontabs. Any other might: `DATABASE_URL` can contain a
 /// password.
 const PLAIN_VARIABLES: [&str; 12] =
@@ -53,6 +74,10 @@ pub fn is_secret_variable(name: &str) -> bool {
 /// Returns whether a header's name indicates that it holds a secret.
 pub fn is_secret_header(name: &str, level: Level) -> bool {
     let name = name.to_ascii_lowercase().replace('_', "-");
+    if level.has(Rule::CredentialWords) {
+        let rest = HARMLESS_NAMES.iter().fold(name.clone(), |rest, harmless| rest.replace(harmless, "-"));
+        return name.contains("authori") || CREDENTIAL_WORDS.iter().any(|word| rest.contains(word));
+    }
     let extra = MORE_CREDENTIAL_SUFFIXES.iter().filter(|_| level.has(Rule::MoreSecretHeaders));
     CREDENTIAL_SUFFIXES.iter().chain(extra).any(|suffix| name.ends_with(suffix))
         && !name.ends_with(NON_CREDENTIAL_SUFFIX)
@@ -76,6 +101,11 @@ pub fn parts(text: &str) -> Vec<(&str, Option<&str>)> {
     }
     parts.push((rest, None));
     parts
+}
+
+/// Returns the names of the secrets that a text refers to.
+pub fn names(text: &str) -> impl Iterator<Item = &str> {
+    parts(text).into_iter().filter_map(|(_, name)| name)
 }
 
 /// Returns whether a text has a malformed secret reference, such as `{{ secret.x }}`, `{{ secrets. }}` or `{{
@@ -238,7 +268,13 @@ mod tests {
         }
         assert!(is_secret_variable("KEY") && is_secret_variable("DATABASE_URL") && is_secret_variable("path"));
         assert!(!is_secret_variable("PATH") && !is_secret_variable("LC_ALL"));
-        for name in ["Idempotency-Key", "X-Team", "Content-Type", "Token-Kind", ""] {
+        for name in ["x-auth-token-v2", "X-ApiKey2", "Token-Kind", "Authorization-Extra", "X-Secret-Value"] {
+            assert!(is_secret_header(name, Level::NEWEST) && !is_secret_header(name, Level::V19), "{name}");
+        }
+        for suffix in CREDENTIAL_SUFFIXES.iter().chain(&MORE_CREDENTIAL_SUFFIXES) {
+            assert!(is_secret_header(&format!("x{suffix}"), Level::NEWEST), "a sealed {suffix} must still open");
+        }
+        for name in ["Idempotency-Key", "X-Team", "Content-Type", "X-Author", "X-Keywords", ""] {
             assert!(!is_secret_header(name, Level::NEWEST), "{name}");
         }
     }

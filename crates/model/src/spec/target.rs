@@ -63,6 +63,23 @@ impl Target {
         }
     }
 
+    /// Returns whether the target captures its output, and has hidden values that are masked there.
+    #[doc(hidden)]
+    pub fn masks_output(&self) -> bool {
+        let has_secret = |text: &String| super::secrets::names(text).next().is_some();
+        match self {
+            Self::Http(http) if http.capture => {
+                http.oauth2.is_some()
+                    || http.headers.keys().any(|name| super::secrets::is_secret_header(name, crate::Level::NEWEST))
+                    || http.headers.values().chain([&http.url]).any(has_secret)
+            }
+            Self::Exec(exec) if exec.capture => {
+                exec.env.iter().any(|(name, text)| super::secrets::is_secret_variable(name) || has_secret(text))
+            }
+            _ => false,
+        }
+    }
+
     /// Returns whether the target's placeholders are filled in for each run.
     pub fn has_templates(&self) -> bool {
         match self {

@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::secrets;
 use crate::internal::codec::{Versioned, encoded_len, extended_layout, is_default};
 use crate::{
-    Broadcast, Concurrency, Dedup, HttpTarget, Json, Level, Millis, Part, RateLimit, Ratio, RunContext, Schedule,
-    Target, Timestamp, Workflow,
+    Broadcast, Concurrency, Dedup, Defaults, HttpTarget, Json, Level, Millis, Part, RateLimit, Ratio, RunContext,
+    Schedule, Target, Timestamp, Workflow,
 };
 
 /// One version of a task: immutable once written, kept while a run refers to it.
@@ -34,7 +34,8 @@ pub struct TaskSpec {
     pub labels: BTreeMap<String, String>,
     #[serde(default)]
     pub priority: i8,
-    /// The longest time that one attempt may take. Default: 30 s for `http` and `publish`, one day for other targets.
+    /// The longest time that one attempt may take. Default: 10 minutes for `http`, 30 s for `publish`, and otherwise
+    /// one day.
     #[serde(default = "unset_timeout")]
     pub timeout: Millis,
     /// The run ends this long after it fired, even if an attempt is in progress.
@@ -172,17 +173,26 @@ impl<'de> Deserialize<'de> for TaskSpec {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut spec = Self::deserialize(deserializer)?;
         if spec.timeout == unset_timeout() {
-            spec.timeout = default_timeout(&spec.target);
+            spec.timeout = plain_timeout(&spec.target);
         }
         Ok(spec)
     }
 }
 
 impl TaskSpec {
-    /// Creates a definition with every policy at its default.
+    /// Creates a definition with every policy at its default. Those of `timeout` and `retry` depend on the arguments.
     pub fn new(schedules: Vec<Schedule>, target: Target) -> Self {
+        let mut spec = Self::plain(schedules, target);
+        spec.set_defaults(Defaults::of(&spec, Level::NEWEST));
+        spec
+    }
+
+    /// Creates a definition for work that the cluster makes itself, such as a step or a callback. `apply` stores these
+    /// values, so they never change.
+    #[doc(hidden)]
+    pub fn plain(schedules: Vec<Schedule>, target: Target) -> Self {
         Self {
-            timeout: default_timeout(&target),
+            timeout: plain_timeout(&target),
             schedules,
             target,
             description: None,
@@ -297,11 +307,34 @@ impl TaskSpec {
             self.targets().filter_map(|target| if let Target::Exec(exec) = target { Some(exec) } else { None });
         let texts = self.webhooks().flat_map(|http| http.headers.values().chain(&http.signing_secret));
         texts
+            .chain(self.webhooks().map(|http| &http.url))
             .chain(self.webhooks().flat_map(|http| &http.oauth2).map(|oauth2| &oauth2.client_secret))
             .chain(commands.flat_map(|exec| exec.env.values()))
-            .flat_map(|text| secrets::parts(text))
-            .filter_map(|(_, name)| name)
+            .flat_map(|text| secrets::names(text))
             .collect()
+    }
+
+    /// Returns each named secret that a webhook sends, with the URL that gets it. A signing secret is not sent.
+    #[doc(hidden)]
+    pub fn sent_secrets(&self) -> BTreeSet<(&str, &str)> {
+        let mut sent = BTreeSet::new();
+        for http in self.webhooks() {
+            let texts = http.headers.values().chain([&http.url]);
+            sent.extend(texts.flat_map(|text| secrets::names(text)).map(|name| (name, http.url.as_str())));
+            // The receiver gets the token that the client secret buys.
+            if let Some(oauth2) = &http.oauth2 {
+                for url in [&oauth2.token_url, &http.url] {
+                    sent.extend(secrets::names(&oauth2.client_secret).map(|name| (name, url.as_str())));
+                }
+            }
+        }
+        sent
+    }
+
+    /// Returns whether the URL of a webhook refers to a secret.
+    #[doc(hidden)]
+    pub fn has_secret_in_url(&self) -> bool {
+        self.webhooks().any(|http| http.url.contains("{{") && secrets::names(&http.url).next().is_some())
     }
 
     /// See [`crate::TaskState::tracks_runs`].
@@ -384,7 +417,7 @@ fn webhook_secrets<'a>(http: &'a mut HttpTarget, path: (&str, &str), level: Leve
         .collect()
 }
 
-fn default_timeout(target: &Target) -> Millis {
+pub(super) fn plain_timeout(target: &Target) -> Millis {
     match target {
         Target::Http(_) | Target::Publish(_) => Millis::from_secs(30),
         Target::Queue(_)
@@ -431,7 +464,8 @@ pub enum Overlap {
 pub struct CatchUp {
     /// An occurrence that is overdue by less than this fires, whatever the policy.
     pub grace: Millis,
-    /// An occurrence that is overdue by more than this is missed, whatever the policy.
+    /// An occurrence that is overdue by more than this is missed, whatever the policy. A definition without it gets
+    /// 366 days, or one day under `fire_all`.
     pub window: Millis,
     pub policy: CatchUpPolicy,
 }
@@ -466,6 +500,19 @@ pub struct Retry {
     pub max: Millis,
     /// A fraction of the delay, from 0 to 1.
     pub jitter: Ratio,
+}
+
+impl Retry {
+    /// For a receiver that may be down for long: retries last a day, and slow down to one an hour. `apply` stores this
+    /// in callbacks, so it never changes.
+    #[doc(hidden)]
+    pub const FOR_A_DAY: Self = Self {
+        max_attempts: 36,
+        initial: Millis::from_secs(1),
+        factor: Ratio(2000),
+        max: Millis::from_hours(1),
+        jitter: Ratio(200),
+    };
 }
 
 impl Default for Retry {
@@ -527,7 +574,7 @@ mod tests {
             [("X-Team", "b"), ("Authorization", "c")].map(|(name, text)| (name.to_owned(), text.to_owned())).into();
         let mut exec = ExecTarget::new(vec!["/bin/true".into()]);
         exec.env = ["KEY", "PATH"].map(|name| (name.to_owned(), "d".to_owned())).into();
-        let mut spec = TaskSpec::new(Vec::new(), Target::Exec(exec));
+        let mut spec = TaskSpec::plain(Vec::new(), Target::Exec(exec));
         spec.callback = Some(http);
         let mut fields = |level| spec.secrets_mut(level).into_iter().map(|(field, _)| field).collect::<Vec<_>>();
         let all = ["target.exec.env.KEY", "callback.signing_secret", "callback.headers.Authorization"];

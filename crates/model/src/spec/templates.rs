@@ -228,7 +228,7 @@ mod tests {
 
     fn limited_by(key: &str) -> TaskSpec {
         let target = Target::Http(HttpTarget::new("https://a.example:8443/hook"));
-        let mut spec = TaskSpec::new(Vec::new(), target);
+        let mut spec = TaskSpec::plain(Vec::new(), target);
         let labels = [("team", "billing"), ("a.example/team", "sales")];
         spec.labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         spec.payload = Some(Json::from_value(&json!({"customer": {"id": 7}, "of": ["x", true]})));

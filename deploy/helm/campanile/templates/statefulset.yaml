@@ -71,9 +71,6 @@ spec:
           args:
             - {{ quote $config }}
             - {{ quote $restore.source }}
-            {{- if $restore.hold }}
-            - --hold
-            {{- end }}
             {{- with $restore.catchUp }}
             - --catch-up={{ . }}
             {{- end }}

@@ -19,7 +19,7 @@ use campanile_model::{Delivery, HttpTarget, Millis, NetworkRules, Target, Timest
 use campanile_raft::Replica;
 use campanile_seam::{self as seam, Clock};
 use futures::future::BoxFuture;
-use http::header::{HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER};
+use http::header::{CONTENT_TYPE, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER};
 use http::{Extensions, HeaderMap, Request, StatusCode};
 use http_body_util::{Full, Limited};
 use hyper_util::client::legacy::Client;
@@ -31,6 +31,7 @@ use super::{Attempt, Deliver, redirect};
 use crate::egress::config::{Egress, Proxies};
 use crate::egress::connect::{Connector, RawStatus, ReuseState, root_cause};
 use crate::egress::network_policy::{Denied, NetworkPolicy};
+use crate::events::encodings::declared_encoding;
 use crate::executor::output::capture::Captured;
 use crate::policy::attempt::{ResultKind, SendResult};
 use crate::secrets::vault::Secrets;
@@ -304,6 +305,8 @@ impl Http {
         // The status decides the outcome, even if the body fails or is slow.
         let remaining = timeout.saturating_sub(self.clock.instant().saturating_duration_since(started_at));
         let mut kept = ResponseBody::default();
+        kept.captured.encoding =
+            head.headers.get(CONTENT_TYPE).and_then(|value| declared_encoding(value.to_str().ok()?));
         if captures {
             let remaining = if head.status.is_success() { remaining } else { remaining.min(BODY_TIMEOUT) };
             seam::timeout(remaining, kept.read(body)).await;
@@ -317,6 +320,7 @@ impl Http {
     fn capture(&self, result: SendResult, mut body: ResponseBody, call: &Call, mut secrets: Vec<String>) -> SendResult {
         let is_secret = |name: &str| campanile_model::secrets::is_secret_header(name, campanile_model::Level::NEWEST);
         secrets.extend(self.secrets.values_to_redact(&call.attempt.namespace, &call.target.headers, is_secret));
+        secrets.extend(self.secrets.values_in_url(&call.attempt.namespace, &call.target.url));
         if result.kind != ResultKind::Succeeded {
             let excerpt = body.captured.excerpt(secrets);
             return if excerpt.is_empty() {
@@ -330,6 +334,7 @@ impl Http {
             return SendResult { kind: ResultKind::Failed { wait: None }, error, ..result };
         }
         body.captured.is_text = call.target.capture_text;
+        body.captured.may_be_masked = call.attempt.spec.target.masks_output();
         match body.captured.output(secrets, false) {
             Ok(output) => SendResult { output, ..result },
             Err(error) => SendResult { kind: ResultKind::Permanent, error, ..result },

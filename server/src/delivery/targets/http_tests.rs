@@ -39,7 +39,7 @@ impl MockReceiver {
         let url = format!("http://{}/hook", self.listener.local_addr().unwrap());
         let target = HttpTarget { headers, follow_redirects, ..HttpTarget::new(url) };
         let payload = Some(Json::from_value(&serde_json::json!({ "due": "today" })));
-        let spec = TaskSpec { payload, timeout, ..TaskSpec::new(Vec::new(), Target::Http(target)) };
+        let spec = TaskSpec { payload, timeout, ..TaskSpec::plain(Vec::new(), Target::Http(target)) };
         self.node.put("a", spec.clone()).await;
         let run = self.node.run(self.node.trigger("a").await);
         let (ends_by, starts_by) = (None, None);

@@ -3,7 +3,8 @@
 use campanile_model::{Json, limits, unanswered};
 use campanile_runner::Stream;
 
-use crate::executor::output::Redactor;
+use crate::events::encodings;
+use crate::executor::output::{MASK, Redactor};
 
 /// Bytes of an error response that the attempt's error quotes.
 const EXCERPT_BYTES: usize = 1024;
@@ -15,6 +16,10 @@ pub struct Captured {
     is_cut: bool,
     /// Whether the output is a string even if it parses as JSON.
     pub is_text: bool,
+    /// Whether the target has hidden values. Its output then has [`MASK`] only if one was masked.
+    pub may_be_masked: bool,
+    /// The character set that a response declares.
+    pub encoding: Option<&'static encoding_rs::Encoding>,
 }
 
 impl Captured {
@@ -32,18 +37,23 @@ impl Captured {
         let mut redactor = Redactor::new(secrets);
         let mut mask =
             |bytes: &[u8]| String::from_utf8_lossy(&redactor.redact(Stream::Output, bytes, true)).into_owned();
-        let text = mask(&self.bytes);
+        let decoded = self.encoding.and_then(|declared| encodings::text(Some(declared), &self.bytes));
+        let text = mask(decoded.as_deref().map_or(&self.bytes, str::as_bytes));
         mask_escaped(text.strip_prefix('\u{feff}').unwrap_or(&text), mask)
     }
 
     /// Returns the output: JSON if the text parses, nothing if it is empty, and otherwise a string. `trims_line` drops
     /// a final line break. The error is for an output over the limit.
     pub fn output(&self, secrets: Vec<String>, trims_line: bool) -> Result<Option<Json>, String> {
-        let text = self.text(secrets);
-        let line = text.strip_suffix('\n').filter(|_| trims_line).map(|line| line.strip_suffix('\r').unwrap_or(line));
-        let text = line.unwrap_or(&text);
+        let masked = self.text(secrets);
+        let line = masked.strip_suffix('\n').filter(|_| trims_line).map(|line| line.strip_suffix('\r').unwrap_or(line));
+        let text = line.unwrap_or(&masked);
         let output = text.parse().ok().filter(|_| !self.is_text);
-        let output = output.or_else(|| (self.is_text || !text.is_empty()).then(|| Json::from_value(&text.into())));
+        let mut output = output.or_else(|| (self.is_text || !text.is_empty()).then(|| Json::from_value(&text.into())));
+        if self.may_be_masked && text.contains(MASK) && masked == self.text(Vec::new()) {
+            // The program wrote these stars itself. With an escape they are the same JSON, and no step takes them for a mask.
+            output = output.and_then(|output| output.as_str().replace(MASK, r"**\u002a").parse().ok());
+        }
         if self.is_cut || output.as_ref().is_some_and(|output| output.len() > limits::OUTPUT_BYTES) {
             return Err(format!("{}: the limit is {} bytes", unanswered::LARGE_CAPTURE, limits::OUTPUT_BYTES));
         }
@@ -121,5 +131,23 @@ mod tests {
     fn excerpt_is_one_short_line() {
         assert_eq!(captured(b"no\x1b[31m\nstock\n").excerpt(Vec::new()), "no [31m stock");
         assert_eq!(captured("é".repeat(5000).as_bytes()).excerpt(Vec::new()).len(), EXCERPT_BYTES);
+    }
+
+    #[test]
+    fn only_a_mask_is_written_as_three_stars() {
+        let output = |bytes: &[u8]| {
+            let captured = Captured { may_be_masked: true, ..captured(bytes) };
+            captured.output(vec!["reports-prod".into()], true).unwrap().unwrap()
+        };
+        assert_eq!(output(b"s3://reports-prod/day.csv").as_str(), r#""s3://***/day.csv""#);
+        let own = output(b"***** done ***");
+        assert!(!own.as_str().contains(MASK), "{own:?}");
+        assert_eq!(serde_json::from_str::<String>(own.as_str()).unwrap(), "***** done ***");
+    }
+
+    #[test]
+    fn a_response_is_read_in_its_declared_character_set() {
+        let captured = Captured { encoding: Some(encoding_rs::GBK), ..captured(b"{\"a\": \"\xc4\xe3\xba\xc3\"}") };
+        assert_eq!(captured.output(Vec::new(), false).unwrap().unwrap().as_str(), r#"{"a":"你好"}"#);
     }
 }

@@ -5,13 +5,14 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use campanile_model::secrets::is_secret_variable;
+use campanile_model::Level;
+use campanile_model::secrets::{is_secret_header, is_secret_variable};
 use campanile_runner::Stream;
 
 use crate::secrets::vault::is_common_word;
 
 /// The replacement for a secret.
-const MASK: &[u8] = b"***";
+pub const MASK: &str = "***";
 /// Shorter values are not redacted: they would match all over the output.
 const MIN_SECRET_BYTES: usize = 4;
 
@@ -30,6 +31,17 @@ impl Redactor {
     pub fn secrets_in(env: &BTreeMap<String, String>) -> Vec<String> {
         let secrets = env.iter().filter(|(name, value)| is_secret_variable(name) && !is_common_word(value.trim()));
         secrets.map(|(_, value)| value.clone()).collect()
+    }
+
+    /// Returns the values to redact of inherited variables: those that are named like credentials, and the passwords
+    /// of URLs.
+    pub fn credentials_in(env: &BTreeMap<String, String>) -> Vec<String> {
+        let password = |url: &str| Some(url.split_once("://")?.1.rsplit_once('@')?.0.split_once(':')?.1.to_owned());
+        let credential = |(name, value): (&String, &String)| match is_secret_header(name, Level::NEWEST) {
+            true => Some(value.clone()),
+            false => password(value),
+        };
+        env.iter().filter_map(credential).filter(|value| !is_common_word(value.trim())).collect()
     }
 
     pub fn new(secrets: Vec<String>) -> Self {
@@ -56,7 +68,7 @@ impl Redactor {
                 break;
             }
             if may_be_secret && let Some(length) = longest_match(&self.secrets, rest) {
-                output.extend_from_slice(MASK);
+                output.extend_from_slice(MASK.as_bytes());
                 at += length;
             } else {
                 output.push(rest[0]);

@@ -250,7 +250,8 @@ mod tests {
     async fn run_pinned_to_a_lost_node_loses_an_attempt() {
         let node = OneNode::start().await;
         let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
-        node.put("all", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::new(Vec::new(), target) }).await;
+        node.put("all", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::plain(Vec::new(), target) })
+            .await;
         node.write(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() }).await;
         let worker = WorkerName { namespace: "default".into(), name: "node-2".into() };
         let about = AboutWorker { queues: vec![EXEC_QUEUE.into()], ..AboutWorker::default() };

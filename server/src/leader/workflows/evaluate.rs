@@ -9,10 +9,11 @@ use campanile_seam::knob;
 use campanile_store::{StoreError, StoreResult, View};
 
 use super::waits::Waits;
+use crate::executor::output::MASK;
 use crate::expression::{Engine, Scope, Template, Variable};
 use crate::workflows::matching::{self, EarlierItem};
-use crate::workflows::stale;
 use crate::workflows::variables::{Variables, run_variable};
+use crate::workflows::{masked, stale};
 
 /// The results of one proposal. One step may add as many items again.
 const MAX_RESULTS: usize = 500;
@@ -236,10 +237,11 @@ impl Batch {
         let items = Text::from(list).items().unwrap_or_default();
         let items = items.into_iter().enumerate().skip(first as usize).take(knob!(EvaluationsPerEntry, MAX_RESULTS));
         let count = items.len();
-        let mut runs = self.run_variables(run, key, with, items.clone().map(|(_, item)| item))?.into_iter();
+        let runs = self.run_variables(run, key, with, items.clone().map(|(_, item)| item))?;
         let payloads = self.with_scope(run, Some(key), "with", with, |scope, template| {
+            let mut runs = runs.iter().cloned();
             let (mut payloads, mut bytes) = (Vec::new(), 0);
-            for (index, item) in items {
+            for (index, item) in items.clone() {
                 scope.set(Variable::Index, Json::from_value(&index.into()));
                 scope.set(Variable::Item, item.as_str().parse().unwrap_or_else(|_| Json::null()));
                 runs.next().into_iter().for_each(|run| scope.set(Variable::Run, run));
@@ -289,7 +291,7 @@ impl Batch {
         let output = self.view.step_output(run.id, key, row)?.unwrap_or_else(Json::null);
         let until = Json::from_value(&repeat.until.into());
         let is_last = self.with_scope(run, Some(key), "repeat.until", &until, |scope, template| {
-            scope.set(Variable::Output, output);
+            scope.set(Variable::Output, output.clone());
             scope.is_true(template)
         })?;
         let condition = repeat.fail_unless.as_deref().filter(|_| is_last);
@@ -307,19 +309,19 @@ impl Batch {
         let Some(condition) = condition else { return Ok(()) };
         let output = self.view.step_output(run.id, key, row)?.unwrap_or_else(Json::null);
         self.with_scope(run, Some(key), "fail_unless", &Json::from_value(&condition.into()), |scope, template| {
-            scope.set(Variable::Output, output);
+            scope.set(Variable::Output, output.clone());
             if scope.is_true(template)? { Ok(()) } else { Err(template.describe(problem)) }
         })
     }
 
     /// Parses the template of a field of the step `key`, reads what it refers to, and calls `evaluate`.
-    fn with_scope<T>(
+    fn with_scope<T: PartialEq>(
         &mut self,
         run: &WorkflowRun,
         key: Option<StepKey>,
         field: &str,
         template: &Json,
-        evaluate: impl FnOnce(&mut Scope, &Template) -> Result<T, String>,
+        evaluate: impl Fn(&mut Scope, &Template) -> Result<T, String>,
     ) -> Result<T, Failure> {
         let template = Template::parse(template).map_err(|error| in_field(field)(error.message))?;
         let mut variables = Variables { view: &self.view, run, key, bytes: 0 };
@@ -329,6 +331,29 @@ impl Batch {
         };
         let result = evaluate(&mut scope, &template);
         self.cost += scope.cost + variables.bytes / INPUT_BYTES_PER_COST as u64;
-        result.map_err(in_field(field))
+        let result = result.map_err(in_field(field))?;
+        // Only a step acts on what it reads. The run's output may show a mask.
+        if key.is_some()
+            && let Some((step, mut unmasked)) = self.without_masked_text(run, &scope)?
+            && evaluate(&mut unmasked, &template).ok().as_ref() != Some(&result)
+        {
+            return Err(in_field(field)(template.describe(&format!(
+                "it reads the output of step {step:?}, in which a hidden value became {MASK}; if that value is no \
+                 secret, move it from `env` to `vars`"
+            ))));
+        }
+        Ok(result)
+    }
+
+    /// Returns a step whose output has masked text, if the scope has one, and the scope without such text.
+    fn without_masked_text(&self, run: &WorkflowRun, scope: &Scope) -> StoreResult<Option<(String, Scope)>> {
+        let mut found = None;
+        for (name, value) in scope.steps() {
+            if value.as_str().contains(MASK) && masked::masks_output(&self.view, run, name)? {
+                let (_, steps) = found.get_or_insert_with(|| (name.clone(), scope.steps().clone()));
+                steps.insert(name.clone(), masked::without_masked_fields(value));
+            }
+        }
+        Ok(found.map(|(name, steps)| (name, scope.with_steps(&self.engine, steps))))
     }
 }

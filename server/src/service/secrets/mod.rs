@@ -186,7 +186,7 @@ impl Service {
         while self.replica.leadership().borrow().term == term {
             let (page, last) = self.read_in_background(move |view| view.all_specs(after, SCAN_BATCH)).await?;
             for ((task, version), mut spec) in page {
-                let sealed = self.vault.renew(&mut spec);
+                let sealed = self.vault.renew(&mut spec, self.level());
                 if !sealed.is_empty() {
                     sometimes!(TaskResealed);
                     let seal = Command::SealTask { task, version, sealed };
@@ -245,7 +245,7 @@ mod tests {
         let node = OneNode::start().await;
         let vault = Vault::new(vault_keys("a", &[("a", 1)])).unwrap();
         let http = HttpTarget { signing_secret: Some(vault.seal("hush")), ..HttpTarget::new("http://127.0.0.1:9/") };
-        node.put("a", TaskSpec::new(Vec::new(), Target::Http(http))).await;
+        node.put("a", TaskSpec::plain(Vec::new(), Target::Http(http))).await;
         vault.replace(vault_keys("b", &[("a", 1), ("b", 2)])).unwrap();
         let service = Service::new(crate::service::Deps { vault, ..crate::service::Deps::for_test(&node) });
         let (term, mut failures) = (node.replica.leadership().borrow().term, Vec::new());

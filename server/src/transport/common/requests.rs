@@ -15,10 +15,11 @@ pub fn parse_run(id: &str) -> ServiceResult<RunId> {
 pub async fn read_definition(api: &Api, bytes: bytes::Bytes) -> ServiceResult<definition::Definition> {
     const LARGE_BYTES: usize = 64 << 10;
     let now = api.service.clock.now();
+    let level = api.service.level();
     if bytes.len() < LARGE_BYTES {
-        return Ok(definition::read(&bytes, now)?);
+        return Ok(definition::read(&bytes, now, level)?);
     }
-    let parsed = campanile_seam::run_blocking(move || definition::read(&bytes, now)).await;
+    let parsed = campanile_seam::run_blocking(move || definition::read(&bytes, now, level)).await;
     Ok(parsed.map_err(|error| ServiceError::new(Code::Internal, error.to_string()))??)
 }
 

@@ -55,9 +55,10 @@ pub async fn post(
     let bytes = body(request, limits::BATCH_BODY_BYTES).await?;
     api.service.check_namespace(&ns).await?;
     let now = api.service.clock.now();
+    let level = api.service.level();
     let namespace = ns.clone();
     let (numbers, items) =
-        permit.parse(bytes.len(), move || parse_batch(&bytes, &namespace, key.as_deref(), now)).await??;
+        permit.parse(bytes.len(), move || parse_batch(&bytes, &namespace, key.as_deref(), now, level)).await??;
     let results = api.service.create_tasks(&caller, &ns, items, mode, trace(&headers)).await?;
     respond(&api, numbers.into_iter().zip(results).collect(), result_line).await
 }
@@ -205,10 +206,11 @@ fn parse_batch(
     ns: &str,
     key: Option<&str>,
     now: Timestamp,
+    level: campanile_model::Level,
 ) -> ServiceResult<(Vec<usize>, Vec<BatchItem>)> {
     parse_lines(bytes, "task definition", |number, text| {
         let fingerprint = || fingerprint(&[b"create", ns.as_bytes(), text]);
         let idempotency = key.map(|key| Idempotency { key: line_key(key, number), fingerprint: fingerprint() });
-        Ok((definition::read(text, now)?, idempotency))
+        Ok((definition::read(text, now, level)?, idempotency))
     })
 }

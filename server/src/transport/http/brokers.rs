@@ -10,7 +10,9 @@ use http::StatusCode;
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 use crate::service::operations as op;
-use crate::transport::common::extract::{Empty, NoBody, Params, ResourcePath, Segments, Unconditional, json, written};
+use crate::transport::common::extract::{
+    self, Empty, NoBody, Params, ResourcePath, Segments, Unconditional, json, written,
+};
 
 /// Lists all brokers by name.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_BROKERS.route, operation_id = op::LIST_BROKERS.name, tag = "brokers",
@@ -106,7 +108,10 @@ pub async fn put_source(
     request: Body,
 ) -> ServiceResult<(StatusCode, Json<Written>)> {
     let (ns, name) = path.parts();
-    api.service.put_source(&caller, ns, name, json(request, SOURCE_READ_ONLY_FIELDS).await?).await.map(written)
+    let bytes = extract::body(request, op::PUT_SOURCE.body_bytes).await?;
+    let source = extract::read_json(&bytes, SOURCE_READ_ONLY_FIELDS)?;
+    let has_start = extract::read_json::<serde_json::Value>(&bytes, &[])?.get("start").is_some();
+    api.service.put_source(&caller, ns, name, source, has_start).await.map(written)
 }
 
 /// Has a source go on at another place in its stream or topic.

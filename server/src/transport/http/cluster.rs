@@ -83,7 +83,7 @@ pub async fn transfer(
     api.service.transfer_leader(&caller, transfer.to).await.map(Json)
 }
 
-/// Starts the firing of a cluster that was restored with `--hold`. Changes nothing in any other cluster.
+/// Starts the firing of a cluster that was restored. Changes nothing in any other cluster.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RESUME_CLUSTER.route, operation_id = op::RESUME_CLUSTER.name, tag = "cluster",
     responses((status = 200, body = ClusterView))))]
 pub async fn resume(

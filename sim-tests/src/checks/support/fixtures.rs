@@ -21,7 +21,7 @@ pub fn at_ms(ms: i64) -> Timestamp {
 
 pub fn spec_every(period: &str) -> TaskSpec {
     let target = HttpTarget::new("http://r/");
-    TaskSpec::new(vec![Schedule::Every(period.parse().unwrap())], Target::Http(target))
+    TaskSpec::plain(vec![Schedule::Every(period.parse().unwrap())], Target::Http(target))
 }
 
 pub fn empty() -> History {

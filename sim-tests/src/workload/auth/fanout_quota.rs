@@ -27,7 +27,7 @@ pub(super) async fn run(nodes: &mut VecDeque<String>, stop: &AtomicBool, name: &
         return;
     };
     let target = Target::Queue(QueueTarget::new(QUEUE));
-    let spec = TaskSpec { shards: Some(FAN_OUT), ..TaskSpec::new(vec![Schedule::Delay(Millis(1))], target) };
+    let spec = TaskSpec { shards: Some(FAN_OUT), ..TaskSpec::plain(vec![Schedule::Delay(Millis(1))], target) };
     let put = token_client.put_task(FAN_OUT_TASK, &spec, Condition::None).await;
     tokio::time::sleep(ROUND_INTERVAL).await;
     count_tasks(nodes, stop, quota, tasks_before, recorder).await;

@@ -57,7 +57,7 @@ pub(super) fn cancelling_runs() -> DeleteTask {
 
 async fn create_backlog(nodes: &mut VecDeque<String>, stop: &AtomicBool) -> Option<RunId> {
     let payload = Some(Json::from_value(&"for workers".into()));
-    let spec = TaskSpec { payload, ..TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(BACKLOG))) };
+    let spec = TaskSpec { payload, ..TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new(BACKLOG))) };
     let triggered = call_with_retry(nodes, stop, |client| {
         let spec = spec.clone();
         async move {
@@ -193,11 +193,11 @@ async fn probe_delete_with_runs(nodes: &mut VecDeque<String>, stop: &AtomicBool,
 async fn probe_secret_redirect(nodes: &mut VecDeque<String>, stop: &AtomicBool, key: &str, recorder: &Recorder) {
     let webhook = |url: &str, secret: &str| {
         let headers = [("authorization".to_owned(), secret.to_owned())].into();
-        TaskSpec::new(Vec::new(), Target::Http(HttpTarget { headers, ..HttpTarget::new(url) }))
+        TaskSpec::plain(Vec::new(), Target::Http(HttpTarget { headers, ..HttpTarget::new(url) }))
     };
     let program = |url: &str, secret: &str| {
         let env = [("URL", url), ("KEY", secret)].map(|(name, text)| (name.to_owned(), text.to_owned())).into();
-        TaskSpec::new(Vec::new(), Target::Exec(ExecTarget { env, ..ExecTarget::new(vec!["/bin/send".into()]) }))
+        TaskSpec::plain(Vec::new(), Target::Exec(ExecTarget { env, ..ExecTarget::new(vec!["/bin/send".into()]) }))
     };
     let (original_url, other_url) = ("http://10.0.9.1:1/", "http://10.0.9.2:1/");
     for (original, redirected) in [

@@ -52,7 +52,7 @@ impl Setup {
         own.tasks.keys().for_each(|name| setup.add_samples(own, samples, name));
         // A task that is named and not defined is taken to exist in the cluster.
         for name in own.triggered().into_iter().filter(|name| !own.tasks.contains_key(*name)) {
-            setup.definitions.tasks.insert(name.to_owned(), TaskSpec::new(Vec::new(), stand_in_queue()));
+            setup.definitions.tasks.insert(name.to_owned(), TaskSpec::plain(Vec::new(), stand_in_queue()));
         }
         setup.redirect_resources(receiver);
         let mut tasks = std::mem::take(&mut setup.definitions.tasks);

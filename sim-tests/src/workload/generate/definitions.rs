@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::{Millis, TaskSpec, Timestamp};
+use campanile_model::{Code, Millis, TaskSpec, Timestamp};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -136,6 +136,10 @@ fn read(documents: &[Value], start: Timestamp) -> Result<Definitions, String> {
     let text = Value::from(documents).to_string();
     let all: Definitions = serde_json::from_value(text.into()).map_err(|error| error.to_string())?;
     all.check(start).map_err(|(name, why)| format!("{name}: {why}"))?;
+    let mut warnings = all.tasks.values().flat_map(campanile_server::definition_warnings);
+    if let Some(ambiguity) = warnings.find(|warning| warning.code == Code::InvalidField.as_str()) {
+        return Err(ambiguity.message);
+    }
     Ok(all)
 }
 

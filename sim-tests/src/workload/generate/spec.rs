@@ -108,6 +108,12 @@ fn regenerate_field(fields: &mut Map<String, Value>, name: &str, rng: &mut Small
         Some(value) => fields.insert(name.to_owned(), value),
         None => fields.remove(name),
     };
+    // Only the default number of attempts is accepted with `at_most_once`, and it must have no effect.
+    if fields.get("delivery").is_some_and(|delivery| delivery == "at_most_once")
+        && let Some(retry) = fields.get_mut("retry").and_then(Value::as_object_mut)
+    {
+        retry.remove("max_attempts");
+    }
     // The two are generated independently, so the end may not be after the start.
     if let (Some(start), Some(end)) = (instant(fields, "start_at"), instant(fields, "end_at"))
         && end <= start

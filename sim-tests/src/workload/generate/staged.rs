@@ -72,7 +72,7 @@ pub fn overdue_burst(scenario: &Scenario, seed: u64) -> Option<(PlannedOperation
         return None;
     }
     let target = Target::Http(HttpTarget::new("http://receiver/herd"));
-    let spec = TaskSpec::new(vec![Schedule::Delay(OUTAGE_AT)], target);
+    let spec = TaskSpec::plain(vec![Schedule::Delay(OUTAGE_AT)], target);
     let items = (0..BURST_TASKS).map(|number| put(format!("herd-{number}"), spec.clone())).collect();
     let operation = PlannedOperation { at: Millis(100), client: 1, node: 0, action: Action::Batch { items } };
     Some((operation, PlannedFault { at: OUTAGE_AT, duration: Some(OUTAGE), fault: Fault::PowerCutAll }))
@@ -90,7 +90,7 @@ pub fn host_backlog(nodes: usize) -> Vec<(u64, Action)> {
     let name = "closing-crowd".to_owned();
     let target = Target::Http(HttpTarget::new(format!("http://receiver{}", FINAL_PHASE_PATHS.slow)));
     let retry = Retry { max_attempts: 1, ..Retry::default() };
-    let spec = TaskSpec { timeout: Millis::from_secs(1), retry, ..TaskSpec::new(Vec::new(), target) };
+    let spec = TaskSpec { timeout: Millis::from_secs(1), retry, ..TaskSpec::plain(Vec::new(), target) };
     let expiring = TaskSpec { start_by: Some(SHORT_START_BY), ..spec.clone() };
     let trigger = |number| (8_400 + 20 * number, Action::Trigger { name: name.clone(), idempotency_key: None });
     let runs = (nodes * BACKLOG_PER_NODE).min(BACKLOG_MAX) as u64;

@@ -149,7 +149,7 @@ pub fn all() -> Vec<(&'static str, TaskSpec)> {
         (FAN_OUT, json!({"target": {"queue": {"name": QUEUE}}, "shards": 2, "retry": retry})),
         ("ship", json!({"target": {"queue": {"name": QUEUE}}, "retry": {"max_attempts": 1}})),
         ("pay", json!({"target": {"queue": {"name": QUEUE}}, "retry": retry})),
-        (TEXT, json!({"target": {"queue": {"name": QUEUE}}, "retry": retry, "delivery": "at_most_once"})),
+        (TEXT, json!({"target": {"queue": {"name": QUEUE}}, "delivery": "at_most_once"})),
         (BILLED, json!({"target": {"workflow": billed(&retry)}})),
         ("parcel", json!({"target": {"workflow": parcel}, "retention": {"runs": 1, "age": "0s"}})),
         ("order", json!({"target": {"workflow": order}, "concurrency": limit})),

@@ -136,7 +136,7 @@ impl Generator {
         let task = TaskName { namespace: NAMESPACE.into(), name: "cycle".into() };
         let mut workflow = Workflow::default();
         workflow.steps.push(("again".into(), Step::task(&task.name)));
-        let spec = TaskSpec::new(Vec::new(), Target::Workflow(Box::new(workflow)));
+        let spec = TaskSpec::plain(Vec::new(), Target::Workflow(Box::new(workflow)));
         Some(Invalid {
             what: "a cycle of calls",
             command: put(task, spec, PutMode::Upsert),

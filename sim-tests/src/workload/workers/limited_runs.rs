@@ -322,7 +322,7 @@ pub(super) async fn create_failing_one_shot(
         // The occurrence must fire despite any clock fault.
         catch_up: CatchUp { window: Millis::from_days(366), ..CatchUp::default() },
         timeout: Millis::from_secs(2),
-        ..TaskSpec::new(vec![Schedule::Delay(Millis(0))], Target::Http(unreachable_target()))
+        ..TaskSpec::plain(vec![Schedule::Delay(Millis(0))], Target::Http(unreachable_target()))
     };
     let task = NamedTask { name: None, state: None, decided_until: None, spec };
     let create = |client: Client| {

@@ -110,7 +110,10 @@ impl Driver {
     }
 
     async fn put(&mut self, name: &str, script: &Script, definition: &Workflow) -> Result<(), Error> {
-        let spec = &script.spec(&self.targets.redirect(definition));
+        let mut spec = script.spec(&self.targets.redirect(definition));
+        // A webhook that gets no answer must time out within the run.
+        spec.spell_out_steps();
+        let spec = &spec;
         let put = |client: Client| async move { client.put_task(name, spec, Condition::None).await };
         self.nodes.call_with_retry(put).await.map(drop)
     }

@@ -47,7 +47,7 @@ fn lost_payload() -> Json {
 }
 
 fn lost_definition() -> TaskSpec {
-    TaskSpec { payload: Some(lost_payload()), ..TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("lost"))) }
+    TaskSpec { payload: Some(lost_payload()), ..TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new("lost"))) }
 }
 
 /// Copies the readable rows between two keys, which are included. Returns whether all were readable.

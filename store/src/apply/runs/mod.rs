@@ -357,7 +357,7 @@ mod tests {
     #[test]
     fn attempt_records_the_node_that_executed_it() {
         let mut m = Machine::new();
-        m.create("a", TaskSpec::new(Vec::new(), Target::Exec(ExecTarget::new(vec!["/bin/true".into()]))), None);
+        m.create("a", TaskSpec::plain(Vec::new(), Target::Exec(ExecTarget::new(vec!["/bin/true".into()]))), None);
         let run = m.trigger("a");
         let claim = Claim { queues: vec![EXEC_QUEUE.to_owned()], ..claim_of("node-7", None, 1) };
         let token = m.claim(claim)[0].token;

@@ -7,9 +7,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use campanile_model::api::EndedRun;
 use campanile_model::{
-    AttemptItem, CALLBACK_LABEL, Code, Counts, HttpTarget, Json, Labels, Millis, Next, OnEndState, PreparedPut,
-    PutMode, PutTask, Ratio, Rejection, Reply, Retry, Rule, Run, RunContext, RunId, RunState, Schedule, Step, Target,
-    TaskId, TaskName, TaskSpec, TaskState, TaskStatus, WorkCause, Workflow, limits,
+    AttemptItem, CALLBACK_LABEL, Code, Counts, HttpTarget, Json, Labels, Next, OnEndState, PreparedPut, PutMode,
+    PutTask, Rejection, Reply, Retry, Rule, Run, RunContext, RunId, RunState, Schedule, Step, Target, TaskId, TaskName,
+    TaskSpec, TaskState, TaskStatus, WorkCause, Workflow, limits,
 };
 use campanile_seam::sometimes;
 
@@ -21,16 +21,6 @@ use crate::{legacy, lookups, schema};
 
 /// The label of the task that stands for a missing successor. Its value is the run that has ended.
 const SUCCESSOR_LABEL: &str = "campanile/successor-of";
-
-/// The retry policy of callbacks. The receiver may be down for long, so retries last a day and slow down to one an
-/// hour.
-const CALLBACK_RETRY: Retry = Retry {
-    max_attempts: 36,
-    initial: Millis::from_secs(1),
-    factor: Ratio(2000),
-    max: Millis::from_hours(1),
-    jitter: Ratio(200),
-};
 
 impl Apply<'_> {
     /// Arms an immediate timer for the follow-up work of a finished run, if it has any.
@@ -133,7 +123,7 @@ impl Apply<'_> {
     /// triggers the successor once it does.
     fn keep_missing_successor(&mut self, run: &Run, successor: TaskName, outcome: Json) -> ApplyResult<()> {
         let workflow = Workflow::default().step("successor", Step::task(&successor.name));
-        let mut spec = TaskSpec::new(vec![Schedule::At(self.time)], Target::Workflow(Box::new(workflow)));
+        let mut spec = TaskSpec::plain(vec![Schedule::At(self.time)], Target::Workflow(Box::new(workflow)));
         spec.payload = Some(outcome);
         spec.catch_up = super::parts::ALWAYS_CATCH_UP;
         spec.labels.insert(SUCCESSOR_LABEL.to_owned(), run.id.to_string());
@@ -155,9 +145,9 @@ impl Apply<'_> {
         outcome: Json,
     ) -> TaskId {
         let (mut context, has_templates) = (run.passed_on(), target.templates);
-        let mut spec = TaskSpec::new(vec![Schedule::At(self.time)], Target::Http(target));
+        let mut spec = TaskSpec::plain(vec![Schedule::At(self.time)], Target::Http(target));
         spec.payload = Some(outcome);
-        spec.retry = CALLBACK_RETRY;
+        spec.retry = Retry::FOR_A_DAY;
         if has_templates {
             // The placeholders refer to the task and the time of the run.
             (spec.labels, context.inherited) = (labels, self.inheritance(run, task));
@@ -222,9 +212,9 @@ impl Apply<'_> {
 mod tests {
     use campanile_model::*;
 
-    use super::CALLBACK_RETRY;
     use crate::apply::testing::*;
     use crate::{Effect, RunBlob};
+    use campanile_model::Retry;
 
     #[test]
     fn successor_resolves_its_dedup_key_for_each_run() {
@@ -298,10 +288,10 @@ mod tests {
         assert_eq!((runs.len(), after.own_payload, caused_by), (1, true, Some(run)));
         assert_eq!(m.view().run_blob(after.id, RunBlob::Payload).unwrap(), payload);
         let labels = [("campanile/callback-of".to_owned(), run.to_string())].into();
-        let spec = TaskSpec::new(vec![Schedule::At(at(7))], Target::Http(receiver));
+        let spec = TaskSpec::plain(vec![Schedule::At(at(7))], Target::Http(receiver));
         assert_eq!(
             m.view().spec(*callback, 1).unwrap(),
-            Some(TaskSpec { payload, labels, retry: CALLBACK_RETRY, ..spec })
+            Some(TaskSpec { payload, labels, retry: Retry::FOR_A_DAY, ..spec })
         );
         assert_eq!(m.task(*callback).next, next(7));
     }
@@ -362,9 +352,9 @@ mod tests {
         assert!(follow(&mut m, run));
         let followed = m.get_run(run).flow.as_ref().map(|flow| flow.followed.clone());
         let Some(OnEndState::Done { callback: Some(callback), .. }) = followed else { panic!("{followed:?}") };
-        assert_eq!(m.view().spec(callback, 1).unwrap().map(|spec| spec.retry), Some(CALLBACK_RETRY));
-        let delays = (1..CALLBACK_RETRY.max_attempts)
-            .map(|failed| (CALLBACK_RETRY.initial.0 << (failed - 1).min(20)).min(CALLBACK_RETRY.max.0));
+        assert_eq!(m.view().spec(callback, 1).unwrap().map(|spec| spec.retry), Some(Retry::FOR_A_DAY));
+        let delays = (1..Retry::FOR_A_DAY.max_attempts)
+            .map(|failed| (Retry::FOR_A_DAY.initial.0 << (failed - 1).min(20)).min(Retry::FOR_A_DAY.max.0));
         let total = Millis(delays.sum());
         assert!((Millis::from_hours(24)..Millis::from_hours(25)).contains(&total), "{total}");
     }

@@ -53,7 +53,7 @@ fn part_spec(part: Part, run: &Run, parent_spec: TaskSpec, own_payload: Option<J
         start_by: parent_spec.start_by,
         carried: carried.map(Box::new),
         part: Some(part),
-        ..TaskSpec::new(vec![Schedule::At(now)], parent_spec.target)
+        ..TaskSpec::plain(vec![Schedule::At(now)], parent_spec.target)
     }
 }
 

@@ -290,7 +290,7 @@ fn worker_claiming_queues_separately_gets_a_part_in_each() {
 fn every_node_has_a_part_even_if_it_is_lost() {
     let mut m = Machine::new();
     let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
-    m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::new(Vec::new(), target) }, None);
+    m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::plain(Vec::new(), target) }, None);
     let (namespace, queue) = ("default".to_owned(), EXEC_QUEUE.to_owned());
     assert!(
         m.effects.contains(&Effect::QueueReady { namespace, queue, selectors: Vec::new() }),
@@ -321,7 +321,7 @@ fn every_node_has_a_part_even_if_it_is_lost() {
 fn broadcast_waits_for_nodes_to_register() {
     let mut m = Machine::new();
     let (broadcast, target) = (Some(Broadcast::default()), ExecTarget::new(vec!["/bin/true".into()]));
-    m.create("a", TaskSpec { broadcast, ..TaskSpec::new(Vec::new(), Target::Exec(target)) }, None);
+    m.create("a", TaskSpec { broadcast, ..TaskSpec::plain(Vec::new(), Target::Exec(target)) }, None);
     m.run(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() });
     let about = AboutWorker { queues: vec![EXEC_QUEUE.to_owned()], ..AboutWorker::default() };
     let workers = ["node-1", "node-2"].map(|name| (worker(name), about.clone()));
@@ -338,7 +338,7 @@ fn broadcast_waits_for_nodes_to_register() {
 fn lost_node_does_not_block_a_broadcast() {
     let mut m = Machine::new();
     let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
-    m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::new(Vec::new(), target) }, None);
+    m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::plain(Vec::new(), target) }, None);
     m.run(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() });
     let about = AboutWorker { queues: vec![EXEC_QUEUE.to_owned()], ..AboutWorker::default() };
     m.run(Command::HearWorkers { workers: vec![(worker("node-2"), about)] });
@@ -487,7 +487,11 @@ fn broadcast_without_workers_retries_up_to_max_attempts() {
         (Target::Handler(HandlerTarget::new("press")), r#"no node has a handler "press""#),
     ];
     for (target, error) in nodes {
-        m.create(error, TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::new(Vec::new(), target) }, None);
+        m.create(
+            error,
+            TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::plain(Vec::new(), target) },
+            None,
+        );
         let parent = m.trigger(error);
         assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
         assert!(m.get_run(parent).attempts[0].error.starts_with(error), "{:?}", m.get_run(parent).attempts);

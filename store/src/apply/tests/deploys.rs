@@ -113,7 +113,7 @@ fn a_strict_queue_does_not_age_its_runs() {
 fn a_node_holds_one_of_the_handler_runs_that_it_lost_twice() {
     for (level, third) in [(Level::V17, 3), (Level::V18, 1)] {
         let mut m = Machine::at_level(level).with_node();
-        m.create("a", TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("h"))), None);
+        m.create("a", TaskSpec::plain(Vec::new(), Target::Handler(HandlerTarget::new("h"))), None);
         (0..3).for_each(|_| _ = m.trigger("a"));
         let counts = [100, 200, 300].map(|crash| {
             let held = m.claim(Claim { queues: vec!["@handler.h".into()], ..claim_of("node-1", None, 9) });
@@ -142,7 +142,7 @@ pub(super) fn script_deploys() -> Machine {
     let Reply::Run(RunReply { run, .. }) = m.run(Command::StartRun(Box::new(start))) else { panic!("no run") };
     let settings = QueueSettings { strict_priority: true, ..QueueSettings::default() };
     m.run(Command::PutQueue { namespace: "default".into(), queue: "new".into(), settings });
-    m.put("a", TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("new"))), None);
+    m.put("a", TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new("new"))), None);
     m.run(Command::MoveRun { namespace: "default".into(), run });
     assert_eq!(m.view().queue("default", "new").unwrap().unwrap().waiting, 1);
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);

@@ -336,7 +336,7 @@ fn record_transcript() -> Transcript {
 fn script_confirming_claim(t: &mut Transcript) {
     let lift = Command::SetQuota { namespace: "default".into(), quota: Quota::default() };
     t.step("The quota is lifted", 90_001, vec![lift]);
-    let retried = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("short")));
+    let retried = TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new("short")));
     let single = TaskSpec { delivery: Delivery::AtMostOnce, ..retried.clone() };
     t.put("A task with retries is created", 90_001, "retried", retried, None);
     t.put("An at-most-once task is created", 90_001, "single", single, None);

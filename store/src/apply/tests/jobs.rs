@@ -55,7 +55,7 @@ fn stale_early_and_repeated_timers_start_nothing() {
 
 #[test]
 fn a_job_writes_no_backup_if_its_task_wrote_none_at_the_submit() {
-    let backup_task = |to: &str| TaskSpec::new(Vec::new(), Target::Backup(BackupTarget::new(to)));
+    let backup_task = |to: &str| TaskSpec::plain(Vec::new(), Target::Backup(BackupTarget::new(to)));
     for (level, earlier_state) in [(Level::NEWEST, RunState::Failed), (Level::V18, RunState::Pending)] {
         let mut m = Machine::at_level(level).with_node();
         m.create("a", queue_task(), None);
@@ -204,7 +204,7 @@ pub(super) fn script_jobs() -> Machine {
     let mut publish = PublishTarget::new("bus", "a");
     publish.templates = true;
     for (name, target) in [("b", Target::Http(http)), ("c", Target::Exec(exec)), ("d", Target::Publish(publish))] {
-        m.create(name, TaskSpec::new(Vec::new(), target), None);
+        m.create(name, TaskSpec::plain(Vec::new(), target), None);
     }
     assert_eq!((counts(&m).failed, counts(&m).delayed), (2, 1));
     m

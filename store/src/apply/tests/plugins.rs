@@ -63,6 +63,6 @@ pub(super) fn script_plugins() -> Machine {
     for action in [install("1", "a"), EventAction::DeletePlugin { name: "p".into() }, install("2", "b")] {
         act(&mut m, action);
     }
-    m.create("calls", TaskSpec::new(Vec::new(), Target::Plugin(PluginTarget::new("p"))), None);
+    m.create("calls", TaskSpec::plain(Vec::new(), Target::Plugin(PluginTarget::new("p"))), None);
     m
 }

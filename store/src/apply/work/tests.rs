@@ -66,7 +66,7 @@ fn run_is_queued_claimed_and_completed() {
 fn caller_cannot_complete_runs_of_other_workers_or_nodes() {
     let mut m = Machine::new();
     m.create("mail", queue_task(), None);
-    m.create("handler", TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("h"))), None);
+    m.create("handler", TaskSpec::plain(Vec::new(), Target::Handler(HandlerTarget::new("h"))), None);
     let complete = |m: &mut Machine, by: &str, (run, token): (RunId, Token), name: &str| {
         let lines = vec![CompleteItem::new(run, token, SUCCEEDED)];
         let command = Command::Complete(Box::new(Complete { worker: worker(name), lines }));
@@ -456,7 +456,7 @@ fn last_checkpoint_is_kept_until_the_run_ends() {
 #[test]
 fn caller_identity_does_not_leak_to_the_next_command() {
     let mut m = Machine::new();
-    m.create("handler", TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("h"))), None);
+    m.create("handler", TaskSpec::plain(Vec::new(), Target::Handler(HandlerTarget::new("h"))), None);
     let run = m.trigger("handler");
     let queues = vec![format!("{HANDLER_QUEUE}h")];
     let token = m.claim(Claim { queues, ..claim_of("node-1", None, 1) })[0].token;

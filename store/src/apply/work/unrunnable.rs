@@ -76,7 +76,7 @@ mod tests {
         for node in [2, 3] {
             m.run(Command::NodeUp { node: NodeId(node), incarnation: 1, shards: Vec::new() });
         }
-        m.create("a", TaskSpec::new(Vec::new(), Target::Exec(ExecTarget::new(vec!["/bin/true".into()]))), None);
+        m.create("a", TaskSpec::plain(Vec::new(), Target::Exec(ExecTarget::new(vec!["/bin/true".into()]))), None);
         m.now = at(60);
         let workers = [1, 2, 3].map(|node| (worker(&format!("node-{node}")), worker_info(node)));
         m.run(Command::HearWorkers { workers: workers.into() });
@@ -161,7 +161,7 @@ mod tests {
             about
         };
         let exec = ExecTarget { labels: labels.clone(), ..ExecTarget::new(vec!["/bin/true".into()]) };
-        m.create("eu", TaskSpec::new(Vec::new(), Target::Exec(exec)), None);
+        m.create("eu", TaskSpec::plain(Vec::new(), Target::Exec(exec)), None);
         let run = m.trigger("eu");
         assert_eq!(claim_as_node(&mut m, 2, worker_info(2)), None, "the run requires the zone label");
         let held = claim_as_node(&mut m, 1, in_eu(1)).unwrap();
@@ -213,7 +213,11 @@ mod tests {
     fn broadcast_part_is_not_reassigned() {
         let mut m = three_nodes();
         let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
-        m.create("all", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::new(Vec::new(), target) }, None);
+        m.create(
+            "all",
+            TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::plain(Vec::new(), target) },
+            None,
+        );
         let parent = m.trigger("all");
         let token = m.get_run(parent).token;
         assert!(m.attempt(parent, token, AttemptAction::Parts));
@@ -244,7 +248,7 @@ mod tests {
         {
             let mut m = Machine::new();
             m.run(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() });
-            m.create("a", TaskSpec::new(Vec::new(), target.clone()), None);
+            m.create("a", TaskSpec::plain(Vec::new(), target.clone()), None);
             m.trigger("a");
             let held = claim_as_node(&mut m, 1, worker_info(1)).expect("the run is queued");
             if !is_up {

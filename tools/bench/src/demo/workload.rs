@@ -59,7 +59,7 @@ fn target(url: &str) -> Target {
 fn spec(url: &str, schedule: Schedule) -> TaskSpec {
     // Occurrences missed during an outage must still fire, so that the expected set is exact.
     let catch_up = CatchUp { policy: CatchUpPolicy::FireAll, ..CatchUp::default() };
-    TaskSpec { catch_up, ..TaskSpec::new(vec![schedule], target(url)) }
+    TaskSpec { catch_up, ..TaskSpec::plain(vec![schedule], target(url)) }
 }
 
 /// The tasks imported from a crontab, and when the import was sent and acknowledged.
@@ -92,7 +92,7 @@ pub async fn import_crontab(cluster: &ProcessCluster, crontab: &str, receiver: &
 
 async fn run_import(cluster: &ProcessCluster, crontab: &Path) -> Result<()> {
     let mut command = std::process::Command::new(cluster.binary());
-    command.args(["--endpoint", &cluster.urls().join(","), "import", "crontab", "--source", "demo"]);
+    command.args(["--endpoint", &cluster.urls().join(","), "import", "crontab", "--tz", "UTC", "--source", "demo"]);
     command.arg(crontab).stdin(Stdio::null()).env_remove("CAMPANILE_PROXY");
     if let Some(keys) = cluster.keys_dir() {
         command.env("CAMPANILE_CA", keys.join("ca.pem"));

@@ -36,7 +36,7 @@ const CLAIM_RUNS: u32 = 250;
 /// Fills a queue and reads beside it, at a tenth of the backlog and at all of it. Then drains it.
 pub async fn fill_and_drain(options: &BenchOptions) -> Result<Vec<Row>> {
     let (cluster, tenth) = (with_task(options.one_node().await?).await?, options.size(99_000, 10_000));
-    let other = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("other")));
+    let other = TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new("other")));
     cluster.client()?.put_task("other", &other, Condition::None).await?;
     cluster.client()?.trigger_task("other", None).await?;
     submit_batches(&cluster, tenth, "").await?;

@@ -30,7 +30,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let count: u32 = options.size(500, 50);
     raise_file_limit()?;
     let cluster = options.cluster().await?;
-    let mut spec = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(QUEUE)));
+    let mut spec = TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new(QUEUE)));
     spec.broadcast = Some(Broadcast::default());
     let client = cluster.client()?;
     client.put_task(TASK, &spec, Condition::None).await?;

@@ -42,7 +42,7 @@ pub async fn cluster_with_task(options: &BenchOptions) -> Result<ProcessCluster>
 }
 
 pub async fn with_task(cluster: ProcessCluster) -> Result<ProcessCluster> {
-    let spec = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(QUEUE)));
+    let spec = TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new(QUEUE)));
     cluster.client()?.put_task("job", &spec, Condition::None).await?;
     Ok(cluster)
 }

@@ -179,7 +179,7 @@ pub async fn waiting(options: &BenchOptions) -> Result<Vec<Row>> {
     for (name, step) in &tasks {
         let last = Step::sleep(Millis(0)).needs(["wait"]);
         let workflow = Workflow::default().step("wait", step.clone()).step("last", last);
-        let spec = TaskSpec::new(Vec::new(), Target::Workflow(workflow.into()));
+        let spec = TaskSpec::plain(Vec::new(), Target::Workflow(workflow.into()));
         client.put_task(name, &spec, Condition::None).await.with_context(|| format!("creating the workflow {name}"))?;
     }
     let (rss_before, cpu_before) = at_rest(&cluster, watched).await?;

@@ -92,7 +92,7 @@ impl Graph {
         let workflow = self.steps.iter().fold(Workflow::default(), |workflow, (name, needs)| {
             workflow.step(name, Step::target(Target::Queue(QueueTarget::new(QUEUE))).needs(needs))
         });
-        TaskSpec::new(Vec::new(), Target::Workflow(workflow.into()))
+        TaskSpec::plain(Vec::new(), Target::Workflow(workflow.into()))
     }
 
     /// Checks that each run executed each step exactly once and after its needs, and that nothing else was executed.

@@ -70,7 +70,7 @@ impl<'a> Reader<'a, '_> {
             return Err(error(format!("the tag {tag} is not supported; put a value that starts with ! in quotes")));
         }
         self.values += 1;
-        if self.content == Content::Definitions && self.values > MAX_VALUES {
+        if self.values > MAX_VALUES {
             return Err(SyntaxError::too_many_values(offset));
         }
         let anchor = event.anchor_id();

@@ -143,7 +143,7 @@ fn paths_lead_to_the_nearest_position() {
 }
 
 #[test]
-fn byte_order_marks_are_dropped_or_named() {
+fn a_byte_order_mark_names_the_encoding() {
     let dir = tempfile::tempdir().unwrap();
     let read_bytes = |bytes: &[u8]| {
         let file = dir.path().join("a.yaml");
@@ -151,9 +151,10 @@ fn byte_order_marks_are_dropped_or_named() {
         read(file.to_str().unwrap())
     };
     assert_eq!(read_bytes("\u{feff}a: 1".as_bytes()).unwrap()[0].json().as_str(), r#"{"a":1}"#);
-    for bytes in [&b"\xff\xfea\0"[..], b"\xfe\xff\0a", b"a\0:\0"] {
-        assert!(read_bytes(bytes).unwrap_err().detail.contains("UTF-16"), "{bytes:?}");
+    for bytes in [b"\xff\xfea\0", b"\xfe\xff\0a"] {
+        assert_eq!(read_bytes(bytes).unwrap()[0].json().as_str(), r#""a""#);
     }
+    assert!(read_bytes(b"a\0:\0").unwrap_err().detail.contains("NUL"));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::syntax::{Moment, Property};
 const HORIZON: Date = date(2099, 12, 31);
 /// The horizon of a daily or weekly rule without an end, which would otherwise exceed the size of a calendar.
 const NEAR_HORIZON: Date = date(2040, 12, 31);
-const WEEKDAYS: [&str; 7] = ["MO", "TU", "WE", "TH", "FR", "SA", "SU"];
+pub const WEEKDAYS: [&str; 7] = ["MO", "TU", "WE", "TH", "FR", "SA", "SU"];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Frequency {

@@ -1,7 +1,8 @@
 //! Splits an iCalendar file into events and their properties, and parses dates, times and zones.
 
+use std::collections::BTreeMap;
+
 use campanile_model::limits;
-use campanile_model::text::without_bom;
 use campanile_timer::zone;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
@@ -14,9 +15,11 @@ pub struct Property {
     name: String,
     parameters: Vec<(String, String)>,
     pub value: String,
+    /// The zone that the file's `VTIMEZONE` gives its `TZID`.
+    defined_zone: Option<TimeZone>,
 }
 
-/// The properties of a `VEVENT`, starting with its `BEGIN`, without those of its alarms.
+/// The properties of a `VEVENT` or another component, starting with its `BEGIN`, without those of nested ones.
 #[derive(Debug)]
 pub struct Event(Vec<Property>);
 
@@ -36,13 +39,15 @@ pub struct Moment {
 }
 
 pub fn parse(text: &str) -> Result<File, String> {
-    let lines = unfold(without_bom(text));
+    let lines = unfold(text);
     if !lines.first().is_some_and(|(_, text)| text.trim().eq_ignore_ascii_case("BEGIN:VCALENDAR")) {
         return Err("line 1: this is not an iCalendar file, which starts with BEGIN:VCALENDAR".into());
     }
     let mut file = File::default();
     // The components that have begun and not ended, each with its properties.
     let mut open: Vec<Vec<Property>> = Vec::new();
+    let mut zones = BTreeMap::new();
+    let mut observances = Vec::new();
     for (line, text) in lines {
         let property = Property::parse(line, text.trim())?;
         match property.name.as_str() {
@@ -50,6 +55,13 @@ pub fn parse(text: &str) -> Result<File, String> {
             "END" => match open.pop() {
                 Some(properties) if !properties[0].is(&property.value) => {
                     return Err(properties[0].error(&format!("{} has no END", properties[0].value)));
+                }
+                Some(properties) if property.is("STANDARD") || property.is("DAYLIGHT") => {
+                    observances.push(Event(properties));
+                }
+                Some(properties) if property.is("VTIMEZONE") => {
+                    let name = Event(properties).get("TZID").map(|name| name.value.replace('\\', ""));
+                    zones.extend(name.zip(super::zones::of_observances(&std::mem::take(&mut observances))));
                 }
                 Some(properties) => file.events.extend(property.is("VEVENT").then_some(Event(properties))),
                 None => return Err(property.error(&format!("{} has no BEGIN", property.value))),
@@ -60,6 +72,9 @@ pub fn parse(text: &str) -> Result<File, String> {
                 None => return Err(property.error("it comes after END:VCALENDAR")),
             },
         }
+    }
+    for property in file.events.iter_mut().flat_map(|event| &mut event.0) {
+        property.defined_zone = property.parameter("TZID").and_then(|name| zones.get(name)).cloned();
     }
     match open.last() {
         Some(properties) => {
@@ -125,7 +140,7 @@ impl Property {
             .filter_map(|part| part.split_once('='))
             .map(|(name, value)| (name.to_ascii_uppercase(), value.trim_matches('"').to_owned()))
             .collect();
-        Ok(Self { line, name, parameters, value: value.trim().to_owned() })
+        Ok(Self { line, name, parameters, value: value.trim().to_owned(), defined_zone: None })
     }
 
     pub fn is(&self, value: &str) -> bool {
@@ -147,7 +162,7 @@ impl Property {
         })?;
         if let Some(name) = self.parameter("TZID").filter(|_| moment.has_time && moment.zone.is_none()) {
             let why = format!("the time zone {name:?} is unknown; replace it with an IANA name such as Europe/Berlin");
-            moment.zone = Some(find_zone(name).ok_or_else(|| self.error(&why))?);
+            moment.zone = Some(find_zone(name).or_else(|| self.defined_zone.clone()).ok_or_else(|| self.error(&why))?);
         }
         Ok(moment)
     }
@@ -158,7 +173,7 @@ impl Property {
 }
 
 impl Moment {
-    fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (text, zone) = text.strip_suffix(['Z', 'z']).map_or((text, None), |text| (text, Some(TimeZone::UTC)));
         let (day, time) = text.split_once(['T', 't']).map_or((text, None), |(day, time)| (day, Some(time)));
         let day: Date = day.parse().ok()?;

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use campanile_client::{BatchMode, Client, NamedTask};
-use campanile_definitions::crontab::SOURCE_LABEL;
 use campanile_definitions::{Defined, Kind, now};
 use campanile_model::api::Warning;
-use campanile_model::{APP_LABEL, Code, Labels, SET_LABEL, TaskStatus};
+use campanile_model::{APP_LABEL, CRONTAB_LABEL, Code, Labels, SET_LABEL, TaskStatus};
 
 use super::super::super::failure::Failure;
 use super::super::writes;
@@ -69,7 +68,7 @@ impl Plan {
 
 /// Warns that an update overwrites a task that something else keeps up to date.
 fn other_writer(name: &str, task: &Defined<NamedTask>, old: &Labels) -> Option<String> {
-    let writers = [(APP_LABEL, "an app's sync"), (SOURCE_LABEL, "`campanile import`")];
+    let writers = [(APP_LABEL, "an app's sync"), (CRONTAB_LABEL, "`campanile import`")];
     let (_, writer) = writers.iter().find(|(label, _)| old.contains_key(*label) && !old.contains_key(SET_LABEL))?;
     let position = task.document.position("name");
     Some(format!(

@@ -11,7 +11,7 @@ use campanile_runner::Rules;
 use campanile_server::Redactor;
 
 use super::checks::{Problem, check, with_program_found};
-use super::{Entry, Section, parse};
+use super::{Entry, Section, cron_environment, parse};
 use crate::commands::failure::Failure;
 
 /// The agent's own `CAMPANILE_*` variables that programs inherit. The token is not among them.
@@ -35,20 +35,29 @@ pub struct Programs {
     named: BTreeMap<(Section, String), Resolved>,
     /// The program for all other tasks.
     other: Option<Resolved>,
+    /// Whether programs also inherit the variables that cron gives its jobs.
+    has_cron_environment: bool,
 }
 
 impl Programs {
     /// `argv` is the program for all tasks, unless it is empty.
-    pub fn of_command_line(argv: Vec<String>, capture: bool) -> Result<Self, Failure> {
+    pub fn of_command_line(argv: Vec<String>, capture: bool, has_cron_environment: bool) -> Result<Self, Failure> {
+        let programs = Self { has_cron_environment, ..Self::default() };
         if argv.is_empty() {
-            return Ok(Self::default());
+            return Ok(programs);
         }
         let current = absolute(Path::new("."))?;
         let exec = ExecTarget { capture, cwd: Some(current.display().to_string()), ..ExecTarget::new(argv) };
-        let other = resolve(Entry { exec, inherit: None, keep_processes: false }, &current);
+        let other = resolve(Entry { exec, inherit: None, keep_processes: false }, &current, &programs.environment());
         // Such an agent would only fail its queue's runs, one after another.
         with_program_found(&other.exec).map_err(Failure::usage)?;
-        Ok(Self { named: BTreeMap::new(), other: Some(other) })
+        Ok(Self { other: Some(other), ..programs })
+    }
+
+    /// Returns the variables that programs can inherit.
+    fn environment(&self) -> BTreeMap<String, String> {
+        let own = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        own.chain(self.has_cron_environment.then(cron_environment::read).unwrap_or_default()).collect()
     }
 
     /// Returns the programs of a file in place of those of any earlier one, and their problems on this machine.
@@ -57,12 +66,13 @@ impl Programs {
         directory.pop();
         let mut named = BTreeMap::new();
         let mut problems = Vec::new();
+        let environment = self.environment();
         for listed in parse(file)? {
-            let resolved = resolve(listed.entry.clone(), &directory);
+            let resolved = resolve(listed.entry.clone(), &directory, &environment);
             problems.extend(check(&listed, &resolved.exec, &directory));
             named.insert((listed.section, listed.name), resolved);
         }
-        Ok((Self { named, other: self.other.clone() }, problems))
+        Ok((Self { named, other: self.other.clone(), ..*self }, problems))
     }
 
     /// Returns the program of the step or undo, or else that of the task, or else the one for all other tasks.
@@ -114,9 +124,8 @@ fn is_local_path(value: &str) -> bool {
 }
 
 /// Adds the agent's environment to a program, and resolves its relative paths against `directory`.
-fn resolve(Entry { mut exec, inherit, keep_processes }: Entry, directory: &Path) -> Resolved {
-    let mut secrets = Redactor::secrets_in(&exec.env);
-    secrets.retain(|value| !is_local_path(value));
+fn resolve(entry: Entry, directory: &Path, environment: &BTreeMap<String, String>) -> Resolved {
+    let Entry { mut exec, inherit, keep_processes } = entry;
     let is_inherited = |name: &str| {
         let is_proxy_without_login =
             name == "CAMPANILE_PROXY" && std::env::var(name).is_ok_and(|url| !url.contains('@'));
@@ -125,8 +134,10 @@ fn resolve(Entry { mut exec, inherit, keep_processes }: Entry, directory: &Path)
             && (exec.user.is_none() || !USER_VARIABLES.contains(&name))
             && inherit.as_ref().is_none_or(|names| names.iter().any(|listed| listed == name))
     };
-    let own = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let mut env: BTreeMap<String, String> = own.filter(|(name, _)| is_inherited(name)).collect();
+    let mut env = environment.clone();
+    env.retain(|name, _| is_inherited(name));
+    let mut secrets = [Redactor::secrets_in(&exec.env), Redactor::credentials_in(&env)].concat();
+    secrets.retain(|value| !is_local_path(value));
     env.append(&mut exec.env);
     env.append(&mut exec.vars);
     let resolve =

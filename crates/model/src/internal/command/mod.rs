@@ -377,6 +377,7 @@ impl Command {
     pub fn since(&self) -> Level {
         match self.inner() {
             Self::DeleteTask(delete) if delete.only_closes => crate::since!(ClosingComesFirst),
+            Self::PutTask(put) if put.spec.has_secret_in_url() => crate::since!(SecretsInUrls),
             Self::PutTask(_)
             | Self::PauseTask(_)
             | Self::ResumeTask(_)

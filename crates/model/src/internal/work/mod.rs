@@ -354,7 +354,8 @@ mod tests {
 
     #[test]
     fn release_fields_are_encoded_only_when_set() {
-        let route = QueueBinding::of("a", &TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))).unwrap();
+        let route =
+            QueueBinding::of("a", &TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new("mail")))).unwrap();
         let mut work = QueuedRun { checkpoint: true, ..QueuedRun::new(route) };
         let mut encode = || {
             let mut bytes = Vec::new();

@@ -200,7 +200,7 @@ impl Action {
         }
         let kind = match (&step.target, &step.task, &step.signal) {
             (Some(target), _, _) => {
-                let (defaults, plain) = (&workflow.defaults, TaskSpec::new(Vec::new(), target.clone()));
+                let (defaults, plain) = (&workflow.defaults, TaskSpec::plain(Vec::new(), target.clone()));
                 ActionKind::Target(Box::new(TaskSpec {
                     priority: step.priority.or(defaults.priority).unwrap_or(task.priority),
                     retry: step.retry.or(defaults.retry).unwrap_or_default(),

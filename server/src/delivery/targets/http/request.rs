@@ -25,7 +25,11 @@ impl Http {
         let Attempt { run, spec, namespace, task_name, .. } = attempt;
         let task = (&**namespace, run.task_name(task_name));
         let values = target.templates.then(|| Values::new(spec, task, spec.payload.as_ref(), run.scheduled_for()));
-        let url = values.as_ref().map(|values| values.url(&target.url)).transpose().map_err(permanent)?;
+        let mut url = values.as_ref().map(|values| values.url(&target.url)).transpose().map_err(permanent)?;
+        // The run's values are percent-encoded by now, so none can name a secret.
+        if target.url.contains("{{") {
+            url = Some(self.secrets.fill_in_url(namespace, url.as_ref().unwrap_or(&target.url)).map_err(retryable)?);
+        }
         let headers =
             self.secrets.fill_in_headers(namespace, target, values.as_ref()).map_err(|error| match error {
                 FillError::Secret(error) => retryable(error),
