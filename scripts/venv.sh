@@ -5,8 +5,8 @@
 set -euo pipefail
 
 requirements=$(dirname "${BASH_SOURCE[0]}")/../tests/requirements.txt
-if ! python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
-    echo "The tests need python3 in version 3.11 or later, with the venv module (on Debian: python3-venv)." \
+if ! python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; then
+    echo "The tests need python3 in version 3.15 or later, with the venv module." \
         "Found: $(python3 --version 2>/dev/null || echo none)." >&2
     exit 1
 fi
