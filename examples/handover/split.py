@@ -3,7 +3,7 @@
 Usage: python3 split.py T [TASK...]
 
 It reads export.json and tasks.json, and writes old.json, new.json and release.txt. It changes no cluster. Each TASK
-keeps its schedule on the old cluster, to be moved by hand. Needs Python 3.11, and `campanile` in PATH.
+keeps its schedule on the old cluster, to be moved by hand. Needs Python 3.15, and `campanile` in PATH.
 """
 
 import json

@@ -8,9 +8,9 @@ import sys
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
-Schema: TypeAlias = dict[str, Any]
+type Schema = dict[str, Any]
 
 NOTICE = "Generated from the OpenAPI document by `make generate`. Do not edit."
 SCALARS = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
@@ -26,21 +26,15 @@ TYPES_HEAD = f'''"""The API's requests and responses, as dictionaries. A newer n
 {NOTICE}
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import Any, Literal, TypeAlias
-
-from typing_extensions import NotRequired, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 '''
 
 OPERATIONS_HEAD = f'''"""A call for each operation of the API.
 
 {NOTICE}
 """
-
-from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -176,7 +170,6 @@ class Types:
         """The classes that also take Python's times. No response has them, so what a program reads stays text."""
         self.classes: dict[str, str] = {}
         self.aliases: dict[str, str] = {}
-        """Each alias follows the aliases that it names."""
         self.visited: set[str] = set()
 
     def component(self, key: str) -> str:
@@ -187,7 +180,7 @@ class Types:
                 self.define_class(name, schema)
             else:
                 annotation = self.annotation(schema, name)
-                self.aliases[name] = f"{name}: TypeAlias = {annotation}\n" + docstring(schema.get("description"), "")
+                self.aliases[name] = f"type {name} = {annotation}\n" + docstring(schema.get("description"), "")
         return name
 
     def annotation(self, schema: Schema, name: str, module: str = "") -> str:

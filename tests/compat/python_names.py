@@ -17,6 +17,7 @@ def exported(module: ModuleType) -> list[str]:
         return list(module.__all__)
     body = ast.parse(inspect.getsource(module)).body
     names = [one.name for one in body if isinstance(one, ast.ClassDef)]
+    names += [one.name.id for one in body if isinstance(one, ast.TypeAlias)]
     names += [ast.unparse(one.target) for one in body if isinstance(one, ast.AnnAssign)]
     names += [ast.unparse(one.targets[0]) for one in body if isinstance(one, ast.Assign)]
     return [name for name in names if not name.startswith("_")]

@@ -8,7 +8,6 @@ import io
 import json
 from calendar import SATURDAY
 from datetime import UTC, datetime, timedelta
-from typing import TypeVar
 
 import httpx
 from campanile_client import Client
@@ -61,8 +60,6 @@ from campanile_client.types import File
 
 from support.harness import DEADLINE_SECONDS, wait_for
 
-T = TypeVar("T")
-
 NS = "default"
 FAR_FUTURE = datetime(2099, 1, 1, tzinfo=UTC)
 
@@ -71,7 +68,7 @@ def connect(url: str) -> Client:
     return Client(url, timeout=httpx.Timeout(DEADLINE_SECONDS), httpx_args={"trust_env": False})
 
 
-def expect(kind: type[T], value: object) -> T:
+def expect[T](kind: type[T], value: object) -> T:
     assert isinstance(value, kind), f"expected {kind.__name__}, got {value!r}"
     return value
 

@@ -54,7 +54,7 @@ class EmbeddedService(Case):
             try:
                 with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
                     return response.read().decode()
-            except (urllib.error.URLError, ConnectionError):
+            except urllib.error.URLError, ConnectionError:
                 return None
 
         return wait_for(f"order {number}", place)

@@ -93,7 +93,7 @@ class Runbooks(Site):
             before = count_reloads()
             for path, text in files:
                 path.write_text(text)
-            wait_for("the reloads", lambda: all(map(operator.gt, count_reloads(), before)))
+            wait_for("the reloads", lambda: all(map(operator.gt, count_reloads(), before, strict=True)))
 
         change((path, old_ca + new_ca) for path in trust_files)
         change(

@@ -10,7 +10,7 @@ from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, environment
 def is_alive(pid):
     try:
         return Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1][0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

@@ -20,10 +20,9 @@ from dataclasses import dataclass
 from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
-Json: TypeAlias = Any
-T = TypeVar("T")
+type Json = Any
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = Path(os.environ.get("CAMPANILE_BINARY") or ROOT / "target/debug/campanile").resolve()
@@ -47,7 +46,7 @@ def expect(condition: object, message: str) -> None:
         raise Failure(message)
 
 
-def wait_for(what: str, probe: Callable[[], T | None], seconds: float = DEADLINE_SECONDS) -> T:
+def wait_for[T](what: str, probe: Callable[[], T | None], seconds: float = DEADLINE_SECONDS) -> T:
     """Polls until `probe` returns a true value. An unavailable node counts as "not yet"."""
     deadline = time.monotonic() + seconds
     pause = 0.01
@@ -311,12 +310,12 @@ class Delivery:
     authorization: str
 
 
-Answer: TypeAlias = tuple[int, bytes | Callable[[], bytes], Mapping[str, str]]
+type Answer = tuple[int, bytes | Callable[[], bytes], Mapping[str, str]]
 """A status, a body and headers. A function gives the body after the headers are sent, and without a length."""
 
 
 class _Handler(BaseHTTPRequestHandler):
-    server: "Receiver"
+    server: Receiver
 
     def respond(self) -> None:
         length = int(self.headers.get("content-length", 0))

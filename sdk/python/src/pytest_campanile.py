@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def campanile_node(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> Iterator["LocalNode"]:
+def campanile_node(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNode]:
     """A real, empty Campanile node for this test alone. The CAMPANILE_* variables lead new clients to it."""
     from campanile import CampanileError
     from campanile.testing import LocalNode

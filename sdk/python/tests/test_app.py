@@ -6,7 +6,7 @@ import pickle
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from uuid import UUID, uuid4
 
 import pytest
@@ -126,7 +126,7 @@ class Apps(Case):
         first, second = (move.enqueue(Booking(date(2030, 1, 1))) for _ in range(2))
         self.assertEqual((first.deduplicated, second.deduplicated, second.id), (False, True, first.id))
         self.assertEqual((first.state, second.state), (None, "pending"))
-        delayed.reschedule(at=datetime(2020, 1, 1, tzinfo=timezone.utc))
+        delayed.reschedule(at=datetime(2020, 1, 1, tzinfo=UTC))
         self.assertRaisesRegex(RunFailedError, f"cancelled: run {first.id} had the same dedup key", delayed.result)
 
     def test_a_run_says_that_its_key_is_repeated(self):

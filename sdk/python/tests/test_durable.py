@@ -38,7 +38,7 @@ class Payment:
     total: Decimal
 
 
-def charge(total, key) -> "Payment":
+def charge(total, key) -> Payment:
     return Payment(total)
 
 

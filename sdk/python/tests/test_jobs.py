@@ -2,7 +2,7 @@
 
 import asyncio
 import hashlib
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 from campanile import ApiError, AsyncClient, BatchError, OutcomeUnknownError, PermanentError
@@ -33,7 +33,7 @@ class Jobs(Case):
         return len(list(self.client.paginate(self.client.list_runs, "job", limit=1000)))
 
     def test_a_job_has_its_own_time_priority_and_labels_and_can_be_rescheduled(self):
-        at = (datetime.now(timezone.utc) + timedelta(days=1)).replace(microsecond=123456)
+        at = (datetime.now(UTC) + timedelta(days=1)).replace(microsecond=123456)
         job = self.client.trigger("job", 1, at=at, priority=7, labels={"order": "8812", "shop": "eu"})
         other = self.client.trigger("job", 2, delay=timedelta(hours=1), labels={"shop": "eu"})
         self.assertEqual(job["due_at"], at.strftime("%Y-%m-%dT%H:%M:%S.123Z"))
@@ -233,7 +233,7 @@ class Jobs(Case):
 
     def test_retrying_by_filter(self):
         self.serve(mock.Mock(side_effect=[PermanentError, "fixed"]))
-        since = datetime.now(timezone.utc) - timedelta(hours=1)
+        since = datetime.now(UTC) - timedelta(hours=1)
         failed = self.ended(self.client.trigger("job")["run"], "failed")["id"]
         [run] = self.client.retry_matching(task="job", states=["failed"], since=since)
         self.assertEqual((run["run"], self.ended(run["retried_as"])["output"]), (failed, "fixed"))

@@ -41,7 +41,7 @@ class TestCharge(Charge):
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046 - applications have both forms, and test_values.py has the other.
     item: T
 
 

@@ -1,7 +1,7 @@
 """`App.sync` beside other apps, and across deploys that move, rename and remove tasks."""
 
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 from campanile import ApiError, App, PermanentError
@@ -120,7 +120,7 @@ class Sync(Case):
         self.assertIn("delayed", self.tasks("state"))
 
     def finish_a_one_time_task(self):
-        app = self.app(once={"schedules": [{"at": datetime.now(timezone.utc) + timedelta(seconds=1)}]})
+        app = self.app(once={"schedules": [{"at": datetime.now(UTC) + timedelta(seconds=1)}]})
         app.sync()
         [run] = wait_for("the run", lambda: self.client.list_runs("once")["items"])
         return app, run["id"]

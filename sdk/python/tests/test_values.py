@@ -6,23 +6,21 @@ import enum
 import subprocess
 import sys
 from dataclasses import dataclass, field
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, NewType, NotRequired, TypedDict
 from uuid import UUID
 
 import pydantic
 import pytest
-from typing_extensions import NotRequired, TypedDict
 
 from campanile import App, Cancelled, Job, PermanentError
 from campanile.testing import FakeJob, call, call_async
 from sdk_support import SDK, guide_example
 from support.programs import CACHE
 
-T = TypeVar("T")
-NOON = datetime(2030, 1, 2, 12, 0, 0, 123456, timezone.utc)
+NOON = datetime(2030, 1, 2, 12, 0, 0, 123456, UTC)
 ID = UUID(int=7)
 CustomerId = NewType("CustomerId", int)
 
@@ -44,12 +42,12 @@ class PricedItem:
 
 @dataclass
 class Tree:
-    children: "list[Tree]" = field(default_factory=list)
+    children: list[Tree] = field(default_factory=list)
     count: int = field(init=False, default=0)
 
 
 @dataclass
-class Page(Generic[T]):
+class Page[T]:
     items: list[T]
 
 
@@ -60,7 +58,7 @@ class Point(NamedTuple):
 
 class Address(TypedDict):
     since: date
-    floor: "NotRequired[int]"
+    floor: "NotRequired[int]"  # noqa: UP037 - as with `from __future__ import annotations`.
 
 
 class Customer(pydantic.BaseModel, strict=True, extra="forbid"):
@@ -136,10 +134,10 @@ def test_a_wrong_payload_is_refused_by_both_sides(kind, payload, message):
 def test_a_function_takes_a_payload_a_job_both_or_nothing():
     app = App(queue="q")
 
-    def typed(current: "Job", retries=3):
+    def typed(current: Job, retries=3):
         return current.task
 
-    def optional(item: "Item" = Item("default")) -> str:
+    def optional(item: Item = Item("default")) -> str:
         return item.name
 
     assert call(app.task("both")(lambda payload, job: [payload, job.attempt]), 5, job=FakeJob(attempt=2)) == [5, 2]
@@ -150,6 +148,49 @@ def test_a_function_takes_a_payload_a_job_both_or_nothing():
     for function in (lambda a, b: None, lambda job, payload: None, lambda: (yield)):
         with pytest.raises(TypeError, match="<lambda>"):
             app.task()(function)
+
+
+LATER_NAMES = """
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+from campanile import App
+from campanile.testing import call, crash_test
+lazy from campanile import Job as LazyJob
+
+if TYPE_CHECKING:
+    from campanile import Job
+    from missing import Key
+
+app = App(queue="q")
+
+@app.task()
+def first(items: list[Item] | None, current: Job) -> Item:
+    return items[current.attempt - 1]
+
+@app.task()
+def attempt(current: LazyJob):
+    return current.attempt
+
+def make(name: str, key: Key, suffix: str = "") -> Item:
+    return Item(name + suffix)
+
+@app.task(durable=True)
+def function(current: Job) -> str:
+    return current.steps.run("make", make, "a").name
+
+@dataclass
+class Item:
+    name: str
+
+assert call(first, [{"name": "a"}]) == first([Item("a")]) == Item("a")
+assert call(attempt) == 1
+assert crash_test(function) == "a"
+"""
+
+
+@pytest.mark.parametrize("head", ["", "from __future__ import annotations"])
+def test_an_annotation_may_name_what_is_defined_later_or_only_for_the_type_checker(head):
+    subprocess.run([sys.executable, "-c", head + LATER_NAMES], cwd=SDK / "src", check=True)
 
 
 def test_a_fake_job_records_what_a_handler_reports():
@@ -177,8 +218,8 @@ def test_a_fake_job_records_what_a_handler_reports():
 
 TYPED_USE = """
 from datetime import timedelta
+from typing import assert_type
 from pydantic import BaseModel
-from typing_extensions import assert_type
 from campanile import Run
 from campanile.testing import call
 
@@ -210,7 +251,6 @@ async def use(order: Order) -> None:
     app.task(retry={"attempts": 1})  # wrong
 
 from campanile import CallStep, Job, RunStep
-from typing_extensions import assert_type
 
 def book(cents: int, key: str) -> float: return 1
 async def notify(to: str, key: str) -> bool: return True

@@ -4,9 +4,7 @@ import asyncio
 import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, Protocol, TypeVar, overload
-
-from typing_extensions import TypedDict, Unpack
+from typing import Any, Protocol, TypedDict, Unpack, overload
 
 from ._client import AsyncClient, Client
 from ._definition import APP_LABEL, HandlerOptions, definition, queue_of
@@ -20,11 +18,6 @@ from ._sync import NAME_LABEL, Change, Removed, Sync
 from ._task import Task
 from ._times import Seconds
 from ._worker import Worker
-
-P = TypeVar("P")
-R = TypeVar("R")
-AroundJob = TypeVar("AroundJob", bound=Middleware[Job])
-AroundEnqueue = TypeVar("AroundEnqueue", bound=Middleware[EnqueueCall])
 
 _APP_NAME = re.compile(r"[A-Za-z0-9._-]{1,63}")
 
@@ -46,21 +39,21 @@ class DurableOptions(TypedDict, total=False):
 
 class TaskDecorator(Protocol):
     @overload
-    def __call__(self, function: Callable[[P, Job], Coroutine[Any, Any, R]], /) -> Task[P, R]: ...
+    def __call__[P, R](self, function: Callable[[P, Job], Coroutine[Any, Any, R]], /) -> Task[P, R]: ...
     @overload
-    def __call__(self, function: Callable[[P, Job], R], /) -> Task[P, R]: ...
+    def __call__[P, R](self, function: Callable[[P, Job], R], /) -> Task[P, R]: ...
     @overload
-    def __call__(self, function: Callable[[Job], Coroutine[Any, Any, R]], /) -> Task[None, R]: ...
+    def __call__[R](self, function: Callable[[Job], Coroutine[Any, Any, R]], /) -> Task[None, R]: ...
     @overload
-    def __call__(self, function: Callable[[Job], R], /) -> Task[None, R]: ...
+    def __call__[R](self, function: Callable[[Job], R], /) -> Task[None, R]: ...
     @overload
-    def __call__(self, function: Callable[[P], Coroutine[Any, Any, R]], /) -> Task[P, R]: ...
+    def __call__[P, R](self, function: Callable[[P], Coroutine[Any, Any, R]], /) -> Task[P, R]: ...
     @overload
-    def __call__(self, function: Callable[[P], R], /) -> Task[P, R]: ...
+    def __call__[P, R](self, function: Callable[[P], R], /) -> Task[P, R]: ...
     @overload
-    def __call__(self, function: Callable[[], Coroutine[Any, Any, R]], /) -> Task[None, R]: ...
+    def __call__[R](self, function: Callable[[], Coroutine[Any, Any, R]], /) -> Task[None, R]: ...
     @overload
-    def __call__(self, function: Callable[[], R], /) -> Task[None, R]: ...
+    def __call__[R](self, function: Callable[[], R], /) -> Task[None, R]: ...
 
 
 class App:
@@ -153,12 +146,12 @@ class App:
     def _definition(self, options: Mapping[str, Any]) -> Any:
         return definition({"target": {"queue": {"name": self._queue}}}, options)
 
-    def around_job(self, middleware: AroundJob) -> AroundJob:
+    def around_job[M: Middleware[Job]](self, middleware: M) -> M:
         """Adds middleware to the workers that `worker` makes from now on, as `Worker.around_job` does."""
         self._job_middleware.append(checked_middleware(middleware))
         return middleware
 
-    def around_enqueue(self, middleware: AroundEnqueue) -> AroundEnqueue:
+    def around_enqueue[M: Middleware[EnqueueCall]](self, middleware: M) -> M:
         """Adds a context manager, or a generator that yields once, around each enqueue. The first is outermost.
 
         The same middleware serves plain and async code. With async code it runs on the event loop, so it must not

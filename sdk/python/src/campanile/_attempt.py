@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextvars import Context
-from typing import Any, Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple
 
 from ._encode import encode_json
 from ._log_buffer import LogBuffer
@@ -26,7 +26,7 @@ INTERRUPT_DELAY = 2.0
 SHORTEST_LEASE = 1.0
 """The cluster grants less only just before the lease's limit, such as the run's deadline."""
 
-Failure: TypeAlias = Literal["error", "refused", "unknown", "stopped"]
+type Failure = Literal["error", "refused", "unknown", "stopped"]
 """What a failure says about the work: its own code failed, it never began, it may have had its effect, or the SDK ended
 its function for good."""
 
@@ -53,11 +53,11 @@ class Completion(NamedTuple):
         return [self.result, {name: value.decode() for name, value in self.fields.items()}]
 
     @classmethod
-    def from_json(cls, value: list[Any]) -> "Completion":
+    def from_json(cls, value: list[Any]) -> Completion:
         result, fields = value
         return cls(result, {name: text.encode() for name, text in fields.items()})
 
-    def adding(self, **fields: object) -> "Completion":
+    def adding(self, **fields: object) -> Completion:
         return self._replace(fields=self.fields | {name: encode_json(value) for name, value in fields.items()})
 
 
@@ -99,7 +99,7 @@ class Attempt:
         sent_at: float,
         lease: float,
         request_heartbeat: Callable[[], None],
-        on_lines: "Callable[[Attempt, LogBuffer], None]" = lambda *_: None,
+        on_lines: Callable[[Attempt, LogBuffer], None] = lambda *_: None,
     ) -> None:
         self.run = run
         self.process = os.getpid()

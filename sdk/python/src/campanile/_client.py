@@ -1,9 +1,7 @@
 """The two clients: the generated call of every operation, and shorter forms of the common ones."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
-from typing import Any, ParamSpec, cast
-
-from typing_extensions import Self, Unpack
+from typing import Any, Self, Unpack, cast
 
 from . import types
 from ._call import APP_HEADER, trigger_call
@@ -14,8 +12,6 @@ from ._sender import AsyncSender, Sender
 from ._settings import ClientOptions, Endpoints, Settings
 from ._times import Duration
 from ._waiting import Waiting
-
-P = ParamSpec("P")
 
 
 class Client(Operations):
@@ -157,7 +153,7 @@ class Client(Operations):
         """Retries all ended runs that match. Each has `retried_as`, or a `code`."""
         return self._sender.run(self._jobs.change_matching("retry", selection))
 
-    def paginate(self, call: Callable[P, Mapping[str, Any]], *args: P.args, **kwargs: P.kwargs) -> Iterator[Any]:
+    def paginate[**P](self, call: Callable[P, Mapping[str, Any]], *args: P.args, **kwargs: P.kwargs) -> Iterator[Any]:
         """Yields the items of all pages of a list: `client.paginate(client.list_runs, "welcome")`."""
         while True:
             page = call(*args, **kwargs)
@@ -255,7 +251,7 @@ class AsyncClient(AsyncOperations):
         """Retries all ended runs that match. Each has `retried_as`, or a `code`."""
         return await self._sender.run(self._jobs.change_matching("retry", selection))
 
-    async def paginate(
+    async def paginate[**P](
         self, call: Callable[P, Awaitable[Mapping[str, Any]]], *args: P.args, **kwargs: P.kwargs
     ) -> AsyncIterator[Any]:
         """Yields the items of all pages of a list: `client.paginate(client.list_runs, "welcome")`."""

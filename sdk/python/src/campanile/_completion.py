@@ -81,9 +81,9 @@ def shorten(message: str) -> str:
 
 
 def leaves(error: BaseException) -> list[BaseException]:
-    """Returns the error, or the members of an exception group. Python 3.10 has groups only from a backport."""
-    if any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__):
-        return [leaf for member in getattr(error, "exceptions") for leaf in leaves(member)]  # noqa: B009
+    """Returns the error, or the members of an exception group."""
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for member in error.exceptions for leaf in leaves(member)]
     return [error]
 
 

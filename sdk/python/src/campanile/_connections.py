@@ -9,7 +9,7 @@ from collections import defaultdict, deque
 from contextlib import ExitStack, suppress
 from contextvars import Context
 from dataclasses import replace
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from ._http import Endpoint, Request, Response, ResponseReader, TransportError
 from ._proxy import TUNNEL_TIMEOUT, Proxy, TunnelReader
@@ -60,7 +60,7 @@ class Connection:
             sent = self._socket.send(data)
             while sent < len(data):
                 sent += self._socket.send(memoryview(data)[sent:])
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return False
         return True
 
@@ -82,7 +82,7 @@ class AsyncConnection(asyncio.BufferedProtocol):
         """It outlasts a request, so that most requests need not set one."""
 
     @classmethod
-    async def open(cls, request: Request, settings: Settings) -> "AsyncConnection":
+    async def open(cls, request: Request, settings: Settings) -> AsyncConnection:
         loop, endpoint, connection = asyncio.get_running_loop(), request.endpoint, cls()
         try:
             addresses = await settings.resolver.resolve_async(_first_hop(request, settings))
@@ -90,26 +90,15 @@ class AsyncConnection(asyncio.BufferedProtocol):
         except OSError as error:
             raise TransportError(error, is_unsent=True) from None
         proxy = settings.proxy if endpoint.is_tls else None
-
-        async def connect() -> None:
-            opened = await _connect_async(addresses)
-            if proxy:
-                await _tunnel_async(opened, proxy, endpoint)
-            await loop.create_connection(lambda: connection, sock=opened, **tls)
-
-        # `wait_for` can swallow a cancellation before Python 3.12.
-        opening = loop.create_task(connect())
+        limit = CONNECT_TIMEOUT + (TUNNEL_TIMEOUT if proxy else 0)
         try:
-            limit = CONNECT_TIMEOUT + (TUNNEL_TIMEOUT if proxy else 0)
-            await asyncio.wait([opening], timeout=min(request.timeout, limit))
-        except BaseException:
-            if not opening.cancel() and not opening.cancelled() and not opening.exception():
-                connection.close()
-            raise
-        if opening.cancel():
-            raise TransportError(TimeoutError("timed out"), is_unsent=True)
-        try:
-            opening.result()
+            async with asyncio.timeout(min(request.timeout, limit)):
+                opened = await _connect_async(addresses)
+                if proxy:
+                    await _tunnel_async(opened, proxy, endpoint)
+                await loop.create_connection(lambda: connection, sock=opened, **tls)
+        except TimeoutError:
+            raise TransportError(TimeoutError("timed out"), is_unsent=True) from None
         except OSError as error:
             raise TransportError(error, is_unsent=True) from None
         return connection
@@ -191,10 +180,7 @@ class AsyncConnection(asyncio.BufferedProtocol):
                 pending[1].set_exception(outcome)
 
 
-C = TypeVar("C", Connection, AsyncConnection)
-
-
-class IdleConnections(Generic[C]):
+class IdleConnections[C: (Connection, AsyncConnection)]:
     """Threads can share it without a lock."""
 
     def __init__(self) -> None:

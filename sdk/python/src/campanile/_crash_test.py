@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable, Collection, Mapping
 from copy import deepcopy
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from itertools import zip_longest
 from typing import Any, NoReturn
 
@@ -35,7 +35,7 @@ class CrashTest:
     answers: Mapping[str, Mapping[str, Any]]
     """The arguments `signals` and `calls`."""
     callable_tasks: Collection[str] | None
-    scheduled_at: datetime = field(default_factory=lambda: datetime.now(timezone.utc))
+    scheduled_at: datetime = field(default_factory=lambda: datetime.now(UTC))
 
     def run(self) -> Any:
         clean = self._test_path(None)
@@ -46,7 +46,7 @@ class CrashTest:
             raise clean.error
         return clean.result
 
-    def _test_path(self, failing: str | None) -> "_Trial":
+    def _test_path(self, failing: str | None) -> _Trial:
         clean = _Trial(self, failing)
         clean.run()
         if clean.error and (
@@ -65,7 +65,7 @@ class _Trial:
     """One run, and its journal, which has each body announced, and ends each sleep, wait and call at once."""
 
     def __init__(
-        self, test: CrashTest, failing: str | None, crash: Point | None = None, clean: "_Trial | None" = None
+        self, test: CrashTest, failing: str | None, crash: Point | None = None, clean: _Trial | None = None
     ) -> None:
         self._test = test
         self._failing = failing
@@ -98,7 +98,7 @@ class _Trial:
             self.report(self._traps[0])
         self.effects = deepcopy(self._test.effects())
 
-    def compare(self, clean: "_Trial", point: Point) -> None:
+    def compare(self, clean: _Trial, point: Point) -> None:
         expected = dict(clean.keys.keys())
         for name, key in self.keys:
             if expected.get(name, key) != key and (point[0] != BETWEEN or self.effects == clean.effects):

@@ -3,19 +3,14 @@
 import dataclasses
 import functools
 import json
-import re
-import types
 from collections import abc, deque
 from collections.abc import Callable
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import PurePath
-from typing import Any, Literal, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, NotRequired, Required, TypeVar, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
-
-import typing_extensions
-from typing_extensions import get_type_hints, is_typeddict
 
 from ._encode import encode_json
 from ._times import seconds
@@ -26,7 +21,6 @@ _COLLECTIONS: dict[Any, Callable[[Any], Any]] = {
     **dict.fromkeys((abc.Set, abc.MutableSet), set),
 }
 _PLAIN = (str, int, float, bool)
-_FRACTION = re.compile(r"\.(\d+)")
 
 
 class Mismatch(ValueError):
@@ -53,11 +47,11 @@ class _Decoder:
         if type(kind) is type and _is_plain_dataclass(kind):
             return _ROOT._record(kind, value, path)
         origin, arguments = get_origin(kind) or kind, get_args(kind)
-        if origin is typing_extensions.Annotated:
+        if origin is Annotated:
             return self.decode(arguments[0], value, path)
-        if origin in (Union, types.UnionType):
+        if origin is Union:
             return self._union(arguments, value, path)
-        if origin in (Literal, typing_extensions.Literal):
+        if origin is Literal:
             encoded = encode_json(value)
             for choice in arguments:
                 if encode_json(choice) == encoded:
@@ -84,7 +78,7 @@ class _Decoder:
             }
         return _scalar(origin, value, path)
 
-    def _within(self, parameters: tuple[Any, ...], arguments: tuple[Any, ...]) -> "_Decoder":
+    def _within(self, parameters: tuple[Any, ...], arguments: tuple[Any, ...]) -> _Decoder:
         pairs = zip(parameters, arguments, strict=False)
         return _Decoder({parameter: functools.partial(self.decode, argument) for parameter, argument in pairs})
 
@@ -147,6 +141,11 @@ class _Decoder:
 _ROOT = _Decoder({})
 
 
+def is_typeddict(kind: type) -> bool:
+    """`typing.is_typeddict` does not know the `TypedDict` of `typing_extensions`, which applications use too."""
+    return hasattr(kind, "__required_keys__")
+
+
 @functools.cache
 def _is_plain_dataclass(kind: Any) -> bool:
     return dataclasses.is_dataclass(kind) and not hasattr(kind, "model_validate_json")
@@ -173,8 +172,8 @@ def _required_keys(kind: Any) -> set[str]:
     """`__required_keys__` is wrong if the annotations are strings."""
     hints = get_type_hints(kind, localns={kind.__name__: kind}, include_extras=True)
     marked: dict[str, Any] = {name: get_origin(hint) for name, hint in hints.items()}
-    required = {name for name in kind.__required_keys__ if marked[name] is not typing_extensions.NotRequired}
-    return required | {name for name in hints if marked[name] is typing_extensions.Required}
+    required = {name for name in kind.__required_keys__ if marked[name] is not NotRequired}
+    return required | {name for name in hints if marked[name] is Required}
 
 
 def _scalar(kind: type, value: Any, path: str) -> Any:
@@ -193,9 +192,7 @@ def _scalar(kind: type, value: Any, path: str) -> Any:
     if not isinstance(value, str):
         raise _mismatch(path, kind.__name__, value)
     if issubclass(kind, date | time):
-        # Python 3.10 reads only what it writes itself.
-        text = _FRACTION.sub(lambda digits: f".{digits[1]:0<6.6}", value.replace("Z", "+00:00"))
-        return _construct(path, kind.fromisoformat, text)
+        return _construct(path, kind.fromisoformat, value)
     return _construct(path, _timedelta if kind is timedelta else kind, value)
 
 

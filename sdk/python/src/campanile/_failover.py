@@ -59,7 +59,7 @@ class Failure(Exception):
     error: CampanileError
     retry_after: float = 0.0
 
-    def copy(self) -> "Failure":
+    def copy(self) -> Failure:
         """Each call puts its own key in its error."""
         return replace(self, error=copy.copy(self.error))
 
@@ -81,7 +81,7 @@ class Failover:
         self._has_refreshed_token = False
         self.must_read_token = settings.token.source is not None and not settings.token.value
 
-    def branch(self, call: Call, started_at: float) -> "Failover":
+    def branch(self, call: Call, started_at: float) -> Failover:
         """Returns the failover of a call that was a part of this one's only request."""
         branch = Failover(self._settings, call, started_at)
         branch._index = self._index

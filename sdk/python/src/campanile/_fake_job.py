@@ -4,7 +4,7 @@ import json
 import math
 from collections.abc import Mapping
 from concurrent.futures import Future
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from ._attempt import Attempt
@@ -38,7 +38,7 @@ class FakeJob(Job):
             "queue": "test",
             "attempt": attempt,
             "occurrence": occurrence,
-            "scheduled_at": convert_times("time", scheduled_at or datetime.now(timezone.utc)),
+            "scheduled_at": convert_times("time", scheduled_at or datetime.now(UTC)),
             "checkpoint": json.loads(encode_json(checkpoint)),
             "workflow": workflow,
             "labels": dict(labels or {}),

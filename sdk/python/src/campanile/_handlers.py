@@ -2,14 +2,14 @@
 
 import hashlib
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from ._job import Job
 from ._log import log
 from ._middleware import Middleware
 from .types import ClaimedRun
 
-Handler: TypeAlias = Callable[[Job], Any]
+type Handler = Callable[[Job], Any]
 
 
 class Key(NamedTuple):

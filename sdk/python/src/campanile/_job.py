@@ -133,7 +133,7 @@ class Job:
     @property
     def scheduled_time(self) -> datetime:
         """`scheduled_at` as a datetime in UTC."""
-        return datetime.fromisoformat(self.scheduled_at.replace("Z", "+00:00"))
+        return datetime.fromisoformat(self.scheduled_at)
 
     @property
     def cancelled(self) -> bool:
@@ -189,8 +189,9 @@ class Job:
         self._attempt.on_cancel.add(wake)
         try:
             if not self.cancelled:
-                with suppress(asyncio.TimeoutError):
-                    await asyncio.wait_for(woken.wait(), None if timeout is None else seconds(timeout))
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(None if timeout is None else seconds(timeout)):
+                        await woken.wait()
         finally:
             self._attempt.on_cancel.discard(wake)
         return self.cancelled

@@ -7,10 +7,8 @@ import math
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any, TypedDict
 from uuid import UUID
-
-from typing_extensions import TypedDict
 
 from . import types
 from ._call import APP_HEADER, NDJSON, build_call, key_text, random_key
@@ -22,7 +20,7 @@ from ._sender import Calls
 from ._settings import Settings
 from ._times import Duration, Time, convert_times
 
-Key: TypeAlias = str | int | UUID
+type Key = str | int | UUID
 """An idempotency key."""
 
 CHUNK_LINES = 1000
@@ -112,7 +110,7 @@ class Jobs:
             raise failure
         return batch.results
 
-    def _send_chunk(self, name: str, chunk: dict[int, bytes], headers: dict[str, Any], batch: "_Batch") -> Calls[None]:
+    def _send_chunk(self, name: str, chunk: dict[int, bytes], headers: dict[str, Any], batch: _Batch) -> Calls[None]:
         """Sends a line again if a node could not take it just then."""
         deadline = time.monotonic() + self._settings.timeout
         for back_offs in itertools.count():

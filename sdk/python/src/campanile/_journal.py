@@ -9,7 +9,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Collection, Generator, Sequence
-from typing import Any, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
+from typing import Any, NamedTuple, NoReturn, Protocol
 
 from ._attempt import Attempt, run_item
 from ._completion import describe, leaves, shorten
@@ -30,8 +30,6 @@ from ._step_input import REQUEST_BYTES, REQUEST_STEPS, CheckedStep, check_step, 
 from ._step_traps import CHANGED_INPUT, SCALARS, find_trap
 from ._steps import Step
 from .types import StepView
-
-T = TypeVar("T")
 
 RETRY_DELAY = 0.25
 OVERLOADED_DELAY = 1.0
@@ -55,10 +53,10 @@ class Invoke(NamedTuple):
 class Together(NamedTuple):
     """Does all of the parts, which raise nothing."""
 
-    parts: "list[Work[None]]"
+    parts: list[Work[None]]
 
 
-Work: TypeAlias = Generator[Send | Invoke | Together | float, Any, T]
+type Work[T] = Generator[Send | Invoke | Together | float, Any, T]
 """A number is a pause in seconds. The error of an action is raised at its `yield`."""
 
 
@@ -169,7 +167,7 @@ class Journal:
             if new := [step for step in steps if not self._is_stored(step)]:
                 yield from self._act(new)
             results = self._results(steps)
-        except (Stopped, StepFailed, GeneratorExit):
+        except Stopped, StepFailed, GeneratorExit:
             raise
         except BaseException as error:
             # Such as a cancellation during a request. The code must not go on without the answer.

@@ -12,8 +12,7 @@ import threading
 import time
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-
-from typing_extensions import Self
+from typing import Self
 
 from ._app import App
 from ._client import AsyncClient, Client
@@ -136,7 +135,7 @@ def _is_ready(port: int) -> bool:
         try:
             connection.request("GET", "/readyz")
             return connection.getresponse().status == 200
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
 
 

@@ -74,8 +74,9 @@ class LogSender:
         if self._pending:
             self._due.set()
             self._all_sent.clear()
-            with suppress(asyncio.TimeoutError):
-                await asyncio.wait_for(self._all_sent.wait(), WAIT)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(WAIT):
+                    await self._all_sent.wait()
 
     async def close(self) -> None:
         await self._sender.close()

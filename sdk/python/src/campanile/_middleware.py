@@ -3,19 +3,18 @@
 import inspect
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
-T = TypeVar("T")
-Middleware: TypeAlias = Callable[[T], AbstractContextManager[Any] | Iterator[Any]]
+type Middleware[T] = Callable[[T], AbstractContextManager[Any] | Iterator[Any]]
 
 
-def checked_middleware(middleware: T) -> T:
+def checked_middleware[T](middleware: T) -> T:
     if not callable(middleware) or inspect.iscoroutinefunction(middleware) or inspect.isasyncgenfunction(middleware):
         raise TypeError(f"middleware must be a plain function, also around async code, got {middleware!r}")
     return middleware
 
 
-def enter_middleware(chain: Sequence[Middleware[T]], subject: T) -> ExitStack:
+def enter_middleware[T](chain: Sequence[Middleware[T]], subject: T) -> ExitStack:
     """The first is outermost."""
     with ExitStack() as stack:
         for middleware in chain:
@@ -24,7 +23,7 @@ def enter_middleware(chain: Sequence[Middleware[T]], subject: T) -> ExitStack:
 
 
 @contextmanager
-def _passing_errors(middleware: Middleware[T], subject: T) -> Iterator[None]:
+def _passing_errors[T](middleware: Middleware[T], subject: T) -> Iterator[None]:
     made: Any = middleware(subject)
     manager = contextmanager(lambda: made)() if inspect.isgenerator(made) else made
     if not isinstance(manager, AbstractContextManager):

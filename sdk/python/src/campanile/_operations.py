@@ -3,8 +3,6 @@
 Generated from the OpenAPI document by `make generate`. Do not edit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Literal, cast

@@ -1,7 +1,6 @@
 """How each process of `python -m campanile` starts: its command, its app and its logging."""
 
 import importlib
-import inspect
 import io
 import logging
 import os
@@ -11,7 +10,7 @@ import sys
 from ._app import App
 from ._log import log
 from ._log_handler import JobLogHandler
-from ._task import Task
+from ._task import Task, read_signature
 
 
 class CommandError(Exception):
@@ -23,17 +22,11 @@ def python_command(module: str, function: str, *arguments: object) -> list[str]:
     call = f"from campanile.{module} import {function}; sys.exit({function}(*{arguments!r}))"
     return [
         sys.executable,
-        *_interpreter_flags(),
+        *subprocess._args_from_interpreter_flags(),  # type: ignore[attr-defined]
         "-c",
         f"import sys; sys.path[:] = sys.argv[1:]; del sys.argv[1:]; {call}",
         *map(os.path.abspath, sys.path),
     ]
-
-
-def _interpreter_flags() -> list[str]:
-    """Those that `multiprocessing` passes on, and the `-X` options that it leaves out."""
-    flags: list[str] = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]
-    return flags + [f"-X{name}" if value is True else f"-X{name}={value}" for name, value in sys._xoptions.items()]
 
 
 def load_app(target: str) -> App:
@@ -52,7 +45,7 @@ def load_app(target: str) -> App:
     # A task is callable too, and must not run.
     if callable(found) and not isinstance(found, App | Task):
         try:
-            inspect.signature(found).bind()
+            read_signature(found).bind()
         except TypeError:
             raise CommandError(f"{target} must be a campanile.App, or a function without arguments") from None
         found = found()

@@ -8,11 +8,11 @@ import threading
 import time
 from concurrent import futures
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 
 from ._http import Endpoint, Request
 
-Address: TypeAlias = tuple[socket.AddressFamily, Any]
+type Address = tuple[socket.AddressFamily, Any]
 
 PATIENCE = 0.5
 """How long a lookup may take before the last one's addresses are used."""
@@ -64,7 +64,7 @@ class Resolver:
         if literal := _literal(request.endpoint):
             return literal
         lookup = self._lookup(request.endpoint)
-        with suppress(futures.TimeoutError):
+        with suppress(TimeoutError):
             lookup.ended.result(lookup.time_to_wait(request))
         return lookup.addresses()
 

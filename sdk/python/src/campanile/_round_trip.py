@@ -236,7 +236,7 @@ def _differs(value: Any, other: Any) -> bool:
         if value == other:
             return False
         return type(value) is type(other) or encode_json(value) != encode_json(other)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return True
 
 
@@ -272,7 +272,7 @@ def _pair_by_json(items: list[Any], arrived: Iterable[Any], encode: Any) -> Iter
 def _as_json(value: Any) -> bytes:
     try:
         return encode_json(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         # Only its model can write it.
         return encode_json(str(value))
 

@@ -6,20 +6,17 @@ import threading
 import time
 from collections.abc import Generator
 from contextlib import closing
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any
 
 from ._call import Call
-from ._connections import AsyncConnection, C, Connection, IdleConnections
+from ._connections import AsyncConnection, Connection, IdleConnections
 from ._errors import CampanileError
 from ._failover import Failover, Failure
 from ._http import TransportError
 from ._settings import Settings
 from ._sharing import PATIENCE, Group, Groups, Member
 
-T = TypeVar("T")
-Slots = TypeVar("Slots", "_Semaphore", asyncio.Semaphore)
-
-Calls: TypeAlias = Generator[Call | float, Any, T]
+type Calls[T] = Generator[Call | float, Any, T]
 """An operation of several calls, for both senders. It yields a call to get its result, or seconds to pause."""
 
 REQUESTS = 32
@@ -60,7 +57,7 @@ class _Semaphore:
             return False
 
 
-class _Pool(Generic[Slots, C]):
+class _Pool[Slots: (_Semaphore, asyncio.Semaphore), C: (Connection, AsyncConnection)]:
     def __init__(self, slots: type[Slots]) -> None:
         self._requests: Slots = slots(REQUESTS)
         self._long_polls: Slots = slots(LONG_POLLS)
@@ -72,8 +69,8 @@ class _Pool(Generic[Slots, C]):
         return self._long_polls if call.wait else self._requests
 
 
-_BlockingPool: TypeAlias = _Pool[_Semaphore, Connection]
-_AsyncPool: TypeAlias = _Pool[asyncio.Semaphore, AsyncConnection]
+type _BlockingPool = _Pool[_Semaphore, Connection]
+type _AsyncPool = _Pool[asyncio.Semaphore, AsyncConnection]
 
 
 class Sender:
@@ -157,7 +154,7 @@ class Sender:
             raise failover.unanswered(error) from None
         return failover.parse(response)
 
-    def run(self, calls: Calls[T]) -> T:
+    def run[T](self, calls: Calls[T]) -> T:
         with closing(calls):
             try:
                 step = next(calls)
@@ -263,7 +260,7 @@ class AsyncSender:
             raise failover.unanswered(error) from None
         return failover.parse(response)
 
-    async def run(self, calls: Calls[T]) -> T:
+    async def run[T](self, calls: Calls[T]) -> T:
         with closing(calls):
             try:
                 step = next(calls)

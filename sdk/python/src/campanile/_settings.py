@@ -7,7 +7,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeAlias, TypedDict
+from typing import TypedDict
 from urllib.parse import quote
 
 from ._errors import CampanileError
@@ -16,7 +16,7 @@ from ._proxy import Proxy
 from ._resolver import Resolver
 from ._times import Seconds, seconds
 
-Endpoints: TypeAlias = str | Sequence[str] | None
+type Endpoints = str | Sequence[str] | None
 
 DEFAULT_ENDPOINTS = "http://127.0.0.1:7701,7702,7703"
 _ENDPOINT = re.compile(r"(https?://)?(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(?::([0-9]{1,5}))?(/[^?#\s]*)?")

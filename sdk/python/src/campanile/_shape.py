@@ -1,17 +1,13 @@
 """Which types an annotation allows at each place in a value."""
 
 import functools
-import types
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Any, Literal, TypeAlias, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin
 
-import typing_extensions
-from typing_extensions import is_typeddict
+from ._decode import field_types, is_typeddict
 
-from ._decode import field_types
-
-Bound: TypeAlias = tuple[Any, Mapping[Any, "Bound"]]
+type Bound = tuple[Any, Mapping[Any, Bound]]
 """An annotation, and what its type variables stand for."""
 
 
@@ -28,15 +24,15 @@ class Shape:
             self._add(*annotation)
 
     @functools.cached_property
-    def keys(self) -> "Shape":
+    def keys(self) -> Shape:
         return Shape(self._keys)
 
     @functools.cached_property
-    def items(self) -> "Shape":
+    def items(self) -> Shape:
         return Shape(self._items)
 
     @functools.cached_property
-    def fields(self) -> dict[object, "Shape"]:
+    def fields(self) -> dict[object, Shape]:
         """By name or, in a tuple, by position. All other parts of the value are `items`."""
         found: dict[object, list[Bound]] = {}
         for record, variables in self._records:
@@ -51,12 +47,12 @@ class Shape:
         arguments = [(argument, variables) for argument in get_args(kind)]
         if isinstance(kind, TypeVar):
             self._add(*variables.get(kind, (Any, {})))
-        elif origin is typing_extensions.Annotated:
+        elif origin is Annotated:
             self._add(*arguments[0])
-        elif origin in (Union, types.UnionType):
+        elif origin is Union:
             for argument in arguments:
                 self._add(*argument)
-        elif origin in (Literal, typing_extensions.Literal):
+        elif origin is Literal:
             self.members += [(type(choice), kind) for choice in get_args(kind)]
         elif not isinstance(origin, type):
             if inner := getattr(origin, "__supertype__", None) or getattr(origin, "__value__", None):

@@ -2,9 +2,9 @@
 
 import functools
 import hashlib
-import inspect
 import json
 import re
+from annotationlib import Format, get_annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, get_args, get_origin
@@ -13,7 +13,7 @@ from ._decode import decode
 from ._encode import encode_json
 from ._output_check import OutputCheck
 from ._steps import NO_PAYLOAD, CallStep, RunStep, SleepStep, Step, WaitStep
-from ._task import resolve_annotation
+from ._task import read_signature, resolve_annotation
 from ._times import duration, seconds
 
 NAME_BYTES = 128
@@ -32,7 +32,7 @@ class CheckedStep:
     """The JSON members that open a sleep, a wait or a call."""
     read: Callable[[Any], Any]
     """Converts the stored output."""
-    body: "functools.partial[Any] | None"
+    body: functools.partial[Any] | None
     args: tuple[Any, ...] = ()
     output_check: OutputCheck | None = None
 
@@ -106,7 +106,7 @@ def _result_of(body: Any) -> tuple[Callable[[Any], Any], OutputCheck]:
     while isinstance(body, functools.partial):
         body = body.func
     function = body if hasattr(body, "__name__") else body.__call__
-    if "return" not in getattr(function, "__annotations__", ()):
+    if "return" not in get_annotations(function, format=Format.FORWARDREF):
         return _as_stored, _UNTYPED
     return _annotated_result(getattr(function, "__func__", function))
 
@@ -116,7 +116,7 @@ _UNTYPED = OutputCheck("", lambda: Any)
 
 @functools.lru_cache(256)
 def _annotated_result(function: Any) -> tuple[Callable[[Any], Any], OutputCheck]:
-    kind = resolve_annotation(function, inspect.signature(function).return_annotation)
+    kind = resolve_annotation(function, read_signature(function).return_annotation)
     if get_origin(kind) in (Awaitable, Coroutine):
         kind = get_args(kind)[-1]
     return functools.partial(decode, kind, path="the result"), OutputCheck("", lambda: kind)

@@ -2,18 +2,19 @@
 
 import dataclasses
 import functools
-import inspect
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from types import FunctionType
 from typing import Any
 
+from ._task import read_signature
+
 SCALARS = frozenset((str, int, float, bool, type(None)))
 CHANGED_INPUT = "its body has changed an argument, and that change is gone after the next wait. Return the new value"
 
 
-def find_trap(body: "functools.partial[Any]") -> str | None:
+def find_trap(body: functools.partial[Any]) -> str | None:
     if parameter := _filled_parameter(body):
         return (
             f"the step's key goes into the optional parameter {parameter!r} of its body. "
@@ -24,13 +25,13 @@ def find_trap(body: "functools.partial[Any]") -> str | None:
     return None
 
 
-def _filled_parameter(body: "functools.partial[Any]") -> str | None:
+def _filled_parameter(body: functools.partial[Any]) -> str | None:
     """Returns the name of the parameter that gets the key, if it seems to be meant for something else."""
     # Most bodies are plain functions without defaults, and reading a signature is slow.
     if type(body.func) is FunctionType and not body.func.__defaults__ and not hasattr(body.func, "__wrapped__"):
         return None
     with suppress(TypeError, ValueError, StopIteration):
-        first = next(iter(inspect.signature(body).parameters.values()))
+        first = next(iter(read_signature(body).parameters.values()))
         if first.default is not first.empty and "key" not in first.name.lower():
             return first.name
     return None

@@ -2,60 +2,51 @@
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeAlias, TypeVar, overload
-
-from typing_extensions import TypeVarTuple, Unpack
+from typing import Any, Protocol, overload
 
 from ._times import Duration
 
-P = TypeVar("P")
-R = TypeVar("R")
-S = TypeVar("S")
-T = TypeVar("T")
-P_contra = TypeVar("P_contra", contravariant=True)
-R_co = TypeVar("R_co", covariant=True)
-Args = TypeVarTuple("Args")
-Pending: TypeAlias = Coroutine[Any, Any, R]
+type Pending[R] = Coroutine[Any, Any, R]
 
 NO_PAYLOAD = object()
 
 
-class Callee(Protocol[P_contra, R_co]):
+class Callee[P, R](Protocol):
     """A `Task`. Its module imports this one."""
 
     name: str
 
-    def _call_payload(self, payload: P_contra) -> Any: ...
-    def read_output(self, output: Any) -> R_co: ...
+    def _call_payload(self, payload: P) -> Any: ...
+    def read_output(self, output: Any) -> R: ...
 
 
 @dataclass
-class Step(Generic[R_co]):
+class Step[R]:
     name: str
 
 
-class RunStep(Step[R_co]):
+class RunStep[R](Step[R]):
     """A member of `steps.all`, with the arguments of `steps.run`."""
 
     @overload
-    def __init__(self, name: str, body: Callable[[Unpack[Args], str], Awaitable[R_co]], *args: Unpack[Args]): ...
+    def __init__[*Args](self, name: str, body: Callable[[*Args, str], Awaitable[R]], *args: *Args): ...
     @overload
-    def __init__(self, name: str, body: Callable[[Unpack[Args], str], R_co], *args: Unpack[Args]): ...
+    def __init__[*Args](self, name: str, body: Callable[[*Args, str], R], *args: *Args): ...
     def __init__(self, name: str, body: Any, *args: Any) -> None:  # type: ignore[misc]
         self.name = name
         self.body = body
         self.args = args
 
 
-class CallStep(Step[R_co]):
+class CallStep[R](Step[R]):
     """A member of `steps.all`, with the arguments of `steps.call`."""
 
     @overload
-    def __init__(self, name: str, task: Callee[None, R_co]) -> None: ...
+    def __init__(self, name: str, task: Callee[None, R]) -> None: ...
     @overload
-    def __init__(self, name: str, task: Callee[P, R_co], payload: P) -> None: ...
+    def __init__[P](self, name: str, task: Callee[P, R], payload: P) -> None: ...
     @overload
-    def __init__(self: "CallStep[Any]", name: str, task: str, payload: Any = ...) -> None: ...
+    def __init__(self: CallStep[Any], name: str, task: str, payload: Any = ...) -> None: ...
     def __init__(self, name: str, task: Callee[Any, Any] | str, payload: Any = NO_PAYLOAD) -> None:
         self.name = name
         self.task = task
@@ -95,7 +86,7 @@ class Steps:
     def __init__(self, performer: Performer) -> None:
         self._performer = performer
 
-    def run(self, name: str, body: Callable[[Unpack[Args], str], R], *args: Unpack[Args]) -> R:
+    def run[*Args, R](self, name: str, body: Callable[[*Args, str], R], *args: *Args) -> R:
         """Calls `body(*args, key)`, and stores its result. Until then the call may repeat, with the same key.
 
         The result is read from JSON by the body's return annotation. A `PermanentError` of the body becomes
@@ -105,11 +96,11 @@ class Steps:
         return result
 
     @overload
-    def run_async(
-        self, name: str, body: Callable[[Unpack[Args], str], Awaitable[R]], *args: Unpack[Args]
+    def run_async[*Args, R](
+        self, name: str, body: Callable[[*Args, str], Awaitable[R]], *args: *Args
     ) -> Pending[R]: ...
     @overload
-    def run_async(self, name: str, body: Callable[[Unpack[Args], str], R], *args: Unpack[Args]) -> Pending[R]: ...
+    def run_async[*Args, R](self, name: str, body: Callable[[*Args, str], R], *args: *Args) -> Pending[R]: ...
     def run_async(self, name: str, body: Any, *args: Any) -> Pending[Any]:  # type: ignore[misc]
         """A body that is not async runs on a thread."""
         return self._performer.perform_async(RunStep(name, body, *args))
@@ -149,9 +140,9 @@ class Steps:
         return self._performer.perform_async(WaitStep(name, timeout, prompt, data, signal))
 
     @overload
-    def call(self, name: str, task: Callee[None, R]) -> R: ...
+    def call[R](self, name: str, task: Callee[None, R]) -> R: ...
     @overload
-    def call(self, name: str, task: Callee[P, R], payload: P) -> R: ...
+    def call[P, R](self, name: str, task: Callee[P, R], payload: P) -> R: ...
     @overload
     def call(self, name: str, task: str, payload: Any = ...) -> Any: ...
     def call(self, name: str, task: Any, payload: Any = NO_PAYLOAD) -> Any:
@@ -159,29 +150,29 @@ class Steps:
         return self._performer.perform(CallStep(name, task, payload))
 
     @overload
-    def call_async(self, name: str, task: Callee[None, R]) -> Pending[R]: ...
+    def call_async[R](self, name: str, task: Callee[None, R]) -> Pending[R]: ...
     @overload
-    def call_async(self, name: str, task: Callee[P, R], payload: P) -> Pending[R]: ...
+    def call_async[P, R](self, name: str, task: Callee[P, R], payload: P) -> Pending[R]: ...
     @overload
     def call_async(self, name: str, task: str, payload: Any = ...) -> Pending[Any]: ...
     def call_async(self, name: str, task: Any, payload: Any = NO_PAYLOAD) -> Pending[Any]:
         return self._performer.perform_async(CallStep(name, task, payload))
 
     @overload
-    def all(self, first: Step[R], second: Step[S], /) -> tuple[R, S]: ...
+    def all[R, S](self, first: Step[R], second: Step[S], /) -> tuple[R, S]: ...
     @overload
-    def all(self, first: Step[R], second: Step[S], third: Step[T], /) -> tuple[R, S, T]: ...
+    def all[R, S, T](self, first: Step[R], second: Step[S], third: Step[T], /) -> tuple[R, S, T]: ...
     @overload
-    def all(self, *steps: Step[R]) -> tuple[R, ...]: ...
+    def all[R](self, *steps: Step[R]) -> tuple[R, ...]: ...
     def all(self, *steps: Step[Any]) -> Any:
         """Runs `RunStep`s, 16 at a time, and `CallStep`s. When all have ended, it returns or raises in their order."""
         return self._performer.perform(steps)
 
     @overload
-    def all_async(self, first: Step[R], second: Step[S], /) -> Pending[tuple[R, S]]: ...
+    def all_async[R, S](self, first: Step[R], second: Step[S], /) -> Pending[tuple[R, S]]: ...
     @overload
-    def all_async(self, first: Step[R], second: Step[S], third: Step[T], /) -> Pending[tuple[R, S, T]]: ...
+    def all_async[R, S, T](self, first: Step[R], second: Step[S], third: Step[T], /) -> Pending[tuple[R, S, T]]: ...
     @overload
-    def all_async(self, *steps: Step[R]) -> Pending[tuple[R, ...]]: ...
+    def all_async[R](self, *steps: Step[R]) -> Pending[tuple[R, ...]]: ...
     def all_async(self, *steps: Step[Any]) -> Pending[Any]:
         return self._performer.perform_async(steps)

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, islice
-from typing import Any, Literal, TypeAlias, TypeVar
+from typing import Any, Literal
 
 from . import types
 from ._client import Client
@@ -17,9 +17,8 @@ from ._errors import ApiError, CampanileError, OutcomeUnknownError, api_error
 from ._log import log
 from ._task import Task
 
-T = TypeVar("T")
-Change: TypeAlias = types.Change | Literal["skipped"]
-Removed: TypeAlias = Literal["keep", "pause", "prune"]
+type Change = types.Change | Literal["skipped"]
+type Removed = Literal["keep", "pause", "prune"]
 
 NAME_LABEL = "campanile/app-name"
 RENAMED_LABEL = "campanile/app-renamed-to"
@@ -330,7 +329,7 @@ def _callees_first(tasks: Collection[Task[Any, Any]]) -> Iterator[Task[Any, Any]
     return visit(list(left))
 
 
-def _repeat_after_races(write: Callable[[Any], T], argument: object) -> T:
+def _repeat_after_races[T](write: Callable[[Any], T], argument: object) -> T:
     for _ in range(ATTEMPTS - 1):
         try:
             return write(argument)

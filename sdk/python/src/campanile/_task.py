@@ -3,15 +3,14 @@
 import functools
 import inspect
 import json
+from annotationlib import Format, ForwardRef
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from copy import deepcopy
 from dataclasses import dataclass, field
 from types import SimpleNamespace
-from typing import Any, Generic, Protocol, TypeVar, overload
-
-from typing_extensions import Unpack, get_type_hints
+from typing import Any, Protocol, Unpack, get_type_hints, overload
 
 from . import types
 from ._call import random_key
@@ -29,9 +28,6 @@ from ._output_check import OutputCheck
 from ._round_trip import RoundTrip
 from ._steps import NO_PAYLOAD
 from ._times import Duration, Time, convert_times
-
-P = TypeVar("P")
-R = TypeVar("R")
 
 
 class AppClients(Protocol):
@@ -63,10 +59,10 @@ class RunFailedError(Exception):
 
 
 @dataclass(frozen=True)
-class Run(Generic[R]):
+class Run[R]:
     """A job that the cluster has stored."""
 
-    task: "Task[Any, R]"
+    task: Task[Any, R]
     id: str
     deduplicated: bool = False
     """The task's `dedup` key was taken, and this is the run that holds it."""
@@ -101,7 +97,7 @@ class Run(Generic[R]):
         return self.task.read_output(run.get("output"))
 
 
-class Task(Generic[P, R]):
+class Task[P, R]:
     """What `@app.task` makes of a function, whose payload is a `P` and whose result is an `R`.
 
     The function takes the payload, the `Job`, both in this order, or nothing. Without an annotation, the job's
@@ -148,7 +144,7 @@ class Task(Generic[P, R]):
         return f"<Task {self.name}>"
 
     @overload
-    def __call__(self: "Task[None, R]", /, job: Job = ...) -> Any: ...
+    def __call__(self: Task[None, R], /, job: Job = ...) -> Any: ...
     @overload
     def __call__(self, payload: P, /, job: Job = ...) -> Any: ...
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
@@ -158,14 +154,14 @@ class Task(Generic[P, R]):
         """
         if not self._takes_job:
             return self.function(*arguments, **keywords)
-        given = inspect.signature(self.function).bind_partial(*arguments, **keywords)
+        given = read_signature(self.function).bind_partial(*arguments, **keywords)
         job = FakeJob(occurrence=f"direct-{random_key()}")
         job.task, job.payload = self.name, self._payload and given.arguments.get(self._payload.name)
         given.arguments.setdefault(list(given.signature.parameters)[bool(self._payload)], job)
         return self.function(*given.args, **given.kwargs)
 
     @overload
-    def enqueue(self: "Task[None, R]", /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
+    def enqueue(self: Task[None, R], /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     @overload
     def enqueue(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     def enqueue(self, payload: Any = NO_PAYLOAD, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
@@ -202,7 +198,7 @@ class Task(Generic[P, R]):
             return self._runs(call, [app.client.trigger(self.name, **arguments)])[0]
 
     @overload
-    def prepare(self: "Task[None, R]", /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]: ...
+    def prepare(self: Task[None, R], /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]: ...
     @overload
     def prepare(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]: ...
     def prepare(self, payload: Any = NO_PAYLOAD, /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]:
@@ -228,7 +224,7 @@ class Task(Generic[P, R]):
         return lambda: context.copy().run(send)
 
     @overload
-    async def enqueue_async(self: "Task[None, R]", /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
+    async def enqueue_async(self: Task[None, R], /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     @overload
     async def enqueue_async(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     async def enqueue_async(self, payload: Any = NO_PAYLOAD, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
@@ -265,11 +261,15 @@ class Task(Generic[P, R]):
 
     @functools.cached_property
     def _payload_type(self) -> Any:
-        return resolve_annotation(self.function, self._payload.annotation) if self._payload else None
+        if not self._payload:
+            return None
+        # Names that were missing when the task was declared may exist now.
+        parameter = read_signature(self.function).parameters[self._payload.name]
+        return resolve_annotation(self.function, parameter.annotation)
 
     @functools.cached_property
     def _result_type(self) -> Any:
-        return resolve_annotation(self.function, inspect.signature(self.function).return_annotation)
+        return resolve_annotation(self.function, read_signature(self.function).return_annotation)
 
     @functools.cached_property
     def _round_trip(self) -> RoundTrip:
@@ -412,7 +412,7 @@ def _parameters(function: Callable[..., Any]) -> tuple[inspect.Parameter | None,
     """Returns the parameter for the payload, and whether the function takes the job."""
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{function.__name__} is a generator, so a call would not run it")
-    signature = inspect.signature(function)
+    signature = read_signature(function)
     parameters = list(signature.parameters.values())
     payload = parameters.pop(0) if parameters and not _is_job(function, parameters[0]) else None
     takes_job = bool(parameters and _is_job(function, parameters[0]))
@@ -431,11 +431,19 @@ def _admits_none(kind: Any) -> bool:
 
 def _is_job(function: Callable[..., Any], parameter: inspect.Parameter) -> bool:
     annotation = parameter.annotation
+    if isinstance(annotation, ForwardRef):
+        annotation = annotation.__forward_arg__
     if isinstance(annotation, str):
         # `Job` may be imported only for the type checker, or be a class of the application.
-        known = _globals(function)
-        return known[annotation] is Job if annotation in known else annotation in ("Job", "campanile.Job")
+        if annotation in _globals(function):
+            return ForwardRef(annotation).evaluate(globals=_globals(function), format=Format.FORWARDREF) is Job
+        return annotation in ("Job", "campanile.Job")
     return annotation is Job or (annotation is parameter.empty and parameter.name == "job")
+
+
+def read_signature(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
+    """Also accepts annotations whose names are defined later, or only for the type checker."""
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 
 
 def resolve_annotation(function: Callable[..., Any], annotation: Any) -> Any:

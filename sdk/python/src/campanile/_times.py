@@ -4,14 +4,14 @@ import functools
 import math
 import re
 from collections.abc import Callable, Mapping
-from datetime import datetime, timedelta, timezone, tzinfo
-from typing import Any, TypeAlias
+from datetime import UTC, datetime, timedelta, tzinfo
+from typing import Any
 
 from ._time_fields import TIME_FIELDS
 
-Seconds: TypeAlias = float | timedelta
-Duration: TypeAlias = str | float | timedelta
-Time: TypeAlias = str | datetime
+type Seconds = float | timedelta
+type Duration = str | float | timedelta
+type Time = str | datetime
 
 _UNIT_SECONDS = {"w": 604800, "d": 86400, "h": 3600, "m": 60, "s": 1, "ms": 0.001}
 _DURATION_PART = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ms|[wdhms])")
@@ -26,7 +26,7 @@ def aware(time: datetime) -> datetime:
         return time
     if naive_zone and (zone := naive_zone()):
         return time.replace(tzinfo=zone)
-    raise ValueError(f"the time {time} has no time zone: use datetime.now(timezone.utc) or .astimezone()")
+    raise ValueError(f"the time {time} has no time zone: use datetime.now(UTC) or .astimezone()")
 
 
 def seconds(value: Duration) -> float:
@@ -69,5 +69,5 @@ def convert_times(kind: str, value: Any) -> Any:
     if kind == "duration" and isinstance(value, int | float) and not isinstance(value, bool):
         return duration(value)
     if kind == "time" and isinstance(value, datetime):
-        value = aware(value).astimezone(timezone.utc).isoformat()
+        value = aware(value).astimezone(UTC).isoformat()
     return _BELOW_MILLISECONDS.sub("", value) if kind == "time" and isinstance(value, str) else value

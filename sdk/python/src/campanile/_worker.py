@@ -13,9 +13,7 @@ import uuid
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import closing
-from typing import TypeVar
-
-from typing_extensions import Unpack
+from typing import Unpack
 
 from ._function import check_changed, durable_handler
 from ._handlers import Handler, Handlers, Key
@@ -33,9 +31,6 @@ from ._threads import GreenletPool, ThreadPool, handler_pool, start_system_threa
 from ._times import Seconds, duration, seconds
 from ._turns import check_weights, turns
 from .types import ClaimRequest
-
-H = TypeVar("H", bound=Handler)
-M = TypeVar("M", bound=Middleware[Job])
 
 REPORT_MARGIN = 5.0
 """How much longer than `hung_after` a lease outlasts the timeout, so that the worker can report a hung handler."""
@@ -75,8 +70,10 @@ class Worker:
       suspended, when the worker's event loop stops, and while native code holds the global interpreter lock. Run such
       code with `python -m campanile worker --processes`, or choose a lease that is twice its longest call.
     - A worker that is not running yet works on both sides of a `fork`. Leave out `name`, and each process gets its own.
-    - A handler may fork or use `multiprocessing`. The child sends no heartbeats, has the program's original signal
-      handlers, and can only read the job's attributes.
+    - A handler may fork. The child sends no heartbeats, has the program's original signal handlers, and can only read
+      the job's attributes.
+    - A handler may use `multiprocessing`. By default its children import the main module again, so start the worker
+      under `if __name__ == "__main__"`, and pass them values instead of the job.
     - Under gevent's monkey patching, plain handlers are greenlets. Heartbeats and async handlers have system threads.
     """
 
@@ -128,7 +125,7 @@ class Worker:
         self._protocol: Callable[..., Protocol] = Protocol
         self._running_in: int | None = None
 
-    def task(
+    def task[H: Handler](
         self, name: str, *, steps: bool = True, durable: bool = False, changed: Sequence[str] = ()
     ) -> Callable[[H], H]:
         """Registers the handler of a task and, unless `steps` is false, of every workflow's step with the same name.
@@ -139,7 +136,7 @@ class Worker:
         keys = [Key("task", name), *([Key("step", name)] if steps and not durable else [])]
         return self._decorator(*keys, durable=durable, changed=changed)
 
-    def step(self, workflow: str, step: str) -> Callable[[H], H]:
+    def step[H: Handler](self, workflow: str, step: str) -> Callable[[H], H]:
         """Registers the handler of one workflow's step.
 
         The run of a step goes to the first of these handlers that the worker has, and else to the default:
@@ -150,7 +147,7 @@ class Worker:
         """
         return self._decorator(Key("step", step, workflow))
 
-    def undo(self, step: str, *, workflow: str = "") -> Callable[[H], H]:
+    def undo[H: Handler](self, step: str, *, workflow: str = "") -> Callable[[H], H]:
         """Registers the handler of a step's `undo`, in one workflow or in all.
 
         An undo goes to `undo(step, workflow=…)`, then to the handler of the task that it triggers, if any, then to
@@ -158,11 +155,11 @@ class Worker:
         """
         return self._decorator(Key("undo", step, workflow))
 
-    def default(self, handler: H) -> H:
+    def default[H: Handler](self, handler: H) -> H:
         """Registers the handler of the runs that have no other."""
         return self._decorator(Key("default"))(handler)
 
-    def around_job(self, middleware: M) -> M:
+    def around_job[M: Middleware[Job]](self, middleware: M) -> M:
         """Adds middleware: a function of the job that yields once, or returns a context manager.
 
         The first is outermost. It runs on the handler's thread and in its context, and cannot suppress an error.
@@ -226,7 +223,9 @@ class Worker:
         """
         self._control.drain(time.monotonic() + _checked_timeout(timeout))
 
-    def _decorator(self, *keys: Key, durable: bool = False, changed: Sequence[str] = ()) -> Callable[[H], H]:
+    def _decorator[H: Handler](
+        self, *keys: Key, durable: bool = False, changed: Sequence[str] = ()
+    ) -> Callable[[H], H]:
         if not isinstance(keys[0].name, str):
             raise TypeError(f'the decorator needs a name: @worker.{keys[0].kind}("name")')
 

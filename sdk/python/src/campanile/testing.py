@@ -10,9 +10,7 @@ import json
 import os
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context
-from typing import Any, TypeVar, overload
-
-from typing_extensions import TypedDict, Unpack
+from typing import Any, TypedDict, Unpack, overload
 
 from ._attempt import Completion
 from ._capture import CapturedJob, capture_jobs
@@ -31,14 +29,11 @@ from ._task import Task
 
 __all__ = ["CapturedJob", "FakeJob", "LocalNode", "call", "call_async", "capture_jobs", "crash_test"]
 
-P = TypeVar("P")
-R = TypeVar("R")
-
 
 @overload
-def call(handler: Task[None, R], *, job: FakeJob | None = None) -> R: ...
+def call[R](handler: Task[None, R], *, job: FakeJob | None = None) -> R: ...
 @overload
-def call(handler: Task[P, R], payload: P, *, job: FakeJob | None = None) -> R: ...
+def call[P, R](handler: Task[P, R], payload: P, *, job: FakeJob | None = None) -> R: ...
 @overload
 def call(handler: Callable[[Job], Any], payload: Any = None, *, job: FakeJob | None = None) -> Any: ...
 def call(handler: Any, payload: Any = NO_PAYLOAD, *, job: FakeJob | None = None) -> Any:
@@ -61,9 +56,9 @@ def _call(handler: Any, function: Callable[[Job], Any], job: Job) -> Any:
 
 
 @overload
-async def call_async(handler: Task[None, R], *, job: FakeJob | None = None) -> R: ...
+async def call_async[R](handler: Task[None, R], *, job: FakeJob | None = None) -> R: ...
 @overload
-async def call_async(handler: Task[P, R], payload: P, *, job: FakeJob | None = None) -> R: ...
+async def call_async[P, R](handler: Task[P, R], payload: P, *, job: FakeJob | None = None) -> R: ...
 @overload
 async def call_async(handler: Callable[[Job], Any], payload: Any = None, *, job: FakeJob | None = None) -> Any: ...
 async def call_async(handler: Any, payload: Any = NO_PAYLOAD, *, job: FakeJob | None = None) -> Any:
@@ -85,9 +80,9 @@ class CrashOptions(TypedDict, total=False):
 
 
 @overload
-def crash_test(handler: Task[None, R], **options: Unpack[CrashOptions]) -> R: ...
+def crash_test[R](handler: Task[None, R], **options: Unpack[CrashOptions]) -> R: ...
 @overload
-def crash_test(handler: Task[P, R], payload: P, **options: Unpack[CrashOptions]) -> R: ...
+def crash_test[P, R](handler: Task[P, R], payload: P, **options: Unpack[CrashOptions]) -> R: ...
 @overload
 def crash_test(handler: Callable[[Job], Any], payload: Any = None, **options: Unpack[CrashOptions]) -> Any: ...
 def crash_test(handler: Any, payload: Any = NO_PAYLOAD, **options: Unpack[CrashOptions]) -> Any:

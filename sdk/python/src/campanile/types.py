@@ -3,13 +3,9 @@
 Generated from the OpenAPI document by `make generate`. Do not edit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import Any, Literal, TypeAlias
-
-from typing_extensions import NotRequired, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
 
 class AbsentWorker(TypedDict):
@@ -3766,22 +3762,22 @@ class Written(TypedDict):
     warnings: NotRequired[list[Warning]]
 
 
-Absence: TypeAlias = Literal["lost", "signed_off", "paused", "draining"] | str
+type Absence = Literal["lost", "signed_off", "paused", "draining"] | str
 """Why a worker takes no runs."""
 
-AbsentWorkers: TypeAlias = Literal["leave_out", "wait", "fail"] | str
+type AbsentWorkers = Literal["leave_out", "wait", "fail"] | str
 """What a broadcast does about matching workers that are lost, signed off, paused or draining."""
 
-NodeId: TypeAlias = int
+type NodeId = int
 """id of a node"""
 
-Ratio: TypeAlias = float
+type Ratio = float
 """factor with up to three decimal places"""
 
-Millis: TypeAlias = str
+type Millis = str
 """duration: 500ms, 1.5s, 1h30m, 7d, or ISO 8601 (PT15M)"""
 
-AlertCondition: TypeAlias = (
+type AlertCondition = (
     AlertConditionConsecutiveFailures
     | AlertConditionFailureRate
     | AlertConditionMissed
@@ -3802,110 +3798,110 @@ AlertCondition: TypeAlias = (
 )
 """When an alert fires. It resolves when the condition no longer holds."""
 
-AlertFormat: TypeAlias = Literal["json", "slack", "dingtalk", "alertmanager"] | str
+type AlertFormat = Literal["json", "slack", "dingtalk", "alertmanager"] | str
 
-ClientAuth: TypeAlias = Literal["basic", "post"] | str
+type ClientAuth = Literal["basic", "post"] | str
 """How a token request carries the client's id and secret."""
 
-Json: TypeAlias = Any
+type Json = Any
 """any JSON value"""
 
-Rate: TypeAlias = str
+type Rate = str
 """rate: a count per period"""
 
-BTreeMap: TypeAlias = Mapping[str, str]
+type BTreeMap = Mapping[str, str]
 
-Timestamp: TypeAlias = str
+type Timestamp = str
 """RFC 3339 instant with offset, to the millisecond"""
 
-RunId: TypeAlias = str
+type RunId = str
 """id of a run"""
 
-Token: TypeAlias = int
+type Token = int
 """fencing token: compare per run"""
 
-AttemptResult: TypeAlias = Literal["succeeded", "failed", "timed_out", "cancelled", "outcome_unknown"] | str
+type AttemptResult = Literal["succeeded", "failed", "timed_out", "cancelled", "outcome_unknown"] | str
 
-BackfillState: TypeAlias = Literal["running", "finished", "cancelled"] | str
+type BackfillState = Literal["running", "finished", "cancelled"] | str
 
-Change: TypeAlias = Literal["created", "updated", "unchanged", "paused", "resumed", "deleted"] | str
+type Change = Literal["created", "updated", "unchanged", "paused", "resumed", "deleted"] | str
 
-TaskId: TypeAlias = str
+type TaskId = str
 """id of a task"""
 
-TaskStatus: TypeAlias = Literal["active", "paused", "finished", "deleted"] | str
+type TaskStatus = Literal["active", "paused", "finished", "deleted"] | str
 
-BatchLine: TypeAlias = BatchLineTask | BatchLineError
+type BatchLine = BatchLineTask | BatchLineError
 """The result for one line of a batch. Results are in the order of the request's lines."""
 
-Holding: TypeAlias = Literal["ok", "cancel", "lost", "refused"] | str
+type Holding = Literal["ok", "cancel", "lost", "refused"] | str
 """The status of a worker's lease on a run."""
 
-BodyFormat: TypeAlias = Literal["json", "form", "text"] | str
+type BodyFormat = Literal["json", "form", "text"] | str
 """How a webhook's body encodes the payload."""
 
-BrokerKind: TypeAlias = Literal["nats", "kafka", "amqp", "mqtt"] | str
+type BrokerKind = Literal["nats", "kafka", "amqp", "mqtt"] | str
 
-SaslMechanism: TypeAlias = Literal["plain", "scram-sha-256", "scram-sha-512"] | str
+type SaslMechanism = Literal["plain", "scram-sha-256", "scram-sha-512"] | str
 
-CatchUpPolicy: TypeAlias = Literal["fire_once", "fire_all", "skip"] | str
+type CatchUpPolicy = Literal["fire_once", "fire_all", "skip"] | str
 
-FailureKind: TypeAlias = Literal["error", "refused", "unknown", "stopped"] | str
+type FailureKind = Literal["error", "refused", "unknown", "stopped"] | str
 """What is known of the work of an attempt that has failed."""
 
-WorkResult: TypeAlias = Literal["succeed", "fail", "release", "decline"] | str
+type WorkResult = Literal["succeed", "fail", "release", "decline"] | str
 
-RetryAsked: TypeAlias = str
+type RetryAsked = str
 """`auto`, `never`, or the delay before the next attempt"""
 
-WorkerOrder: TypeAlias = Literal["work", "pause", "drain"] | str
+type WorkerOrder = Literal["work", "pause", "drain"] | str
 """The mode that an operator has set for a worker."""
 
-OccurrenceId: TypeAlias = str
+type OccurrenceId = str
 """task, nominal instant and origin"""
 
-Level: TypeAlias = int
+type Level = int
 """A feature level."""
 
-Role: TypeAlias = Literal["leader", "follower", "learner"] | str
+type Role = Literal["leader", "follower", "learner"] | str
 
-DedupMode: TypeAlias = Literal["reject", "replace", "extend"] | str
+type DedupMode = Literal["reject", "replace", "extend"] | str
 """What happens to an occurrence whose key is reserved."""
 
-Delivery: TypeAlias = Literal["at_least_once", "at_most_once"] | str
+type Delivery = Literal["at_least_once", "at_most_once"] | str
 
-Dst: TypeAlias = Literal["vixie", "skip", "twice"] | str
+type Dst = Literal["vixie", "skip", "twice"] | str
 """What happens to a cron time in a daylight-saving gap or fold."""
 
-RunState: TypeAlias = (
+type RunState = (
     Literal["pending", "running", "retrying", "succeeded", "failed", "cancelled", "timed_out", "missed"] | str
 )
 
-EventFormat: TypeAlias = Literal["payload", "cloudevents"] | str
+type EventFormat = Literal["payload", "cloudevents"] | str
 """How a webhook or a published message carries a run's payload."""
 
-EventId: TypeAlias = str
+type EventId = str
 """position of an event in the log"""
 
-HmacAlgorithm: TypeAlias = Literal["sha1", "sha256", "sha512"] | str
+type HmacAlgorithm = Literal["sha1", "sha256", "sha512"] | str
 
-SignatureScheme: TypeAlias = Literal["standard_webhooks", "github", "stripe", "slack", "hmac"] | str
+type SignatureScheme = Literal["standard_webhooks", "github", "stripe", "slack", "hmac"] | str
 """How a webhook's sender signs its requests."""
 
-HttpMethod: TypeAlias = Literal["POST", "GET", "PUT", "PATCH", "DELETE"] | str
+type HttpMethod = Literal["POST", "GET", "PUT", "PATCH", "DELETE"] | str
 
-JobLine: TypeAlias = JobLineJob | JobLineError
+type JobLine = JobLineJob | JobLineError
 """The result for one line of a batch of jobs. Results are in the order of the request's lines."""
 
-Join: TypeAlias = Literal["all", "strict", "always", "first"] | str | int
+type Join = Literal["all", "strict", "always", "first"] | str | int
 """when a step starts: a rule, or the number of its needs that must succeed"""
 
-Kind: TypeAlias = Literal["fired", "skipped", "missed", "paused", "deduplicated"] | str
+type Kind = Literal["fired", "skipped", "missed", "paused", "deduplicated"] | str
 """The outcome of an occurrence."""
 
-OriginView: TypeAlias = Literal["schedule", "manual", "event"] | str
+type OriginView = Literal["schedule", "manual", "event"] | str
 
-Reason: TypeAlias = (
+type Reason = (
     Literal[
         "overlap",
         "buffer_full",
@@ -3927,17 +3923,17 @@ Reason: TypeAlias = (
 )
 """Why an occurrence did not fire."""
 
-MatchState: TypeAlias = Literal["delayed", "waiting", "unfired"] | str
+type MatchState = Literal["delayed", "waiting", "unfired"] | str
 """Why a match has no run."""
 
-NamespaceState: TypeAlias = Literal["active", "deleting"] | str
+type NamespaceState = Literal["active", "deleting"] | str
 
-OnFinish: TypeAlias = Literal["keep", "delete"] | str
+type OnFinish = Literal["keep", "delete"] | str
 
-Overlap: TypeAlias = Literal["allow", "skip", "buffer_one", "buffer_all", "cancel_other"] | str
+type Overlap = Literal["allow", "skip", "buffer_one", "buffer_all", "cancel_other"] | str
 """What happens to an occurrence while a run of the same task is still live."""
 
-Right: TypeAlias = (
+type Right = (
     Literal[
         "read",
         "write",
@@ -3958,36 +3954,36 @@ Right: TypeAlias = (
 )
 """A permission. Every route requires one."""
 
-SourceStart: TypeAlias = Literal["earliest", "latest"] | str
+type SourceStart = Literal["earliest", "latest"] | str
 """Where a new source begins in a stream of NATS or RabbitMQ, or in a Kafka topic."""
 
-SourceState: TypeAlias = Literal["starting", "reading", "failing", "paused"] | str
+type SourceState = Literal["starting", "reading", "failing", "paused"] | str
 
-StepState: TypeAlias = Literal["waiting", "running", "succeeded", "failed", "cancelled", "skipped", "blocked"] | str
+type StepState = Literal["waiting", "running", "succeeded", "failed", "cancelled", "skipped", "blocked"] | str
 """The state of a step or of an item. A step's retries happen inside `running`."""
 
-Shift: TypeAlias = Literal["next", "previous"] | str
+type Shift = Literal["next", "previous"] | str
 """Where an occurrence on an excluded day moves. It keeps its time of day."""
 
-Schedule: TypeAlias = ScheduleAt | ScheduleDelay | ScheduleEvery | ScheduleCron | ScheduleRepeat
+type Schedule = ScheduleAt | ScheduleDelay | ScheduleEvery | ScheduleCron | ScheduleRepeat
 
-Target: TypeAlias = (
+type Target = (
     TargetHttp | TargetQueue | TargetExec | TargetHandler | TargetWorkflow | TargetPublish | TargetBackup | TargetPlugin
 )
 """Where a run goes."""
 
-WorkerLife: TypeAlias = Literal["alive", "weak", "lost"] | str
+type WorkerLife = Literal["alive", "weak", "lost"] | str
 
-ResumeAction: TypeAlias = Literal["undo", "expire", "miss", "repeat", "fire", "start", "continue"] | str
+type ResumeAction = Literal["undo", "expire", "miss", "repeat", "fire", "start", "continue"] | str
 
-RetryFrom: TypeAlias = Literal["failed", "undo"] | str | list[str]
+type RetryFrom = Literal["failed", "undo"] | str | list[str]
 """the steps that run again with their descendants: those that failed, or also the listed ones; `undo` runs only
 undos"""
 
-RetryVersion: TypeAlias = Literal["same", "latest"] | str
+type RetryVersion = Literal["same", "latest"] | str
 """The version of a workflow that a retry uses."""
 
-Why: TypeAlias = (
+type Why = (
     Literal[
         "finished",
         "running",

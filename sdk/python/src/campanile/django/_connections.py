@@ -6,7 +6,7 @@ A database connection belongs to one thread, and only that thread may close it. 
 import os
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.core.cache import close_caches
@@ -16,8 +16,6 @@ from .._fake_job import FakeJob
 from .._job import Job
 from .._log import log
 from ._transactions import left_open, manual_transactions, open_blocks, roll_back
-
-T = TypeVar("T")
 
 _idle_threads: list[ThreadPoolExecutor] = []
 """Threads outlive their jobs, so that `CONN_MAX_AGE` applies."""
@@ -54,7 +52,7 @@ class _JobThread(Executor):
         self._thread: ThreadPoolExecutor | None = None
         self.is_in_transaction = False
 
-    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         if self._thread is None:
             try:
                 self._thread = _idle_threads.pop()

@@ -8,11 +8,12 @@ from contextvars import copy_context
 from dataclasses import dataclass
 from typing import Any
 
-from asgiref.sync import iscoroutinefunction, sync_to_async
+from asgiref.sync import sync_to_async
 from django.utils import timezone
 
 from .._completion import leaves
 from .._job import Cancelled, Job, PermanentError, Release, encode_value
+from .._task import read_signature
 from ._api import Task, TaskContext, TaskResultStatus, normalize_json, signals
 from ._connections import close_old
 from ._results import UNKNOWN_WORKER, RunError, class_path, enqueue_time, new_result, read_time, update
@@ -51,14 +52,14 @@ def handler(task: Task, sender: type) -> Callable[..., Any]:
         attempt = _Attempt(task, sender, job, arguments.args, arguments.kwargs)
         return await attempt.finish_async(attempt.call_async())
 
-    return run_async if iscoroutinefunction(task.func) else run
+    return run_async if inspect.iscoroutinefunction(task.func) else run
 
 
 def _binder(function: Any) -> Callable[..., object]:
     """Returns a check of a call's arguments, which looks through the decorators that take any."""
     may_inject = False
     while True:
-        signature = inspect.signature(function, follow_wrapped=False)
+        signature = read_signature(function, follow_wrapped=False)
         kinds = [parameter.kind for parameter in signature.parameters.values()]
         if kinds != _ANY_ARGUMENTS or not inspect.isfunction(getattr(function, "__wrapped__", None)):
             return signature.bind_partial if may_inject else signature.bind

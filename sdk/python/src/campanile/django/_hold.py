@@ -8,7 +8,7 @@ import math
 import threading
 import time
 from collections.abc import Mapping
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from django.db import connections
@@ -88,7 +88,7 @@ def _store_held(client: Client, task: str, arguments: dict[str, Any], databases:
 
 def _seconds_until(at: object) -> float:
     """Middleware may give a time as text, which is left to the cluster."""
-    return (aware(at) - datetime.now(timezone.utc)).total_seconds() if isinstance(at, datetime) else math.inf
+    return (aware(at) - datetime.now(UTC)).total_seconds() if isinstance(at, datetime) else math.inf
 
 
 def _release(client: Client, task: str, run: str, due: RescheduleRequest, held: float) -> None:

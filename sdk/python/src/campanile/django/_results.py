@@ -58,7 +58,7 @@ def update(result: TaskResult, **fields: Any) -> None:
 def read_time(timestamp: str | None) -> datetime | None:
     if timestamp is None:
         return None
-    return _local(datetime.fromisoformat(timestamp.replace("Z", "+00:00")))
+    return _local(datetime.fromisoformat(timestamp))
 
 
 def enqueue_time(occurrence: str) -> datetime | None:

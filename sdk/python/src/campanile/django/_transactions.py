@@ -2,17 +2,14 @@
 
 from collections.abc import Collection, Iterator
 from contextlib import suppress
-from typing import Any, TypeVar, overload
+from typing import Any, Unpack, overload
 
 from django.db import Error, connections, transaction
-from typing_extensions import Unpack
 
 from .. import EnqueueCall
 from .._log import log
 from .._steps import NO_PAYLOAD
 from .._task import EnqueueOptions, Task
-
-P = TypeVar("P")
 
 _DJANGO_FORM = "transaction.on_commit(partial(task.enqueue, …))"
 _warned: set[tuple[str, bool]] = set()
@@ -30,7 +27,7 @@ class CommitOptions(EnqueueOptions, total=False):
 @overload
 def enqueue_on_commit(task: Task[None, Any], /, **options: Unpack[CommitOptions]) -> None: ...
 @overload
-def enqueue_on_commit(task: Task[P, Any], payload: P, /, **options: Unpack[CommitOptions]) -> None: ...
+def enqueue_on_commit[P](task: Task[P, Any], payload: P, /, **options: Unpack[CommitOptions]) -> None: ...
 def enqueue_on_commit(
     task: Task[Any, Any],
     payload: Any = NO_PAYLOAD,
