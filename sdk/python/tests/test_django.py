@@ -11,7 +11,6 @@ from contextlib import ExitStack, closing, contextmanager
 from datetime import datetime, timedelta, timezone
 from urllib.parse import urlencode
 
-import django
 import pytest
 
 from campanile import Client
@@ -25,7 +24,7 @@ pytestmark = pytest.mark.requires("postgres")
 def example(page, text):
     blocks = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guide" / page).read_text(), re.DOTALL)
     [code] = [block for block in blocks if text in block]
-    return code.replace("django.tasks", "django_tasks") if django.VERSION < (6,) else code
+    return code
 
 
 class Project:
@@ -417,6 +416,35 @@ def test_what_cannot_work_is_refused(project):
 )
 def test_wrong_settings(project, change, message):
     assert message in project.manage("campanile", "sync", project.settings(change), succeeds=False)
+
+
+WITH_DJANGO_TASKS = """
+import django
+from django.conf import settings
+
+settings.configure(
+    INSTALLED_APPS=["campanile.django", "django_tasks"],
+    CAMPANILE={"NAME": "site"},
+    TASKS={"default": {"BACKEND": "campanile.django.backend.CampanileBackend"}},
+)
+django.setup()
+
+from django_tasks import task
+from campanile.django import app
+from campanile.testing import call
+
+@task()
+def double(number: DefinedLater):
+    return 2 * number
+
+assert call(app.tasks["numbers_app.double"], {"args": [2], "kwargs": {}}) == 4
+"""
+
+
+def test_the_backend_works_with_the_package_django_tasks(tmp_path):
+    (tmp_path / "numbers_app.py").write_text(WITH_DJANGO_TASKS)
+    variables = environment() | {"PYTHONPATH": str(SDK / "src")}
+    subprocess.run([sys.executable, "-c", "import numbers_app"], cwd=tmp_path, env=variables, check=True)
 
 
 def test_the_package_loads_no_extra(project):

@@ -11,7 +11,7 @@ from support import programs
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
 
-WAGTAIL = "wagtail==8.0.1"
+WAGTAIL = "wagtail==8.1.1"
 PAGES = 50
 SETTINGS = """
 INSTALLED_APPS += ["campanile.django", "django_tasks"]

@@ -1,8 +1,6 @@
 import json
 import os
 
-import django
-
 given = json.loads(os.environ["SHOP"])
 
 SECRET_KEY = "only for tests"
@@ -10,7 +8,7 @@ ALLOWED_HOSTS = ["*"]
 TIME_ZONE = "UTC"
 ROOT_URLCONF = "shop.urls"
 DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
-INSTALLED_APPS = ["shop", "campanile.django", *["django_tasks"] * (django.VERSION < (6,))]
+INSTALLED_APPS = ["shop", "campanile.django"]
 DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.postgresql",

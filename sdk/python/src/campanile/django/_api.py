@@ -1,15 +1,8 @@
-"""Django's tasks API: the package `django-tasks` if the project uses it, or else `django.tasks`."""
+"""Django's tasks API: `django.tasks`, or the package `django-tasks` if the project uses it, as Wagtail does."""
 
-from typing import TYPE_CHECKING
-
-import django
 from django.conf import settings
 
-if (
-    TYPE_CHECKING
-    or django.VERSION < (6,)
-    or any(name.split(".")[0] == "django_tasks" for name in settings.INSTALLED_APPS)
-):
+if any(name.split(".")[0] == "django_tasks" for name in settings.INSTALLED_APPS):
     from django_tasks import signals
     from django_tasks.backends.base import BaseTaskBackend
     from django_tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus

@@ -2,19 +2,14 @@ import functools
 import threading
 
 from asgiref.sync import sync_to_async
-from django import VERSION
 from django.db import connection, transaction
 from django.dispatch import receiver
+from django.tasks import signals, task
 
 from campanile._log_handler import current_job
 from campanile.django import app
 
 from .models import Order, Signal
-
-if VERSION < (6,):
-    from django_tasks import signals, task
-else:
-    from django.tasks import signals, task
 
 pair = threading.Barrier(2, timeout=60)
 
