@@ -120,7 +120,7 @@ func newTransport(roots *x509.CertPool, dialer *dialer) *http.Transport {
 func parseEndpoints(list string) ([]string, error) {
 	var endpoints []string
 	var last *url.URL
-	for _, item := range strings.Fields(strings.ReplaceAll(list, ",", " ")) {
+	for item := range strings.FieldsSeq(strings.ReplaceAll(list, ",", " ")) {
 		if strings.Contains(item, "@") {
 			return nil, errors.New("campanile: an endpoint cannot contain credentials: use Token")
 		}

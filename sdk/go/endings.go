@@ -68,7 +68,7 @@ func (s *session) reportEnd(l *lease) {
 	}
 	cause := cmp.Or(because(e.problem, e.failure), errors.New("the worker gave it back"))
 	var stack string
-	if panicked := (*panicError)(nil); errors.As(cause, &panicked) {
+	if panicked, ok := errors.AsType[*panicError](cause); ok {
 		stack = "\n" + panicked.stack
 	}
 	if isDead {

@@ -82,8 +82,7 @@ func ExampleTask_HandleDurable() {
 			return "", err
 		}
 		parcel, err := Ship.Call(ctx, "parcel", order)
-		var failed *campanile.StepFailed
-		if errors.As(err, &failed) {
+		if failed, ok := errors.AsType[*campanile.StepFailed](err); ok {
 			_, err = campanile.RunStep(ctx, "refund", refund, payment)
 			return "", errors.Join(failed, err)
 		}

@@ -1,3 +1,3 @@
 module campanile
 
-go 1.24
+go 1.27

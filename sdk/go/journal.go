@@ -333,12 +333,10 @@ func (j *journal) runBodies(ctx context.Context, steps []*checkedStep) {
 		if slots <- struct{}{}; !j.mayStart(step) {
 			return
 		}
-		bodies.Add(1)
-		go func() {
-			defer bodies.Done()
+		bodies.Go(func() {
 			defer func() { <-slots }()
 			j.runBody(ctx, step)
-		}()
+		})
 	}
 }
 

@@ -104,8 +104,7 @@ func (s *shape) addFields(t reflect.Type, index []int, outer []reflect.Type) {
 	if slices.Contains(outer, t) {
 		return
 	}
-	for number := range t.NumField() {
-		field := t.Field(number)
+	for field := range t.Fields() {
 		field.Index = slices.Concat(index, field.Index)
 		inner := field.Type
 		if inner.Kind() == reflect.Pointer {

@@ -188,7 +188,6 @@ func readResponse(endpoint string, response *http.Response, content []byte, out 
 	status := response.StatusCode
 	isSuccess := status/100 == 2
 	failure := &Error{}
-	var mismatch *json.UnmarshalTypeError
 	if isSuccess {
 		if failure.cause = decode(status, content, out); failure.cause == nil {
 			return nil, false
@@ -209,7 +208,7 @@ func readResponse(endpoint string, response *http.Response, content []byte, out 
 	failure.Code, failure.Status = CodeInvalidResponse, status
 	failure.Detail = fmt.Sprintf("%s returned %d with a body that is not the API's", endpoint, status)
 	failure.Retryable = mayHaveArrived || status == http.StatusTooManyRequests
-	if errors.As(failure.cause, &mismatch) {
+	if mismatch, ok := errors.AsType[*json.UnmarshalTypeError](failure.cause); ok {
 		failure.Detail, failure.Retryable = mismatch.Error(), false
 	}
 	return failure, mayHaveArrived

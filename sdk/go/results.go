@@ -267,13 +267,11 @@ func (s *session) completeAndClaim(ctx context.Context, batch []*lease, items []
 		s.accept(request, claimed)
 		return claimed.Completions
 	case confirms:
-		s.held.Add(1)
-		go func() {
-			defer s.held.Done()
+		s.held.Go(func() {
 			if claimed := s.recoverClaim(&request); claimed != nil {
 				s.accept(request, claimed)
 			}
-		}()
+		})
 	}
 	return nil
 }

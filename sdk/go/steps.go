@@ -74,9 +74,9 @@ func Wait[R any](ctx context.Context, name string, options WaitOptions) (R, erro
 
 // WaitTimedOut reports whether err says that no signal came in time. Any other [StepFailed] of a [Wait] is a rejection.
 func WaitTimedOut(ctx context.Context, err error) bool {
-	var failed *StepFailed
+	failed, isStepFailure := errors.AsType[*StepFailed](err)
 	j, isDurable := ctx.Value(journalKey{}).(*journal)
-	if !isDurable || !errors.As(err, &failed) {
+	if !isDurable || !isStepFailure {
 		return false
 	}
 	j.mu.Lock()

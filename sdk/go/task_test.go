@@ -178,13 +178,11 @@ func TestConcurrentJobsShareRequestsAndKeepTheirOwnResults(t *testing.T) {
 			const count = 40
 			jobs, errs := make([]*Triggered, count), make([]error, count)
 			var calls sync.WaitGroup
-			calls.Add(count)
 			for index := range count {
-				go func() {
-					defer calls.Done()
+				calls.Go(func() {
 					// The last job's priority is too high.
 					jobs[index], errs[index] = anyJob.Enqueue(f.ctx, client, index, WithPriority(102-count+index))
-				}()
+				})
 			}
 			calls.Wait()
 			f.ok(errors.Join(errs[:count-1]...))
@@ -218,12 +216,10 @@ func TestLargeJobsOfSeveralTasksShareRequestsUnlessThatIsRefused(t *testing.T) {
 			tasks := []Task[any, any]{anyJob, {"a/b"}}
 			jobs, errs := make([]*Triggered, count), make([]error, count)
 			var calls sync.WaitGroup
-			calls.Add(count)
 			for index := range count {
-				go func() {
-					defer calls.Done()
+				calls.Go(func() {
 					jobs[index], errs[index] = tasks[index%2].Enqueue(f.ctx, client, strings.Repeat("x", 20_000))
-				}()
+				})
 			}
 			calls.Wait()
 			f.ok(errors.Join(errs...))

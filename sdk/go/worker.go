@@ -114,11 +114,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	}
 	var loops sync.WaitGroup
 	for _, loop := range []func(context.Context){s.renewLeases, s.reportResults, s.logs.ship, s.deliverErrors} {
-		loops.Add(1)
-		go func() {
-			defer loops.Done()
-			loop(background)
-		}()
+		loops.Go(func() { loop(background) })
 	}
 
 	s.claimUntilDrain()

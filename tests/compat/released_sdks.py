@@ -43,6 +43,8 @@ def create_go_project(client: str, project: Path) -> None:
     shutil.copytree(RELEASE / "go", project, dirs_exist_ok=True)
     if client == CURRENT:
         (project / "campanile").symlink_to(ROOT / "sdk/go")
+        # A module must require at least the version of Go that its dependencies require.
+        execute("go", "mod", "tidy", cwd=project, **go_environment())
     else:
         unpack(released_package("go/*.tar.gz"), project)
 

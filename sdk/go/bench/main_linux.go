@@ -272,7 +272,7 @@ func processorTime(pid string) float64 {
 	lists, _ := filepath.Glob("/proc/" + pid + "/task/*/children")
 	for _, list := range lists {
 		children, _ := os.ReadFile(list) // The thread may have ended.
-		for _, child := range strings.Fields(string(children)) {
+		for child := range strings.FieldsSeq(string(children)) {
 			total += processorTime(child)
 		}
 	}

@@ -90,8 +90,9 @@ func (i *interpreter) operate(ctx context.Context, op operation) error {
 			}
 		}
 	case "try":
-		var failed *campanile.StepFailed
-		if err := i.block(ctx, op.Steps); !errors.As(err, &failed) {
+		err := i.block(ctx, op.Steps)
+		failed, ok := errors.AsType[*campanile.StepFailed](err)
+		if !ok {
 			return err
 		}
 		result := object{"failed": failed.Step, "why": failed.Why}
