@@ -7,9 +7,9 @@ set -euo pipefail
 scripts=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cd "${1:?usage: scripts/npm.sh DIRECTORY [npm arguments]}"
 
-is_recent='const [major, minor] = process.versions.node.split("."); process.exitCode = +(major * 100 + +minor < 2019)'
+is_recent='process.exitCode = +(parseInt(process.versions.node) < 26)'
 if ! command -v npm >/dev/null || ! node -e "$is_recent"; then
-    echo "$1 needs Node.js 20.19 or later with npm" >&2
+    echo "$1 needs Node.js 26 or later with npm" >&2
     exit 1
 fi
 

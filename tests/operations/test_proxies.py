@@ -2,7 +2,6 @@
 
 import http.client
 import json
-import re
 import ssl
 import subprocess
 import tempfile
@@ -16,7 +15,6 @@ import pytest
 from support.harness import BINARY, DEADLINE_SECONDS, DEFAULT, HOST, ROOT, environment, free_ports, run, wait_for
 from support.javascript import typescript_sdk
 from support.pages import blocks
-from support.programs import conda_forge
 from support.proxy import Proxy
 
 GUIDE = (ROOT / "docs/guide/operations.md").read_text()
@@ -115,11 +113,10 @@ class Nginx(ProxyCase):
 
 
 @pytest.mark.long
-@pytest.mark.requires("micromamba")
+@pytest.mark.requires("node", "npm")
 class ForwardProxy(ProxyCase):
     def test_a_typescript_worker_needs_no_direct_connection(self):
-        [version] = re.findall(r"This needs Node\.js (\d+)", GUIDE)
-        node, sdk = conda_forge(f"nodejs={version}") / "bin/node", typescript_sdk()
+        sdk = typescript_sdk()
         self.start_cluster(is_secure=True, size=1)
         [self.port], [closed_port] = self.ports, free_ports(1)
         proxy = self.enterContext(Proxy(self.port, is_tunnel=True))
@@ -127,7 +124,7 @@ class ForwardProxy(ProxyCase):
         [settings] = [block for block in blocks(GUIDE) if "NODE_USE_ENV_PROXY" in block]
         settings = settings.replace("proxy.example:3128", f"{HOST}:{proxy.port}")
         settings = settings.replace("/etc/campanile", str(self.keys))
-        worker = [node, sdk / "test/conformance-worker.mjs", f"https://localhost:{closed_port}", "q", 30, 1]
+        worker = ["node", sdk / "test/conformance-worker.mjs", f"https://localhost:{closed_port}", "q", 30, 1]
         self.put_task("job")
         variables = environment() | {"CAMPANILE_CA": str(self.keys / "ca.pem"), "CAMPANILE_TOKEN": self.token}
         self.background("sh", "-c", f'{settings}exec "$@"', "sh", *worker, env=variables)

@@ -62,12 +62,10 @@ class FileRun:
         """Fails if this test did not pass, or if something went wrong that no test would report."""
         __tracebackhide__ = True
         output = f"{self.process.stdout}{self.process.stderr}"
-        # Node.js 20 reports the tests of the other size as skipped.
-        results = [(found, error) for found, error in self.results if is_long(found) == is_long(title)]
         expected = {other for other in titles(self.file) if is_long(other) == is_long(title)}
-        if different := {found for found, _ in results} ^ expected:
+        if different := {found for found, _ in self.results} ^ expected:
             pytest.fail(f"these did not run, or have no literal title: {different}\n{output}", pytrace=False)
-        if self.process.returncode != 0 and not any(error for _, error in results):
+        if self.process.returncode != 0 and not any(error for _, error in self.results):
             pytest.fail(f"{self.file.name} failed outside its tests:\n{output}", pytrace=False)
-        if errors := [error for found, error in results if found == title and error]:
+        if errors := [error for found, error in self.results if found == title and error]:
             pytest.fail("\n".join(errors), pytrace=False)

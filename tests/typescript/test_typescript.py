@@ -19,9 +19,8 @@ def run(file: Path, long: bool) -> FileRun:
     variables = environment() | {"CAMPANILE_BINARY": str(BINARY)}
     variables |= {name: value for name, value in os.environ.items() if name.startswith("CAMPANILE_TEST_")}
     with tempfile.NamedTemporaryFile("r") as report:
-        # A test also runs if its parent matches, whose name is `<root>` or empty.
-        pattern = "@long$" if long else "^(?!<root>|.*@long$)."
-        command = ["node", "--test", "--test-timeout=600000", f"--test-name-pattern={pattern}"]
+        selection = "--test-name-pattern" if long else "--test-skip-pattern"
+        command = ["node", "--test", "--test-timeout=600000", f"{selection}=@long$"]
         command += ["--test-reporter=spec", "--test-reporter-destination=stdout"]
         command += ["--test-reporter=./test/support/results.mjs", f"--test-reporter-destination={report.name}"]
         process = subprocess.run([*command, file], cwd=sdk, env=variables, capture_output=True, text=True, check=False)

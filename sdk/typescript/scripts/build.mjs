@@ -5,10 +5,8 @@ import { execFileSync, execSync } from 'node:child_process';
 import { cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 
-const root = fileURLToPath(new URL('..', import.meta.url));
-process.chdir(root);
+process.chdir(join(import.meta.dirname, '..'));
 
 const TOOLS = ['typescript', 'esbuild', '@types/node', '@opentelemetry/api'];
 
@@ -51,7 +49,7 @@ const entryPoints = files.filter((file) => file.endsWith('.js')).map((file) => j
 buildSync({ ...commonJs, entryPoints, outdir: 'dist/cjs' });
 writeFileSync('dist/cjs/package.json', '{ "type": "commonjs" }\n');
 for (const file of files.filter((file) => file.endsWith('.d.ts'))) {
-  // Without this marker the types also compile for ES5, the default target of `tsc`.
+  // Without this marker the types also compile for ES5, the default target of TypeScript 5.
   const types = readFileSync(join('dist', file), 'utf8').replace(/^ *#private;\r?\n/gm, '');
   for (const directory of ['dist', 'dist/cjs']) writeFileSync(join(directory, file), types);
 }

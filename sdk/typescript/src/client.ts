@@ -54,8 +54,8 @@ function warnOfNoJob({ name, change }: TaskWritten): void {
  * At most 256 calls and 1,000 long polls are in flight. Others wait in order, which does not count toward `timeout`
  * while the cluster answers. A response may have 512 MiB, and by default 16 KiB of headers.
  *
- * On Node.js 20.16 or later, the client speaks HTTP/1.1 on connections of its own, which costs the least processor
- * time. Mocks, proxies and tracing still see its calls, because it uses:
+ * On Node.js, the client speaks HTTP/1.1 on connections of its own, which costs the least processor time. Mocks,
+ * proxies and tracing still see its calls, because it uses:
  *
  * - `fetch` in other runtimes, inside an OpenTelemetry span unless the call has a `traceparent`, and if the program has
  *   replaced `fetch` or set its global dispatcher, as proxy agents and `NODE_USE_ENV_PROXY` do. It never uses `fetch`

@@ -55,7 +55,7 @@ export async function verifyWebhook(
   checkRange('tolerance', tolerance, 0, Infinity);
   const keys = [secrets].flat().map(decodeSecret);
   if (keys.length === 0) throw new TypeError('no signing secret was given');
-  const bytes = ArrayBuffer.isView(body) ? body : encodeBody(body);
+  const bytes = ArrayBuffer.isView(body) ? (body as Uint8Array<ArrayBuffer>) : encodeBody(body);
   const required = (name: string): string => {
     const value = readHeader(headers, name);
     if (!value) throw new SignatureError(`the request has no ${name} header`);
@@ -84,7 +84,7 @@ export async function verifyWebhook(
   };
 }
 
-function encodeBody(body: string | undefined = ''): Uint8Array {
+function encodeBody(body: string | undefined = ''): Uint8Array<ArrayBuffer> {
   if (typeof body !== 'string') throw new TypeError('the body must be the raw bytes or text, not parsed JSON');
   return new TextEncoder().encode(body);
 }
@@ -95,7 +95,7 @@ function readHeader(headers: WebhookHeaders, name: string): string | undefined {
   return Array.isArray(value) ? value.join(' ') : value;
 }
 
-function decodeBase64(text: string): Uint8Array | undefined {
+function decodeBase64(text: string): Uint8Array<ArrayBuffer> | undefined {
   try {
     return Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
   } catch {
@@ -103,7 +103,7 @@ function decodeBase64(text: string): Uint8Array | undefined {
   }
 }
 
-function decodeSecret(secret: string | undefined): Uint8Array {
+function decodeSecret(secret: string | undefined): Uint8Array<ArrayBuffer> {
   const key = secret?.startsWith('whsec_') ? decodeBase64(secret.slice('whsec_'.length)) : undefined;
   if (key && key.length >= 24 && key.length <= 64) return key;
   throw new TypeError('a signing secret must be whsec_ followed by 24 to 64 bytes in base64');
@@ -112,7 +112,7 @@ function decodeSecret(secret: string | undefined): Uint8Array {
 /** Campanile sends at most two signatures. The limit bounds the work that one request can cause. */
 const MAX_SIGNATURES = 8;
 
-async function isSigned(keys: Uint8Array[], header: string, signed: ArrayBuffer): Promise<boolean> {
+async function isSigned(keys: Uint8Array<ArrayBuffer>[], header: string, signed: ArrayBuffer): Promise<boolean> {
   const items = header.split(' ', MAX_SIGNATURES).filter((item) => item.startsWith('v1,'));
   for (const bytes of keys) {
     const key = await crypto.subtle.importKey('raw', bytes, HMAC, false, ['verify']);

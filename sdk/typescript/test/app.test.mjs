@@ -20,7 +20,7 @@ let queues = 0;
 const createApp = () => new App(node.endpoint, { queue: `app${++queues}` });
 
 test('a wrong field of a payload, a result or an option fails tsc', () => {
-  const flags = ['--noEmit', '--strict', '--module', 'nodenext', '--types', 'node', '--skipLibCheck'];
+  const flags = ['--ignoreConfig', '--noEmit', '--strict', '--module', 'nodenext', '--types', 'node', '--skipLibCheck'];
   const cwd = fileURLToPath(new URL('..', import.meta.url));
   const { stdout, status } = spawnSync('node_modules/.bin/tsc', [...flags, 'test/support/types.ts'], { cwd });
   assert.deepEqual([String(stdout), status], ['', 0]);

@@ -62,10 +62,12 @@ test('it works under Jest without configuration @long', async () => {
 });
 
 test('it compiles and works as CommonJS, with the old and the new module resolution @long', async () => {
-  for (const module of ['commonjs', 'node16']) {
+  const resolutions = { commonjs: 'node10', node16: 'node16' };
+  for (const [module, resolution] of Object.entries(resolutions)) {
     write(`${module}.ts`, printing(module));
-    await tool('tsc', '--strict', '--module', module, `${module}.ts`);
-    assert.equal(await run(process.execPath, '--no-experimental-require-module', `${module}.js`), '42\n');
+    const flags = ['--module', module, '--moduleResolution', resolution, '--ignoreDeprecations', '6.0'];
+    await tool('tsc', '--strict', ...flags, `${module}.ts`);
+    assert.equal(await run(process.execPath, '--no-require-module', `${module}.js`), '42\n');
   }
 });
 

@@ -57,12 +57,13 @@ test('the package has our licence', () => {
 
 test('the package has no dependencies, and its client loads no Node.js module', async () => {
   assert.deepEqual(installed, ['campanile']);
-  const hook = `export function resolve(name, context, next) {
-    if (name !== 'campanile/client' && !name.startsWith('.')) throw new Error(name);
-    return next(name, context);
-  }`;
-  const program = `import { register } from 'node:module';
-    register(${JSON.stringify(`data:text/javascript,${encodeURIComponent(hook)}`)});
+  const program = `import { registerHooks } from 'node:module';
+    registerHooks({
+      resolve(name, context, next) {
+        if (name !== 'campanile/client' && !name.startsWith('.')) throw new Error(name);
+        return next(name, context);
+      },
+    });
     const { Client } = await import('campanile/client');
     console.log((await new Client().getCluster()).nodes.length);`;
   assert.equal(await run(process.execPath, '--input-type=module', '-e', program), '1\n');

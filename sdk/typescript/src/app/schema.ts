@@ -21,9 +21,6 @@ export type InputOf<Schema> = Schema extends StandardSchema
   : unknown;
 export type OutputOf<Schema extends StandardSchema> = NonNullable<Schema['~standard']['types']>['output'];
 
-/** Keeps an argument from widening a type parameter. `NoInfer` would need TypeScript 5.4. */
-export type Exactly<Type> = [Type][Type extends unknown ? 0 : never];
-
 /** What a value is after its way through JSON: a `Date` has become a string. */
 export type Decoded<Value> = Value extends string | number | boolean
   ? Value

@@ -5,7 +5,7 @@ import { NO_STEPS } from '../functions/steps.js';
 import { encodeCheckpoint } from '../worker/attempt.js';
 import type { JobHandler, RunningJob } from '../worker/job.js';
 import { encodeOutput } from '../worker/results.js';
-import { parse, throughJson, type Exactly, type Output } from './schema.js';
+import { parse, throughJson, type Output } from './schema.js';
 import type { Task } from './task.js';
 
 type JobFields = Partial<Omit<RunningJob, 'payload' | 'cancelled'>>;
@@ -18,12 +18,12 @@ type JobFields = Partial<Omit<RunningJob, 'payload' | 'cancelled'>>;
  */
 export function callHandler<Input, Result>(
   task: Task<Input, Result>,
-  payload: Exactly<Input>,
+  payload: NoInfer<Input>,
   fields?: JobFields,
 ): Promise<Result>;
 export function callHandler<Payload, Returned>(
   handler: (job: RunningJob<Payload, never>) => Returned,
-  payload: Exactly<Payload>,
+  payload: NoInfer<Payload>,
   fields?: JobFields,
 ): Promise<Output<Awaited<Returned>>>;
 export async function callHandler(

@@ -1,5 +1,5 @@
 // The public side of durable functions: the type of `job.steps`, and the options of a handler.
-import type { Exactly, Output, StandardSchema } from '../app/schema.js';
+import type { Output, StandardSchema } from '../app/schema.js';
 import { rejectUnknown } from '../checks.js';
 import type { Duration } from '../time.js';
 
@@ -60,7 +60,7 @@ export interface Steps {
   call<Input, Result>(
     name: string,
     task: CallableTask<Input, Result>,
-    ...payload: undefined extends Input ? [payload?: Exactly<Input>] : [payload: Exactly<Input>]
+    ...payload: undefined extends Input ? [payload?: NoInfer<Input>] : [payload: NoInfer<Input>]
   ): Step<Result>;
   /** Runs calls, and 16 bodies at a time. When all have ended, it returns their results or throws the first failure. */
   all<Members extends readonly Step[] | []>(

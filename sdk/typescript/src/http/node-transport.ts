@@ -89,7 +89,7 @@ const isPlainFetch = hasSource(/internal\/deps\/undici/);
 
 /** Node.js installs an `Agent` without options when something first uses `fetch`. Anything else is the program's. */
 const isPlainDispatcher = remembered((dispatcher) => {
-  // Node.js 26 keeps this under the first key, for the dispatcher under the second.
+  // Node.js keeps this under the first key, for the dispatcher under the second.
   if (dispatcher.constructor?.name === 'Dispatcher1Wrapper') return true;
   const field = (name: string): unknown => {
     const key = Object.getOwnPropertySymbols(dispatcher).find(({ description }) => description === name);
@@ -125,7 +125,7 @@ function needsModule({ request, Agent }: Module): boolean {
 
 function nodeTransport(module: Module, options: typeof agentOptions, agent = new module.Agent(options)): Transport {
   const throughModule = moduleTransport(module, agent);
-  if (!process.getBuiltinModule || !isPlainFetch(globalThis.fetch)) return throughModule;
+  if (!isPlainFetch(globalThis.fetch)) return throughModule;
   if (process.getBuiltinModule('http').maxHeaderSize !== MAX_HEAD_BYTES) return throughModule;
   const { timeout: idleMs, ...socketOptions } = options;
   const connect: Connect = (address) => {

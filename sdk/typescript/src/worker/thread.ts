@@ -1,9 +1,6 @@
 // The entry point of the lease thread. It runs no application code, so nothing can block its heartbeats. It ends with
 // the process.
-import diagnostics_channel from 'node:diagnostics_channel';
 import { readFileSync } from 'node:fs';
-import http from 'node:http';
-import https from 'node:https';
 import { parentPort, workerData, type MessagePort } from 'node:worker_threads';
 
 import { Operations } from '../generated/operations.js';
@@ -46,9 +43,6 @@ function createClients(): Clients {
   };
 }
 
-// Before Node.js 20.16, requests would go through `fetch`, which takes none of these options.
-process.getBuiltinModule ??= ((name: string) =>
-  ({ diagnostics_channel, http, https })[name]) as typeof process.getBuiltinModule;
 configureConnections({ timeout: IDLE_MS, lookup });
 // A failover needs the addresses of the other nodes too.
 for (const endpoint of settings.endpoints) void refresh(new URL(endpoint).hostname.replace(/^\[|]$/g, ''));

@@ -8,9 +8,8 @@ let queues = 0;
 
 /** Returns a promise with its `resolve` as `open`. */
 export function gate() {
-  let open;
-  const promise = new Promise((resolve) => (open = resolve));
-  return Object.assign(promise, { open });
+  const { promise, resolve } = Promise.withResolvers();
+  return Object.assign(promise, { open: resolve });
 }
 
 /** Returns the list to which the SDK's warnings go during the test `t`. */
