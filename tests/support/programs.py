@@ -22,7 +22,7 @@ import pytest
 from support.harness import ROOT, environment
 
 CACHE = Path(os.environ.get("CAMPANILE_CACHE") or Path.home() / ".cache/campanile").resolve()
-GO = "go-nocgo=1.26.3"
+GO = "go-nocgo=1.27"
 KAFKA = "4.4.0"
 
 
@@ -169,7 +169,7 @@ SOURCES: dict[str, Callable[[], Path]] = {
     "grpcurl": lambda: conda_forge("grpcurl=1.9"),
     "haproxy": lambda: install("haproxy", unpack_haproxy),
     "helm": lambda: conda_forge("kubernetes-helm"),
-    "java": lambda: conda_forge("openjdk=17"),
+    "java": lambda: conda_forge("openjdk=25"),
     "jq": lambda: conda_forge("jq"),
     "kafka-java": lambda: install(f"kafka-{KAFKA}", fetch_kafka),
     "kube-apiserver": lambda: conda_forge("kubernetes-server=1.34"),
