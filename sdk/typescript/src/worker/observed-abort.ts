@@ -22,9 +22,9 @@ function withDependants(signal: AbortSignal): AbortSignal[] {
   return [signal, ...[...references].flatMap((one) => one.deref() ?? []).filter(({ aborted }) => !aborted)];
 }
 
-/** The listener of a `fetch` stays after the response, until a garbage collection. */
+/** The listener of a `fetch` may stay after the response. Its source differs between releases of Node.js 26. */
 function isOfFetch(listener: unknown): boolean {
-  return String(listener).includes('acRef.deref()');
+  return /acRef\.deref\(\)|signalFollowers\.get\(this\)/.test(String(listener));
 }
 
 /** Returns whether `abort` ends a request that is under way, or rejects a `fetch` that has no connection yet. */
