@@ -3,11 +3,13 @@ import assert from 'node:assert/strict';
 import { subscribe, unsubscribe } from 'node:diagnostics_channel';
 import { once } from 'node:events';
 import http from 'node:http';
+import https from 'node:https';
 import { createServer } from 'node:net';
 import { after, test } from 'node:test';
 
 import { Client } from 'campanile';
 
+import { isIntercepted } from '../dist/http/node-transport.js';
 import { ResponseParser } from '../dist/http/response-parser.js';
 import { startNode } from './support/node.mjs';
 import { startProxy } from './support/proxy.mjs';
@@ -89,6 +91,20 @@ test('a call uses node:http only if the program has replaced or observes it, or 
   await client.whoami();
   unsubscribe('http.client.request.start', observer);
   assert.deepEqual([observer.mock.callCount(), await usesModule()], [1, false]);
+});
+
+test('HTTPS uses node:https only if the program has replaced a part of it or of node:http', (t) => {
+  const endpoint = 'https://127.0.0.1';
+  assert.equal(isIntercepted(endpoint), false);
+  for (const [object, name] of [
+    [https, 'request'],
+    [https.Agent.prototype, 'addRequest'],
+    [http.Agent.prototype, 'addRequest'],
+  ]) {
+    const replaced = t.mock.method(object, name);
+    assert.equal(isIntercepted(endpoint), true);
+    replaced.mock.restore();
+  }
 });
 
 test('a line break in a header, a token or a name adds nothing to a request', async () => {

@@ -106,7 +106,8 @@ const isPlainDispatcher = remembered((dispatcher) => {
 });
 
 const isPlainRequest = hasSource(OWN_REQUEST);
-const isPlainAddRequest = hasSource(/this\.freeSockets/);
+/** That of `node:https` calls that of `node:http`. */
+const isPlainAddRequest = hasSource(/this\.freeSockets|FunctionPrototypeCall\(HttpAgent\.prototype\.addRequest,/);
 const isPlainOnSocket = hasSource(/onSocketNT/);
 let http: typeof Http | undefined;
 let channels: { hasSubscribers: boolean }[] | undefined;
@@ -118,6 +119,7 @@ function needsModule({ request, Agent }: Module): boolean {
   return (
     !isPlainRequest(request) ||
     !isPlainAddRequest(Reflect.get(Agent.prototype, 'addRequest')) ||
+    !isPlainAddRequest(Reflect.get(http.Agent.prototype, 'addRequest')) ||
     !isPlainOnSocket(Reflect.get(http.ClientRequest.prototype, 'onSocket')) ||
     channels.some((channel) => channel.hasSubscribers)
   );
