@@ -138,7 +138,8 @@ impl Location {
         Ok(Writer::new(&*self.storage, id, dump, owner))
     }
 
-    /// Returns whether a complete backup is this owner's, or names none.
+    /// Returns whether a complete backup is this owner's, or names none. One whose manifest cannot be read counts for
+    /// every owner, since nobody could delete it otherwise.
     fn belongs_to(&self, backup: &Backup, owner: &Owner) -> Result<bool> {
         match self.manifest(backup) {
             Ok(Ok(manifest)) => Ok(manifest.owner.is_none_or(|named| named == *owner)),

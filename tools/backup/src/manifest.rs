@@ -60,7 +60,7 @@ fn with_checksum(head: &str) -> String {
 impl Manifest {
     pub(crate) fn encode(&self) -> String {
         let json = serde_json::to_string_pretty(self).expect("a manifest has only strings and numbers");
-        with_checksum(json.trim_end_matches(['\n', '}']))
+        with_checksum(json.strip_suffix("\n}").expect("a manifest is an object"))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self> {
