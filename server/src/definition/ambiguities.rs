@@ -2,7 +2,7 @@
 //! has it too.
 
 use campanile_model::{
-    BodyFormat, CRONTAB_LABEL, Delivery, HttpTarget, Rejection, Retry, Schedule, Target, TaskSpec, Workflow,
+    BodyFormat, CRONTAB_LABEL, Delivery, HttpTarget, Rejection, Retry, Schedule, Target, TaskSpec, Workflow, secrets,
 };
 
 use super::{expressions, invalid, placeholders};
@@ -57,7 +57,15 @@ fn of_target(path: &str, target: &Target) -> Vec<Ambiguity> {
     match target {
         Target::Http(http) => of_webhook(&format!("{path}.http"), http),
         Target::Exec(exec) if !exec.templates => {
-            unfilled(&format!("{path}.exec"), exec.argv.iter().chain(exec.env.values()).chain(exec.vars.values()))
+            let texts = exec.argv.iter().chain(exec.env.values()).chain(exec.vars.values());
+            let mut found = unfilled(&format!("{path}.exec"), texts);
+            for (index, text) in exec.argv.iter().enumerate() {
+                if secrets::names(text).next().is_some() {
+                    let message = "an argument cannot refer to a secret: pass it in `env`";
+                    found.push(ambiguity(format!("{path}.exec.argv[{index}]"), text, message));
+                }
+            }
+            found
         }
         Target::Publish(publish) if !publish.templates => unfilled(&format!("{path}.publish"), [&publish.topic]),
         _ => Vec::new(),
@@ -148,6 +156,7 @@ mod tests {
         let command = json!({"exec": {"argv": ["/a"], "env": {"A": x}}});
         for (more, field) in [
             (json!({"target": {"http": with_header}}), "target.http.templates"),
+            (json!({"target": {"exec": {"argv": ["/a", "{{ secrets.x }}"]}}}), "target.exec.argv[1]"),
             (json!({"callback": with_header}), "callback.templates"),
             (json!({"target": {"exec": {"argv": ["/bin/a", x]}}}), "target.exec.templates"),
             (json!({"target": {"publish": {"broker": "b", "topic": "{{payload.x}}"}}}), "target.publish.templates"),

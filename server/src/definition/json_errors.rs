@@ -42,7 +42,13 @@ pub fn invalid_body(error: serde_path_to_error::Error<serde_json::Error>) -> Rej
 /// Rewrites a serde message in JSON terms, without the names of Rust types.
 pub fn humanize(message: &str) -> String {
     let message = message.replacen(": map,", ": object,", 1).replacen(": sequence,", ": list,", 1);
-    let message = message.replacen("unknown variant", "unknown word", 1);
+    let mut message = message.replacen("unknown variant", "unknown word", 1);
+    // Text in the wrong place may be a secret.
+    if message.starts_with("invalid type: string \"")
+        && let Some((_, expected)) = message.rsplit_once("\", expected ")
+    {
+        message = format!("invalid type: string, expected {expected}");
+    }
     let message = message.as_str();
     const TYPES: [(&str, &str); 24] = [
         ("struct ExecTarget", "an object with argv"),
@@ -85,5 +91,11 @@ mod tests {
     fn rust_type_names_are_not_shown() {
         let message = humanize("invalid type: boolean `true`, expected struct Quota");
         assert_eq!(message, "invalid type: boolean `true`, expected an object");
+    }
+
+    #[test]
+    fn misplaced_text_is_not_shown() {
+        let message = humanize(r#"invalid type: string "PASSWORD=k3y", expected a map"#);
+        assert_eq!(message, "invalid type: string, expected an object");
     }
 }

@@ -66,10 +66,10 @@ impl Environment {
     pub fn split_user<'c>(&self, command: &'c str) -> Result<(Option<&'c str>, &'c str), String> {
         match command.split_once(|c: char| c.is_ascii_whitespace()) {
             Some((user, _)) if self.has_user_column && !is_user_name(user) => {
-                Err(format!("{user:?} is not a user name; use --system only for crontabs with a user column"))
+                Err("the sixth field is not a user name; use --system only for crontabs with a user column".into())
             }
             Some((user, rest)) if self.has_user_column => Ok((Some(user), rest.trim_start())),
-            None if self.has_user_column => Err(format!("{command:?} has no command after its user")),
+            None if self.has_user_column => Err("the line has no command after its user".into()),
             Some((user, _)) if WELL_KNOWN_USERS.contains(&user) => Err(format!(
                 "{user} is a user, not a program; use --system for crontabs with a user column, such as \
                  /etc/crontab"

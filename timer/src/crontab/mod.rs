@@ -291,10 +291,14 @@ fn parse_task(text: &str, zone: &str, dst: Dst, environment: Option<&Environment
         fields.push(field);
         command = rest.trim_start();
     }
-    if fields.len() < count || command.is_empty() {
-        return Err(format!(
-            "{text:?} has no command: expected five fields, or a nickname such as @daily, and then a command"
-        ));
+    // No error may quote a command or a variable, either of which may hold a secret.
+    if text.starts_with("export ") {
+        return Err("a crontab has no `export`; write NAME=VALUE".into());
+    }
+    let is_misplaced = |field: &&str| field.contains(['=', ':', '"', '\'']);
+    let is_text = text.starts_with(|c: char| c.is_alphabetic() && c != 'H');
+    if fields.len() < count || command.is_empty() || is_text || fields.iter().any(is_misplaced) {
+        return Err("expected five fields, or a nickname such as @daily, and then a command".into());
     }
     let expression = fields.join(" ");
     if expression.eq_ignore_ascii_case("@reboot") {
@@ -359,20 +363,14 @@ fn parse_webhook(command: &[&str]) -> Result<(HttpMethod, String), String> {
     let (method, url, rest) = match command {
         [url, rest @ ..] if is_url(url) => (HttpMethod::Post, url, rest),
         [word, url, rest @ ..] if is_url(url) => {
-            let reason = || format!("{word:?} before the URL is not one of GET, POST, PUT, PATCH, DELETE; {EXEC_HINT}");
+            let reason = || format!("the word before the URL is not one of GET, POST, PUT, PATCH, DELETE; {EXEC_HINT}");
             (method_of(word).ok_or_else(reason)?, url, rest)
         }
-        _ => {
-            let command = command.join(" ");
-            return Err(format!("{command:?} is not a webhook, `[METHOD] http://host/path`; {EXEC_HINT}"));
-        }
+        _ => return Err(format!("the command is not a webhook, `[METHOD] http://host/path`; {EXEC_HINT}")),
     };
     let url = unescape_percent(url)?;
     if !rest.is_empty() {
-        return Err(format!(
-            "{:?} follows the URL; a crontab cannot set a payload, so set it on the task",
-            rest.join(" ")
-        ));
+        return Err("text follows the URL; a crontab cannot set a payload, so set it on the task".into());
     }
     if url.len() > limits::URL_BYTES {
         return Err(format!("the URL is longer than {} bytes", limits::URL_BYTES));
@@ -511,19 +509,36 @@ mod tests {
     }
 
     #[test]
+    fn no_error_quotes_a_secret() {
+        for line in [
+            "export TOKEN=k3y",
+            "k3y",
+            "k3y is the word for it",
+            "0 3 * * PASSWORD=k3y dump --all",
+            "0 3 * * * PASSWORD=k3y dump",
+            "0 3 * * * TOKEN=k3y http://h/",
+            "0 3 * * * http://h/ -u app:k3y",
+        ] {
+            let system = parse_system(line, "UTC", Dst::Vixie).remove(0).unwrap_err();
+            let plain = parse_utc(line).remove(0).unwrap_err();
+            assert!(!format!("{system} {plain}").contains("k3y"), "{system} {plain}");
+        }
+    }
+
+    #[test]
     fn bad_line_is_reported_and_the_others_parse() {
         for (line, reason) in [
             ("* * * * * /usr/bin/backup --all", "with --exec"),
-            ("* * * * * curl http://h/", "\"curl\" before the URL"),
-            ("* * * * * HEAD http://h/", "\"HEAD\" before the URL"),
+            ("* * * * * curl http://h/", "the word before the URL"),
+            ("* * * * * HEAD http://h/", "the word before the URL"),
             ("@every 5m http://h/", "use an `every` schedule"),
             ("@hourly http://h/a", "duplicate of line 1"),
             ("* * * * * http://h/ -d x", "follows the URL"),
             ("* * * * * http://h/%Joe,%are you there?", r"write \%"),
-            ("* * * * *", "no command"),
-            ("0 3 * *", "\"0 3 * *\" has no command: expected five fields"),
+            ("* * * * *", "and then a command"),
+            ("0 3 * *", "expected five fields"),
             ("FOO", "expected five fields"),
-            ("@daily", "no command: expected five fields, or a nickname"),
+            ("@daily", "expected five fields, or a nickname"),
             ("@reboot http://h/", "@reboot"),
             ("60 * * * * http://h/", "minute field \"60\""),
             ("CRON_TZ=Mars/Olympus", "Mars/Olympus"),

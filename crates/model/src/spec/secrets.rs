@@ -37,7 +37,7 @@ const MORE_CREDENTIAL_SUFFIXES: [&str; 14] = [
 const NON_CREDENTIAL_SUFFIX: &str = "idempotency-key";
 
 /// Words that mark a credential anywhere in a name, from [`Level::V20`] on.
-const CREDENTIAL_WORDS: [&str; 15] = [
+const CREDENTIAL_WORDS: [&str; 16] = [
     "auth",
     "cookie",
     "token",
@@ -53,7 +53,10 @@ const CREDENTIAL_WORDS: [&str; 15] = [
     "assertion",
     "bearer",
     "session",
+    "webhook-url",
 ];
+/// These mark one only as whole words.
+const SHORT_CREDENTIAL_WORDS: [&str; 3] = ["pass", "pat", "dsn"];
 /// Words that contain one of those, but name no credential.
 const HARMLESS_NAMES: [&str; 3] = [NON_CREDENTIAL_SUFFIX, "keyword", "author"];
 
@@ -76,7 +79,9 @@ pub fn is_secret_header(name: &str, level: Level) -> bool {
     let name = name.to_ascii_lowercase().replace('_', "-");
     if level.has(Rule::CredentialWords) {
         let rest = HARMLESS_NAMES.iter().fold(name.clone(), |rest, harmless| rest.replace(harmless, "-"));
-        return name.contains("authori") || CREDENTIAL_WORDS.iter().any(|word| rest.contains(word));
+        return name.contains("authori")
+            || CREDENTIAL_WORDS.iter().any(|word| rest.contains(word))
+            || name.split('-').any(|word| SHORT_CREDENTIAL_WORDS.contains(&word));
     }
     let extra = MORE_CREDENTIAL_SUFFIXES.iter().filter(|_| level.has(Rule::MoreSecretHeaders));
     CREDENTIAL_SUFFIXES.iter().chain(extra).any(|suffix| name.ends_with(suffix))

@@ -15,6 +15,8 @@ use crate::secrets::vault::is_common_word;
 pub const MASK: &str = "***";
 /// Shorter values are not redacted: they would match all over the output.
 const MIN_SECRET_BYTES: usize = 4;
+/// The words that come before the token in an `Authorization` header.
+const SCHEMES: [&str; 4] = ["bearer", "basic", "token", "apikey"];
 
 #[derive(Default)]
 pub struct Redactor {
@@ -34,18 +36,16 @@ impl Redactor {
     }
 
     /// Returns the values to redact of inherited variables: those that are named like credentials, and the passwords
-    /// of URLs.
+    /// in the others.
     pub fn credentials_in(env: &BTreeMap<String, String>) -> Vec<String> {
-        let password = |url: &str| Some(url.split_once("://")?.1.rsplit_once('@')?.0.split_once(':')?.1.to_owned());
-        let credential = |(name, value): (&String, &String)| match is_secret_header(name, Level::NEWEST) {
-            true => Some(value.clone()),
-            false => password(value),
-        };
-        env.iter().filter_map(credential).filter(|value| !is_common_word(value.trim())).collect()
+        let named = env.iter().filter(|(name, _)| is_secret_header(name, Level::NEWEST));
+        let named = named.map(|(_, value)| value.trim()).filter(|value| !is_common_word(value));
+        named.chain(env.values().flat_map(|value| credentials_within(value))).map(str::to_owned).collect()
     }
 
     pub fn new(secrets: Vec<String>) -> Self {
-        let trimmed = secrets.iter().map(|secret| secret.trim().as_bytes().to_vec());
+        let parts = secrets.iter().flat_map(|secret| credentials_within(secret));
+        let trimmed = secrets.iter().map(|secret| secret.trim()).chain(parts).map(|secret| secret.as_bytes().to_vec());
         let secrets: BTreeSet<Vec<u8>> = trimmed.filter(|secret| secret.len() >= MIN_SECRET_BYTES).collect();
         let mut starts_secret = vec![false; 256];
         secrets.iter().for_each(|secret| starts_secret[usize::from(secret[0])] = true);
@@ -78,6 +78,19 @@ impl Redactor {
         held.drain(..at);
         Cow::Owned(output)
     }
+}
+
+/// Returns the parts of a value that a program or a receiver may print alone: the token after a scheme, the password of
+/// a URL, and the parameters that are named like credentials.
+fn credentials_within(value: &str) -> impl Iterator<Item = &str> {
+    let is_scheme = |word: &str| SCHEMES.iter().any(|scheme| word.eq_ignore_ascii_case(scheme));
+    let token = value.trim().split_once(' ').filter(|(scheme, _)| is_scheme(scheme));
+    let login = value.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
+    let password = login.and_then(|(login, _)| login.split_once(':'));
+    let parameters = value.split(['?', '&', ';', ' ']).filter_map(|parameter| parameter.split_once('='));
+    let parameters = parameters.filter(|(name, _)| is_secret_header(name, Level::NEWEST));
+    let all = token.into_iter().chain(password).chain(parameters);
+    all.map(|(_, credential)| credential.trim()).filter(|credential| !is_common_word(credential))
 }
 
 /// Returns whether `text` is a proper prefix of some secret.
@@ -135,6 +148,30 @@ mod tests {
             "***xz ***",
             "another secret sorts in between"
         );
+    }
+
+    #[test]
+    fn a_credential_is_redacted_without_the_text_around_it() {
+        for secret in
+            ["Bearer k3y-k3y", "pg://app:k3y-k3y@db/app", "pg://db?user=app&password=k3y-k3y", "session=k3y-k3y"]
+        {
+            assert_eq!(redacted(&[secret], &["app: k3y-k3y is wrong"]), "app: *** is wrong", "{secret}");
+        }
+    }
+
+    #[test]
+    fn inherited_credentials_are_found_by_name_and_by_form() {
+        for (name, value, expected) in [
+            ("DB_PASS", "k3y-k3y", &["k3y-k3y"][..]),
+            ("GH_PAT", "k3y-k3y", &["k3y-k3y"]),
+            ("SENTRY_DSN", "https://k3y@h/1", &["https://k3y@h/1"]),
+            ("CHAT_WEBHOOK_URL", "https://h/k3y", &["https://h/k3y"]),
+            ("DATABASE", "Server=db;Password=k3y-k3y;", &["k3y-k3y"]),
+            ("PATH", "/usr/local/bin", &[]),
+            ("BYPASS_CACHE", "2027-01-01", &[]),
+        ] {
+            assert_eq!(Redactor::credentials_in(&BTreeMap::from([(name.into(), value.into())])), expected, "{name}");
+        }
     }
 
     #[test]

@@ -65,9 +65,8 @@ impl<'a> Reader<'a, '_> {
     fn node(&mut self, event: Event<'a>, offset: usize) -> Result<Node, SyntaxError> {
         let error = |message: String| SyntaxError::new(offset, message);
         // An unquoted expression such as `!payload.ok` would otherwise lose its negation.
-        if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema_tag("str")) {
-            let tag = tag.original();
-            return Err(error(format!("the tag {tag} is not supported; put a value that starts with ! in quotes")));
+        if event.tag().is_some_and(|tag| !tag.is_yaml_core_schema_tag("str")) {
+            return Err(error("tags are not supported; put a value that starts with ! in quotes".into()));
         }
         self.values += 1;
         if self.values > MAX_VALUES {
@@ -140,6 +139,10 @@ impl<'a> Reader<'a, '_> {
             }
             let (event, value_offset) = self.next_event()?;
             let value = Node { offset, ..self.node(event, value_offset)? };
+            // As a key, such an entry would be shown in errors together with its value, which may be a secret.
+            if is_plain && key.contains(['=', ':']) && matches!(&*value.value, Value::Scalar(json) if json == "null") {
+                return Err(SyntaxError::new(offset, "this key has no value; write NAME: VALUE, with the space"));
+            }
             if is_plain && key == "<<" {
                 let start = fields.len();
                 fields.extend(merged_fields(&value)?);
@@ -193,6 +196,9 @@ fn syntax_error(text: &str, error: &ScanError) -> SyntaxError {
 /// Converts an unquoted value to JSON.
 fn unquoted_value(text: &str) -> Result<String, String> {
     let ambiguous = |other: &str| Err(format!("{text} is ambiguous: write {other}, or \"{text}\" for a string"));
+    // Digits may be a secret.
+    let ambiguous_number =
+        |mark: &str| Err(format!("this number is ambiguous: write it without {mark}, or in quotes for a string"));
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Ok("null".into()),
         "true" | "True" | "TRUE" | "false" | "False" | "FALSE" => return Ok(text.to_ascii_lowercase()),
@@ -212,7 +218,7 @@ fn unquoted_value(text: &str) -> Result<String, String> {
         }
     }
     if unsigned.contains('_') && !unsigned.starts_with('_') && are_digits(&unsigned.replace('_', ""), 10) {
-        return ambiguous("a number without underscores");
+        return ambiguous_number("underscores");
     }
     let (mantissa, exponent) = unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
@@ -221,7 +227,7 @@ fn unquoted_value(text: &str) -> Result<String, String> {
         return Ok(quoted(text));
     }
     if whole.len() > 1 && whole.starts_with('0') {
-        return ambiguous("a number without leading zeros");
+        return ambiguous_number("leading zeros");
     }
     let (whole, point) = (if whole.is_empty() { "0" } else { whole }, if fraction.is_empty() { "" } else { "." });
     Ok(format!("{sign}{whole}{point}{fraction}{exponent}"))

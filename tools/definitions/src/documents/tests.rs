@@ -87,7 +87,7 @@ fn errors_name_the_position_and_the_cause() {
         ("a:\u{a0}1\nb: 2\n", "1:3", "no-break"),
         ("```yaml\na: 1\n```\n", "1:1", "code fence"),
         ("é: no", "1:4", r#"write false, or "no""#),
-        ("a: 027", "1:4", r#"without leading zeros, or "027""#),
+        ("a: 027", "1:4", "without leading zeros, or in quotes"),
         ("a: 1_000", "1:4", "without underscores"),
         ("a: -.inf", "1:4", "JSON cannot represent"),
         ("a: 1\nb: 1e400", "2:1", "a number is larger"),
