@@ -70,8 +70,8 @@ class Outages(Case):
         self.put("daily", schedules=[daily])
         self.restart_after(timedelta(hours=2))
         wait_for("today's run", lambda: self.runs("daily"))
-        for description in ("moved", "edited"):
-            written = self.put("daily", schedules=[{**daily, "time_zone": "America/Lima"}], description=description)
+        for edit in ({}, {"description": "edited"}, {"end_at": "2099-01-01T00:00:00Z"}):
+            written = self.put("daily", schedules=[{**daily, "time_zone": "America/Lima"}], **edit)
             due = datetime.fromisoformat(written["next"]["due_at"])
             self.assertGreater(due, datetime.now(UTC) + timedelta(days=1))
 
@@ -124,6 +124,15 @@ class Readings(Case):
             ended("succeeded", script, "steps.a.output.path", "vars")["output"], "s3://reports-prod/day.csv"
         )
         self.assertEqual(ended("succeeded", "echo '*** done ***'", "steps.a.output")["output"], "*** done ***")
+
+    def test_a_nested_workflow_passes_no_masked_text_to_a_step(self):
+        self.start("--exec-shell")
+        echo = {"exec": {"argv": ["echo $BUCKET"], "shell": True, "capture": True, "env": {"BUCKET": "reports-prod"}}}
+        self.put("inner", {"workflow": {"steps": {"a": {"target": echo}}, "output": "steps.a.output"}})
+        cat = {"exec": {"argv": ["cat"], "shell": True}}
+        steps = {"a": {"task": "inner"}, "b": {"needs": ["a"], "target": cat, "with": "steps.a.output"}}
+        self.put("job", {"workflow": {"steps": steps}})
+        self.assertIn("`vars`", self.job(state="failed")["error"])
 
 
 class Leaks(AgentCase):

@@ -133,7 +133,8 @@ impl Preparer {
         let at_update = Anchors { created_at, version_at: time, since, spread };
         let since = zone_change::since(&compiled.spec, &put.spec, at_update, decided_until).unwrap_or(since);
         // An earlier change of zone may have put off the task's occurrences.
-        let is_put_off = keeps_times && current.since > time.max(current.version_at);
+        let is_put_off = current.since > time.max(current.version_at)
+            && compiled.spec.schedules.iter().map(Schedule::base).eq(put.spec.schedules.iter().map(Schedule::base));
         let since = if keeps_overdue || is_put_off { current.since } else { since };
         let is_in_gap = proposal.view.restored().is_some_and(Restored::is_in_gap);
         let anchors = Anchors { created_at, version_at: if is_in_gap { since } else { time }, since, spread };

@@ -1,6 +1,8 @@
 //! Finds the text in steps' outputs in which a hidden value was masked. An expression must not depend on it.
 
-use campanile_model::{ActionKind, Json, TaskName, WorkflowRun};
+use std::collections::BTreeSet;
+
+use campanile_model::{ActionKind, Json, Target, TaskName, WorkflowRun};
 use campanile_store::{StoreResult, View};
 use serde_json::Value;
 
@@ -9,15 +11,32 @@ use crate::executor::output::MASK;
 /// Returns whether the target of a step, or of the task that it triggers, masks hidden values in its output.
 pub fn masks_output(view: &View, run: &WorkflowRun, step: &str) -> StoreResult<bool> {
     let Some(number) = view.step_number(run, step)? else { return Ok(false) };
-    match view.compiled_step(run, number)?.action.kind {
-        ActionKind::Target(spec) => Ok(spec.target.masks_output()),
-        ActionKind::Task(name) => {
-            let name = TaskName { namespace: run.context.namespace.clone(), name };
-            let Some(task) = view.find_task(&name)? else { return Ok(false) };
-            Ok(view.spec(task.id, task.version)?.is_some_and(|spec| spec.target.masks_output()))
+    let mut pending = match view.compiled_step(run, number)?.action.kind {
+        ActionKind::Target(spec) => return Ok(spec.target.masks_output()),
+        ActionKind::Task(name) => vec![name],
+        _ => return Ok(false),
+    };
+    let mut seen = BTreeSet::new();
+    while let Some(name) = pending.pop() {
+        if !seen.insert(name.clone()) {
+            continue;
         }
-        _ => Ok(false),
+        let name = TaskName { namespace: run.context.namespace.clone(), name };
+        let Some(task) = view.find_task(&name)? else { continue };
+        let Some(spec) = view.spec(task.id, task.version)? else { continue };
+        if spec.target.masks_output() {
+            return Ok(true);
+        }
+        // A workflow's output may pass on that of any step.
+        let Target::Workflow(workflow) = &spec.target else { continue };
+        for (_, step) in workflow.steps.iter().chain(workflow.finally.iter()) {
+            if step.target.as_ref().is_some_and(Target::masks_output) {
+                return Ok(true);
+            }
+            pending.extend(step.task.clone());
+        }
     }
+    Ok(false)
 }
 
 /// Returns the value of `steps.NAME` without the fields that have masked text.
