@@ -25,7 +25,7 @@ WORKSPACE = --workspace $(if $(call on,$(FULL)),$(OPENAPI))
 # With these two packages, a selection has the same features as the whole workspace, and reuses its build.
 SAME_FEATURES := -p campanile-cli -p campanile-features
 # A newer Rust has new warnings, which must not fail a user's run.
-DENY = $(if $(or $(filter true,$(CI)),$(filter 1.95.%,$(shell rustc --version))),-D warnings)
+DENY = $(if $(or $(filter true,$(CI)),$(filter 1.100.%,$(shell rustc --version))),-D warnings)
 
 export CAMPANILE_BINARY := $(abspath $(TARGET))/debug/campanile
 VENV = "$$(scripts/venv.sh)"/bin

@@ -1,6 +1,6 @@
 # From the repository's root: docker build -f deploy/Dockerfile -t campanile .
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY scripts/setup.sh scripts/
 RUN scripts/setup.sh && apt-get update && apt-get install --yes --no-install-recommends python3

@@ -8,7 +8,7 @@ refuse() {
     exit 1
 }
 
-rust=1.95
+rust=1.100
 command -v cargo >/dev/null || refuse "cargo is missing; install Rust $rust or later (https://rustup.rs)"
 found=$(rustc --version | cut -d' ' -f2)
 printf '%s\n' "$rust" "$found" | sort -c -t. -k1,1n -k2,2n 2>/dev/null ||

@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: 240
     # The tests unpack packages of Debian 12, and some are skipped without root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # --init reaps orphaned processes. The capabilities and the AppArmor setting allow network and user namespaces.
       options: --init --shm-size=1g --cap-add=NET_ADMIN --cap-add=SYS_ADMIN --security-opt=apparmor=unconfined
       volumes:

@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 240
     # A binary needs the glibc that it was built with. Debian 12 has an older one than the runner.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       volumes:
         - /usr/local/.ghcup:/unused/ghcup
         - /usr/local/lib/android:/unused/android

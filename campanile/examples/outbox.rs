@@ -22,7 +22,7 @@ use rusqlite::Connection;
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// The most rows that one call of `relay` submits.
-const BATCH_SIZE: usize = 100;
+const BATCH_SIZE: u32 = 100;
 
 pub fn open(path: &str) -> rusqlite::Result<Connection> {
     let database = Connection::open(path)?;

@@ -77,7 +77,7 @@ impl Call {
     }
 
     pub fn header(mut self, name: HeaderName, value: &str) -> Result<Self> {
-        let value = HeaderValue::from_str(value).map_err(|error| {
+        let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|error| {
             Error::new(ErrorKind::InvalidRequest, format!("{value:?} is not a valid value for the header {name}"))
                 .with_source(error)
         })?;

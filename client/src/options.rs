@@ -204,7 +204,7 @@ impl ClientBuilder {
     }
 
     fn text_header(self, header: &'static str, text: &str) -> Result<Self> {
-        let value = HeaderValue::from_str(text).map_err(|error| {
+        let value = HeaderValue::from_bytes(text.as_bytes()).map_err(|error| {
             Error::new(ErrorKind::InvalidRequest, format!("{text:?} is not a valid HTTP header value"))
                 .with_source(error)
         })?;

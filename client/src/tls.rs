@@ -50,8 +50,8 @@ impl Trusted {
     /// Trusts the certificates in the PEM text `ca`, or the public web roots if there is none.
     fn new(ca: Option<&str>) -> Result<Self> {
         use campanile_seam::tls::{server_verifier, without_boms};
+        use tokio_rustls::rustls::RootCertStore;
         use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
-        use tokio_rustls::rustls::{RootCertStore, crypto::ring};
 
         use crate::error::{Error, ErrorKind};
         let invalid =
@@ -71,7 +71,7 @@ impl Trusted {
             return Err(invalid("the PEM text contains no certificate".into()));
         }
         let verifier = server_verifier(roots, listed, "the client's CA file (--ca)").map_err(invalid)?;
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(campanile_seam::tls::crypto_provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| invalid(error.to_string()))?
             .dangerous()

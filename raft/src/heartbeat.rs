@@ -291,7 +291,7 @@ impl Heartbeats {
         let leadership = *inner.leadership.borrow();
         if leadership.is_leader {
             // A leader that has stepped down does not count.
-            return Some(inner.node).filter(|_| inner.state().stepped_down != Some(leadership.term));
+            return (inner.state().stepped_down != Some(leadership.term)).then_some(inner.node);
         }
         let (leader, at) = inner.state().liveness.last_response?;
         let fresh = inner.clock.instant().saturating_duration_since(at) <= inner.timing.beat * REACHABLE_INTERVALS;

@@ -40,7 +40,6 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
 }
 
 /// Parses TOML that may hold secrets. An error names the place and the key, and quotes no line.
-#[cfg(not(madsim))]
 pub fn parse_toml<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, String> {
     let describe = |key: &str, error: toml::de::Error| {
         let before = &text[..text.floor_char_boundary(error.span().map_or(0, |span| span.start))];

@@ -12,7 +12,6 @@ mod error;
 mod events;
 mod executor;
 mod expression;
-#[cfg(not(madsim))]
 #[doc(hidden)]
 pub mod files;
 #[doc(hidden)]

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.long, pytest.mark.lint]
 
 ARM64 = "aarch64-unknown-linux-gnu"
 MACOS = "aarch64-apple-darwin"
-MACOS_RUST = "1.96.0"
+MACOS_RUST = "1.100.1"
 BUILDS = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target") / "cross"
 
 OWN_PATH = r"""

@@ -187,7 +187,7 @@ impl Filter {
         };
         let earliest = next_excluded(just_before(from.saturating_sub(margin).max(start)));
         let excluded = std::iter::successors(earliest, move |at| {
-            Some(*at).filter(|_| margin > Millis(0)).and_then(after_stride).or_else(|| next_excluded(*at))
+            (margin > Millis(0)).then_some(*at).and_then(after_stride).or_else(|| next_excluded(*at))
         });
         Some(excluded.filter_map(move |at| Some((at, self.moved(at, target, own)?))))
     }

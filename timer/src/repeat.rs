@@ -11,13 +11,13 @@
 use campanile_model::{Code, Millis, Rejection, Timestamp, limits};
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use jiff::{Span, SpanRelativeTo, Unit, Zoned};
+use jiff::{Span, SpanRelativeTo, Unit, ZonedDateTime};
 
 use crate::zone;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Repeat {
-    pub start: Zoned,
+    pub start: ZonedDateTime,
     pub period: Span,
     /// The period's approximate length.
     period_millis: i64,
@@ -113,7 +113,7 @@ fn split_parts(text: &str) -> Vec<&str> {
 }
 
 /// Returns the period of an interval that has an end.
-fn period_until(start: &Zoned, end: &str) -> Result<(Span, i64), Rejection> {
+fn period_until(start: &ZonedDateTime, end: &str) -> Result<(Span, i64), Rejection> {
     let millis = parse_start(end)?.0.timestamp().as_millisecond() - start.timestamp().as_millisecond();
     if millis <= 0 {
         return Err(invalid(format!("the interval's end, {end}, is not after its start")));
@@ -140,7 +140,7 @@ fn parse_count(text: &str) -> Result<Option<u64>, Rejection> {
 }
 
 /// Parses an instant with an offset, and an optional zone name in brackets. Also says if the two disagree.
-fn parse_start(text: &str) -> Result<(Zoned, Option<String>), Rejection> {
+fn parse_start(text: &str) -> Result<(ZonedDateTime, Option<String>), Rejection> {
     let parse_error = || {
         invalid(format!(
             "{text:?} is not an RFC 3339 instant with offset, such as 2026-01-31T09:00:00+08:00 or the same with \
@@ -161,13 +161,13 @@ fn parse_start(text: &str) -> Result<(Zoned, Option<String>), Rejection> {
         Some(name) => {
             let zone = zone::find(name)?;
             if zone.to_offset(at) != offset {
-                let local = offset.to_datetime(at).to_zoned(zone).map_err(|_| parse_error())?;
+                let local = offset.to_datetime(at).to_zoned_datetime(zone).map_err(|_| parse_error())?;
                 return Ok((local, Some(format!("the offset of {name} at {instant} is not {offset}"))));
             }
             zone
         }
     };
-    Ok((at.to_zoned(zone), None))
+    Ok((at.to_zoned_datetime(zone), None))
 }
 
 /// Parses an ISO 8601 duration. Also returns its approximate length in milliseconds.

@@ -1,6 +1,6 @@
 name: Set up
 description: >-
-  Adds what docs/building.md and tests/README.md require to the image rust:1.95-bookworm, which has Rust, GCC, git,
+  Adds what docs/building.md and tests/README.md require to the image rust:1.100-bookworm, which has Rust, GCC, git,
   curl and OpenSSL.
 
 runs:
@@ -28,7 +28,7 @@ runs:
         DEBIAN_FRONTEND: noninteractive
       run: |
         apt-get update --quiet
-        apt-get install --quiet --yes --no-install-recommends clang dpkg-dev libclang-dev python3-venv systemd zstd
+        apt-get install --quiet --yes --no-install-recommends clang dpkg-dev libclang-dev systemd zstd
         rustup component add clippy rustfmt
 
     - name: Install micromamba
@@ -43,7 +43,13 @@ runs:
         sha256sum --check <<<"$SHA256  micromamba.tar.bz2"
         tar --extract --file micromamba.tar.bz2 --directory /usr/local bin/micromamba
 
-    # The oldest version that the TypeScript SDK supports.
+    # Debian's Python is too old.
+    - name: Install Python
+      shell: bash
+      run: |
+        micromamba create --quiet --yes --override-channels --channel conda-forge --prefix /opt/python python=3.15
+        echo /opt/python/bin >>"$GITHUB_PATH"
+
     - uses: actions/setup-node@v6
       with:
-        node-version: 20
+        node-version: 26

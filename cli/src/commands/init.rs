@@ -411,7 +411,7 @@ fn load_or_create_key(file: &Path) -> Result<KeyPair, Failure> {
 /// Returns certificate parameters that are valid for `years`, starting yesterday to tolerate wrong clocks.
 fn params_valid_for(names: Vec<String>, years: i16) -> Result<CertificateParams, Failure> {
     let mut params = CertificateParams::new(names).map_err(|error| certificate_error(&error))?;
-    let today = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).date();
+    let today = jiff::Timestamp::now().to_zoned_datetime(jiff::tz::TimeZone::UTC).date();
     let day = |date: jiff::civil::Date| date_time_ymd(date.year().into(), date.month() as u8, date.day() as u8);
     params.not_before = day(today.yesterday().unwrap_or(today));
     params.not_after = day(today.saturating_add(jiff::Span::new().years(years)));

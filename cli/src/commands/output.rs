@@ -160,7 +160,7 @@ fn exit_on_broken_pipe(result: io::Result<()>) -> Result<(), Failure> {
 /// Formats a table without borders, so that it is easy to read and to parse.
 pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+    table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(header.iter().copied());
     for row in rows {
         table.add_row(row.iter().map(|cell| sanitize(cell, false)));
@@ -171,7 +171,7 @@ pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> St
 /// Formats names and values, one pair per line. Omits empty values.
 pub fn key_values(pairs: Vec<(&str, String)>) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+    table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     for (name, value) in pairs {
         if !value.is_empty() {
             table.add_row([name.to_owned(), sanitize(&value, true).replace('\t', " ")]);

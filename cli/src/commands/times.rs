@@ -149,7 +149,11 @@ impl Clock {
     /// Like [`Clock::show`], in a form that reads well in a sentence.
     pub fn prose(&self, at: Timestamp) -> String {
         let Some(instant) = at.to_jiff() else { return at.to_string() };
-        format!("{} ({})", instant.to_zoned(self.zone.clone()).strftime("%Y-%m-%d %H:%M:%S %Z"), self.relative(at))
+        format!(
+            "{} ({})",
+            instant.to_zoned_datetime(self.zone.clone()).strftime("%Y-%m-%d %H:%M:%S %Z"),
+            self.relative(at)
+        )
     }
 }
 

@@ -645,7 +645,7 @@ fn import_turns_a_queue_target_into_a_webhook() {
     api.succeeds(&["import", "crontab", "--tz=UTC", "--source", "crontab", file.to_str().unwrap()]);
     let body = &api.requests()[2].body;
     assert_eq!(body["target"]["http"]["url"], "http://127.0.0.1:9000/a");
-    assert_eq!((&body["target"]["http"]["method"], &body["timeout"]), (&json!("PUT"), &json!("30s")));
+    assert_eq!((&body["target"]["http"]["method"], &body["timeout"]), (&json!("PUT"), &json!("10m")));
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! A scripted mock node: it responds to each request with the next step of its script, and records the requests.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -124,10 +123,7 @@ async fn respond(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Resp
     let next = shared.script.lock().unwrap().pop_front();
     match next.unwrap_or_else(|| Step::new(500, "the script has ended")) {
         Step::Disconnect => Err("scripted disconnect"),
-        Step::Hang => {
-            let never: Infallible = std::future::pending().await;
-            match never {}
-        }
+        Step::Hang => std::future::pending().await,
         Step::Reply { status, body, retry_after_secs } => {
             let mut response = Response::builder().status(status);
             if let Some(secs) = retry_after_secs {

@@ -1,11 +1,9 @@
 //! Builds the TLS settings for the clients that take rustls's own.
 
-use std::sync::Arc;
-
 use campanile_model::BrokerSpec;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::support::cannot;
 
@@ -19,7 +17,7 @@ pub fn client_config(broker: &BrokerSpec) -> Result<ClientConfig, String> {
         Some(pem) => certificates(pem)?.into_iter().try_for_each(|ca| roots.add(ca)).map_err(cannot("use tls.ca"))?,
         None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(campanile_seam::tls::crypto_provider());
     let builder =
         builder.with_safe_default_protocol_versions().map_err(cannot("set up TLS"))?.with_root_certificates(roots);
     let Some((certificate, key)) = tls.certificate.zip(tls.key) else { return Ok(builder.with_no_client_auth()) };

@@ -57,6 +57,13 @@ pub use simulated::{Identity, PeerCertificate, Tls};
 #[cfg(not(madsim))]
 pub use with_rustls::{PeerCertificate, Tls, names_host};
 
+/// Returns the cryptography of every TLS connection.
+#[cfg(not(madsim))]
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but the alternative needs a long C build")]
+pub fn crypto_provider() -> std::sync::Arc<tokio_rustls::rustls::crypto::CryptoProvider> {
+    tokio_rustls::rustls::crypto::ring::default_provider().into()
+}
+
 #[cfg(madsim)]
 mod simulated {
     use std::io;
@@ -187,7 +194,6 @@ mod with_rustls {
     use tokio::net::TcpStream;
     use tokio_rustls::rustls::client::danger::ServerCertVerifier;
     use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
-    use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
     use tokio_rustls::rustls::pki_types::pem::PemObject;
     use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
     use tokio_rustls::rustls::server::danger::ClientCertVerifier;
@@ -288,11 +294,11 @@ mod with_rustls {
                 CertificateDer::pem_slice_iter(pem).filter_map(|der| Certificate::from_der(&der.ok()?).ok()).collect()
             };
             let chain = parse(&current.pems[0]);
-            let issuer = &chain.last()?.tbs_certificate.issuer;
+            let issuer = chain.last()?.tbs_certificate().issuer();
             // During a CA rotation the file has two CAs with the same name.
             let authorities = current.pems.get(2).map(parse).unwrap_or_default();
             let authority =
-                authorities.iter().filter(|ca| ca.tbs_certificate.subject == *issuer).max_by_key(|ca| not_after(ca));
+                authorities.iter().filter(|ca| ca.tbs_certificate().subject() == issuer).max_by_key(|ca| not_after(ca));
             let all = || chain.iter().chain(authority);
             Some(Validity { expires_at: all().map(not_after).min()?, renew_at: all().map(renew_at).min()? })
         }
@@ -390,7 +396,7 @@ mod with_rustls {
                 .map_err(|error| TlsError::File { path: files.key.clone(), why: error.to_string() })?;
             let unusable =
                 |error: &dyn std::fmt::Display| TlsError::Unusable { path: files.cert.clone(), why: error.to_string() };
-            let provider: Arc<CryptoProvider> = Arc::new(ring::default_provider());
+            let provider = super::crypto_provider();
             let server = ServerConfig::builder_with_provider(provider.clone());
             let authorities = files.ca.as_ref().zip(pems.get(2)).map(|(path, pem)| certificates(path, pem));
             let authorities = authorities.transpose()?.unwrap_or_default();
@@ -446,17 +452,17 @@ mod with_rustls {
     }
 
     fn renew_at(cert: &Certificate) -> Timestamp {
-        let lifetime = not_after(cert).since(to_timestamp(cert.tbs_certificate.validity.not_before));
+        let lifetime = not_after(cert).since(to_timestamp(cert.tbs_certificate().validity().not_before));
         not_after(cert).saturating_sub(Millis(lifetime.0 / 5).min(Millis::from_days(30)))
     }
 
     fn not_after(cert: &Certificate) -> Timestamp {
-        to_timestamp(cert.tbs_certificate.validity.not_after)
+        to_timestamp(cert.tbs_certificate().validity().not_after)
     }
 
     /// Returns the subject alternative names, each with a flag that says whether it is a DNS name.
     pub fn alt_names(cert: &Certificate) -> Vec<(bool, String)> {
-        let names = cert.tbs_certificate.get::<SubjectAltName>().ok().flatten();
+        let names = cert.tbs_certificate().get_extension::<SubjectAltName>().ok().flatten();
         let names = names.into_iter().flat_map(|(_, SubjectAltName(names))| names);
         names.filter_map(|name| Some((matches!(name, GeneralName::DnsName(_)), name_to_string(&name)?))).collect()
     }

@@ -53,7 +53,7 @@ pub async fn start() -> (String, mpsc::UnboundedReceiver<Call>) {
     let address = listener.local_addr().unwrap().to_string();
     let (calls, received) = mpsc::unbounded_channel();
     seam::spawn(async move {
-        for connection in 1.. {
+        for connection in 1..=u32::MAX {
             let (stream, _) = listener.accept().await.unwrap();
             let calls = calls.clone();
             let service = service_fn(move |request: Request<Incoming>| {

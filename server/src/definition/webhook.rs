@@ -38,7 +38,7 @@ pub(super) fn check_http(path: &str, http: &HttpTarget) -> Result<(), Rejection>
             return Err(invalid(field, "this header appears twice; header names are case-insensitive"));
         }
         let parsed: http::HeaderName = name.parse().map_err(|_| invalid(&field, INVALID_HEADER_NAME))?;
-        value.parse::<http::HeaderValue>().map_err(|_| invalid(&field, INVALID_HEADER_VALUE))?;
+        http::HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid(&field, INVALID_HEADER_VALUE))?;
         check_secret_placeholders(&field, value)?;
         if http.templates {
             placeholders::check_text(&field, value)?;

@@ -38,9 +38,8 @@ impl Proxies {
             Self::all(&url).map(|_| url).map_err(|why| format!("{name} cannot be used: {why}"))
         };
         let except = first_set(&["NO_PROXY"]).unwrap_or_default().0;
-        Ok(Self(Arc::new(
-            Matcher::builder().https(proxy("HTTPS_PROXY")?).http(proxy("HTTP_PROXY")?).no(except).build(),
-        )))
+        let matcher = Matcher::builder().https(proxy("HTTPS_PROXY")?).http(proxy("HTTP_PROXY")?).no(except);
+        Ok(Self(Arc::new(matcher.build_strict().map_err(|error| error.to_string())?)))
     }
 
     /// Uses one proxy for all requests.
@@ -52,7 +51,7 @@ impl Proxies {
             .filter(|uri| uri.scheme_str() == Some("http") && has_host(uri) && uri.path() == "/");
         // Do not repeat the value: it may contain a password.
         uri.ok_or("it is not the URL of an HTTP proxy, such as http://proxy.example:3128; https:// and SOCKS proxies are not supported")?;
-        Ok(Self(Arc::new(Matcher::builder().all(proxy.to_owned()).build())))
+        Ok(Self(Arc::new(Matcher::builder().all(proxy.to_owned()).build_strict().map_err(|error| error.to_string())?)))
     }
 
     /// Returns the URL of the proxy for a request, with its login, for a client other than the node's own.
@@ -124,7 +123,6 @@ mod with_rustls {
     use std::sync::{Arc, PoisonError, RwLock};
 
     use campanile_seam::tls::{server_verifier, without_boms};
-    use tokio_rustls::rustls::crypto::ring;
     use tokio_rustls::rustls::pki_types::pem::PemObject;
     use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
     use tokio_rustls::rustls::{ClientConfig, RootCertStore};
@@ -157,7 +155,7 @@ mod with_rustls {
         let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
         roots.add_parsable_certificates(authorities.iter().cloned());
         let verifier = server_verifier(roots, authorities, "the `ca` of --webhook-tls")?;
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(campanile_seam::tls::crypto_provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .dangerous()

@@ -271,7 +271,7 @@ fn embedded_ipv4(address: IpAddr) -> Option<IpAddr> {
         _ => return None,
     };
     let ([a, b], [c, d]) = (high.to_be_bytes(), low.to_be_bytes());
-    Some(Ipv4Addr::new(a, b, c, d).into()).filter(|_| !address.is_loopback())
+    (!address.is_loopback()).then(|| Ipv4Addr::new(a, b, c, d).into())
 }
 
 /// Parses a URL's host as an IP address, in any form that `inet_aton` accepts: `169.254.169.254`, `2852039166` or

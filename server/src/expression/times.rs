@@ -45,7 +45,7 @@ pub(super) fn in_zone(time: &Value, zone: &str) -> Result<DateTime<FixedOffset>,
 pub(super) fn format(time: &Value, pattern: &str, zone: &str) -> Result<String, String> {
     let time = instant(time)?;
     let at = jiff::Timestamp::new(time.timestamp(), time.timestamp_subsec_nanos() as i32);
-    let zoned = at.map_err(|error| error.to_string())?.to_zoned(find_zone(zone)?);
+    let zoned = at.map_err(|error| error.to_string())?.to_zoned_datetime(find_zone(zone)?);
     jiff::fmt::strtime::format(pattern, &zoned)
         .map_err(|error| format!("the pattern {pattern:?} is not valid: {error}"))
 }
@@ -55,7 +55,7 @@ pub(super) fn format(time: &Value, pattern: &str, zone: &str) -> Result<String, 
 pub(super) fn local_time(text: &str, zone: &str) -> Result<Value, String> {
     let local: civil::DateTime =
         text.parse().map_err(|_| format!("{text:?} is not a local time such as \"2026-12-01T09:00\""))?;
-    let at = local.to_zoned(find_zone(zone)?).map_err(|error| error.to_string())?.timestamp();
+    let at = local.to_zoned_datetime(find_zone(zone)?).map_err(|error| error.to_string())?.timestamp();
     instant(&at.to_string().into()).map(Value::Timestamp)
 }
 

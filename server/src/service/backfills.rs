@@ -204,7 +204,7 @@ fn leave_out_fired(
     loop {
         let page = view.ledger(task.id, &query)?;
         for entry in page.items {
-            first_scheduled = first_scheduled.or(Some(entry.scheduled_at).filter(|_| entry.origin == Origin::Schedule));
+            first_scheduled = first_scheduled.or((entry.origin == Origin::Schedule).then_some(entry.scheduled_at));
             match entry.run {
                 Some(_) if !near.contains(&entry.scheduled_at) => {}
                 Some(run) => {
@@ -285,7 +285,8 @@ fn fired_at_other_times(compiled: &CompiledTask, fired: &Fired, from: Timestamp)
     });
     let day_of = |at: &Timestamp| at.to_jiff().map(|at| zone.to_datetime(at).date());
     for fires in others.chunk_by(|one, other| day_of(one) == day_of(other)) {
-        let midnight = |day: Date| day.to_zoned(zone.clone()).ok().map(|at| Timestamp::from_jiff(at.timestamp()));
+        let midnight =
+            |day: Date| day.to_zoned_datetime(zone.clone()).ok().map(|at| Timestamp::from_jiff(at.timestamp()));
         let Some(day) = day_of(&fires[0]).and_then(|day| Some(midnight(day)?..midnight(day.tomorrow().ok()?)?)) else {
             continue;
         };

@@ -121,7 +121,7 @@ impl<'a> StepReader<'a> {
         if may_have_undo && self.view.step_row(self.run.id, key.own_undo())? != StepRow::default() {
             view.undo = Some(Box::new(self.view(key.own_undo())?));
         }
-        let first_undo = Some(key.own_undo().first_undo()).filter(|_| may_have_undo && self.run.retry.is_some());
+        let first_undo = (may_have_undo && self.run.retry.is_some()).then(|| key.own_undo().first_undo());
         if let Some(undo) = first_undo
             && self.view.step_row(self.run.id, undo)? != StepRow::default()
         {

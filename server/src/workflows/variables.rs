@@ -258,7 +258,7 @@ pub fn run_variable(view: &View, run: &WorkflowRun, id: RunId, references: &Refe
         value["date"] = zone.to_datetime(at).date().to_string().into();
         value["time_zone"] = zone
             .iana_name()
-            .map_or_else(|| at.to_zoned(zone.clone()).strftime("%:z").to_string(), str::to_owned)
+            .map_or_else(|| at.to_zoned_datetime(zone.clone()).strftime("%:z").to_string(), str::to_owned)
             .into();
     }
     Ok(Json::from_value(&value))

@@ -113,7 +113,7 @@ fn check_child_spec(step: &Step, part: Part, spec: &TaskSpec) {
     let policies = |spec: &'_ TaskSpec| {
         let keys = (spec.concurrency.clone(), spec.rate_limit.clone());
         // Priorities do not reorder an ordered key.
-        let priority = Some(spec.priority).filter(|_| !spec.concurrency.as_ref().is_some_and(|it| it.is_ordered()));
+        let priority = spec.concurrency.as_ref().is_none_or(|it| !it.is_ordered()).then_some(spec.priority);
         (spec.target.clone(), priority, spec.timeout, spec.retry, spec.delivery, keys)
     };
     // A child task for a specific worker gets a deadline if the parent has none.

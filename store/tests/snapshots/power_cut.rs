@@ -19,7 +19,7 @@ impl CountdownDisk {
     fn disk(&self) -> &dyn Disk {
         let exhausted = self
             .remaining
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| remaining.checked_sub(1))
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| remaining.checked_sub(1))
             .is_err();
         if exhausted {
             self.hardware.power_off();

@@ -128,7 +128,9 @@ pub fn cron_ambiguity(expression: &str) -> Option<String> {
     // Only Quartz needs `?` as the day of the month, and it counts weekdays from 1 for Sunday.
     let [.., "?", _, weekday] = given[..given.len().min(6)] else { return None };
     let days = weekday.split(',').map(|part| part.split(['/', '#']).next().unwrap_or_default());
-    days.flat_map(str::chars).any(|c| c.is_ascii_digit()).then(|| {
+    // Quartz has no day 0.
+    let digits: Vec<char> = days.flat_map(str::chars).filter(char::is_ascii_digit).collect();
+    (!digits.is_empty() && !digits.contains(&'0')).then(|| {
         format!("in the weekday {weekday:?}, 1 is Monday in cron, but Sunday in Quartz; write names such as MON-FRI")
     })
 }

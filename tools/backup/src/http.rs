@@ -1,8 +1,8 @@
 //! A blocking HTTP client.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use campanile_seam::tls::crypto_provider;
 use campanile_server::Proxies;
 use roxmltree::{Document, Node};
 use ureq::Agent;
@@ -20,8 +20,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 pub fn http_agent(url: &str, timeout: Duration, ca_file: Option<String>) -> Result<Agent> {
     let proxy = Proxies::try_from_env()?.url_for(url).map(|proxy| ureq::Proxy::new(&proxy));
     let proxy = proxy.transpose().map_err(|error| format!("the proxy cannot be used: {error}"))?;
-    let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
-    let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
+    let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(crypto_provider());
     if let Some(file) = ca_file {
         let pem = std::fs::read(&file).map_err(|error| format!("cannot read {file}: {error}"))?;
         let certificate = |item| if let PemItem::Certificate(certificate) = item { Some(certificate) } else { None };
@@ -48,8 +47,7 @@ pub(crate) fn aws_agent(url: &str) -> Result<Agent> {
 
 /// Returns a client for a service on the same machine or its network link, which no proxy could reach.
 pub(crate) fn direct_agent(timeout: Duration) -> Agent {
-    let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
-    let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider).build();
+    let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(crypto_provider()).build();
     let config = Agent::config_builder().tls_config(tls).http_status_as_error(false).max_redirects(0).proxy(None);
     config.timeout_global(Some(timeout)).build().into()
 }

@@ -18,7 +18,6 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
@@ -39,7 +38,7 @@ impl Credentials {
         for cert in CertificateDer::pem_slice_iter(ca.as_bytes()) {
             roots.add(cert.context("parsing the CA certificate")?)?;
         }
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let config = ClientConfig::builder_with_provider(campanile_seam::tls::crypto_provider());
         let config = config.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
         let token = HeaderValue::from_str(&format!("Bearer {}", token.trim()))?;
         Ok(Self { tls: TlsConnector::from(Arc::new(config)), token })

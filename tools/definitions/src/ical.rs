@@ -8,7 +8,7 @@ use std::io;
 use campanile_model::{CalendarSpec, TimeWindow, Timestamp, limits};
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
-use jiff::{Span, Zoned};
+use jiff::{Span, ZonedDateTime};
 
 mod rule;
 mod syntax;
@@ -69,7 +69,7 @@ impl Skipped {
 /// Adds all-day events to `dates` and timed events to `windows`. With `except`, adds all-day events to `except_dates`,
 /// and refuses timed ones. An error names the line.
 pub fn expand(spec: &mut CalendarSpec, text: &str, except: bool, filter: &Filter) -> Result<Skipped, String> {
-    let file = syntax::parse(text)?;
+    let file = syntax::parse(text, zones::of_observances)?;
     let own_zone = spec.time_zone.as_deref().map(campanile_timer::zone::find).transpose();
     let zone = own_zone.map_err(|rejection| rejection.message)?.or(file.zone);
     let events = latest_revisions(&file.events);
@@ -193,8 +193,8 @@ impl<'a> Series<'a> {
     }
 
     /// Returns `None` for an all-day event.
-    fn zoned(&self, moment: &Moment) -> Option<Zoned> {
-        moment.zone.as_ref().unwrap_or(self.zone.as_ref()?).to_zoned(moment.local).ok()
+    fn zoned(&self, moment: &Moment) -> Option<ZonedDateTime> {
+        moment.zone.as_ref().unwrap_or(self.zone.as_ref()?).to_zoned_datetime(moment.local).ok()
     }
 
     /// Returns the instant of a time, if the event is a timed one.

@@ -276,7 +276,7 @@ impl Plan {
                     let own = written.warnings.iter().filter(|warning| !warnings::is_about_other_task(warning));
                     self.warnings.extend(own.map(|warning| task.defined.document.describe(warning)));
                     checked.insert(written.name);
-                    Some(written.change).filter(|_| task.stand_in.is_none())
+                    task.stand_in.is_none().then_some(written.change)
                 }
                 Some(Err(problem)) if purpose == Purpose::Apply || problem.code != Code::Forbidden.as_str() => {
                     faults.add(&task.defined.document, problem);

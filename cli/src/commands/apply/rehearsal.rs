@@ -113,7 +113,7 @@ impl Rehearsal {
     pub fn text(&self) -> String {
         let mut text = format!("\nrehearsal until {}\n", format_time(self.until.minute(), &TimeZone::UTC));
         let headings = [("gained", '+', &self.gained), ("lost", '-', &self.lost), ("moved", '~', &self.moved)];
-        let surprises = Some(("clock changes", '!', &self.clock_changes)).filter(|_| !self.clock_changes.is_empty());
+        let surprises = (!self.clock_changes.is_empty()).then_some(("clock changes", '!', &self.clock_changes));
         for (heading, sign, listings) in headings.into_iter().chain(surprises) {
             text += &format!("\n{heading}: {}\n", listings.iter().map(|listing| listing.count).sum::<usize>());
             for Listing { task, count, items } in listings {
@@ -154,7 +154,7 @@ fn affected_tasks<'a>(plan: &'a Plan, namespace: &str, now: Timestamp) -> Vec<(&
                 // An `at` in the past fires at once.
                 let after = new.decided_until.map_or(Timestamp::MIN, |until| until.min(now));
                 let timing = Timing::new(&new.spec, fresh, new.spec.remaining, after, now);
-                Some(timing).filter(|_| new.state != Some(TaskStatus::Finished))
+                (new.state != Some(TaskStatus::Finished)).then_some(timing)
             }
             (_, Some(old), Some(new)) => {
                 let has_same_times = old.spec.has_same_times(&new.spec);
@@ -300,5 +300,5 @@ impl Listing {
 /// Formats an instant as its weekday and RFC 3339.
 fn format_time(at: Timestamp, zone: &TimeZone) -> String {
     let format = if *zone == TimeZone::UTC { "%a %FT%TZ" } else { "%a %FT%T%:z" };
-    at.to_jiff().map_or_else(|| at.to_string(), |at| at.to_zoned(zone.clone()).strftime(format).to_string())
+    at.to_jiff().map_or_else(|| at.to_string(), |at| at.to_zoned_datetime(zone.clone()).strftime(format).to_string())
 }

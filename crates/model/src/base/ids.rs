@@ -121,11 +121,13 @@ macro_rules! log_position_id {
 
 log_position_id!(
     /// A task's id, the same for all its versions: the log position at which the task was created.
-    TaskId, "t"
+    TaskId,
+    "t"
 );
 log_position_id!(
     /// A run's id and the key of its row: the log position of the fire that created it.
-    RunId, "r"
+    RunId,
+    "r"
 );
 
 /// Accepts decimal digits with no sign and no leading zero, so that each id has exactly one text form.

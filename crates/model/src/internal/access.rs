@@ -292,7 +292,7 @@ mod tests {
                     for queue in ["x", "y", "z"] {
                         let is_allowed = grant.queues.is_empty() || grant.queues.iter().any(|allowed| allowed == queue);
                         if applies && (*right != Right::Work || is_allowed) {
-                            all.push((*right, namespace, Some(queue).filter(|_| *right == Right::Work)));
+                            all.push((*right, namespace, (*right == Right::Work).then_some(queue)));
                         }
                     }
                 }

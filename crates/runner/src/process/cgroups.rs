@@ -82,7 +82,7 @@ impl Cgroups {
     pub fn create(&mut self, limits: &ExecLimits) -> Option<Cgroup> {
         self.last_id += 1;
         let dir = self.dir.as_ref()?.join(self.last_id.to_string());
-        match Cgroup::create(dir, Some(limits).filter(|_| self.isolation.enforces_limits)) {
+        match Cgroup::create(dir, self.isolation.enforces_limits.then_some(limits)) {
             Ok(cgroup) => Some(cgroup),
             Err(error) => {
                 self.record_failure(&error);

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use campanile_model::Timestamp;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -47,8 +46,7 @@ pub fn server_verifier(
     listed: Vec<CertificateDer<'static>>,
     setting: &'static str,
 ) -> Result<Arc<dyn ServerCertVerifier>, String> {
-    let verifier =
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(ring::default_provider())).build();
+    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), super::crypto_provider()).build();
     Ok(Arc::new(ExplainingVerifier::new(verifier.map_err(|error| error.to_string())?, listed, setting)))
 }
 
@@ -78,10 +76,11 @@ impl<V: ?Sized> ExplainingVerifier<V> {
     ) -> Result<(), Error> {
         let listed =
             self.listed.iter().find(|listed| *listed == presented).and_then(|der| Certificate::from_der(der).ok());
-        let Some(cert) = listed.filter(|cert| cert.tbs_certificate.issuer == cert.tbs_certificate.subject) else {
+        let Some(cert) = listed.filter(|cert| cert.tbs_certificate().issuer() == cert.tbs_certificate().subject())
+        else {
             return Err(error);
         };
-        let validity = cert.tbs_certificate.validity;
+        let validity = cert.tbs_certificate().validity();
         if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
             return Err(CertificateError::NotValidYet.into());
         }
@@ -111,7 +110,7 @@ impl<V: ?Sized> ExplainingVerifier<V> {
         let why = match why {
             // A bad signature can mean another CA with the same name.
             CertificateError::UnknownIssuer | CertificateError::BadSignature => self.unknown_issuer(),
-            CertificateError::Other(_) if cert.tbs_certificate.issuer == cert.tbs_certificate.subject => {
+            CertificateError::Other(_) if cert.tbs_certificate().issuer() == cert.tbs_certificate().subject() => {
                 format!("it is self-signed; to trust it, list it in {}", self.setting)
             }
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
@@ -129,15 +128,15 @@ impl<V: ?Sized> ExplainingVerifier<V> {
 
 /// Describes a certificate's subject, issuer and validity period.
 pub fn describe(cert: &Certificate) -> String {
-    let tbs = &cert.tbs_certificate;
-    let issuer = if tbs.issuer == tbs.subject {
+    let tbs = cert.tbs_certificate();
+    let issuer = if tbs.issuer() == tbs.subject() {
         "itself".to_owned()
     } else {
-        let key = tbs.get::<AuthorityKeyIdentifier>().ok().flatten();
-        name_with_key_id(&tbs.issuer, key.and_then(|(_, key)| key.key_identifier))
+        let key = tbs.get_extension::<AuthorityKeyIdentifier>().ok().flatten();
+        name_with_key_id(tbs.issuer(), key.and_then(|(_, key)| key.key_identifier))
     };
-    let [from, until] = [tbs.validity.not_before, tbs.validity.not_after].map(to_timestamp);
-    let subject = Some(tbs.subject.to_string()).filter(|subject| !subject.is_empty());
+    let [from, until] = [tbs.validity().not_before, tbs.validity().not_after].map(to_timestamp);
+    let subject = Some(tbs.subject().to_string()).filter(|subject| !subject.is_empty());
     let owner = subject.unwrap_or_else(|| {
         let names: Vec<String> = alt_names(cert).into_iter().map(|(_, name)| name).collect();
         names.join(", ")
@@ -147,8 +146,8 @@ pub fn describe(cert: &Certificate) -> String {
 }
 
 fn describe_ca(cert: &Certificate) -> String {
-    let key = cert.tbs_certificate.get::<SubjectKeyIdentifier>().ok().flatten();
-    name_with_key_id(&cert.tbs_certificate.subject, key.map(|(_, SubjectKeyIdentifier(key))| key))
+    let key = cert.tbs_certificate().get_extension::<SubjectKeyIdentifier>().ok().flatten();
+    name_with_key_id(cert.tbs_certificate().subject(), key.map(|(_, SubjectKeyIdentifier(key))| key))
 }
 
 /// Formats a CA's name with the start of its key id, because all CAs that `campanile init` creates have the same name.

@@ -146,7 +146,7 @@ class Operations:
         return cast("types.ClusterView", self._sender.send(call))
 
     def resume_cluster(self, *, headers: Mapping[str, str] | None = None) -> types.ClusterView:
-        """Starts the firing of a cluster that was restored with `--hold`. Changes nothing in any other cluster."""
+        """Starts the firing of a cluster that was restored. Changes nothing in any other cluster."""
         call = build_call(
             "resume_cluster", "POST", "/v1/cluster/resume", headers=headers, expects=("cluster_id", "node", "term")
         )
@@ -2340,7 +2340,7 @@ class AsyncOperations:
         return cast("types.ClusterView", await self._sender.send(call))
 
     async def resume_cluster(self, *, headers: Mapping[str, str] | None = None) -> types.ClusterView:
-        """Starts the firing of a cluster that was restored with `--hold`. Changes nothing in any other cluster."""
+        """Starts the firing of a cluster that was restored. Changes nothing in any other cluster."""
         call = build_call(
             "resume_cluster", "POST", "/v1/cluster/resume", headers=headers, expects=("cluster_id", "node", "term")
         )

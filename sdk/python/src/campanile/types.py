@@ -270,6 +270,7 @@ class AlertView(TypedDict):
 
 class Anomaly(TypedDict):
     deviations: NotRequired[Ratio]
+    """How many deviations from the median are too many. Default: 5."""
     runs: NotRequired[int]
     """The most earlier runs to compare with. Default: 30."""
 
@@ -687,16 +688,22 @@ class CatchUp(TypedDict):
     """What happens to occurrences that could not fire on time because there was no leader."""
 
     grace: NotRequired[Millis]
+    """An occurrence that is overdue by less than this fires, whatever the policy."""
     policy: NotRequired[CatchUpPolicy]
     window: NotRequired[Millis]
+    """An occurrence that is overdue by more than this is missed, whatever the policy. A definition without it gets
+    366 days, or one day under `fire_all`."""
 
 
 class CatchUpOptions(TypedDict):
     """What happens to occurrences that could not fire on time because there was no leader."""
 
     grace: NotRequired[Millis | float | timedelta]
+    """An occurrence that is overdue by less than this fires, whatever the policy."""
     policy: NotRequired[CatchUpPolicy]
     window: NotRequired[Millis | float | timedelta]
+    """An occurrence that is overdue by more than this is missed, whatever the policy. A definition without it gets
+    366 days, or one day under `fire_all`."""
 
 
 class ClaimRequest(TypedDict):
@@ -876,7 +883,7 @@ class ClusterView(TypedDict):
     """The last log index that this node has applied."""
     cluster_id: str
     held: NotRequired[bool]
-    """The cluster was restored with `--hold`, and fires nothing until it is resumed."""
+    """The cluster was restored, and fires nothing until it is resumed."""
     insecure: NotRequired[bool]
     """An operator has explicitly allowed anyone who reaches the responding node to do everything, or to read
     everything."""
@@ -1983,6 +1990,7 @@ class PluginLimits(TypedDict):
     memory_mib: NotRequired[int]
     """Default: 64."""
     timeout: NotRequired[Millis]
+    """Default: 10s."""
 
 
 class PluginSpec(TypedDict):
@@ -2420,6 +2428,7 @@ class Retry(TypedDict):
     factor: NotRequired[Ratio]
     initial: NotRequired[Millis]
     jitter: NotRequired[Ratio]
+    """A fraction of the delay, from 0 to 1."""
     max: NotRequired[Millis]
     max_attempts: NotRequired[int]
     """The maximum number of attempts, including the first."""
@@ -2431,6 +2440,7 @@ class RetryOptions(TypedDict):
     factor: NotRequired[Ratio]
     initial: NotRequired[Millis | float | timedelta]
     jitter: NotRequired[Ratio]
+    """A fraction of the delay, from 0 to 1."""
     max: NotRequired[Millis | float | timedelta]
     max_attempts: NotRequired[int]
     """The maximum number of attempts, including the first."""
@@ -2552,11 +2562,13 @@ class RunSelection(TypedDict):
     dry_run: NotRequired[bool]
     """Reports the selection without changing anything."""
     labels: NotRequired[BTreeMap]
+    """The labels of the runs' tasks."""
     max: NotRequired[int | None]
     """The most runs to look at, from 1 to 1000. Default: 1000."""
     page_token: NotRequired[str | None]
     """`next_page_token` of the previous response."""
     run_labels: NotRequired[BTreeMap]
+    """The runs' own labels."""
     since: NotRequired[Timestamp | datetime | None]
     states: NotRequired[list[RunState]]
     """Default: to cancel or move, all that have not ended; to retry, `failed`, `timed_out` and `missed`. A retry
@@ -3275,8 +3287,8 @@ class TaskFields(TypedDict):
     success_ratio: NotRequired[Ratio | None]
     target: NotRequired[Target]
     timeout: NotRequired[Millis | float | timedelta]
-    """The longest time that one attempt may take. Default: 30 s for `http` and `publish`, one day for other
-    targets."""
+    """The longest time that one attempt may take. Default: 10 minutes for `http`, 30 s for `publish`, and otherwise
+    one day."""
     triggers: NotRequired[list[Trigger]]
     """The events that fire the task. An event fires it once, by the first trigger that matches."""
 
@@ -3330,8 +3342,8 @@ class TaskSpec(TypedDict):
     success_ratio: NotRequired[Ratio | None]
     target: Target
     timeout: NotRequired[Millis]
-    """The longest time that one attempt may take. Default: 30 s for `http` and `publish`, one day for other
-    targets."""
+    """The longest time that one attempt may take. Default: 10 minutes for `http`, 30 s for `publish`, and otherwise
+    one day."""
     triggers: NotRequired[list[Trigger]]
     """The events that fire the task. An event fires it once, by the first trigger that matches."""
 
@@ -3385,8 +3397,8 @@ class TaskSpecSentBack(TypedDict):
     success_ratio: NotRequired[Ratio | None]
     target: Target
     timeout: NotRequired[Millis]
-    """The longest time that one attempt may take. Default: 30 s for `http` and `publish`, one day for other
-    targets."""
+    """The longest time that one attempt may take. Default: 10 minutes for `http`, 30 s for `publish`, and otherwise
+    one day."""
     triggers: NotRequired[list[Trigger]]
     """The events that fire the task. An event fires it once, by the first trigger that matches."""
     id: NotRequired[Any]
@@ -3474,8 +3486,8 @@ class TaskView(TypedDict):
     success_ratio: NotRequired[Ratio | None]
     target: Target
     timeout: NotRequired[Millis]
-    """The longest time that one attempt may take. Default: 30 s for `http` and `publish`, one day for other
-    targets."""
+    """The longest time that one attempt may take. Default: 10 minutes for `http`, 30 s for `publish`, and otherwise
+    one day."""
     triggers: NotRequired[list[Trigger]]
     """The events that fire the task. An event fires it once, by the first trigger that matches."""
     created_at: Timestamp
@@ -3570,6 +3582,7 @@ class TriggerRequest(TypedDict):
     key: NotRequired[str | None]
     """The job's idempotency key, like the header `Idempotency-Key` of a single trigger."""
     labels: NotRequired[BTreeMap]
+    """The run's own labels, by which it can be found."""
     payload: NotRequired[Json | None]
     priority: NotRequired[int | None]
     """Overrides the task's priority: -100 to 100."""

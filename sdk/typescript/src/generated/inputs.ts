@@ -22,20 +22,20 @@ export type AlertCondition =
   | { approval_waiting: Millis }
   | { worker_lost: Millis };
 export type AlertReceiver = {
-  body?: null | T.Json;
+  body?: T.Json | null;
   format?: T.AlertFormat;
-  group?: null | Millis;
+  group?: Millis | null;
   headers?: Record<string, string | { secret: string }>;
-  mail?: null | T.AlertMail;
+  mail?: T.AlertMail | null;
   other_urls?: string[];
-  rate?: null | T.Rate;
+  rate?: T.Rate | null;
   url: string;
 };
 export type AlertSpecSentBack = {
-  for?: null | Millis;
+  for?: Millis | null;
   labels?: T.BTreeMap;
   match?: T.AlertSelector;
-  notify?: null | AlertReceiver;
+  notify?: AlertReceiver | null;
   when: AlertCondition;
   name?: unknown;
   firing?: unknown;
@@ -49,10 +49,10 @@ export type BackfillRequest = {
   again?: boolean;
   failed?: boolean;
   from: Timestamp;
-  rate?: null | T.Rate;
-  to?: null | Timestamp;
+  rate?: T.Rate | null;
+  to?: Timestamp | null;
 };
-export type BackupTarget = { keep?: number; keep_for?: null | Millis; labels?: T.BTreeMap; to: string };
+export type BackupTarget = { keep?: number; keep_for?: Millis | null; labels?: T.BTreeMap; to: string };
 export type CalendarSpecSentBack = {
   dates?: string[];
   except_dates?: string[];
@@ -74,7 +74,7 @@ export type ClaimRequest = {
   completions?: CompleteRun[];
   confirm?: boolean;
   durable?: boolean;
-  grace?: null | Millis;
+  grace?: Millis | null;
   handlers?: string | null;
   heartbeats?: T.BeatRun[];
   labels?: T.BTreeMap;
@@ -89,24 +89,24 @@ export type ClaimRequest = {
 export type CompleteRequest = { runs: CompleteRun[]; worker: string };
 export type CompleteRun = {
   error?: string | null;
-  failure?: null | T.FailureKind;
+  failure?: T.FailureKind | null;
   outlasts?: boolean;
-  output?: null | T.Json;
+  output?: T.Json | null;
   output_tail?: string | null;
   result: T.WorkResult;
-  retry?: null | RetryAsked;
+  retry?: RetryAsked | null;
   run: T.RunId;
   stack?: string | null;
   token: T.Token;
   unhandled?: boolean;
   unreadable?: boolean;
-  delay?: null | RetryAsked;
+  delay?: RetryAsked | null;
 };
-export type CreateToken = { expires_in?: null | Millis; grants: T.Grant[]; name: string };
-export type Debounce = { key?: string | null; max_wait?: null | Millis; shared?: boolean; wait: Millis };
+export type CreateToken = { expires_in?: Millis | null; grants: T.Grant[]; name: string };
+export type Debounce = { key?: string | null; max_wait?: Millis | null; shared?: boolean; wait: Millis };
 export type Dedup = { key: string; mode?: T.DedupMode; ttl: Millis };
 export type ExecLimits = {
-  cpu?: null | Millis;
+  cpu?: Millis | null;
   files?: number | null;
   memory_mib?: number | null;
   processes?: number | null;
@@ -130,10 +130,10 @@ export type ExecTarget = {
 export type Millis = Duration;
 export type PluginLimits = { fuel?: number; memory_mib?: number; timeout?: Millis };
 export type PluginSpec = { hooks?: Trigger[]; limits?: PluginLimits; module: string; version: string };
-export type PurgeRunsRequest = { older_than?: null | Millis };
+export type PurgeRunsRequest = { older_than?: Millis | null };
 export type PutNamespaceSentBack = {
-  networks?: null | T.NetworkRules;
-  quota?: null | Quota;
+  networks?: T.NetworkRules | null;
+  quota?: Quota | null;
   name?: unknown;
   state?: unknown;
   created_at?: unknown;
@@ -147,15 +147,15 @@ export type PutNamespaceSentBack = {
   dead_letters_evicted?: unknown;
   dead_letters_expired?: unknown;
 };
-export type PutSecret = { hosts?: string[] | null; keep_old?: null | Millis; value: string };
+export type PutSecret = { hosts?: string[] | null; keep_old?: Millis | null; value: string };
 export type QueueSettingsSentBack = {
   concurrency?: number | null;
-  lost_after?: null | Millis;
+  lost_after?: Millis | null;
   paused?: boolean;
-  rate?: null | T.Rate;
-  retention?: null | Millis;
+  rate?: T.Rate | null;
+  retention?: Millis | null;
   strict_priority?: boolean;
-  weak_after?: null | Millis;
+  weak_after?: Millis | null;
   name?: unknown;
   set?: unknown;
   created_at?: unknown;
@@ -168,7 +168,7 @@ export type Quota = {
   dead_letter_bytes?: number | null;
   dead_letters?: number | null;
   delayed_runs?: number | null;
-  event_window?: null | Millis;
+  event_window?: Millis | null;
   events?: number | null;
   live_runs?: number | null;
   long_idempotency_keys?: number | null;
@@ -185,7 +185,7 @@ export type Repeat = {
   until: string;
   while_status?: number[];
 };
-export type RescheduleRequest = { at?: null | Timestamp; delay?: null | Millis };
+export type RescheduleRequest = { at?: Timestamp | null; delay?: Millis | null };
 export type Retention = { age?: Millis; runs?: number };
 export type Retry = { factor?: T.Ratio; initial?: Millis; jitter?: T.Ratio; max?: Millis; max_attempts?: number };
 export type RetryAsked = Duration;
@@ -197,10 +197,10 @@ export type RunSelection = {
   max?: number | null;
   page_token?: string | null;
   run_labels?: T.BTreeMap;
-  since?: null | Timestamp;
+  since?: Timestamp | null;
   states?: T.RunState[];
   task?: string | null;
-  until?: null | Timestamp;
+  until?: Timestamp | null;
 };
 export type RunSteps = { after?: number | null; run: T.RunId; steps?: StepReport[]; token: T.Token };
 export type Schedule =
@@ -225,50 +225,50 @@ export type Silence = { for: Millis };
 export type SourceSeek = {
   next?: number | null;
   partition?: number | null;
-  time?: null | Timestamp;
-  to?: null | T.SourceStart;
+  time?: Timestamp | null;
+  to?: T.SourceStart | null;
 };
 export type Step = {
-  concurrency?: null | T.Concurrency;
-  event?: null | T.EventWait;
-  for_each?: null | T.ForEach;
+  concurrency?: T.Concurrency | null;
+  event?: T.EventWait | null;
+  for_each?: T.ForEach | null;
   if?: string | null;
   join?: T.Join;
   needs?: string[];
   optional?: boolean;
   priority?: number | null;
-  rate_limit?: null | T.RateLimit;
-  repeat?: null | Repeat;
+  rate_limit?: T.RateLimit | null;
+  repeat?: Repeat | null;
   repeatable?: boolean;
-  retry?: null | Retry;
-  signal?: null | T.Signal;
-  sleep?: null | Millis;
+  retry?: Retry | null;
+  signal?: T.Signal | null;
+  sleep?: Millis | null;
   sleep_until?: string | null;
-  target?: null | Target;
+  target?: Target | null;
   task?: string | null;
-  timeout?: null | Millis;
-  undo?: null | Undo;
-  with?: null | T.Json;
+  timeout?: Millis | null;
+  undo?: Undo | null;
+  with?: T.Json | null;
 };
 export type StepDefaults = {
-  concurrency?: null | T.Concurrency;
+  concurrency?: T.Concurrency | null;
   priority?: number | null;
-  rate_limit?: null | T.RateLimit;
-  retry?: null | Retry;
-  timeout?: null | Millis;
+  rate_limit?: T.RateLimit | null;
+  retry?: Retry | null;
+  timeout?: Millis | null;
 };
 export type StepReport = {
   doubt?: string | null;
   error?: string | null;
   key: string;
-  output?: null | T.Json;
-  payload?: null | T.Json;
-  signal?: null | T.SignalWait;
-  sleep?: null | Millis;
+  output?: T.Json | null;
+  payload?: T.Json | null;
+  signal?: T.SignalWait | null;
+  sleep?: Millis | null;
   step: string;
   task?: string | null;
-  timeout?: null | Millis;
-  took?: null | Millis;
+  timeout?: Millis | null;
+  took?: Millis | null;
 };
 export type StepsRequest = { runs: RunSteps[]; worker: string };
 export type Target =
@@ -282,17 +282,17 @@ export type Target =
   | { plugin: T.PluginTarget };
 export type TaskSpecSentBack = {
   absent_workers?: T.AbsentWorkers;
-  broadcast?: null | T.Broadcast;
-  callback?: null | T.HttpTarget;
+  broadcast?: T.Broadcast | null;
+  callback?: T.HttpTarget | null;
   catch_up?: CatchUp;
   coalesce?: boolean;
-  concurrency?: null | T.Concurrency;
-  deadline?: null | Millis;
-  dedup?: null | Dedup;
+  concurrency?: T.Concurrency | null;
+  deadline?: Millis | null;
+  dedup?: Dedup | null;
   delivery?: T.Delivery;
   description?: string | null;
-  durable?: null | T.Durable;
-  end_at?: null | Timestamp;
+  durable?: T.Durable | null;
+  end_at?: Timestamp | null;
   jitter?: Millis;
   keep_versions?: number | null;
   labels?: Record<string, string>;
@@ -302,17 +302,17 @@ export type TaskSpecSentBack = {
   on_success?: string | null;
   overlap?: T.Overlap;
   pause_on_failure?: number | null;
-  payload?: null | T.Json;
+  payload?: T.Json | null;
   priority?: number;
-  rate_limit?: null | T.RateLimit;
+  rate_limit?: T.RateLimit | null;
   remaining?: number | null;
   retention?: Retention;
   retry?: Retry;
   schedules?: Schedule[];
   shards?: number | null;
-  start_at?: null | Timestamp;
-  start_by?: null | Millis;
-  success_ratio?: null | T.Ratio;
+  start_at?: Timestamp | null;
+  start_by?: Millis | null;
+  success_ratio?: T.Ratio | null;
   target: Target;
   timeout?: Millis;
   triggers?: Trigger[];
@@ -333,35 +333,35 @@ export type TaskSpecSentBack = {
 export type TimeWindow = { from: Timestamp; until: Timestamp };
 export type Timestamp = Instant;
 export type Trigger = {
-  debounce?: null | Debounce;
-  delay?: null | Millis;
+  debounce?: Debounce | null;
+  delay?: Millis | null;
   event: T.EventFilter;
-  unless?: null | T.EventWait;
+  unless?: T.EventWait | null;
 };
 export type TriggerRequest = {
-  at?: null | Timestamp;
+  at?: Timestamp | null;
   content_key?: string | null;
-  delay?: null | Millis;
+  delay?: Millis | null;
   key?: string | null;
   labels?: T.BTreeMap;
-  payload?: null | T.Json;
+  payload?: T.Json | null;
   priority?: number | null;
   task?: string | null;
 };
 export type Undo = {
   per_item?: boolean;
-  retry?: null | Retry;
-  target?: null | Target;
+  retry?: Retry | null;
+  target?: Target | null;
   task?: string | null;
-  timeout?: null | Millis;
-  with?: null | T.Json;
+  timeout?: Millis | null;
+  with?: T.Json | null;
 };
 export type Workflow = {
-  cleanup_timeout?: null | Millis;
+  cleanup_timeout?: Millis | null;
   defaults?: StepDefaults;
   fail_fast?: boolean;
   finally?: Record<string, Step>;
-  output?: null | T.Json;
+  output?: T.Json | null;
   parallel?: number | null;
   steps: Record<string, Step>;
 };

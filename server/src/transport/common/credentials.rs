@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     fn token_of(headers: &[(&str, &str)]) -> Option<String> {
-        let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+        let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.as_bytes().try_into().unwrap()));
         token(&HeaderMap::from_iter(headers)).map(str::to_owned)
     }
 

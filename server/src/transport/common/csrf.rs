@@ -124,7 +124,7 @@ mod tests {
             let mut request = Request::post("/v1/namespaces/default/tasks");
             for (name, value) in [(HOST, host), (ORIGIN, origin)] {
                 if !value.is_empty() {
-                    request = request.header(name, value);
+                    request = request.header(name, value.as_bytes());
                 }
             }
             let (parts, ()) = request.body(()).unwrap().into_parts();

@@ -152,7 +152,7 @@ impl SiteFinder<'_> {
             }
             Expr::Match(node) => {
                 for arm in &node.arms {
-                    if arm.guard.as_ref().is_some_and(|(_, guard)| needs_planted_bug(self.text(&**guard))) {
+                    if split_guard(arm).1.is_some_and(|guard| needs_planted_bug(self.text(guard))) {
                         self.planted_ranges.push(arm.body.span().byte_range());
                     }
                 }
@@ -222,27 +222,25 @@ impl SiteFinder<'_> {
     }
 
     fn arms(&mut self, matched: &syn::ExprMatch) {
-        let catches_all = |arm: &syn::Arm| {
-            let any = match &arm.pat {
-                syn::Pat::Wild(_) => true,
-                syn::Pat::Ident(ident) => ident.subpat.is_none() && starts_lower(&ident.ident.to_string()),
-                _ => false,
-            };
-            any && arm.guard.is_none()
+        let catches_all = |arm: &syn::Arm| match &arm.pat {
+            syn::Pat::Wild(_) => true,
+            syn::Pat::Ident(ident) => ident.subpat.is_none() && starts_lower(&ident.ident.to_string()),
+            _ => false,
         };
         let has_rest = matched.arms.iter().any(catches_all);
         for arm in &matched.arms {
             if has_cfg(&arm.attrs) {
                 continue;
             }
-            let pattern = arm.pat.span().byte_range();
+            let (pattern, guard) = split_guard(arm);
+            let pattern = pattern.span().byte_range();
             let deleted = has_rest && !catches_all(arm);
             let delete = |finder: &Self| {
                 vec![finder.mutant(&pattern, "delete the arm".into(), &finder.text[pattern.clone()], String::new())]
             };
-            match &arm.guard {
-                Some((_, guard)) if operators::is_macro(guard) || operators::binds(guard) => {}
-                Some((_, guard)) => {
+            match guard {
+                Some(guard) if operators::is_macro(guard) || operators::binds(guard) => {}
+                Some(guard) => {
                     if deleted {
                         let mutants = delete(self);
                         self.add_site(guard.span().byte_range(), Form::GuardedArm, mutants);
@@ -286,7 +284,8 @@ impl SiteFinder<'_> {
         block: &Block,
         visit: impl FnOnce(&mut Self),
     ) {
-        let skipped = signature.constness.is_some() || signature.unsafety.is_some() || is_test(attributes);
+        let skipped =
+            signature.constness.is_some() || matches!(signature.safety, syn::Safety::Unsafe(_)) || is_test(attributes);
         if skipped || has_cfg(attributes) {
             return;
         }
@@ -310,6 +309,14 @@ impl SiteFinder<'_> {
         let values = operators::return_values(&signature.output).into_iter().filter(|value| !same(value));
         let mutants = values.map(|value| self.mutant(&(open..open), format!("return {value}"), "", value)).collect();
         self.add_site(open..open, Form::Entry, mutants);
+    }
+}
+
+/// Returns an arm's pattern, and its guard.
+fn split_guard(arm: &syn::Arm) -> (&syn::Pat, Option<&Expr>) {
+    match &arm.pat {
+        syn::Pat::Guard(guarded) => (&guarded.pat, Some(&guarded.guard)),
+        pattern => (pattern, None),
     }
 }
 
@@ -354,7 +361,7 @@ impl<'t> Visit<'t> for SiteFinder<'_> {
         let is_debug = item
             .trait_
             .as_ref()
-            .is_some_and(|(_, path, _)| path.segments.last().is_some_and(|last| last.ident == "Debug"));
+            .is_some_and(|(path, _)| path.segments.last().is_some_and(|last| last.ident == "Debug"));
         if has_cfg(&item.attrs) || is_debug {
             return;
         }
@@ -447,7 +454,10 @@ impl<'t> Visit<'t> for SiteFinder<'_> {
 
     fn visit_arm(&mut self, arm: &'t syn::Arm) {
         if !has_cfg(&arm.attrs) {
-            visit::visit_arm(self, arm);
+            if let (_, Some(guard)) = split_guard(arm) {
+                self.visit_expr(guard);
+            }
+            self.visit_expr(&arm.body);
         }
     }
 

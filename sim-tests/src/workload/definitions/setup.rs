@@ -166,7 +166,7 @@ impl Setup {
             let may_hide = step.join == Join::Always || view.optional && matches!(step.join, Join::All | Join::Strict);
             let has_bad_expression = may_hide && view.run.is_none() && view.items.is_none();
             let is_hidden = (view.finally || has_bad_expression) && !is_planted(name, step);
-            for (what, view) in [("step", Some(view).filter(|_| is_hidden)), ("the undo of", view.undo.as_deref())] {
+            for (what, view) in [("step", is_hidden.then_some(view)), ("the undo of", view.undo.as_deref())] {
                 let why = view.filter(|view| view.state == StepState::Failed).and_then(|view| view.why.as_ref());
                 errors.extend(why.map(|why| format!("{what} {name}: {why}")));
             }

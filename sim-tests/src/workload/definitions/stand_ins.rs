@@ -202,7 +202,7 @@ impl StandIns {
     }
 
     async fn work(self, mut nodes: Nodes, base: ClaimRequest) {
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             let request = &ClaimRequest { claim_id: Some(number.to_string()), ..base.clone() };
             match nodes.call_with_retry(|client| async move { client.claim(request).await }).await {
                 Ok(claimed) => {

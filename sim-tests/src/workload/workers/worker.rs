@@ -226,7 +226,7 @@ impl Worker {
         queues.shuffle(&mut self.rng);
         let queues = queues.into_iter().map(str::to_owned).collect();
         let request = ClaimRequest {
-            claim_id: Some(claim.clone()).filter(|_| self.behavior != Behavior::Silent),
+            claim_id: (self.behavior != Behavior::Silent).then(|| claim.clone()),
             max: self.rng.random_range(1..=3),
             wait: Millis(self.rng.random_range(0..2000)),
             lease: self.lease,

@@ -92,7 +92,7 @@ impl Targets {
         let queues = vec![QUEUE.to_owned()];
         let base =
             ClaimRequest { max: RUNS_PER_CLAIM, wait: CLAIM_WAIT, lease: LEASE, ..ClaimRequest::new(WORKER, queues) };
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             let request = &ClaimRequest { claim_id: Some(number.to_string()), ..base.clone() };
             match nodes.call_with_retry(|client| async move { client.claim(request).await }).await {
                 Ok(claimed) => {

@@ -204,7 +204,7 @@ async fn poll(
             });
         }
     };
-    for round in 1_u32.. {
+    for round in 1..=u32::MAX {
         sim::uncounted(|| observe(round));
         // Vary the interval. Polling in step with a periodic event would see a short-lived state either always or
         // never.

@@ -142,7 +142,7 @@ impl Apply<'_> {
     /// Rejects the retry of a run in a state that the request does not fit.
     fn check_retry_state(&self, run: &Run, state: &WorkflowRun, retry: &RetrySteps) -> ApplyResult<()> {
         let (id, read) = (run.id, self.read());
-        let chains = Some(Chains(&read)).filter(|_| self.level().has(Rule::WorkRecords));
+        let chains = self.level().has(Rule::WorkRecords).then_some(Chains(&read));
         if retry.only_undoes && (run.state == RunState::Succeeded || !state.may_have_undos()) {
             let left = chains.filter(|_| run.state != RunState::Succeeded).map(|it| it.unsettled(state, usize::MAX));
             let left = left.transpose()?.unwrap_or_default();

@@ -40,7 +40,7 @@ impl ActiveWindow {
         let mut found = Vec::new();
         for millis in (first..=self.pause_acknowledged.as_millis()).step_by(MINUTE as usize) {
             let at = Timestamp::from_millis(millis);
-            let local = at.to_jiff().context("timestamp out of range")?.to_zoned(zone.clone());
+            let local = at.to_jiff().context("timestamp out of range")?.to_zoned_datetime(zone.clone());
             if at < self.sent || !cron.matches(&local) {
                 continue;
             }
@@ -100,7 +100,7 @@ impl Cron {
         })
     }
 
-    fn matches(&self, local: &jiff::Zoned) -> bool {
+    fn matches(&self, local: &jiff::ZonedDateTime) -> bool {
         let weekday = match &self.weekdays {
             Weekdays::Any(days) => days.contains(&local.weekday().to_sunday_zero_offset()),
             Weekdays::Last(day) => {

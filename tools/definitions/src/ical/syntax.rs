@@ -38,7 +38,8 @@ pub struct Moment {
     pub zone: Option<TimeZone>,
 }
 
-pub fn parse(text: &str) -> Result<File, String> {
+/// Parses a file. `zone_of` builds a time zone from the parts of a `VTIMEZONE`.
+pub fn parse(text: &str, zone_of: fn(&[Event]) -> Option<TimeZone>) -> Result<File, String> {
     let lines = unfold(text);
     if !lines.first().is_some_and(|(_, text)| text.trim().eq_ignore_ascii_case("BEGIN:VCALENDAR")) {
         return Err("line 1: this is not an iCalendar file, which starts with BEGIN:VCALENDAR".into());
@@ -61,7 +62,7 @@ pub fn parse(text: &str) -> Result<File, String> {
                 }
                 Some(properties) if property.is("VTIMEZONE") => {
                     let name = Event(properties).get("TZID").map(|name| name.value.replace('\\', ""));
-                    zones.extend(name.zip(super::zones::of_observances(&std::mem::take(&mut observances))));
+                    zones.extend(name.zip(zone_of(&std::mem::take(&mut observances))));
                 }
                 Some(properties) => file.events.extend(property.is("VEVENT").then_some(Event(properties))),
                 None => return Err(property.error(&format!("{} has no BEGIN", property.value))),

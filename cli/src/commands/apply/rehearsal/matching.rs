@@ -49,7 +49,7 @@ fn merge(old: &[Timestamp], new: &[Timestamp]) -> Vec<Entry> {
 
 fn next_midnight(at: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
     let tomorrow = zone.to_datetime(at.to_jiff()?).date().tomorrow().ok()?;
-    Some(Timestamp::from_jiff(tomorrow.to_zoned(zone.clone()).ok()?.timestamp()))
+    Some(Timestamp::from_jiff(tomorrow.to_zoned_datetime(zone.clone()).ok()?.timestamp()))
 }
 
 fn is_lost(entry: &Entry) -> bool {

@@ -33,7 +33,7 @@ impl Http {
         for (name, value) in
             self.secrets.fill_in_headers(namespace, &target, None).map_err(|error| error.to_string())?.iter()
         {
-            request = request.header(name, value);
+            request = request.header(name, value.as_bytes());
         }
         let mut request =
             request.body(Full::new(body.into())).map_err(|error| format!("cannot build the request: {error}"))?;

@@ -75,7 +75,8 @@ impl Http {
         }
         for (name, value) in task_headers {
             let name: HeaderName = name.parse().map_err(|_| format!("header name {name:?} cannot be sent"))?;
-            let value: HeaderValue = value.parse().map_err(|_| format!("header {name} cannot be sent"))?;
+            let value =
+                HeaderValue::from_bytes(value.as_bytes()).map_err(|_| format!("header {name} cannot be sent"))?;
             headers.insert(name, value);
         }
         let timestamp = self.clock.now().as_millis().div_euclid(1000).to_string();
@@ -115,7 +116,7 @@ impl Http {
 
 fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
     // Ids, numbers and validated names are always legal header values.
-    if let Ok(value) = HeaderValue::from_str(value) {
+    if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
         headers.insert(HeaderName::from_static(name), value);
     }
 }

@@ -36,6 +36,10 @@ struct Document;
 fn derive_document() -> serde_json::Result<Value> {
     let mut document = serde_json::to_value(Document::openapi().merge_from(Paths::openapi()))?;
     bodies::add_constraints(&mut document["components"]["schemas"]);
+    // The default depends on the policy.
+    if let Some(Value::Object(window)) = document.pointer_mut("/components/schemas/CatchUp/properties/window") {
+        window.shift_remove("default");
+    }
     let schemas = document["components"]["schemas"].clone();
     fix_schemas(&mut document, &schemas);
     bodies::add_request_schemas(&mut document["components"]["schemas"]);
@@ -62,6 +66,10 @@ fn derive_document() -> serde_json::Result<Value> {
         });
         for response in operation["responses"].as_object_mut().into_iter().flat_map(|responses| responses.values_mut())
         {
+            // OpenAPI 3.1 requires a description.
+            if response.get("description").is_none() {
+                response["description"] = json!("");
+            }
             if response["content"]["application/json"]["schema"]["$ref"] == PROBLEM {
                 response["content"] = json!({"application/problem+json": {"schema": {"$ref": PROBLEM}}});
             }

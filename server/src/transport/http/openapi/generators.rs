@@ -16,10 +16,6 @@ pub(super) fn adapt(document: &mut Value) {
             title_variants(name, schema);
         }
     }
-    // The default depends on the policy, so a generated client must not send one of its own.
-    if let Some(Value::Object(window)) = document.pointer_mut("/components/schemas/CatchUp/properties/window") {
-        window.shift_remove("default");
-    }
     for step in [set_integer_format, remove_object_default, title_inline_object, describe_ndjson_as_bytes] {
         for_each_object(document, step);
     }
