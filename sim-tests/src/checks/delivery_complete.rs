@@ -2,11 +2,11 @@
 //!
 //! A succeeded run has a delivery that was answered with 2xx. Every delivery belongs to an attempt that was committed
 //! earlier. At the end of a converged history, an unfinished run is either within its time limit or waits for another
-//! run of its task.
+//! run of its task, or for its resume.
 
 use std::collections::BTreeSet;
 
-use campanile_model::{Millis, RunId, RunState, TaskId, Timestamp, Token};
+use campanile_model::{Millis, Origin, RunId, RunState, TaskId, TaskStatus, Timestamp, Token};
 
 use super::index::{At, Delivered, Facts, RunFacts};
 use super::report::Report;
@@ -39,6 +39,7 @@ pub fn check(facts: &Facts) -> Finding {
 struct LastState {
     t: u64,
     task: TaskId,
+    origin: Origin,
     version: u32,
     state: RunState,
     token: Token,
@@ -52,6 +53,7 @@ impl LastState {
         let by_the_log = run.rows.last().map(|At { t, value: row }| Self {
             t: *t,
             task: row.occurrence.task,
+            origin: row.occurrence.origin,
             version: row.version,
             state: row.state,
             token: row.token,
@@ -63,6 +65,7 @@ impl LastState {
             run.final_view.map(|At { t, value: view }| Self {
                 t,
                 task: view.task_id,
+                origin: view.occurrence_id.origin,
                 version: view.version,
                 state: view.state,
                 token: view.fencing_token,
@@ -138,12 +141,17 @@ pub fn runs_at_end(facts: &Facts) -> Vec<RunAtEnd> {
                 Millis(0),
             ),
             RunState::Pending if busy_tasks.contains(&last.task) => u64::MAX,
+            RunState::Pending if last.origin == Origin::Schedule && is_paused(facts, last.task) => u64::MAX,
             RunState::Pending => step_deadline(facts, last.since, Millis(0)),
             _ => u64::MAX,
         };
         RunAtEnd { run: *id, t: last.t, state: last.state, is_stuck: end > deadline }
     });
     runs.collect()
+}
+
+fn is_paused(facts: &Facts, task: TaskId) -> bool {
+    facts.tasks.get(&task).and_then(|task| task.rows.last()).is_some_and(|row| row.value.status == TaskStatus::Paused)
 }
 
 /// Returns when a step that starts at `from` and lasts `takes` must be over. Allows for the lateness bound, for
@@ -232,5 +240,6 @@ mod tests {
         let waits = || Script::new().at(10_000).row(&pending(&fired(5, 10))).at(20_000);
         refuses(NAME, waits().converged());
         accepts(NAME, waits().row(&fired(6, 20)).converged());
+        accepts(NAME, waits().task_is(6, 1, TaskStatus::Paused).converged());
     }
 }

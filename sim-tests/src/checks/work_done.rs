@@ -163,6 +163,10 @@ fn check_final_state(facts: &Facts, worker_runs: &WorkerRuns, closed: u64, repor
         let is_consistent = match state {
             RunState::Succeeded => succeeded.iter().any(|completion| completion.may_have_applied()),
             RunState::Cancelled if !worker_runs.cancel_requested.contains_key(run) && !is_replaced => false,
+            // A run that must stop at once waits for its worker's report, whatever that says.
+            RunState::Cancelled if let Some(requested) = worker_runs.cancel_requested.get(run) => {
+                !succeeded.iter().any(|completion| completion.is_accepted() && completion.t < *requested)
+            }
             _ => !succeeded.iter().any(|completion| completion.is_accepted()),
         };
         report.check(is_consistent, closed, || {
@@ -307,6 +311,10 @@ mod tests {
         accepts(NAME, left(begun().completed(9, 20, 1000, Decline, CompletionOutcome::Accepted), RunState::Missed));
         refuses(NAME, left(given_back(begun()), RunState::Missed));
         accepts(NAME, left(claimed().work(WorkEvent::CancelRequested { run: run(9) }), RunState::Cancelled));
+        let cancel = || WorkEvent::CancelRequested { run: run(9) };
+        let succeeded = |script: Script| script.at(1000).completed(9, 20, 900, Succeed, CompletionOutcome::Accepted);
+        accepts(NAME, left(succeeded(claimed().work(cancel())), RunState::Cancelled));
+        refuses(NAME, left(succeeded(claimed()).at(1100).work(cancel()), RunState::Cancelled));
         let replaced = |script: Script, by| script.work(WorkEvent::Replaced { run: run(9), to: run(by) });
         accepts(NAME, left(replaced(Script::new(), 10), RunState::Cancelled));
         refuses(NAME, left(replaced(Script::new(), 8), RunState::Cancelled));

@@ -33,9 +33,11 @@ pub fn jitter(spec: &TaskSpec, spread: u64) -> Millis {
     })
 }
 
-/// Returns the time at which the occurrence scheduled for `at` is due, including jitter.
+/// Returns the time at which the occurrence scheduled for `at` is due, including the jitter that fits before `end_at`.
 pub fn due_at(spec: &TaskSpec, anchors: Anchors, at: Timestamp) -> Timestamp {
-    at.max(anchors.since).saturating_add(jitter(spec, anchors.spread)).max(anchors.version_at)
+    let undelayed = at.max(anchors.since);
+    let room = spec.end_at.map_or(Millis(u64::MAX), |end| Millis(end.since(undelayed).0.saturating_sub(1)));
+    undelayed.saturating_add(jitter(spec, anchors.spread).min(room)).max(anchors.version_at)
 }
 
 /// A schedule that the oracle cannot parse, although the product may accept it.

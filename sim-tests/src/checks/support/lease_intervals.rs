@@ -184,7 +184,7 @@ impl<'h> WorkerRuns<'h> {
             WorkEvent::QueueConfigured { queue, settings } => drop(self.settings.insert(queue, *settings)),
             WorkEvent::Triggered { run } => drop(self.triggered.insert(*run, t)),
             WorkEvent::Paused { worker, since } => self.pauses.push((worker, Span { from: *since, to: t })),
-            WorkEvent::CancelRequested { run } => drop(self.cancel_requested.insert(*run, t)),
+            WorkEvent::CancelRequested { run } => _ = self.cancel_requested.entry(*run).or_insert(t),
             WorkEvent::Replaced { run, to } => drop(self.replaced_by.insert(*run, *to)),
             WorkEvent::Claimed(claimed) => {
                 let lease =

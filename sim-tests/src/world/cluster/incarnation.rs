@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use campanile_model::{Level, NodeId};
+use campanile_model::{Level, NodeId, Origin, Run, TaskStatus};
 use campanile_raft::{Replica, Role, Status};
 use campanile_seam::{knob, sim};
 use campanile_server::Node;
@@ -212,9 +212,15 @@ async fn poll(
     }
 }
 
-/// Returns the index of the entry that created the oldest live run, apart from the `defined` runs of the definitions.
+/// Returns the index of the entry that created the oldest live run, apart from the `defined` runs of the definitions, and
+/// those that wait for their task's resume.
 fn oldest_run(view: &View, defined: u64) -> Option<u64> {
-    let is_defined = |task| view.task(task).ok().flatten().is_some_and(|task| task.namespace == definitions::NAMESPACE);
-    let runs = view.live_runs(None, defined as usize + 1).ok()?;
-    runs.iter().find(|run| !is_defined(run.task)).map(|run| campanile_model::LogPosition(run.id.0).index())
+    let may_stay = |run: &Run| {
+        let Ok(Some(task)) = view.task(run.task) else { return false };
+        let is_held = task.status == TaskStatus::Paused && run.is_buffered() && run.origin == Origin::Schedule;
+        is_held || task.namespace == definitions::NAMESPACE
+    };
+    let page = |after| view.live_runs(after, defined as usize + 1).ok();
+    let pages = std::iter::successors(page(None), |runs| page(Some(runs.last()?.id)));
+    pages.flatten().find(|run| !may_stay(run)).map(|run| campanile_model::LogPosition(run.id.0).index())
 }
