@@ -23,7 +23,7 @@ compile() {
     echo "setup: compiling RocksDB $version, once; this takes $(scripts/estimate.sh 10)" >&2
     local build=$static/build
     ROCKSDB_COMPILE=1 cargo build --release --locked -p librocksdb-sys --target-dir "$build" >&2
-    mv "$build"/release/build/librocksdb-sys-*/out/librocksdb.a "$static/"
+    mv "$build"/release/build/librocksdb-sys/*/out/librocksdb.a "$static/"
     rm -rf "$build"
 }
 

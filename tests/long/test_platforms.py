@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.long, pytest.mark.lint]
 
 ARM64 = "aarch64-unknown-linux-gnu"
 MACOS = "aarch64-apple-darwin"
-MACOS_RUST = "1.100.1"
+MACOS_RUST = "1.96.0"
 BUILDS = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target") / "cross"
 
 OWN_PATH = r"""
@@ -46,7 +46,8 @@ def toolchain(name: str, fill: Callable[[Path], None]) -> Path:
 def cargo(target: str, variables: dict[str, str | Path], *arguments: str) -> None:
     # Even an empty RUSTFLAGS replaces the flags of .cargo/local.toml, which are for this machine.
     common = {"CARGO_INCREMENTAL": "0", "CARGO_TARGET_DIR": BUILDS, "RUSTFLAGS": ""}
-    command = ["cargo", *arguments, "--locked", "--keep-going", f"--target={target}"]
+    # The packaged compilers for other platforms are older than the project's.
+    command = ["cargo", *arguments, "--ignore-rust-version", "--locked", "--keep-going", f"--target={target}"]
     subprocess.run(command, cwd=ROOT, env=os.environ | common | variables, check=True)
 
 

@@ -9,8 +9,8 @@ use campanile_raft::Status;
 use campanile_runner::Isolation;
 use campanile_seam::tls::Validity;
 use campanile_store::engine::Statistic;
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
-use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -41,20 +41,10 @@ struct CertificateLabels {
     certificate: &'static str,
 }
 
-/// A label value that may contain any character. The library writes values without escaping them.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Text(String);
-
-impl EncodeLabelValue for Text {
-    fn encode(&self, encoder: &mut LabelValueEncoder) -> std::fmt::Result {
-        encoder.write_str(&self.0.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
-    }
-}
-
 /// A family of gauges with one free-text label.
 struct TextGauges {
     label: &'static str,
-    family: Family<[(&'static str, Text); 1], Gauge>,
+    family: Family<[(&'static str, String); 1], Gauge>,
 }
 
 impl TextGauges {
@@ -62,7 +52,7 @@ impl TextGauges {
     fn replace(&self, texts: impl IntoIterator<Item = String>, value: bool) {
         self.family.clear();
         for text in texts {
-            self.family.get_or_create(&[(self.label, Text(text))]).set(value.into());
+            self.family.get_or_create(&[(self.label, text)]).set(value.into());
         }
     }
 }

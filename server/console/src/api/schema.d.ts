@@ -1866,39 +1866,39 @@ AlertFormat: "json" | "slack" | "dingtalk" | "alertmanager";
 AlertMail: {
 ehlo?: string | null;
 from: string;
-oauth2?: null | components["schemas"]["ClientCredentials"];
+oauth2?: components["schemas"]["ClientCredentials"] | null;
 password?: string | null;
 plaintext?: boolean;
 to: string[];
 username?: string | null;
 };
 AlertReceiver: {
-body?: null | components["schemas"]["Json"];
+body?: components["schemas"]["Json"] | null;
 format?: components["schemas"]["AlertFormat"];
-group?: null | components["schemas"]["Millis"];
+group?: components["schemas"]["Millis"] | null;
 headers?: {
 [key: string]: string | {
 secret: string;
 };
 };
-mail?: null | components["schemas"]["AlertMail"];
+mail?: components["schemas"]["AlertMail"] | null;
 other_urls?: string[];
-rate?: null | components["schemas"]["Rate"];
+rate?: components["schemas"]["Rate"] | null;
 url: string;
 };
 AlertRuleView: {
-for?: null | components["schemas"]["Millis"];
+for?: components["schemas"]["Millis"] | null;
 labels?: components["schemas"]["BTreeMap"];
 match?: components["schemas"]["AlertSelector"];
-notify?: null | components["schemas"]["AlertReceiver"];
+notify?: components["schemas"]["AlertReceiver"] | null;
 when: components["schemas"]["AlertCondition"];
 alerts: components["schemas"]["AlertView"][];
 error?: string | null;
 /** Format: int64 */
 firing: number;
-given_up?: null | components["schemas"]["GivenUp"];
+given_up?: components["schemas"]["GivenUp"] | null;
 name: string;
-silenced_until?: null | components["schemas"]["Timestamp"];
+silenced_until?: components["schemas"]["Timestamp"] | null;
 /** Format: int64 */
 unsent?: number;
 };
@@ -1908,10 +1908,10 @@ queue?: string | null;
 task?: string | null;
 };
 AlertSpec: {
-for?: null | components["schemas"]["Millis"];
+for?: components["schemas"]["Millis"] | null;
 labels?: components["schemas"]["BTreeMap"];
 match?: components["schemas"]["AlertSelector"];
-notify?: null | components["schemas"]["AlertReceiver"];
+notify?: components["schemas"]["AlertReceiver"] | null;
 when: components["schemas"]["AlertCondition"];
 };
 AlertTest: {
@@ -1921,7 +1921,7 @@ warnings?: components["schemas"]["Warning"][];
 };
 AlertView: {
 hook?: string | null;
-node?: null | components["schemas"]["NodeId"];
+node?: components["schemas"]["NodeId"] | null;
 problem?: string | null;
 queue?: string | null;
 since: components["schemas"]["Timestamp"];
@@ -1949,7 +1949,7 @@ detail?: string | null;
 run: components["schemas"]["RunId"];
 };
 ApprovalView: {
-data?: null | components["schemas"]["Json"];
+data?: components["schemas"]["Json"] | null;
 fail_unless?: string | null;
 failure?: string | null;
 not_by?: string[];
@@ -1962,7 +1962,7 @@ since: components["schemas"]["Timestamp"];
 stale?: components["schemas"]["StaleResult"][];
 step: string;
 task: string;
-until?: null | components["schemas"]["Timestamp"];
+until?: components["schemas"]["Timestamp"] | null;
 };
 AttemptRecord: {
 ended_at: components["schemas"]["Timestamp"];
@@ -2019,8 +2019,8 @@ BackfillRequest: {
 again?: boolean;
 failed?: boolean;
 from: components["schemas"]["Timestamp"];
-rate?: null | components["schemas"]["Rate"];
-to?: null | components["schemas"]["Timestamp"];
+rate?: components["schemas"]["Rate"] | null;
+to?: components["schemas"]["Timestamp"] | null;
 };
 /** @enum {string} */
 BackfillState: "running" | "finished" | "cancelled";
@@ -2029,7 +2029,7 @@ by?: string | null;
 created_at: components["schemas"]["Timestamp"];
 /** Format: int64 */
 deduplicated: number;
-ended_at?: null | components["schemas"]["Timestamp"];
+ended_at?: components["schemas"]["Timestamp"] | null;
 from: components["schemas"]["Timestamp"];
 /** Format: int64 */
 id: number;
@@ -2048,7 +2048,7 @@ warnings?: components["schemas"]["Warning"][];
 BackupTarget: {
 /** Format: int64 */
 keep?: number;
-keep_for?: null | components["schemas"]["Millis"];
+keep_for?: components["schemas"]["Millis"] | null;
 labels?: components["schemas"]["BTreeMap"];
 to: string;
 };
@@ -2070,8 +2070,8 @@ runs: components["schemas"]["BeatRun"][];
 worker: string;
 };
 BeatRun: {
-checkpoint?: null | components["schemas"]["Json"];
-progress?: null | components["schemas"]["Ratio"];
+checkpoint?: components["schemas"]["Json"] | null;
+progress?: components["schemas"]["Ratio"] | null;
 run: components["schemas"]["RunId"];
 token: components["schemas"]["Token"];
 };
@@ -2080,7 +2080,7 @@ runs: components["schemas"]["BeatenRun"][];
 };
 BeatenRun: {
 code?: string | null;
-expires_in?: null | components["schemas"]["Millis"];
+expires_in?: components["schemas"]["Millis"] | null;
 reason?: string | null;
 run: components["schemas"]["RunId"];
 state: components["schemas"]["Holding"];
@@ -2101,9 +2101,9 @@ namespaces?: string[];
 password?: string | {
 secret: string;
 } | null;
-sasl?: null | components["schemas"]["SaslMechanism"];
+sasl?: components["schemas"]["SaslMechanism"] | null;
 secrets_from?: string | null;
-tls?: null | components["schemas"]["BrokerTls"];
+tls?: components["schemas"]["BrokerTls"] | null;
 /** TokenSecret */
 token?: string | {
 secret: string;
@@ -2132,9 +2132,9 @@ namespaces?: string[];
 password?: string | {
 secret: string;
 } | null;
-sasl?: null | components["schemas"]["SaslMechanism"];
+sasl?: components["schemas"]["SaslMechanism"] | null;
 secrets_from?: string | null;
-tls?: null | components["schemas"]["BrokerTls"];
+tls?: components["schemas"]["BrokerTls"] | null;
 /** TokenSecret */
 token?: string | {
 secret: string;
@@ -2215,7 +2215,6 @@ CatchUp: {
 grace?: components["schemas"]["Millis"];
 /** @default fire_once */
 policy?: components["schemas"]["CatchUpPolicy"];
-/** @default 1h */
 window?: components["schemas"]["Millis"];
 };
 /** @enum {string} */
@@ -2230,7 +2229,7 @@ claim_id?: string | null;
 completions?: components["schemas"]["CompleteRun"][];
 confirm?: boolean;
 durable?: boolean;
-grace?: null | components["schemas"]["Millis"];
+grace?: components["schemas"]["Millis"] | null;
 handlers?: string | null;
 heartbeats?: components["schemas"]["BeatRun"][];
 labels?: components["schemas"]["BTreeMap"];
@@ -2258,7 +2257,7 @@ ClaimedJournal: {
 announce?: boolean;
 /** Format: int64 */
 attempts_left: number;
-first_run?: null | components["schemas"]["RunId"];
+first_run?: components["schemas"]["RunId"] | null;
 /** Format: int64 */
 rows: number;
 seed: string;
@@ -2267,26 +2266,26 @@ ClaimedRun: {
 app?: string | null;
 /** Format: int64 */
 attempt: number;
-checkpoint?: null | components["schemas"]["Json"];
+checkpoint?: components["schemas"]["Json"] | null;
 confirmed?: boolean;
-event?: null | components["schemas"]["CloudEvent"];
+event?: components["schemas"]["CloudEvent"] | null;
 expires_in: components["schemas"]["Millis"];
-journal?: null | components["schemas"]["ClaimedJournal"];
+journal?: components["schemas"]["ClaimedJournal"] | null;
 labels?: components["schemas"]["BTreeMap"];
 last_attempt?: boolean;
 may_outlast?: boolean;
 occurrence: components["schemas"]["OccurrenceId"];
-part?: null | components["schemas"]["Part"];
-payload?: null | components["schemas"]["Json"];
+part?: components["schemas"]["Part"] | null;
+payload?: components["schemas"]["Json"] | null;
 queue: string;
 run: components["schemas"]["RunId"];
 scheduled_at: components["schemas"]["Timestamp"];
 task: string;
-times_out_in?: null | components["schemas"]["Millis"];
+times_out_in?: components["schemas"]["Millis"] | null;
 token: components["schemas"]["Token"];
 traceparent?: string | null;
 tracestate?: string | null;
-workflow?: null | components["schemas"]["StepContext"];
+workflow?: components["schemas"]["StepContext"] | null;
 };
 /** @enum {string} */
 ClientAuth: "basic" | "post";
@@ -2330,8 +2329,8 @@ applied: number;
 cluster_id: string;
 held?: boolean;
 insecure?: boolean;
-leader?: null | components["schemas"]["NodeId"];
-leaderless_since?: null | components["schemas"]["Timestamp"];
+leader?: components["schemas"]["NodeId"] | null;
+leaderless_since?: components["schemas"]["Timestamp"] | null;
 level: components["schemas"]["Level"];
 /** Format: int64 */
 live_runs: number;
@@ -2340,7 +2339,7 @@ node: components["schemas"]["NodeId"];
 nodes: components["schemas"]["NodeView"][];
 preferred_zone?: string | null;
 removed?: boolean;
-stands_until?: null | components["schemas"]["Timestamp"];
+stands_until?: components["schemas"]["Timestamp"] | null;
 /** Format: int64 */
 tasks: number;
 /** Format: int64 */
@@ -2355,18 +2354,18 @@ worker: string;
 };
 CompleteRun: {
 error?: string | null;
-failure?: null | components["schemas"]["FailureKind"];
+failure?: components["schemas"]["FailureKind"] | null;
 outlasts?: boolean;
-output?: null | components["schemas"]["Json"];
+output?: components["schemas"]["Json"] | null;
 output_tail?: string | null;
 result: components["schemas"]["WorkResult"];
-retry?: null | components["schemas"]["RetryAsked"];
+retry?: components["schemas"]["RetryAsked"] | null;
 run: components["schemas"]["RunId"];
 stack?: string | null;
 token: components["schemas"]["Token"];
 unhandled?: boolean;
 unreadable?: boolean;
-delay?: null | components["schemas"]["RetryAsked"];
+delay?: components["schemas"]["RetryAsked"] | null;
 };
 Completed: {
 runs: components["schemas"]["CompletedRun"][];
@@ -2388,7 +2387,7 @@ limit: number;
 ordered?: boolean;
 };
 CreateToken: {
-expires_in?: null | components["schemas"]["Millis"];
+expires_in?: components["schemas"]["Millis"] | null;
 grants: components["schemas"]["Grant"][];
 name: string;
 };
@@ -2405,7 +2404,7 @@ dry_run?: boolean;
 */
 max?: number;
 /** @default null */
-payload?: null | components["schemas"]["Json"];
+payload?: components["schemas"]["Json"] | null;
 /** @default null */
 runs?: components["schemas"]["RunId"][] | null;
 /** @default null */
@@ -2414,12 +2413,12 @@ task?: string | null;
 DeadRun: {
 code?: string | null;
 detail?: string | null;
-replayed_as?: null | components["schemas"]["RunId"];
+replayed_as?: components["schemas"]["RunId"] | null;
 run: components["schemas"]["RunId"];
 };
 Debounce: {
 key?: string | null;
-max_wait?: null | components["schemas"]["Millis"];
+max_wait?: components["schemas"]["Millis"] | null;
 shared?: boolean;
 wait: components["schemas"]["Millis"];
 };
@@ -2466,10 +2465,10 @@ EndedRun: {
 /** Format: int64 */
 attempts: number;
 error?: string | null;
-finished_at?: null | components["schemas"]["Timestamp"];
+finished_at?: components["schemas"]["Timestamp"] | null;
 occurrence: components["schemas"]["OccurrenceId"];
-output?: null | components["schemas"]["Json"];
-payload?: null | components["schemas"]["Json"];
+output?: components["schemas"]["Json"] | null;
+payload?: components["schemas"]["Json"] | null;
 run: components["schemas"]["RunId"];
 scheduled_at: components["schemas"]["Timestamp"];
 state: components["schemas"]["RunState"];
@@ -2505,7 +2504,7 @@ type: string;
 };
 ExecLimits: {
 /** @default null */
-cpu?: null | components["schemas"]["Millis"];
+cpu?: components["schemas"]["Millis"] | null;
 /**
 * Format: int64
 * @default null
@@ -2633,7 +2632,7 @@ signed?: string | null;
 timestamp_header?: string | null;
 };
 HookSpec: {
-hmac?: null | components["schemas"]["HookHmac"];
+hmac?: components["schemas"]["HookHmac"] | null;
 id_header?: string | null;
 labels?: components["schemas"]["BTreeMap"];
 scheme?: components["schemas"]["SignatureScheme"];
@@ -2641,7 +2640,7 @@ secret: string;
 type: string;
 };
 HookView: {
-hmac?: null | components["schemas"]["HookHmac"];
+hmac?: components["schemas"]["HookHmac"] | null;
 id_header?: string | null;
 labels?: components["schemas"]["BTreeMap"];
 scheme?: components["schemas"]["SignatureScheme"];
@@ -2670,7 +2669,7 @@ secret: string;
 };
 };
 method?: components["schemas"]["HttpMethod"];
-oauth2?: null | components["schemas"]["ClientCredentials"];
+oauth2?: components["schemas"]["ClientCredentials"] | null;
 reach_denied?: boolean;
 /** Secret */
 signing_secret?: string | {
@@ -2727,20 +2726,20 @@ backfill?: boolean;
 /** Format: int64 */
 count: number;
 detail?: string | null;
-event?: null | components["schemas"]["CloudEvent"];
+event?: components["schemas"]["CloudEvent"] | null;
 kind: components["schemas"]["Kind"];
 last: components["schemas"]["Timestamp"];
-occurrence_id?: null | components["schemas"]["OccurrenceId"];
+occurrence_id?: components["schemas"]["OccurrenceId"] | null;
 origin: components["schemas"]["OriginView"];
-reason?: null | components["schemas"]["Reason"];
-run?: null | components["schemas"]["RunId"];
-run_state?: null | components["schemas"]["RunState"];
+reason?: components["schemas"]["Reason"] | null;
+run?: components["schemas"]["RunId"] | null;
+run_state?: components["schemas"]["RunState"] | null;
 scheduled_at: components["schemas"]["Timestamp"];
 /** Format: int64 */
 version?: number | null;
 };
 LedgerView: {
-decided_until?: null | components["schemas"]["Timestamp"];
+decided_until?: components["schemas"]["Timestamp"] | null;
 folded: components["schemas"]["Tally"];
 items: components["schemas"]["LedgerLineView"][];
 next_page_token?: string | null;
@@ -2804,7 +2803,7 @@ last_runs: components["schemas"]["MachineRun"][];
 more_tasks: number;
 /** Format: int64 */
 running: number;
-signed_off_at?: null | components["schemas"]["Timestamp"];
+signed_off_at?: components["schemas"]["Timestamp"] | null;
 tasks: string[];
 };
 MatchSelection: {
@@ -2815,19 +2814,19 @@ id?: string | null;
 /** @default null */
 page_token?: string | null;
 /** @default null */
-reason?: null | components["schemas"]["Reason"];
+reason?: components["schemas"]["Reason"] | null;
 /** @default null */
-state?: null | components["schemas"]["MatchState"];
+state?: components["schemas"]["MatchState"] | null;
 };
 /** @enum {string} */
 MatchState: "delayed" | "waiting" | "unfired";
 MatchView: {
 accepted_at: components["schemas"]["Timestamp"];
 detail?: string | null;
-due_at?: null | components["schemas"]["Timestamp"];
+due_at?: components["schemas"]["Timestamp"] | null;
 event: components["schemas"]["CloudEvent"];
-expires_at?: null | components["schemas"]["Timestamp"];
-reason?: null | components["schemas"]["Reason"];
+expires_at?: components["schemas"]["Timestamp"] | null;
+reason?: components["schemas"]["Reason"] | null;
 state: components["schemas"]["MatchState"];
 };
 MessageSelection: {
@@ -2841,7 +2840,7 @@ Millis: string;
 /** @enum {string} */
 NamespaceState: "active" | "deleting";
 NamespaceView: {
-created_at?: null | components["schemas"]["Timestamp"];
+created_at?: components["schemas"]["Timestamp"] | null;
 /** Format: int64 */
 dead_letter_bytes?: number;
 /** Format: int64 */
@@ -2859,8 +2858,8 @@ live_runs: number;
 /** Format: int64 */
 long_idempotency_keys?: number;
 name: string;
-networks?: null | components["schemas"]["NetworkRules"];
-quota?: null | components["schemas"]["Quota"];
+networks?: components["schemas"]["NetworkRules"] | null;
+quota?: components["schemas"]["Quota"] | null;
 state: components["schemas"]["NamespaceState"];
 /** Format: int64 */
 tasks: number;
@@ -3059,7 +3058,7 @@ PauseView: {
 paused_at: components["schemas"]["Timestamp"];
 paused_by?: string | null;
 reason?: string | null;
-resumed_at?: null | components["schemas"]["Timestamp"];
+resumed_at?: components["schemas"]["Timestamp"] | null;
 resumed_by?: string | null;
 };
 PlannedStep: {
@@ -3136,7 +3135,7 @@ topic: string;
 };
 PurgeRunsRequest: {
 /** @default null */
-older_than?: null | components["schemas"]["Millis"];
+older_than?: components["schemas"]["Millis"] | null;
 };
 PurgedRuns: {
 /** Format: int64 */
@@ -3147,9 +3146,9 @@ removed: number;
 };
 PutNamespace: {
 /** @default null */
-networks?: null | components["schemas"]["NetworkRules"];
+networks?: components["schemas"]["NetworkRules"] | null;
 /** @default null */
-quota?: null | components["schemas"]["Quota"];
+quota?: components["schemas"]["Quota"] | null;
 };
 PutRole: {
 more_rights?: components["schemas"]["Right"][];
@@ -3158,7 +3157,7 @@ tokens_expire_with_maker?: boolean | null;
 };
 PutSecret: {
 hosts?: string[] | null;
-keep_old?: null | components["schemas"]["Millis"];
+keep_old?: components["schemas"]["Millis"] | null;
 value: string;
 };
 QueueSettings: {
@@ -3168,17 +3167,17 @@ QueueSettings: {
 */
 concurrency?: number | null;
 /** @default null */
-lost_after?: null | components["schemas"]["Millis"];
+lost_after?: components["schemas"]["Millis"] | null;
 /** @default false */
 paused?: boolean;
 /** @default null */
-rate?: null | components["schemas"]["Rate"];
+rate?: components["schemas"]["Rate"] | null;
 /** @default null */
-retention?: null | components["schemas"]["Millis"];
+retention?: components["schemas"]["Millis"] | null;
 /** @default false */
 strict_priority?: boolean;
 /** @default null */
-weak_after?: null | components["schemas"]["Millis"];
+weak_after?: components["schemas"]["Millis"] | null;
 };
 QueueTarget: {
 fair_key?: string | null;
@@ -3193,17 +3192,17 @@ created_at: components["schemas"]["Timestamp"];
 demand?: number;
 /** Format: int64 */
 leased: number;
-lost_after?: null | components["schemas"]["Millis"];
+lost_after?: components["schemas"]["Millis"] | null;
 name: string;
-oldest_waiting?: null | components["schemas"]["Timestamp"];
+oldest_waiting?: components["schemas"]["Timestamp"] | null;
 paused: boolean;
-rate?: null | components["schemas"]["Rate"];
-retention?: null | components["schemas"]["Millis"];
+rate?: components["schemas"]["Rate"] | null;
+retention?: components["schemas"]["Millis"] | null;
 set?: string | null;
 strict_priority?: boolean;
 /** Format: int64 */
 waiting: number;
-weak_after?: null | components["schemas"]["Millis"];
+weak_after?: components["schemas"]["Millis"] | null;
 };
 Quota: {
 /**
@@ -3222,7 +3221,7 @@ dead_letters?: number | null;
 */
 delayed_runs?: number | null;
 /** @default null */
-event_window?: null | components["schemas"]["Millis"];
+event_window?: components["schemas"]["Millis"] | null;
 /**
 * Format: int64
 * @default null
@@ -3304,19 +3303,19 @@ while_status?: number[];
 };
 RescheduleRequest: {
 /** @default null */
-at?: null | components["schemas"]["Timestamp"];
+at?: components["schemas"]["Timestamp"] | null;
 /** @default null */
-delay?: null | components["schemas"]["Millis"];
+delay?: components["schemas"]["Millis"] | null;
 };
 ResultsView: {
 /** Format: int64 */
 consecutive_failures: number;
 /** Format: int64 */
 deduplicated_jobs?: number;
-last_finished_at?: null | components["schemas"]["Timestamp"];
-last_result?: null | components["schemas"]["RunState"];
-last_run?: null | components["schemas"]["RunId"];
-last_success?: null | components["schemas"]["Timestamp"];
+last_finished_at?: components["schemas"]["Timestamp"] | null;
+last_result?: components["schemas"]["RunState"] | null;
+last_run?: components["schemas"]["RunId"] | null;
+last_success?: components["schemas"]["Timestamp"] | null;
 needed_for?: string | null;
 recent_runs?: components["schemas"]["RecentRun"][];
 schedules?: string[];
@@ -3330,13 +3329,13 @@ count: number;
 detail: string;
 first: components["schemas"]["Timestamp"];
 namespace: string;
-run?: null | components["schemas"]["RunId"];
+run?: components["schemas"]["RunId"] | null;
 task: string;
 };
 ResumePreview: {
 held: boolean;
 items: components["schemas"]["ResumeItem"][];
-since?: null | components["schemas"]["Timestamp"];
+since?: components["schemas"]["Timestamp"] | null;
 /** Format: int64 */
 unlisted: number;
 /** Format: int64 */
@@ -3378,15 +3377,15 @@ RetryRequest: {
 /** @default false */
 force?: boolean;
 /** @default null */
-from?: null | components["schemas"]["RetryFrom"];
+from?: components["schemas"]["RetryFrom"] | null;
 /** @default [] */
 keep?: string[];
 /** @default null */
-payload?: null | components["schemas"]["Json"];
+payload?: components["schemas"]["Json"] | null;
 /** @default false */
 resend?: boolean;
 /** @default null */
-version?: null | components["schemas"]["RetryVersion"];
+version?: components["schemas"]["RetryVersion"] | null;
 };
 /** @enum {string} */
 RetryVersion: "same" | "latest";
@@ -3428,7 +3427,7 @@ id: components["schemas"]["EventId"];
 run: components["schemas"]["RunId"];
 state: components["schemas"]["RunState"];
 task: string;
-workflow_run?: null | components["schemas"]["RunId"];
+workflow_run?: components["schemas"]["RunId"] | null;
 };
 RunEventPage: {
 items: components["schemas"]["RunEvent"][];
@@ -3468,13 +3467,13 @@ max?: number | null;
 page_token?: string | null;
 run_labels?: components["schemas"]["BTreeMap"];
 /** @default null */
-since?: null | components["schemas"]["Timestamp"];
+since?: components["schemas"]["Timestamp"] | null;
 /** @default [] */
 states?: components["schemas"]["RunState"][];
 /** @default null */
 task?: string | null;
 /** @default null */
-until?: null | components["schemas"]["Timestamp"];
+until?: components["schemas"]["Timestamp"] | null;
 };
 /** @enum {string} */
 RunState: "pending" | "running" | "retrying" | "succeeded" | "failed" | "cancelled" | "timed_out" | "missed";
@@ -3505,44 +3504,44 @@ RunView: {
 attempt: number;
 attempts: components["schemas"]["AttemptRecord"][];
 backfill?: boolean;
-callback?: null | components["schemas"]["TaskId"];
-called_by?: null | components["schemas"]["CalledBy"];
-cancelled_by?: null | components["schemas"]["Timestamp"];
-caused_by?: null | components["schemas"]["RunId"];
+callback?: components["schemas"]["TaskId"] | null;
+called_by?: components["schemas"]["CalledBy"] | null;
+cancelled_by?: components["schemas"]["Timestamp"] | null;
+caused_by?: components["schemas"]["RunId"] | null;
 delayed?: boolean;
 due_at: components["schemas"]["Timestamp"];
 durable?: boolean;
-ending?: null | components["schemas"]["RunState"];
+ending?: components["schemas"]["RunState"] | null;
 error?: string | null;
-event?: null | components["schemas"]["CloudEvent"];
+event?: components["schemas"]["CloudEvent"] | null;
 /** Format: int64 */
 failed_undos?: number;
 fencing_token: components["schemas"]["Token"];
-finished_at?: null | components["schemas"]["Timestamp"];
+finished_at?: components["schemas"]["Timestamp"] | null;
 fired_at: components["schemas"]["Timestamp"];
 followed_by?: components["schemas"]["RunId"][];
 id: components["schemas"]["RunId"];
 /** Format: int64 */
 in_doubt?: number;
 labels?: components["schemas"]["BTreeMap"];
-left_out?: null | components["schemas"]["LeftOut"];
+left_out?: components["schemas"]["LeftOut"] | null;
 node: components["schemas"]["NodeId"];
 occurrence_id: components["schemas"]["OccurrenceId"];
 origin: components["schemas"]["OriginView"];
-output?: null | components["schemas"]["Json"];
+output?: components["schemas"]["Json"] | null;
 output_tail?: string | null;
-part?: null | components["schemas"]["Part"];
-parts?: null | components["schemas"]["PartsView"];
+part?: components["schemas"]["Part"] | null;
+parts?: components["schemas"]["PartsView"] | null;
 paused?: boolean;
-payload?: null | components["schemas"]["Json"];
+payload?: components["schemas"]["Json"] | null;
 /** Format: int32 */
 priority?: number | null;
-progress?: null | components["schemas"]["Ratio"];
+progress?: components["schemas"]["Ratio"] | null;
 queue?: string | null;
-replaced_by?: null | components["schemas"]["RunId"];
-retried_as?: null | components["schemas"]["RunId"];
-retry_at?: null | components["schemas"]["Timestamp"];
-retry_of?: null | components["schemas"]["RunId"];
+replaced_by?: components["schemas"]["RunId"] | null;
+retried_as?: components["schemas"]["RunId"] | null;
+retry_at?: components["schemas"]["Timestamp"] | null;
+retry_of?: components["schemas"]["RunId"] | null;
 /** Format: int64 */
 returns?: number;
 scheduled_at: components["schemas"]["Timestamp"];
@@ -3550,7 +3549,7 @@ settled_as_made?: boolean;
 stack?: string | null;
 starts?: components["schemas"]["AttemptStart"][];
 state: components["schemas"]["RunState"];
-steps?: null | components["schemas"]["StepCounts"];
+steps?: components["schemas"]["StepCounts"] | null;
 task?: string | null;
 task_id: components["schemas"]["TaskId"];
 undo_owed?: boolean;
@@ -3559,9 +3558,9 @@ unsettled?: components["schemas"]["UnsettledWork"][];
 version: number;
 warnings?: components["schemas"]["Warning"][];
 webhook_id?: string | null;
-work_id?: null | components["schemas"]["OccurrenceId"];
+work_id?: components["schemas"]["OccurrenceId"] | null;
 worker?: string | null;
-workflow?: null | components["schemas"]["StepContext"];
+workflow?: components["schemas"]["StepContext"] | null;
 };
 /** @enum {string} */
 SaslMechanism: "plain" | "scram-sha-256" | "scram-sha-512";
@@ -3593,12 +3592,12 @@ SecretView: {
 changed_at: components["schemas"]["Timestamp"];
 hosts?: string[];
 name: string;
-old_until?: null | components["schemas"]["Timestamp"];
+old_until?: components["schemas"]["Timestamp"] | null;
 };
 SelectedRun: {
 code?: string | null;
 detail?: string | null;
-retried_as?: null | components["schemas"]["RunId"];
+retried_as?: components["schemas"]["RunId"] | null;
 run: components["schemas"]["RunId"];
 skipped?: boolean;
 };
@@ -3613,7 +3612,7 @@ version?: number | null;
 };
 Session: {
 authentication: boolean;
-expires_at?: null | components["schemas"]["Timestamp"];
+expires_at?: components["schemas"]["Timestamp"] | null;
 name: string;
 node: components["schemas"]["NodeId"];
 permissions: components["schemas"]["Right"][];
@@ -3622,7 +3621,7 @@ SettleRequest: {
 /** Format: int64 */
 item?: number | null;
 made: boolean;
-output?: null | components["schemas"]["Json"];
+output?: components["schemas"]["Json"] | null;
 step?: string | null;
 undo?: boolean;
 work_id?: string | null;
@@ -3662,7 +3661,7 @@ comment?: string;
 /** @default null */
 key?: string | null;
 /** @default null */
-output?: null | components["schemas"]["Json"];
+output?: components["schemas"]["Json"] | null;
 };
 SignalWait: {
 name?: string | null;
@@ -3699,9 +3698,9 @@ next?: number | null;
 */
 partition?: number | null;
 /** @default null */
-time?: null | components["schemas"]["Timestamp"];
+time?: components["schemas"]["Timestamp"] | null;
 /** @default null */
-to?: null | components["schemas"]["SourceStart"];
+to?: components["schemas"]["SourceStart"] | null;
 };
 SourceSpec: {
 broker: string;
@@ -3731,7 +3730,7 @@ accepted: number;
 /** Format: int64 */
 duplicates: number;
 error?: string | null;
-failing_since?: null | components["schemas"]["Timestamp"];
+failing_since?: components["schemas"]["Timestamp"] | null;
 /** Format: int64 */
 gap_count?: number;
 gaps?: components["schemas"]["SourceGap"][];
@@ -3750,7 +3749,7 @@ state: components["schemas"]["SourceState"];
 warning?: string | null;
 };
 StaleResult: {
-input?: null | components["schemas"]["Json"];
+input?: components["schemas"]["Json"] | null;
 step: string;
 };
 StartSignIn: {
@@ -3759,11 +3758,11 @@ return_to: string;
 };
 Step: {
 /** @default null */
-concurrency?: null | components["schemas"]["Concurrency"];
+concurrency?: components["schemas"]["Concurrency"] | null;
 /** @default null */
-event?: null | components["schemas"]["EventWait"];
+event?: components["schemas"]["EventWait"] | null;
 /** @default null */
-for_each?: null | components["schemas"]["ForEach"];
+for_each?: components["schemas"]["ForEach"] | null;
 /** @default null */
 if?: string | null;
 /** @default all */
@@ -3778,29 +3777,29 @@ optional?: boolean;
 */
 priority?: number | null;
 /** @default null */
-rate_limit?: null | components["schemas"]["RateLimit"];
+rate_limit?: components["schemas"]["RateLimit"] | null;
 /** @default null */
-repeat?: null | components["schemas"]["Repeat"];
+repeat?: components["schemas"]["Repeat"] | null;
 /** @default false */
 repeatable?: boolean;
 /** @default null */
-retry?: null | components["schemas"]["Retry"];
+retry?: components["schemas"]["Retry"] | null;
 /** @default null */
-signal?: null | components["schemas"]["Signal"];
+signal?: components["schemas"]["Signal"] | null;
 /** @default null */
-sleep?: null | components["schemas"]["Millis"];
+sleep?: components["schemas"]["Millis"] | null;
 /** @default null */
 sleep_until?: string | null;
 /** @default null */
-target?: null | components["schemas"]["Target"];
+target?: components["schemas"]["Target"] | null;
 /** @default null */
 task?: string | null;
 /** @default null */
-timeout?: null | components["schemas"]["Millis"];
+timeout?: components["schemas"]["Millis"] | null;
 /** @default null */
-undo?: null | components["schemas"]["Undo"];
+undo?: components["schemas"]["Undo"] | null;
 /** @default null */
-with?: null | components["schemas"]["Json"];
+with?: components["schemas"]["Json"] | null;
 };
 StepContext: {
 /** Format: int64 */
@@ -3830,67 +3829,67 @@ waiting?: number;
 };
 StepDefaults: {
 /** @default null */
-concurrency?: null | components["schemas"]["Concurrency"];
+concurrency?: components["schemas"]["Concurrency"] | null;
 /**
 * Format: int32
 * @default null
 */
 priority?: number | null;
 /** @default null */
-rate_limit?: null | components["schemas"]["RateLimit"];
+rate_limit?: components["schemas"]["RateLimit"] | null;
 /** @default null */
-retry?: null | components["schemas"]["Retry"];
+retry?: components["schemas"]["Retry"] | null;
 /** @default null */
-timeout?: null | components["schemas"]["Millis"];
+timeout?: components["schemas"]["Millis"] | null;
 };
 StepReport: {
 doubt?: string | null;
 error?: string | null;
 key: string;
-output?: null | components["schemas"]["Json"];
-payload?: null | components["schemas"]["Json"];
-signal?: null | components["schemas"]["SignalWait"];
-sleep?: null | components["schemas"]["Millis"];
+output?: components["schemas"]["Json"] | null;
+payload?: components["schemas"]["Json"] | null;
+signal?: components["schemas"]["SignalWait"] | null;
+sleep?: components["schemas"]["Millis"] | null;
 step: string;
 task?: string | null;
-timeout?: null | components["schemas"]["Millis"];
-took?: null | components["schemas"]["Millis"];
+timeout?: components["schemas"]["Millis"] | null;
+took?: components["schemas"]["Millis"] | null;
 };
 /** @enum {string} */
 StepState: "waiting" | "running" | "succeeded" | "failed" | "cancelled" | "skipped" | "blocked";
 StepView: {
 awaits_signal?: boolean;
 comment?: string | null;
-data?: null | components["schemas"]["Json"];
+data?: components["schemas"]["Json"] | null;
 fail_unless?: string | null;
 finally?: boolean;
-finished_at?: null | components["schemas"]["Timestamp"];
+finished_at?: components["schemas"]["Timestamp"] | null;
 handled?: boolean;
 /** Format: int64 */
 item?: number | null;
-items?: null | components["schemas"]["StepCounts"];
+items?: components["schemas"]["StepCounts"] | null;
 kept?: boolean;
 key?: string | null;
 kind?: string | null;
 needs?: string[];
 optional?: boolean;
 outcome_unknown?: boolean;
-output?: null | components["schemas"]["Json"];
+output?: components["schemas"]["Json"] | null;
 prompt?: string | null;
 /** Format: int64 */
 rounds?: number | null;
-run?: null | components["schemas"]["RunId"];
+run?: components["schemas"]["RunId"] | null;
 signalled_by?: string | null;
 stale?: boolean;
-started_at?: null | components["schemas"]["Timestamp"];
+started_at?: components["schemas"]["Timestamp"] | null;
 state: components["schemas"]["StepState"];
 step: string;
 timed_out?: boolean;
-undo?: null | components["schemas"]["StepView"];
-undone_first?: null | components["schemas"]["StepView"];
-until?: null | components["schemas"]["Timestamp"];
+undo?: components["schemas"]["StepView"] | null;
+undone_first?: components["schemas"]["StepView"] | null;
+until?: components["schemas"]["Timestamp"] | null;
 why?: string | null;
-work_id?: null | components["schemas"]["OccurrenceId"];
+work_id?: components["schemas"]["OccurrenceId"] | null;
 };
 StepsRequest: {
 runs: components["schemas"]["RunSteps"][];
@@ -3977,19 +3976,19 @@ TaskId: string;
 */
 TaskSpec: {
 absent_workers?: components["schemas"]["AbsentWorkers"];
-broadcast?: null | components["schemas"]["Broadcast"];
-callback?: null | components["schemas"]["HttpTarget"];
+broadcast?: components["schemas"]["Broadcast"] | null;
+callback?: components["schemas"]["HttpTarget"] | null;
 catch_up?: components["schemas"]["CatchUp"];
 coalesce?: boolean;
-concurrency?: null | components["schemas"]["Concurrency"];
+concurrency?: components["schemas"]["Concurrency"] | null;
 /** @example 2h */
-deadline?: null | components["schemas"]["Millis"];
-dedup?: null | components["schemas"]["Dedup"];
+deadline?: components["schemas"]["Millis"] | null;
+dedup?: components["schemas"]["Dedup"] | null;
 delivery?: components["schemas"]["Delivery"];
 description?: string | null;
-durable?: null | components["schemas"]["Durable"];
+durable?: components["schemas"]["Durable"] | null;
 /** @example 2099-01-01T00:00:00Z */
-end_at?: null | components["schemas"]["Timestamp"];
+end_at?: components["schemas"]["Timestamp"] | null;
 /** @example 5m */
 jitter?: components["schemas"]["Millis"];
 /** Format: int32 */
@@ -4004,10 +4003,10 @@ on_success?: string | null;
 overlap?: components["schemas"]["Overlap"];
 /** Format: int64 */
 pause_on_failure?: number | null;
-payload?: null | components["schemas"]["Json"];
+payload?: components["schemas"]["Json"] | null;
 /** Format: int32 */
 priority?: number;
-rate_limit?: null | components["schemas"]["RateLimit"];
+rate_limit?: components["schemas"]["RateLimit"] | null;
 /** Format: int64 */
 remaining?: number | null;
 retention?: components["schemas"]["Retention"];
@@ -4016,10 +4015,10 @@ schedules?: components["schemas"]["Schedule"][];
 /** Format: int32 */
 shards?: number | null;
 /** @example 2026-12-01T09:00:00Z */
-start_at?: null | components["schemas"]["Timestamp"];
+start_at?: components["schemas"]["Timestamp"] | null;
 /** @example 10m */
-start_by?: null | components["schemas"]["Millis"];
-success_ratio?: null | components["schemas"]["Ratio"];
+start_by?: components["schemas"]["Millis"] | null;
+success_ratio?: components["schemas"]["Ratio"] | null;
 target: components["schemas"]["Target"];
 /** @example 30s */
 timeout?: components["schemas"]["Millis"];
@@ -4035,19 +4034,19 @@ task?: string | null;
 };
 TaskView: {
 absent_workers?: components["schemas"]["AbsentWorkers"];
-broadcast?: null | components["schemas"]["Broadcast"];
-callback?: null | components["schemas"]["HttpTarget"];
+broadcast?: components["schemas"]["Broadcast"] | null;
+callback?: components["schemas"]["HttpTarget"] | null;
 catch_up?: components["schemas"]["CatchUp"];
 coalesce?: boolean;
-concurrency?: null | components["schemas"]["Concurrency"];
+concurrency?: components["schemas"]["Concurrency"] | null;
 /** @example 2h */
-deadline?: null | components["schemas"]["Millis"];
-dedup?: null | components["schemas"]["Dedup"];
+deadline?: components["schemas"]["Millis"] | null;
+dedup?: components["schemas"]["Dedup"] | null;
 delivery?: components["schemas"]["Delivery"];
 description?: string | null;
-durable?: null | components["schemas"]["Durable"];
+durable?: components["schemas"]["Durable"] | null;
 /** @example 2099-01-01T00:00:00Z */
-end_at?: null | components["schemas"]["Timestamp"];
+end_at?: components["schemas"]["Timestamp"] | null;
 /** @example 5m */
 jitter?: components["schemas"]["Millis"];
 /** Format: int32 */
@@ -4062,10 +4061,10 @@ on_success?: string | null;
 overlap?: components["schemas"]["Overlap"];
 /** Format: int64 */
 pause_on_failure?: number | null;
-payload?: null | components["schemas"]["Json"];
+payload?: components["schemas"]["Json"] | null;
 /** Format: int32 */
 priority?: number;
-rate_limit?: null | components["schemas"]["RateLimit"];
+rate_limit?: components["schemas"]["RateLimit"] | null;
 /** Format: int64 */
 remaining?: number | null;
 retention?: components["schemas"]["Retention"];
@@ -4074,25 +4073,25 @@ schedules?: components["schemas"]["Schedule"][];
 /** Format: int32 */
 shards?: number | null;
 /** @example 2026-12-01T09:00:00Z */
-start_at?: null | components["schemas"]["Timestamp"];
+start_at?: components["schemas"]["Timestamp"] | null;
 /** @example 10m */
-start_by?: null | components["schemas"]["Millis"];
-success_ratio?: null | components["schemas"]["Ratio"];
+start_by?: components["schemas"]["Millis"] | null;
+success_ratio?: components["schemas"]["Ratio"] | null;
 target: components["schemas"]["Target"];
 /** @example 30s */
 timeout?: components["schemas"]["Millis"];
 triggers?: components["schemas"]["Trigger"][];
 created_at: components["schemas"]["Timestamp"];
-decided_until?: null | components["schemas"]["Timestamp"];
+decided_until?: components["schemas"]["Timestamp"] | null;
 id: components["schemas"]["TaskId"];
 name: string;
 namespace: string;
-next?: null | components["schemas"]["NextView"];
+next?: components["schemas"]["NextView"] | null;
 problem?: string | null;
 /** Format: int64 */
 remaining_fires?: number | null;
 state: components["schemas"]["TaskStatus"];
-status?: null | components["schemas"]["ResultsView"];
+status?: components["schemas"]["ResultsView"] | null;
 tally: components["schemas"]["Tally"];
 updated_at: components["schemas"]["Timestamp"];
 /** Format: int64 */
@@ -4105,7 +4104,7 @@ id: components["schemas"]["TaskId"];
 live_runs?: components["schemas"]["RunId"][];
 name: string;
 namespace: string;
-next?: null | components["schemas"]["NextView"];
+next?: components["schemas"]["NextView"] | null;
 state: components["schemas"]["TaskStatus"];
 /** Format: int64 */
 version: number;
@@ -4128,41 +4127,41 @@ Token: number;
 TokenCreated: {
 created_at: components["schemas"]["Timestamp"];
 created_by: string;
-expires_at?: null | components["schemas"]["Timestamp"];
+expires_at?: components["schemas"]["Timestamp"] | null;
 grants: components["schemas"]["Grant"][];
 name: string;
-used_at?: null | components["schemas"]["Timestamp"];
+used_at?: components["schemas"]["Timestamp"] | null;
 secret: string;
 };
 TokenView: {
 created_at: components["schemas"]["Timestamp"];
 created_by: string;
-expires_at?: null | components["schemas"]["Timestamp"];
+expires_at?: components["schemas"]["Timestamp"] | null;
 grants: components["schemas"]["Grant"][];
 name: string;
-used_at?: null | components["schemas"]["Timestamp"];
+used_at?: components["schemas"]["Timestamp"] | null;
 };
 TransferLeader: {
 to: components["schemas"]["NodeId"];
 };
 Trigger: {
-debounce?: null | components["schemas"]["Debounce"];
-delay?: null | components["schemas"]["Millis"];
+debounce?: components["schemas"]["Debounce"] | null;
+delay?: components["schemas"]["Millis"] | null;
 event: components["schemas"]["EventFilter"];
-unless?: null | components["schemas"]["EventWait"];
+unless?: components["schemas"]["EventWait"] | null;
 };
 TriggerRequest: {
 /** @default null */
-at?: null | components["schemas"]["Timestamp"];
+at?: components["schemas"]["Timestamp"] | null;
 /** @default null */
 content_key?: string | null;
 /** @default null */
-delay?: null | components["schemas"]["Millis"];
+delay?: components["schemas"]["Millis"] | null;
 /** @default null */
 key?: string | null;
 labels?: components["schemas"]["BTreeMap"];
 /** @default null */
-payload?: null | components["schemas"]["Json"];
+payload?: components["schemas"]["Json"] | null;
 /**
 * Format: int32
 * @default null
@@ -4173,30 +4172,30 @@ task?: string | null;
 };
 Triggered: {
 deduplicated?: boolean;
-due_at?: null | components["schemas"]["Timestamp"];
+due_at?: components["schemas"]["Timestamp"] | null;
 error?: string | null;
 /** Format: int64 */
 kept?: number | null;
 occurrence_id: components["schemas"]["OccurrenceId"];
-output?: null | components["schemas"]["Json"];
+output?: components["schemas"]["Json"] | null;
 repeated?: boolean;
 run: components["schemas"]["RunId"];
-state?: null | components["schemas"]["RunState"];
+state?: components["schemas"]["RunState"] | null;
 warnings?: components["schemas"]["Warning"][];
 };
 Undo: {
 /** @default false */
 per_item?: boolean;
 /** @default null */
-retry?: null | components["schemas"]["Retry"];
+retry?: components["schemas"]["Retry"] | null;
 /** @default null */
-target?: null | components["schemas"]["Target"];
+target?: components["schemas"]["Target"] | null;
 /** @default null */
 task?: string | null;
 /** @default null */
-timeout?: null | components["schemas"]["Millis"];
+timeout?: components["schemas"]["Millis"] | null;
 /** @default null */
-with?: null | components["schemas"]["Json"];
+with?: components["schemas"]["Json"] | null;
 };
 UnsettledWork: {
 in_doubt?: boolean;
@@ -4206,7 +4205,7 @@ run: components["schemas"]["RunId"];
 step: string;
 undo?: boolean;
 webhook_id?: string | null;
-work_id?: null | components["schemas"]["OccurrenceId"];
+work_id?: components["schemas"]["OccurrenceId"] | null;
 };
 VersionInfo: {
 at: components["schemas"]["Timestamp"];
@@ -4228,19 +4227,19 @@ rollback_of?: number | null;
 /** Format: int64 */
 version: number;
 absent_workers?: components["schemas"]["AbsentWorkers"];
-broadcast?: null | components["schemas"]["Broadcast"];
-callback?: null | components["schemas"]["HttpTarget"];
+broadcast?: components["schemas"]["Broadcast"] | null;
+callback?: components["schemas"]["HttpTarget"] | null;
 catch_up?: components["schemas"]["CatchUp"];
 coalesce?: boolean;
-concurrency?: null | components["schemas"]["Concurrency"];
+concurrency?: components["schemas"]["Concurrency"] | null;
 /** @example 2h */
-deadline?: null | components["schemas"]["Millis"];
-dedup?: null | components["schemas"]["Dedup"];
+deadline?: components["schemas"]["Millis"] | null;
+dedup?: components["schemas"]["Dedup"] | null;
 delivery?: components["schemas"]["Delivery"];
 description?: string | null;
-durable?: null | components["schemas"]["Durable"];
+durable?: components["schemas"]["Durable"] | null;
 /** @example 2099-01-01T00:00:00Z */
-end_at?: null | components["schemas"]["Timestamp"];
+end_at?: components["schemas"]["Timestamp"] | null;
 /** @example 5m */
 jitter?: components["schemas"]["Millis"];
 /** Format: int32 */
@@ -4255,10 +4254,10 @@ on_success?: string | null;
 overlap?: components["schemas"]["Overlap"];
 /** Format: int64 */
 pause_on_failure?: number | null;
-payload?: null | components["schemas"]["Json"];
+payload?: components["schemas"]["Json"] | null;
 /** Format: int32 */
 priority?: number;
-rate_limit?: null | components["schemas"]["RateLimit"];
+rate_limit?: components["schemas"]["RateLimit"] | null;
 /** Format: int64 */
 remaining?: number | null;
 retention?: components["schemas"]["Retention"];
@@ -4267,10 +4266,10 @@ schedules?: components["schemas"]["Schedule"][];
 /** Format: int32 */
 shards?: number | null;
 /** @example 2026-12-01T09:00:00Z */
-start_at?: null | components["schemas"]["Timestamp"];
+start_at?: components["schemas"]["Timestamp"] | null;
 /** @example 10m */
-start_by?: null | components["schemas"]["Millis"];
-success_ratio?: null | components["schemas"]["Ratio"];
+start_by?: components["schemas"]["Millis"] | null;
+success_ratio?: components["schemas"]["Ratio"] | null;
 target: components["schemas"]["Target"];
 /** @example 30s */
 timeout?: components["schemas"]["Millis"];
@@ -4282,7 +4281,7 @@ field?: string | null;
 message: string;
 };
 Whoami: {
-expires_at?: null | components["schemas"]["Timestamp"];
+expires_at?: components["schemas"]["Timestamp"] | null;
 grants: components["schemas"]["Grant"][];
 name: string;
 };
@@ -4291,7 +4290,7 @@ Why: "finished" | "running" | "retrying" | "earlier_run" | "queue_paused" | "con
 WhyView: {
 detail: string;
 state: components["schemas"]["RunState"];
-until?: null | components["schemas"]["Timestamp"];
+until?: components["schemas"]["Timestamp"] | null;
 why: components["schemas"]["Why"];
 };
 /** @enum {string} */
@@ -4306,7 +4305,7 @@ busy?: string | null;
 capacity?: number | null;
 heard_at: components["schemas"]["Timestamp"];
 labels?: components["schemas"]["BTreeMap"];
-machine?: null | components["schemas"]["MachineView"];
+machine?: components["schemas"]["MachineView"] | null;
 name: string;
 order?: components["schemas"]["WorkerOrder"];
 queues?: string[];
@@ -4316,13 +4315,13 @@ version?: string | null;
 zone?: string | null;
 };
 Workflow: {
-cleanup_timeout?: null | components["schemas"]["Millis"];
+cleanup_timeout?: components["schemas"]["Millis"] | null;
 defaults?: components["schemas"]["StepDefaults"];
 fail_fast?: boolean;
 finally?: {
 [key: string]: components["schemas"]["Step"];
 };
-output?: null | components["schemas"]["Json"];
+output?: components["schemas"]["Json"] | null;
 /** Format: int64 */
 parallel?: number | null;
 steps: {
@@ -4335,10 +4334,10 @@ name: string;
 warnings?: components["schemas"]["Warning"][];
 };
 AlertSpecSentBack: {
-for?: null | components["schemas"]["Millis"];
+for?: components["schemas"]["Millis"] | null;
 labels?: components["schemas"]["BTreeMap"];
 match?: components["schemas"]["AlertSelector"];
-notify?: null | components["schemas"]["AlertReceiver"];
+notify?: components["schemas"]["AlertReceiver"] | null;
 when: components["schemas"]["AlertCondition"];
 name?: unknown;
 firing?: unknown;
@@ -4384,7 +4383,7 @@ version?: unknown;
 updated_at?: unknown;
 };
 HookSpecSentBack: {
-hmac?: null | components["schemas"]["HookHmac"];
+hmac?: components["schemas"]["HookHmac"] | null;
 id_header?: string | null;
 labels?: components["schemas"]["BTreeMap"];
 scheme?: components["schemas"]["SignatureScheme"];
@@ -4404,9 +4403,9 @@ namespaces?: string[];
 password?: string | {
 secret: string;
 } | null;
-sasl?: null | components["schemas"]["SaslMechanism"];
+sasl?: components["schemas"]["SaslMechanism"] | null;
 secrets_from?: string | null;
-tls?: null | components["schemas"]["BrokerTls"];
+tls?: components["schemas"]["BrokerTls"] | null;
 /** TokenSecret */
 token?: string | {
 secret: string;
@@ -4464,19 +4463,19 @@ seeks?: unknown;
 */
 TaskSpecSentBack: {
 absent_workers?: components["schemas"]["AbsentWorkers"];
-broadcast?: null | components["schemas"]["Broadcast"];
-callback?: null | components["schemas"]["HttpTarget"];
+broadcast?: components["schemas"]["Broadcast"] | null;
+callback?: components["schemas"]["HttpTarget"] | null;
 catch_up?: components["schemas"]["CatchUp"];
 coalesce?: boolean;
-concurrency?: null | components["schemas"]["Concurrency"];
+concurrency?: components["schemas"]["Concurrency"] | null;
 /** @example 2h */
-deadline?: null | components["schemas"]["Millis"];
-dedup?: null | components["schemas"]["Dedup"];
+deadline?: components["schemas"]["Millis"] | null;
+dedup?: components["schemas"]["Dedup"] | null;
 delivery?: components["schemas"]["Delivery"];
 description?: string | null;
-durable?: null | components["schemas"]["Durable"];
+durable?: components["schemas"]["Durable"] | null;
 /** @example 2099-01-01T00:00:00Z */
-end_at?: null | components["schemas"]["Timestamp"];
+end_at?: components["schemas"]["Timestamp"] | null;
 /** @example 5m */
 jitter?: components["schemas"]["Millis"];
 /** Format: int32 */
@@ -4491,10 +4490,10 @@ on_success?: string | null;
 overlap?: components["schemas"]["Overlap"];
 /** Format: int64 */
 pause_on_failure?: number | null;
-payload?: null | components["schemas"]["Json"];
+payload?: components["schemas"]["Json"] | null;
 /** Format: int32 */
 priority?: number;
-rate_limit?: null | components["schemas"]["RateLimit"];
+rate_limit?: components["schemas"]["RateLimit"] | null;
 /** Format: int64 */
 remaining?: number | null;
 retention?: components["schemas"]["Retention"];
@@ -4503,10 +4502,10 @@ schedules?: components["schemas"]["Schedule"][];
 /** Format: int32 */
 shards?: number | null;
 /** @example 2026-12-01T09:00:00Z */
-start_at?: null | components["schemas"]["Timestamp"];
+start_at?: components["schemas"]["Timestamp"] | null;
 /** @example 10m */
-start_by?: null | components["schemas"]["Millis"];
-success_ratio?: null | components["schemas"]["Ratio"];
+start_by?: components["schemas"]["Millis"] | null;
+success_ratio?: components["schemas"]["Ratio"] | null;
 target: components["schemas"]["Target"];
 /** @example 30s */
 timeout?: components["schemas"]["Millis"];
@@ -4533,17 +4532,17 @@ QueueSettingsSentBack: {
 */
 concurrency?: number | null;
 /** @default null */
-lost_after?: null | components["schemas"]["Millis"];
+lost_after?: components["schemas"]["Millis"] | null;
 /** @default false */
 paused?: boolean;
 /** @default null */
-rate?: null | components["schemas"]["Rate"];
+rate?: components["schemas"]["Rate"] | null;
 /** @default null */
-retention?: null | components["schemas"]["Millis"];
+retention?: components["schemas"]["Millis"] | null;
 /** @default false */
 strict_priority?: boolean;
 /** @default null */
-weak_after?: null | components["schemas"]["Millis"];
+weak_after?: components["schemas"]["Millis"] | null;
 name?: unknown;
 set?: unknown;
 created_at?: unknown;
@@ -4554,9 +4553,9 @@ oldest_waiting?: unknown;
 };
 PutNamespaceSentBack: {
 /** @default null */
-networks?: null | components["schemas"]["NetworkRules"];
+networks?: components["schemas"]["NetworkRules"] | null;
 /** @default null */
-quota?: null | components["schemas"]["Quota"];
+quota?: components["schemas"]["Quota"] | null;
 name?: unknown;
 state?: unknown;
 created_at?: unknown;
