@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use campanile_model::{AlertRule, AlertSpec, Level, Right, TaskName, TaskSpec};
+use campanile_model::{AlertRule, AlertSpec, CRONTAB_LABEL, Level, Right, TaskName, TaskSpec};
 
 use super::{Consistency, Principal, Service, ServiceResult};
 use crate::definition::{Definition, ambiguities};
@@ -28,6 +28,8 @@ impl Service {
             return Ok(());
         }
         let mut stored = self.opened_definition(task)?;
+        // An imported line has no ambiguities, but its text stays acceptable without the label.
+        stored.iter_mut().for_each(|spec| _ = spec.labels.remove(CRONTAB_LABEL));
         let known = stored.as_mut().map(ambiguities).unwrap_or_default();
         if let Some(new) = definition.ambiguities.iter().find(|new| known.iter().all(|old| old.text != new.text)) {
             return Err(new.rejection.clone().into());
