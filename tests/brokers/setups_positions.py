@@ -122,7 +122,9 @@ def another_broker_needs_a_start(play):
     play.begin()
     play.ran(play.send(3))
     other = f"{play.name}-b"
-    play.node.call("PUT", f"/v1/brokers/{other}", {"kind": "nats", "url": play.server.url, "namespaces": [play.name]})
+    login = {"username": play.server.username, "password": {"secret": play.name}}
+    spec = {"kind": "nats", "url": play.server.url, "namespaces": [play.name], **login}
+    play.node.call("PUT", f"/v1/brokers/{other}", spec)
     move = ["source", "put", "s", "--broker", other, "--topic", play.name, "--type", "shop.plain"]
     assert "set `start`" in play.cli(*move, status=1)
     play.cli(*move, "--start", "latest")

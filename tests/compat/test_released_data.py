@@ -121,7 +121,11 @@ class Recording:
     def open(self, *, has_logs: bool = True) -> Node:
         """Upgrades the data, and compares the node's responses with the recorded ones."""
         node = self.upgrade()
-        compare(node, [one for one in self.recorded["answers"] if has_logs or not one["path"].endswith("/logs")])
+        answers = [one for one in self.recorded["answers"] if has_logs or not one["path"].endswith("/logs")]
+        for answer in answers:
+            if self.is_restored and answer["path"] == "/v1/audit?limit=1000":
+                answer["body"]["items"].insert(0, {"did": "resume_cluster"})
+        compare(node, answers)
         printed = node.trigger(DEFAULT, "print-secret")
         node.wait_for_run(DEFAULT, printed, "succeeded")
         assert "***" in str(node.get(f"{DEFAULT}/runs/{printed}/logs"))

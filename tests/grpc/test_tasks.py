@@ -47,8 +47,8 @@ class Tasks(SharedNodeCase):
         self.assertIn(BIG_NUMBERS, self.get().definition_json)
 
     def test_a_write_returns_warnings(self):
-        [warning] = self.put(target={"workflow": {"steps": {"wait": {"signal": {}}}}}, timeout="1m").warnings
-        self.assertEqual((warning.code, warning.field), ("unused_by_workflow", "timeout"))
+        [warning] = self.put(target={"workflow": {"steps": {"a": {"task": "missing"}}}}).warnings
+        self.assertEqual((warning.code, warning.field), ("unknown_task", "target.workflow.steps.a.task"))
         self.assertTrue(warning.message)
 
     def test_a_write_checks_the_version(self):

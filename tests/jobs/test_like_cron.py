@@ -103,13 +103,13 @@ class ImportedLines(AgentCase):
             self.agent("--programs", self.file.name), "belongs to the user with id 4321, but this agent is root"
         )
 
-    def test_an_update_warns_of_what_will_not_take_effect(self):
+    def test_an_update_names_what_will_not_take_effect(self):
         self.load(job="true")
-        self.assertIn("one attempt, not 3", self.cli("task", "update", "job", "--max-attempts", "3"))
+        self.assertIn("allows one attempt", self.cli("task", "update", "job", "--max-attempts", "3", status=2))
         self.assertRegex(self.cli("task", "get", "job"), r"\nattempts +1\n")
         self.assertIn("also with --outlast-outages", self.cli("task", "update", "job", "--overlap", "skip"))
         printed = self.cli("task", "update", "job", "--every", "7d")
-        self.assertRegex(printed, r'schedules: \[{"cron".* -> \[{"cron".*{"every":"7d"}\]')
+        self.assertRegex(printed, r'(?s)cron: "0 8 29 2 \*" -> \(nothing\).*every: \(nothing\) -> "7d"')
         self.assertIn("`campanile task update job --remove cron`", printed)
 
 

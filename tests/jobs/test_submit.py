@@ -58,15 +58,14 @@ class Options(JobCase):
         self.assertEqual(self.run_of(run)["stack"], "Traceback\n  line 3")
         self.assertIn("line 3", self.cli("run", "get", run))
 
-    def test_a_time_without_an_offset_is_utc_and_says_so(self):
+    def test_a_time_without_an_offset_is_in_the_zone_of_its_task(self):
         self.put("mail", schedules=[{"cron": "0 8 29 2 *", "time_zone": "Europe/Berlin"}])
         day = f"{datetime.now(UTC).year + 1}-01-01"
-        printed = self.cli("task", "trigger", "mail", "--at", f"{day}T09:00")
-        self.assertRegex(printed, rf"read as UTC, which is {day}T10:00\S*\+01:00 .* write {day}T09:00\S*\+01:00")
+        self.cli("task", "trigger", "mail", "--at", f"{day}T09:00")
         (run,) = self.find("delayed=true")
-        self.assertEqual(self.run_of(run)["due_at"], f"{day}T09:00:00.000Z")
-        self.assertIn("read as UTC", self.cli("run", "reschedule", run, "--at", f"{day}T08:00"))
-        self.assertNotIn("warning", self.cli("run", "reschedule", run, "--at", f"{day}T08:00:00+01:00"))
+        self.assertEqual(self.run_of(run)["due_at"], f"{day}T08:00:00.000Z")
+        self.cli("run", "reschedule", run, "--at", f"{day}T08:00")
+        self.assertEqual(self.run_of(run)["due_at"], f"{day}T07:00:00.000Z")
 
     @pytest.mark.short
     def test_the_command_line(self):

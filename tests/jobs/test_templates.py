@@ -4,7 +4,7 @@ from urllib.parse import parse_qs, unquote
 
 import pytest
 
-from support.case import Case, warnings
+from support.case import Case
 from support.harness import DEFAULT, Receiver, wait_for
 
 HOSTILE = "a/b?c=d&e #é$(id) {{ secrets.key }}"
@@ -73,13 +73,6 @@ class Webhooks(Case):
             (attempt,) = self.job(payload, "failed")["attempts"]
             self.assertIn(why, attempt["error"])
         self.assertEqual((self.requests, self.node.get(DEFAULT)["dead_letters"]), ([], 3))
-
-    def test_without_the_flag_a_placeholder_is_sent_as_written(self):
-        answer = self.put("job", {"http": {"url": self.url, "headers": {"x-a": "{{ payload.a }}"}}})
-        self.job({"a": 1})
-        self.assertEqual(
-            (warnings(answer), self.requests[0].headers["x-a"]), (["literal_placeholder"], "{{ payload.a }}")
-        )
 
     def test_a_step_and_a_callback_fill_in_their_own_payloads(self):
         step = {

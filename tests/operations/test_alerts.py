@@ -340,17 +340,15 @@ class Warnings(AlertCase):
         self.put("command", {"exec": {"argv": ["/bin/true"]}})
         self.assertEqual(warnings(self.rule(match={"queue": "@exec"})), [])
 
-    def test_a_rule_whose_secret_is_missing_or_would_be_encoded(self):
+    def test_a_rule_whose_secret_is_missing_or_has_slashes(self):
         notify = {"url": self.sink.url + "/services/{{ secrets.slack }}"}
         self.assertEqual(warnings(self.rule(notify=notify)), ["no_secret"])
         self.assertIn('there is no secret "slack"', self.doctor())
         self.call("PUT", "secrets/slack", {"value": "T000/B000/hush"})
-        self.assertEqual(self.findings(), {("alert", "a", "encoded_secret")})
-        self.assertEqual(warnings(self.rule(notify=notify)), ["encoded_secret"])
-        shown = self.cli("alert", "test", "a")
-        self.assertIn("%2F", shown)
-        self.assertNotIn("hush", shown)
-        self.assertEqual(warnings(self.rule(notify={"url": self.sink.url + "/?key={{ secrets.slack }}"})), [])
+        self.assertEqual(self.findings(), set())
+        self.assertEqual(warnings(self.rule(notify=notify)), [])
+        self.assertNotIn("hush", self.cli("alert", "test", "a"))
+        self.assertEqual(self.sink.requests[-1].path, "/services/T000/B000/hush")
 
     def test_doctor_names_a_rule_that_cannot_notify(self):
         self.sink.status = 404

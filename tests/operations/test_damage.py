@@ -109,7 +109,7 @@ class Damage(RoughCase):
         lost = self.restore("--force", resume=False)["lost"]
         gone = {*lost["payloads"], *lost["finished_runs"]}
         self.assertTrue(0 < len(gone) < len(jobs) / 4, lost)
-        self.wait_for_doctor("--hold")
+        self.wait_for_doctor("cluster resume")
         self.cli("cluster", "resume")
         self.cli("run", "retry", "--task", "t", "--yes")
         expected = [payload for job, payload in jobs.items() if job not in gone]

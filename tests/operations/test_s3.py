@@ -13,7 +13,6 @@ import pytest
 
 from support.backups import BUCKET, BackupCase
 from support.harness import BINARY, DEADLINE_SECONDS, HOST, Receiver, environment
-from support.proxy import Proxy
 
 ROLES = "/latest/meta-data/iam/security-credentials/"
 ENCRYPTION = "x-amz-server-side-encryption"
@@ -67,6 +66,7 @@ class Aws(Receiver):
         keys["Expiration"] = self.expiration
         if request.path == "/sts":
             text = "".join(f"<{name}>{value}</{name}>" for name, value in (keys | {"SessionToken": "session"}).items())
+            text = f"<Credentials>{text}</Credentials>"
         else:
             text = {"/latest/api/token": "ticket", ROLES: "role\n"}.get(request.path)
         return 200, (text or json.dumps(keys | {"Token": "session"})).encode(), {}
@@ -236,11 +236,7 @@ class Requests(AwsCase):
 
     def test_a_custom_endpoint_can_have_virtual_hosts(self):
         # With a proxy, the name is never resolved.
-        proxy = self.enterContext(Proxy(self.aws.server_port, is_tunnel=True))
-        variables = {
-            "AWS_ENDPOINT_URL": f"http://localhost:{self.aws.server_port}",
-            "HTTP_PROXY": f"http://{HOST}:{proxy.port}",
-        }
+        variables = {"AWS_ENDPOINT_URL": f"http://localhost:{self.aws.server_port}", "HTTP_PROXY": self.url}
         self.list(**variables)
         self.list(**variables, AWS_VIRTUAL_HOSTED_STYLE_REQUEST="true")
         asked = [(request.headers["host"].split(":")[0], request.path) for request in self.aws.signed]

@@ -57,7 +57,7 @@ class Validate(FilesCase):
         bomb = "a0: &a0 x\n" + "".join(f"a{n + 1}: &a{n + 1} [{f'*a{n}, ' * 9}]\n" for n in range(20))
         for content, cause in [
             (bomb, "aliases expand"),
-            ("name: a".encode("utf-16"), "UTF-16"),
+            ("name: é".encode("latin-1"), "save the file as UTF-8"),
             ("", "no definitions"),
         ]:
             self.write("a.yaml", content)

@@ -35,7 +35,7 @@ class Outages(Case):
         self.restart_after(timedelta(days=3))
         wait_for("the late run", lambda: self.runs("nightly"))
         tally = self.node.get(f"{TASKS}/nightly")["tally"]
-        self.assertEqual([tally["fired"], tally["missed"]], [1, 2])
+        self.assertEqual([tally["fired"], tally["coalesced"]], [1, 2])
 
     def test_the_first_deploy_takes_the_new_defaults_and_fires_nothing(self):
         [self.node] = self.new_cluster("--max-level=19").nodes
@@ -52,7 +52,7 @@ class Outages(Case):
         wait_for("the one-time run", lambda: self.runs("once"))
 
         self.restart_after(timedelta(hours=5), "--max-level=19")
-        wait_for("the missed occurrence", lambda: self.node.get(f"{TASKS}/nightly")["tally"]["missed"])
+        wait_for("the missed occurrence", lambda: self.node.get(f"{TASKS}/nightly")["tally"]["beyond_window"])
         exported = self.directory / "exported.yaml"
         exported.write_text(self.try_cli("export").stdout)
         self.cli("diff", "-f", exported)
@@ -77,6 +77,9 @@ class Outages(Case):
 
 
 class Readings(Case):
+    def why_b_failed(self, run):
+        return self.node.items(f"{DEFAULT}/runs/{run['id']}/steps")[-1]["why"]
+
     def test_a_placeholder_without_templates_is_refused_unless_it_is_stored(self):
         self.start()
         target = {"exec": {"argv": ["/bin/true"], "env": {"KEY": "refund-{{ payload.charge }}"}}}
@@ -118,7 +121,7 @@ class Readings(Case):
             return self.job(state=state)
 
         for read in ("steps.a.output", "steps.a.output.path", "steps.a.output.path == 's3://reports-prod/day.csv'"):
-            self.assertIn("`vars`", ended("failed", script, read)["error"])
+            self.assertIn("`vars`", self.why_b_failed(ended("failed", script, read)))
         self.assertEqual(ended("succeeded", script, "steps.a.output.rows")["output"], 3)
         self.assertEqual(
             ended("succeeded", script, "steps.a.output.path", "vars")["output"], "s3://reports-prod/day.csv"
@@ -132,7 +135,7 @@ class Readings(Case):
         cat = {"exec": {"argv": ["cat"], "shell": True}}
         steps = {"a": {"task": "inner"}, "b": {"needs": ["a"], "target": cat, "with": "steps.a.output"}}
         self.put("job", {"workflow": {"steps": steps}})
-        self.assertIn("`vars`", self.job(state="failed")["error"])
+        self.assertIn("`vars`", self.why_b_failed(self.job(state="failed")))
 
 
 class Leaks(AgentCase):

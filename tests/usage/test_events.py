@@ -198,7 +198,8 @@ class Encodings(EventCase):
         broker = {"kind": "nats", "url": f"nats://{HOST}:{free_ports(1)[0]}", "namespaces": [self.namespace]}
         self.node.call("PUT", f"/v1/brokers/{self.namespace}", broker)
         publish = {"broker": self.namespace, "topic": "out.{{ payload.id }}"}
-        self.assertIn("templates: true", str(self.put("b", {"publish": publish})["warnings"]))
+        problem = self.refused(400, "invalid_field", "PUT", "tasks/b", {"target": {"publish": publish}})
+        self.assertIn("templates: true", problem["detail"])
         self.assertEqual(warnings(self.put("b", {"publish": {**publish, "templates": True}})), [])
 
 

@@ -87,7 +87,9 @@ class Import(Case):
             self.assertIn(warning, (self.directory / "jobs.yaml").read_text())
         task = self.apply("jobs.yaml")["report"]
         self.assertEqual(task["schedules"], [{"cron": "30 2 1-31/2 * 1", "time_zone": "Europe/Berlin", "dst": "vixie"}])
-        self.assertEqual((task["state"], task["overlap"], task["labels"]), ("paused", "skip", {"team": "billing"}))
+        self.assertEqual(
+            (task["state"], task["overlap"], task["labels"]), ("paused", "buffer_one", {"team": "billing"})
+        )
         self.assertEqual(
             (task["catch_up"]["window"], task["deadline"], task["retry"]["max_attempts"]), ("5m", "10m", 3)
         )
@@ -113,7 +115,7 @@ class Import(Case):
         self.assertEqual(task["payload"]["template"]["spec"]["volumes"][0]["configMap"]["defaultMode"], 0o777)
 
     def test_the_file_of_a_changed_line_is_listed(self):
-        arguments = ("crontab", "-", "--output", "tasks", "--force", "--json", "--source")
+        arguments = ("crontab", "-", "--tz=UTC", "--output", "tasks", "--force", "--json", "--source")
         self.translate(*arguments, "other", stdin="0 1 * * * /opt/other\n")
         kept = "0 1 * * * /opt/kept\n"
         first = json.loads(self.translate(*arguments, "own", stdin=f"{kept}0 2 * * * /opt/moved\n").stdout)
@@ -124,6 +126,7 @@ class Import(Case):
 
     def test_files_name_the_user_without_exec(self):
         for flags, line in [(["--system"], "0 1 * * * backup /opt/a\n"), (["--user", "backup"], "0 1 * * * /opt/a\n")]:
+            flags.append("--tz=UTC")
             (task,) = json.loads(self.translate("crontab", "-", *flags, "-o", "-", "--json", stdin=line).stdout)[
                 "tasks"
             ]

@@ -133,7 +133,7 @@ class ImportAgain(AgentCase):
         printed = self.load(f'# name: job\n{RARELY} echo "<$INHERITED>"\n')
         task = self.tasks()["job"]
         self.assertEqual((task["delivery"], task["coalesce"], task["retry"]["max_attempts"]), ("at_most_once", True, 1))
-        self.agent(*shlex.split(re.search("`campanile worker run --queue q (.* --allow-setuid)`", printed)[1]))
+        self.agent(*shlex.split(re.search("`campanile worker run --queue q (.* --cron-environment)`", printed)[1]))
         self.assertEqual(self.log_of(self.job()["id"]), "<>\n")
 
     def test_a_program_keeps_what_a_crontab_cannot_state(self):

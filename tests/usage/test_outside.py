@@ -123,7 +123,8 @@ class Files(Case):
     def certificate(self, name, days, issuer=None, is_ca="FALSE"):
         """Writes `name.pem` and `name.key`, and returns the certificate."""
         request = f"openssl req -x509 -newkey rsa:2048 -nodes -days {days} -subj /CN={name} -keyout {name}.key"
-        request += f" -out {name}.pem -addext basicConstraints=CA:{is_ca} -addext subjectAltName=IP:{HOST}"
+        request += f" -out {name}.pem -addext basicConstraints=critical,CA:{is_ca} -addext subjectAltName=IP:{HOST}"
+        request += " -addext keyUsage=keyCertSign" if is_ca == "TRUE" else ""
         request += f" -CA {issuer}.pem -CAkey {issuer}.key" if issuer else ""
         subprocess.run(request.split(), cwd=self.directory, capture_output=True, check=True)
         return (self.directory / f"{name}.pem").read_text()

@@ -123,15 +123,14 @@ class Cleanup(EventCase):
         self.finished(run, "failed")
         self.assertIn("can never hold", self.error(run))
 
-    def test_hidden_values_are_masked_with_a_warning_and_plain_ones_are_not(self):
+    def test_hidden_values_are_masked_and_plain_ones_are_not(self):
         def command(line, **fields):
             return step(target={"exec": {"argv": [line], "shell": True, "capture": True, **fields}})
 
         steps = {"plain": command("echo s3://$B/x", vars={"B": "warehouse"})}
         steps["hash"] = command("echo 1234e56", capture_text=True)
-        self.assertEqual(warnings(self.put("w", workflow(steps))), [])
         steps["hidden"] = command("echo s3://$B/x", env={"B": "warehouse"})
-        self.assertEqual(warnings(self.put("w", workflow(steps))), ["output_masked"])
+        self.assertEqual(warnings(self.put("w", workflow(steps))), [])
         run = self.trigger()
         self.finished(run, "succeeded")
         self.assertEqual(

@@ -261,7 +261,7 @@ class WorkflowGraph(WorkflowCase):
 
     def test_warnings_name_what_has_no_effect(self):
         self.assertEqual(warnings(self.put("w", workflow(diamond()))), [])
-        self.assertEqual(warnings(self.put("w", workflow(diamond()), timeout="5m")), ["unused_by_workflow"])
+        self.refused(400, "invalid_field", "PUT", "tasks/w", {"target": workflow(diamond()), "timeout": "5m"})
         self.assertEqual(warnings(self.put("w", workflow({"a": step(task="missing")}))), ["unknown_task"])
         run = self.trigger()
         self.finished(run, "failed")

@@ -125,17 +125,19 @@ class Limits(EventCase):
 
 
 class Warnings(EventCase):
-    def test_text_that_is_read_as_a_number(self):
+    def test_text_that_could_be_a_number_is_refused(self):
         for text in ("2026-03-01", "3.10", "01234"):
             for one in (step(given={"value": text}), step(for_each={"items": [text]})):
-                self.assertEqual(warnings(self.put("w", workflow({"a": one}))), ["unquoted_text"])
+                problem = self.refused(400, "invalid_field", "PUT", "tasks/w", {"target": workflow({"a": one})})
+                self.assertIn("may be text or a calculation", problem["detail"])
         self.assertEqual(
             warnings(self.put("w", workflow({"a": step(given={"day": "'2026-03-01'", "n": "60 * 60"})}))), []
         )
 
-    def test_a_placeholder_that_is_sent_as_written(self):
+    def test_a_placeholder_without_templates_is_refused(self):
         hook = {"http": {**self.receiver()[0], "headers": {"x-day": "{{ payload.day }}"}}}
-        self.assertIn("templates", str(self.put("w", workflow({"a": step(target=hook)}))["warnings"]))
+        problem = self.refused(400, "invalid_field", "PUT", "tasks/w", {"target": workflow({"a": step(target=hook)})})
+        self.assertEqual(problem["field"], "target.workflow.steps.a.target.http.templates")
 
     def test_tasks_that_will_not_behave_as_a_step_expects(self):
         for code, fields in (

@@ -112,9 +112,9 @@ class Python(ProxyCase):
         self.use_tls_node()
         for call in (blocking, with_asyncio):
             call("list_tasks")
-            # The proxy resolves this to the node's address, and the certificate does not have it.
+            # This address reaches the node too, and the certificate does not have it.
             with self.assertRaisesRegex(UnreachableError, "CERTIFICATE_VERIFY_FAILED"):
-                call("list_tasks", endpoints=f"https://0x7f000001:{self.tls_port}")
+                call("list_tasks", endpoints=f"https://0.0.0.0:{self.tls_port}")
         self.assertEqual(self.log.read_text().count(f"CONNECT {HOST}:{self.tls_port} "), 2)
 
     def test_errors_tell_unsent_from_unknown_and_have_no_password(self):
@@ -156,13 +156,14 @@ class CommandLine(ProxyCase):
         self.use_tls_node()
         self.cli("task", "list")
         self.assertIn(f"CONNECT {HOST}:{self.tls_port} ", self.log.read_text())
-        self.assertIn("certificate", self.cli("task", "list", "-e", f"https://0x7f000001:{self.tls_port}", status=3))
+        self.assertIn("certificate", self.cli("task", "list", "-e", f"https://0.0.0.0:{self.tls_port}", status=3))
 
     def test_errors_tell_unsent_from_unknown_and_have_no_password(self):
         write = ("task", "create", "a", "--queue", "q")
         for endpoint, proxy, message in self.refusals():
             self.assertIn(message, self.cli(*write, "-e", endpoint, "--forward-proxy", proxy, status=3))
-        self.assertIn("through the proxy", self.cli(*write, "-e", self.lossy_endpoint()[0], status=4))
+        loses_writes, _ = self.proxy(lambda path, body, forward: (forward() and DROP) if body else forward())
+        self.assertIn("through the proxy", self.cli(*write, "-e", loses_writes, status=4))
         self.assertIn("the proxy must be", self.cli(*write, "--forward-proxy", "socks5://me:hush@p", status=2))
 
     def test_the_agent(self):

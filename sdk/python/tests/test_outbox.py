@@ -15,7 +15,7 @@ class Outbox(Case):
         return self.spawn("-B", "-m", *arguments, PYTHONPATH=f"{SDK / 'src'}:{EXAMPLE}", **variables)
 
     def sql(self, statement):
-        with closing(sqlite3.connect(self.directory / "orders.db", DEADLINE_SECONDS)) as database, database:
+        with closing(sqlite3.connect(self.directory / "orders.db", timeout=DEADLINE_SECONDS)) as database, database:
             return database.execute(statement).fetchall()
 
     def runs(self):

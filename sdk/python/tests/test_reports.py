@@ -16,11 +16,12 @@ from sdk_support import Case, wait
 from support.harness import HOST, wait_for
 
 SENTRY_APP = """
-import asyncio, os, signal, time
+import asyncio, logging, os, signal, time
 import sentry_sdk
+from sentry_sdk.integrations.logging import LoggingIntegration
 from campanile import App
 
-sentry_sdk.init(os.environ["SINK"])
+sentry_sdk.init(os.environ["SINK"], integrations=[LoggingIntegration(level=None, event_level=logging.ERROR)])
 app = App(queue="q")
 ONCE, TWICE = {"max_attempts": 1}, {"max_attempts": 2, "initial": "10ms"}
 
@@ -120,7 +121,7 @@ class Reports(Case):
 
     def test_the_release_of_a_run_that_starts_only_once_is_an_error(self):
         def submit():
-            return self.ended(self.submit(delivery="at_most_once"), "failed")["id"]
+            return self.ended(self.submit(delivery="at_most_once", retry=ONCE), "failed")["id"]
 
         self.assertEqual(self.levels(mock.Mock(side_effect=Release), submit), {"ERROR": 1})
 

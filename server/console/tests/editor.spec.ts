@@ -47,7 +47,7 @@ test('values that are not touched stay exactly as they were', async ({ page, ns,
   const payload = `{${numbers},"caf\\u00e9":"a\\/b","__proto__":{"no":"no","zip":"01234"},"text":"one\\ntwo\\n"}`;
   const http = '{"url":"http://127.0.0.1:9/hook","headers":{"Authorization":"Bearer secret"}}';
   const definition = (more: string): string => `{"target":{"http":${http}},"payload":${payload},${more}}`;
-  await ns.send('PUT', 'tasks/order', definition('"priority":1'));
+  await ns.send('PUT', 'tasks/order', definition('"priority":1,"retry":{"max_attempts":4}'));
   await open('tasks/order?tab=definition');
   await expect(editor(page)).toContainText('19.90');
   await replaceText(editor(page), (await editor(page).innerText()).replace('priority: 1', 'priority: 2'));
