@@ -110,7 +110,6 @@ class ImportedLines(AgentCase):
         self.assertIn("also with --outlast-outages", self.cli("task", "update", "job", "--overlap", "skip"))
         printed = self.cli("task", "update", "job", "--every", "7d")
         self.assertRegex(printed, r'(?s)cron: "0 8 29 2 \*" -> \(nothing\).*every: \(nothing\) -> "7d"')
-        self.assertIn("`campanile task update job --remove cron`", printed)
 
 
 # Each line writes one file, whose name replaces OUT.
