@@ -34,7 +34,7 @@ mod store;
 mod view;
 
 pub use apply::offline::{ClockReport, EarlyRun, Loss, NextOccurrence, Repair, SkippedSpan};
-pub use apply::{Applier, backfill_waits, dry_run};
+pub use apply::{Applier, dry_run};
 pub use chains::{Chains, EarlierPart, Recorded, Replaced};
 pub use digest::{Digest, Digester};
 pub use dump::{DumpPage, Loader};

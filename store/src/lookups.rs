@@ -4,13 +4,25 @@ use std::ops::{Bound, Range};
 
 use campanile_model::json::Text;
 use campanile_model::{
-    IdempotencyRow, Json, Level, Origin, Partition, Reply, Rule, Run, RunId, RunState, TaskId, TaskSpec, TaskState,
-    TaskStatus, Timestamp, limits,
+    IdempotencyRow, Json, Level, Origin, Overlap, Partition, Reply, Rule, Run, RunId, RunState, TaskId, TaskSpec,
+    TaskState, TaskStatus, Timestamp, limits,
 };
 
 use crate::engine::{Family, Read};
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob};
+
+/// Returns whether all live runs of a task wait for its resume.
+pub fn only_holds_runs(read: &dyn Read, level: Level, task: &TaskState) -> StoreResult<bool> {
+    let may_hold = task.status == TaskStatus::Paused && level.has(Rule::BufferedRunsStay);
+    let first = task.live.first().filter(|_| may_hold);
+    first.map_or(Ok(false), |first| Ok(schema::required_live_run(read, *first)?.is_buffered()))
+}
+
+/// Returns whether a task's backfill must wait for a live run. Only `overlap: allow` lets its runs overlap.
+pub fn backfill_waits(read: &dyn Read, level: Level, task: &TaskState) -> StoreResult<bool> {
+    Ok(task.overlap != Overlap::Allow && !task.live.is_empty() && !only_holds_runs(read, level, task)?)
+}
 
 use crate::schema::GraphId;
 use campanile_model::DefinitionKey;

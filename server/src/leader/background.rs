@@ -10,7 +10,7 @@ use std::time::Duration;
 use campanile_model::{Command, Millis, Timestamp};
 use campanile_raft::{Lane, Replica};
 use campanile_seam::{self as seam, Clock, knob};
-use campanile_store::{Effect, PendingRearm, StoreResult, View, backfill_waits};
+use campanile_store::{Effect, PendingRearm, StoreResult, View};
 use futures::FutureExt;
 
 use crate::definition::plan_cache::{PlanCache, PlanError};
@@ -75,7 +75,7 @@ fn due_backfills(view: &View, now: Timestamp) -> StoreResult<(Vec<Command>, Opti
             delay = Some(timer.due_at().since(now).min(POLL_INTERVAL));
             break;
         }
-        if steps.len() < BACKFILLS_PER_ROUND && view.task(timer.task)?.is_some_and(|task| !backfill_waits(&task)) {
+        if steps.len() < BACKFILLS_PER_ROUND && view.backfill_may_start(timer.task)? {
             steps.push(Command::AdvanceBackfill { task: timer.task });
         }
     }

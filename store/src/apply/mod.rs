@@ -34,8 +34,6 @@ mod tests;
 mod work;
 mod workflows;
 
-pub use tasks::backfills::backfill_waits;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use work::queues;

@@ -45,7 +45,7 @@ impl Apply<'_> {
         origin: Origin,
         is_job: bool,
     ) -> StoreResult<OverlapDecision> {
-        if task.live.is_empty() || self.only_holds_runs(task)? {
+        if task.live.is_empty() || lookups::only_holds_runs(&self.read(), self.level(), task)? {
             return Ok(OverlapDecision::StartNow);
         }
         let overlap = if is_job { self.overlap_of_jobs(task.overlap) } else { task.overlap };
@@ -158,13 +158,6 @@ impl Apply<'_> {
     pub fn has_buffered_runs(&self, task: &TaskState) -> StoreResult<bool> {
         let last = task.live.last().filter(|_| self.level().has(Rule::BufferedRunsStay));
         last.map_or(Ok(false), |last| Ok(schema::required_live_run(&self.read(), *last)?.is_buffered()))
-    }
-
-    /// Returns whether all live runs of a task wait for its resume.
-    pub fn only_holds_runs(&self, task: &TaskState) -> StoreResult<bool> {
-        let may_hold = task.status == TaskStatus::Paused && self.level().has(Rule::BufferedRunsStay);
-        let first = task.live.first().filter(|_| may_hold);
-        first.map_or(Ok(false), |first| Ok(schema::required_live_run(&self.read(), *first)?.is_buffered()))
     }
 
     /// Adds a new run to the task's live runs, if the task lists them. Buffered runs stay at the end.

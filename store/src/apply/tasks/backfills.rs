@@ -14,7 +14,7 @@ use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::apply::runs::RunInput;
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::schema;
+use crate::{lookups, schema};
 
 /// How far a backfill may fall behind its rate and still catch up, in microseconds.
 const SLACK_MICROS: i64 = 100_000;
@@ -23,11 +23,6 @@ const BLOCKED_MICROS: i64 = 1_000_000;
 
 /// How many runs in a row may wait for the delay that one run of a backfill has caused to pass.
 const DELAYED_RUNS: u8 = 16;
-
-/// Returns whether a task's backfill must wait for a live run. Only `overlap: allow` lets its runs overlap.
-pub fn backfill_waits(task: &TaskState) -> bool {
-    task.overlap != Overlap::Allow && !task.live.is_empty()
-}
 
 impl Apply<'_> {
     pub fn start_backfill(&mut self, start: &StartBackfill) -> ApplyResult {
@@ -126,7 +121,7 @@ impl Apply<'_> {
         self.caller = backfill.author.as_ref().map(|author| author.name.clone());
         for at in times.into_iter().skip(before as usize).take(knob!(BackfillStep, BACKFILL_STEP)) {
             let task = schema::required_task(&self.read(), id)?;
-            if next > now || backfill_waits(&task) {
+            if next > now || lookups::backfill_waits(&self.read(), self.level(), &task)? {
                 break;
             }
             let mut input = RunInput { scheduled_at: Some(at), ..RunInput::default() };

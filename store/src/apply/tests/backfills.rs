@@ -63,6 +63,19 @@ fn backfill_waits_for_a_live_run_and_for_the_quota() {
 }
 
 #[test]
+fn backfill_passes_the_runs_that_wait_for_a_resume() {
+    let mut m = Machine::new();
+    let id = m.create("a", with_overlap(Overlap::BufferAll), next(60));
+    let first = m.fire(id, next(120)).unwrap();
+    m.fire(id, next(6000));
+    m.pause("a");
+    m.outcome(first, Outcome::Succeeded);
+    start(&mut m, id, &[-120, -60], "1000/s");
+    assert!(m.view().backfill_may_start(id).unwrap());
+    assert_eq!([200, 201].map(|secs| advance(&mut m, id, secs)), [1, 0]);
+}
+
+#[test]
 fn cancel_and_delete_stop_a_backfill() {
     let mut m = Machine::new();
     let id = m.create("a", recurring(), next(6000));
