@@ -126,7 +126,7 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
         taken.values().sum::<u64>() == returned.len() as u64,
     )]);
     // A run that may kill workers leaves its queue for a while if this worker holds another such run.
-    let mut dequeued = taken;
+    let mut dequeued = taken.clone();
     for run in step.written.runs.values().filter_map(|rows| rows.last()) {
         let was_queued = step.before.runs.get(&run.id).is_some_and(Run::is_in_queue);
         let Some(work) = run.work.as_ref().filter(|_| was_queued && run.retry_at.is_some()) else { continue };
@@ -137,7 +137,9 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
     for (queue, count) in &dequeued {
         let is_charged = old.queue(namespace, queue).zip(new.queue(namespace, queue)).is_some_and(|(old, new)| {
             let charged = old.settings.rate.map_or(old.bucket, |rate| old.bucket.filled(rate, step.time).take(*count));
-            *count <= old.allows(step.time) && new.bucket == charged
+            // A run that is put off counts towards the rate, but gives its slot back.
+            let leased = taken.get(queue).copied().unwrap_or_default();
+            leased <= old.allows(step.time) && new.bucket == charged
         });
         step.require_all([("the claim stays within the queue's limits and is charged to them", is_charged)]);
     }
