@@ -11,7 +11,7 @@ use serde_json::Value;
 /// processes are killed and paused throughout.
 const SCENARIO: &str = r#"
 name = "kill-pause-isolate"
-span = "26s"
+span = "16s"
 
 [workload]
 clients = 2
@@ -24,25 +24,24 @@ target.http.url = "http://receiver/every-second"
 
 [[faults]]
 at = "1s"
-for = "6s"
+for = "4s"
 fault = "kill"
 node = "leader"
 
-# Without the restarted node there is no majority, and a busy machine needs seconds to start it.
 [[faults]]
-at = "12s"
-for = "6s"
+at = "6s"
+for = "4s"
 fault = "pause"
 node = "leader"
 
 [[faults]]
-at = "19s"
-for = "6s"
+at = "11s"
+for = "4s"
 fault = "isolate"
 node = "leader"
 
 [[faults]]
-at = "20s"
+at = "12s"
 for = "1s"
 fault = "clock_jump"
 node = "any"
