@@ -633,7 +633,8 @@ async fn a_cancel_or_a_shutdown_ends_a_waiting_claim() {
     };
     let response = within("the claim is answered", cancelling).await;
     assert!(begun.elapsed() < Duration::from_secs(15));
-    let reports_cancel = response["cancelled"] == json!([{"run": run, "token": token}]);
+    // The claim may also have taken one of the later runs, just before that was cancelled.
+    let reports_cancel = response["cancelled"][0] == json!({"run": run, "token": token});
     assert!(reports_cancel || response["runs"][0]["run"].is_string(), "{response}");
     let heartbeat = json!({"worker": "w1", "runs": [{"run": run, "token": token}]});
     let (_, renewed) = call_api(api, "POST", "beats", heartbeat).await;
