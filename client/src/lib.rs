@@ -50,6 +50,7 @@ mod calendars;
 mod call;
 mod client;
 mod cluster;
+mod erasure;
 mod error;
 mod events;
 mod history;
@@ -77,8 +78,8 @@ pub use access::AuditQuery;
 pub use activity::{ForecastQuery, RunFilter};
 #[cfg(not(madsim))]
 pub use app::{
-    App, Context, Enqueue, EnqueueCall, Enqueued, JobResult, Next, Removed, Run, RunError, SyncOptions, SyncReport,
-    Task, TaskBuilder,
+    App, Context, Enqueue, EnqueueCall, Enqueued, JobResult, NewSchedule, Next, Removed, Run, RunError, StoredSchedule,
+    SyncOptions, SyncReport, Task, TaskBuilder,
 };
 pub use client::Client;
 pub use error::{Error, ErrorKind, Result, UPGRADE_ADVICE};

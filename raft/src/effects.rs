@@ -2,13 +2,14 @@
 //!
 //! Applying never waits for a subscriber. A subscriber that falls behind misses effects, is notified once, and reads
 //! the tables instead. Entries that are irrelevant to a subscriber do not wake it, but still advance its [`Cursor`].
+//! A subscriber that also has a timer can leave relevant entries in its queue until then.
 
 use campanile_seam::{planted, sometimes};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use campanile_store::{Effect, Effects};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use crate::metrics::Metrics;
 
@@ -47,18 +48,32 @@ impl Cursor {
 #[derive(Debug)]
 pub struct EffectStream {
     receiver: mpsc::Receiver<EffectEvent>,
+    wake: Arc<Notify>,
     cursor: Cursor,
 }
 
 impl EffectStream {
     /// Waits for the next event, in log order. Returns `None` when the replica has stopped.
     pub async fn next(&mut self) -> Option<EffectEvent> {
-        self.receiver.recv().await
+        loop {
+            // A long queue must not keep the thread from other tasks.
+            #[cfg(not(madsim))]
+            tokio::task::consume_budget().await;
+            match self.receiver.try_recv() {
+                Ok(event) => return Some(event),
+                Err(_) if self.receiver.is_closed() && self.receiver.is_empty() => return None,
+                Err(_) => self.wake.notified().await,
+            }
+        }
     }
 
     /// Returns the next event if one is queued.
     pub fn try_next(&mut self) -> Option<EffectEvent> {
         self.receiver.try_recv().ok()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.receiver.is_empty()
     }
 
     pub fn cursor(&self) -> &Cursor {
@@ -69,10 +84,23 @@ impl EffectStream {
 struct Subscriber {
     name: &'static str,
     is_relevant: fn(&Effect) -> bool,
+    /// Whether a relevant batch wakes the subscriber.
+    is_urgent: fn(&Effects) -> bool,
     sender: mpsc::Sender<EffectEvent>,
+    /// Declared after `sender`, so that the subscriber wakes to a closed queue.
+    wake: Wake,
     cursor: Cursor,
     /// The index up to which the subscriber has missed effects, until it has been notified.
     missed: Option<u64>,
+}
+
+/// Also wakes the subscriber when it is dropped.
+struct Wake(Arc<Notify>);
+
+impl Drop for Wake {
+    fn drop(&mut self) {
+        self.0.notify_one();
+    }
 }
 
 impl Subscriber {
@@ -95,6 +123,10 @@ impl Subscriber {
                 self.missed = Some(effects.index);
                 metrics.effects_lagged.add(1);
             }
+            let is_half_full = self.sender.capacity() <= self.sender.max_capacity() / 2;
+            if is_half_full || (self.is_urgent)(effects) {
+                self.wake.0.notify_one();
+            }
         }
         if self.missed.is_none() {
             self.cursor.0.sent_until.store(effects.index, Ordering::Release);
@@ -107,6 +139,7 @@ impl Subscriber {
             && self.sender.try_send(EffectEvent::Lagged { until }).is_ok()
         {
             self.missed = None;
+            self.wake.0.notify_one();
         }
     }
 }
@@ -125,10 +158,33 @@ impl Publisher {
 
     /// Subscribes to future batches that contain a relevant effect. At most `capacity` batches are queued.
     pub fn subscribe(&self, name: &'static str, capacity: usize, is_relevant: fn(&Effect) -> bool) -> EffectStream {
+        self.add(name, capacity, is_relevant, |_| true)
+    }
+
+    /// Subscribes to all future batches. Only urgent ones, and a queue that is half full, wake the subscriber. It gets
+    /// the others when it next asks for an event.
+    pub fn subscribe_to_all(
+        &self,
+        name: &'static str,
+        capacity: usize,
+        is_urgent: fn(&Effects) -> bool,
+    ) -> EffectStream {
+        self.add(name, capacity, |_| true, is_urgent)
+    }
+
+    fn add(
+        &self,
+        name: &'static str,
+        capacity: usize,
+        is_relevant: fn(&Effect) -> bool,
+        is_urgent: fn(&Effects) -> bool,
+    ) -> EffectStream {
         let (sender, receiver) = mpsc::channel(capacity.max(1));
-        let cursor = Cursor::default();
-        self.lock().push(Subscriber { name, is_relevant, sender, cursor: cursor.clone(), missed: None });
-        EffectStream { receiver, cursor }
+        let stream = EffectStream { receiver, wake: Arc::default(), cursor: Cursor::default() };
+        let wake = Wake(stream.wake.clone());
+        let cursor = stream.cursor.clone();
+        self.lock().push(Subscriber { name, is_relevant, is_urgent, sender, wake, cursor, missed: None });
+        stream
     }
 
     pub fn publish(&self, effects: Effects) {
@@ -198,6 +254,26 @@ mod tests {
         publisher.publish(effects(8));
         assert_eq!(drain(&mut slow), [0, 8]);
         assert_eq!(drain(&mut fast), [1, 2, 3, 4, 5, 6, 7, 8]);
+    }
+
+    #[test]
+    fn only_an_urgent_batch_a_half_full_queue_or_the_end_wakes_the_subscriber() {
+        let publisher = Publisher::default();
+        let mut stream = publisher.subscribe_to_all("timer", 8, |effects| effects.list == [Effect::ShardsMoved]);
+        let wake = stream.wake.clone();
+        let is_woken = || futures::FutureExt::now_or_never(wake.notified()).is_some();
+        publisher.publish(task_effects(1));
+        assert!(!is_woken());
+        publisher.publish(effects(2));
+        assert!(is_woken());
+        assert_eq!(drain(&mut stream), [1, 2]);
+        (3..=5).for_each(|index| publisher.publish(task_effects(index)));
+        assert!(!is_woken());
+        publisher.publish(task_effects(6));
+        assert!(is_woken());
+        publisher.close();
+        assert!(is_woken());
+        assert_eq!(drain(&mut stream), [3, 4, 5, 6]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use campanile_model::api::NodeLoad;
 use campanile_model::{Command, NodeId, Partition, Reply, RunId, WorkerName};
 use campanile_seam::{self as seam, Clock, Failure, Supervisor, Threads};
 use campanile_store::engine::{Disk, Statistic};
-use campanile_store::{Effect, Store};
+use campanile_store::{Effect, Effects, Store};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
@@ -169,9 +169,8 @@ impl Replica {
             metrics: metrics.clone(),
             stopping: stopping.clone(),
             supervisor: supervisor.clone(),
-            threads: Threads::current(),
         };
-        let proposer = Proposer::start(deps, running_sender.clone())?;
+        let proposer = Proposer::start(deps, running_sender.clone());
         let deps = read_index::Deps {
             raft: raft.clone(),
             peers: peers.clone(),
@@ -364,6 +363,16 @@ impl Replica {
     /// most `capacity` of them are queued.
     pub fn subscribe(&self, name: &'static str, capacity: usize, is_relevant: fn(&Effect) -> bool) -> EffectStream {
         self.publisher.subscribe(name, capacity, is_relevant)
+    }
+
+    /// Like [`Self::subscribe`], for all effects. Only an urgent batch wakes the subscriber, which therefore needs a timer.
+    pub fn subscribe_to_all(
+        &self,
+        name: &'static str,
+        capacity: usize,
+        is_urgent: fn(&Effects) -> bool,
+    ) -> EffectStream {
+        self.publisher.subscribe_to_all(name, capacity, is_urgent)
     }
 
     /// Adds a node that was started with `join`, once it has caught up: as a voter, or as a learner, which delivers

@@ -4,6 +4,9 @@
 //! batch, which includes the applied index and membership. Effects are published and proposers get their replies only
 //! after the batch is written.
 //!
+//! openraft takes a chunk for applied once the writer has it, which saves waking the consensus thread for the result.
+//! Every other call first waits for the writer, so only openraft's metrics are ahead, by one chunk. [`Position`] is exact.
+//!
 //! Building a snapshot, in openraft's terms, only makes the state durable, so that the log before it may be purged. The
 //! files for a follower are created when one is sent a snapshot (see `network::snapshot`), which in most clusters never
 //! happens.
@@ -102,16 +105,17 @@ enum Work {
 }
 
 /// openraft's state machine: hands work to the task that owns the writer.
-#[derive(Clone)]
 pub struct StateMachine {
     store: Store,
     work: mpsc::Sender<Work>,
+    /// The result of the work that the writer has got last, until it has been read.
+    last_work: Option<oneshot::Receiver<io::Result<()>>>,
     position: watch::Receiver<Position>,
     durable: Durable,
     metrics: Arc<Metrics>,
     supervisor: Supervisor,
     /// The writer's thread. Declared after `work`, which must be dropped first to end the writer.
-    _thread: Arc<seam::Dedicated>,
+    _thread: seam::Dedicated,
 }
 
 impl StateMachine {
@@ -137,10 +141,10 @@ impl StateMachine {
             durable: durable.clone(),
             publisher,
             metrics: metrics.clone(),
+            supervisor: supervisor.clone(),
         };
-        let thread =
-            Arc::new(seam::spawn_dedicated("campanile-apply", supervisor.watch("state-writer", writer.run(queue)))?);
-        Ok(Self { store, work, position: receiver, durable, metrics, supervisor, _thread: thread })
+        let thread = seam::spawn_dedicated("campanile-apply", supervisor.watch("state-writer", writer.run(queue)))?;
+        Ok(Self { store, work, last_work: None, position: receiver, durable, metrics, supervisor, _thread: thread })
     }
 
     /// Returns a receiver that follows this node's applied position.
@@ -148,20 +152,22 @@ impl StateMachine {
         self.position.clone()
     }
 
-    async fn submit(&self, work: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Work) -> io::Result<()> {
+    /// Hands work to the writer, once that has done the work before it.
+    async fn submit(&mut self, work: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Work) -> io::Result<()> {
+        self.wait_for_writer().await?;
         let (done, finished) = oneshot::channel();
-        let stopped = || io::Error::other("the state's writer has stopped");
-        let result = match self.work.send(work(done)).await {
-            Ok(()) => finished.await.unwrap_or_else(|_| Err(stopped())),
-            Err(_) => Err(stopped()),
-        };
-        result.map_err(|error| self.fail(error))
+        self.last_work = Some(finished);
+        self.work.send(work(done)).await.map_err(|_| writer_stopped())
     }
 
-    fn fail(&self, error: io::Error) -> io::Error {
-        self.supervisor.raise(format!("state: {error}"));
-        error
+    async fn wait_for_writer(&mut self) -> io::Result<()> {
+        let Some(finished) = self.last_work.take() else { return Ok(()) };
+        finished.await.unwrap_or_else(|_| Err(writer_stopped()))
     }
+}
+
+fn writer_stopped() -> io::Error {
+    io::Error::other("the state's writer has stopped")
 }
 
 fn io_error(error: StoreError) -> io::Error {
@@ -209,6 +215,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        self.wait_for_writer().await?;
         let position = self.position.borrow().clone();
         Ok((position.applied, position.membership))
     }
@@ -236,6 +243,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         SnapshotBuilder {
+            writer_error: self.wait_for_writer().await.err(),
             store: self.store.clone(),
             durable: self.durable.clone(),
             metrics: self.metrics.clone(),
@@ -244,17 +252,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
-        match snapshot {
-            SnapshotData::Received(received) => self.submit(|done| Work::Install { received, done }).await,
+        let received = match snapshot {
+            SnapshotData::Received(received) => received,
             SnapshotData::Local { store: source, at_least } => {
                 // openraft reinstalls its current snapshot if the state is behind it. Our state never is, but
                 // openraft's test suite passes the snapshot of another store.
                 let store = self.store.clone();
                 let copied = seam::run_blocking(move || copy_in(&store, &*source.snapshot(at_least)?)).await?;
-                let received = copied.map_err(io_error)?;
-                self.submit(|done| Work::Install { received: Box::new(received), done }).await
+                Box::new(copied.map_err(io_error)?)
             }
-        }
+        };
+        self.submit(|done| Work::Install { received, done }).await?;
+        self.wait_for_writer().await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
@@ -265,6 +274,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
 /// Makes the state durable without blocking apply.
 pub struct SnapshotBuilder {
+    writer_error: Option<io::Error>,
     store: Store,
     durable: Durable,
     metrics: Arc<Metrics>,
@@ -275,7 +285,11 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (store, started) = (self.store.clone(), clock::instant());
+        if let Some(error) = self.writer_error.take() {
+            return Err(error);
+        }
+        let store = self.store.clone();
+        let started = clock::instant();
         let flushed = seam::run_blocking(move || store.flush()).await?.map_err(io_error);
         let (index, applied_meta) = flushed.inspect_err(|error| self.supervisor.raise(format!("snapshot: {error}")))?;
         let took = clock::instant().saturating_duration_since(started);
@@ -301,16 +315,21 @@ struct Writer {
     durable: Durable,
     publisher: Publisher,
     metrics: Arc<Metrics>,
+    supervisor: Supervisor,
 }
 
 impl Writer {
     async fn run(mut self, mut queue: mpsc::Receiver<Work>) {
         while let Some(work) = queue.recv().await {
-            // The caller that waits for `done` may have been cancelled; the work is done regardless.
-            match work {
-                Work::Apply { chunk, done } => drop(done.send(self.apply(chunk))),
-                Work::Install { received, done } => drop(done.send(self.install(*received))),
+            let (done, result) = match work {
+                Work::Apply { chunk, done } => (done, self.apply(chunk)),
+                Work::Install { received, done } => (done, self.install(*received)),
+            };
+            if let Err(error) = &result {
+                self.supervisor.raise(format!("state: {error}"));
             }
+            // openraft may have stopped meanwhile.
+            drop(done.send(result));
         }
         self.publisher.close();
     }

@@ -162,7 +162,7 @@ impl Components {
             term: metrics.vote.leader_id().term(),
             voted_for: NodeId(*metrics.vote.leader_id().node_id()),
             elected: metrics.vote.is_committed(),
-            applied: index(metrics.last_applied),
+            applied: index(metrics.last_applied).min(self.reads.applied_index()),
             committed: index(metrics.local_committed),
             last_log,
             snapshot: index(metrics.snapshot),

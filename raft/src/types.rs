@@ -31,7 +31,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Entry = openraft::Entry<leader_id_std::CommittedLeaderId<u64>, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>
-        = openraft::impls::OneshotResponder<Self, T>
+        = Callback<T>
     where
         T: Send + 'static;
     type Batch<T>
@@ -47,6 +47,15 @@ pub type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub type Membership = openraft::Membership<u64, PeerNode>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
+
+/// Takes the result of a write on the thread that has it, which is that of `apply` unless the write has failed.
+pub struct Callback<T>(pub Box<dyn FnOnce(T) + Send>);
+
+impl<T: Send + 'static> openraft::raft::responder::Responder<TypeConfig, T> for Callback<T> {
+    fn on_complete(self, result: T) {
+        self.0(result);
+    }
+}
 
 /// The addresses of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]

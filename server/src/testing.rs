@@ -140,6 +140,7 @@ impl OneNode {
             error: String::new(),
             output: None,
             failure: None,
+            breaker_delay: None,
         };
         let reply = self.write(Command::Outcomes { lines: vec![item] }).await;
         assert_eq!(reply, Reply::Outcomes { accepted: vec![true] });

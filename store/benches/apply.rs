@@ -122,6 +122,7 @@ impl Harness {
                     error: String::new(),
                     output: None,
                     failure: None,
+                    breaker_delay: None,
                 })
             }
             _ => None,

@@ -68,6 +68,8 @@ pub enum Effect {
     AlertsChanged,
     /// A delayed job has a new due time.
     JobDelayed,
+    /// The data of runs may have been erased, so their logs must be deleted.
+    RunsErased,
     /// Sums up a batch for one namespace. It comes after the batch's other effects.
     Activity { namespace: String, activity: Box<Activity> },
 }
@@ -124,6 +126,7 @@ impl Effect {
             Self::ShardsMoved => Hint::ShardsMoved,
             Self::EvaluationNeeded { .. } => Hint::EvaluationNeeded,
             Self::BackgroundWork | Self::InboxChanged { .. } | Self::SourcesChanged => Hint::BackgroundWork,
+            Self::RunsErased => Hint::BackgroundWork,
             Self::AlertsChanged | Self::JobDelayed | Self::Resumed | Self::Activity { .. } => Hint::BackgroundWork,
         }
     }

@@ -19,6 +19,7 @@ mod dump;
 mod duplicate_completion;
 pub mod effect;
 pub mod engine;
+mod erasure;
 pub mod error;
 pub mod format_1;
 mod legacy;

@@ -5,7 +5,7 @@ use std::ops::{Bound, Range};
 use campanile_model::json::Text;
 use campanile_model::{
     IdempotencyRow, Json, Level, Origin, Overlap, Partition, Reply, Rule, Run, RunId, RunState, TaskId, TaskSpec,
-    TaskState, TaskStatus, Timestamp, limits,
+    TaskState, TaskStatus, Timestamp,
 };
 
 use crate::engine::{Family, Read};
@@ -156,7 +156,7 @@ pub fn original_payload(read: &dyn Read, run: &Run, spec: &TaskSpec, level: Leve
         None => run_payload,
     };
     // The replay of a successor has a whole outcome as its payload, which may exceed the limit.
-    Ok(payload.filter(|payload| payload.len() <= limits::PAYLOAD_BYTES))
+    Ok(payload.filter(|payload| payload.len() <= level.payload_bytes()))
 }
 
 /// Reads the definition that runs are executed by. That of a step has no payload: see [`own_payload`].

@@ -2,8 +2,10 @@
 
 mod backfills;
 mod backlog;
+mod breakers;
 mod calendars;
 mod claimable;
+mod erasure;
 mod events;
 mod history;
 #[cfg(any(test, madsim))]
@@ -297,7 +299,7 @@ impl View {
                         || run.refusals_expire_at().is_some_and(|at| at <= row.key.wake_at)
                         || run.has_immediate_step()
                         || self.workflow_wake_at(&run)? == Some(row.key.wake_at)
-                        || self.is_rate_wakeup(&run, row.key.wake_at)?
+                        || self.is_wakeup(&run, row.key.wake_at)?
                 }
                 None => false,
             },
@@ -408,11 +410,14 @@ impl View {
         schema::wait_queue(self.read(), &schema::rate_wait_queue_key(self.partition(), namespace, key))
     }
 
-    /// Returns whether the run's timer at `at` is the wake-up timer of its rate wait queue.
-    fn is_rate_wakeup(&self, run: &Run, at: Timestamp) -> StoreResult<bool> {
-        let flow = run.flow.as_deref().filter(|_| run.waits_for_rate());
-        let Some((flow, rate)) = flow.and_then(|flow| Some((flow, flow.flow.rate.as_ref()?))) else { return Ok(false) };
-        let queue = self.rate_wait_queue(&flow.namespace, &rate.key)?;
+    /// Returns whether the run's timer at `at` is the wake-up timer of its wait queue.
+    fn is_wakeup(&self, run: &Run, at: Timestamp) -> StoreResult<bool> {
+        let Some(flow) = run.flow.as_deref() else { return Ok(false) };
+        let queue = match (&flow.flow.rate, &flow.flow.breaker) {
+            (Some(rate), _) if run.waits_for_rate() => self.rate_wait_queue(&flow.namespace, &rate.key)?,
+            (_, Some(breaker)) if run.waits_for_breaker() => self.breaker_wait_queue(&flow.namespace, &breaker.key)?,
+            _ => return Ok(false),
+        };
         Ok(queue.bell.as_deref() == Some(&WakeTimer { run: run.id, at }))
     }
 

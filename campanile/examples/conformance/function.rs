@@ -9,9 +9,9 @@ use campanile::{JobError, Step, StepFailed, Wait};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{POLL_INTERVAL, PrintOnDrop, print_event};
+use super::{POLL_INTERVAL, PrintOnDrop, print_event, report_progress};
 
-pub const CHANGED: &[&str] = &["changed", "changed-wait"];
+pub const CHANGED: &[&str] = &["changed", "changed-wait", "llm-*.ask"];
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[derive(Deserialize)]
@@ -36,6 +36,9 @@ struct Operation {
     r#do: String,
     attempt: Option<u32>,
     bytes: usize,
+    fraction: f64,
+    data: Option<Value>,
+    text: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -127,6 +130,8 @@ async fn operate(job: &Job, op: &Operation, results: &mut Vec<Value>) -> Result<
             }
             other => other?,
         },
+        "progress" => report_progress(job, op.fraction, op.data.as_ref()),
+        "log" => job.log(&op.text),
         "ignore" => drop(block(job, &op.steps, results).await),
         _ => return Err(Failure::Thrown),
     }
@@ -162,6 +167,7 @@ async fn body(job: &Job, op: &Operation, name: &str, input: Data, key: String) -
         "fatal" => Err(Failure::Thrown.into()),
         "later" => Err(JobError::new("asked to wait").after(HOUR)),
         "release" => Err(JobError::release(HOUR)),
+        "throttle" => Err(JobError::throttled(HOUR)),
         "text" => Ok(Data::Json("x".repeat(op.bytes).into())),
         "not_json" => Ok(not_json()),
         "nest" => block(job, &op.steps, &mut Vec::new()).await.map(|()| input).map_err(JobError::from),

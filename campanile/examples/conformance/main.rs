@@ -21,11 +21,34 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[serde(tag = "do", rename_all = "lowercase")]
 enum Action {
     Echo,
-    Fail { times: u32 },
+    Fail {
+        times: u32,
+    },
     Fatal,
-    Block { file: PathBuf, pipe: Option<PathBuf> },
-    Wait { file: PathBuf },
+    Block {
+        file: PathBuf,
+        pipe: Option<PathBuf>,
+    },
+    Wait {
+        file: PathBuf,
+    },
     Checkpoint,
+    Progress {
+        reports: Vec<Report>,
+        #[serde(default)]
+        fatal: bool,
+    },
+    Throttle {
+        ms: u64,
+        file: PathBuf,
+    },
+}
+
+#[derive(Deserialize)]
+struct Report {
+    fraction: f64,
+    data: Option<Value>,
+    file: Option<PathBuf>,
 }
 
 /// The node that the program embeds. It waits to be added to its peers' cluster, if it has any.
@@ -127,8 +150,26 @@ async fn handle_job(job: Job) -> Result<Value, JobError> {
         Action::Block { file, .. } => job.blocking(move || block_until_exists(&file)).await?,
         Action::Wait { file } => wait_until_exists(&job, &file).await?,
         Action::Checkpoint => return resume_or_fail(&job),
+        Action::Progress { reports, fatal } => {
+            for Report { fraction, data, file } in reports {
+                report_progress(&job, fraction, data.as_ref());
+                file.iter().for_each(|file| block_until_exists(file));
+            }
+            if fatal {
+                return Err(JobError::new("asked to stop").never());
+            }
+        }
+        Action::Throttle { ms, file } if !file.exists() => return Err(JobError::throttled(Duration::from_millis(ms))),
+        Action::Throttle { .. } => {}
     }
     Ok(json!({"attempt": attempt}))
+}
+
+fn report_progress(job: &Job, fraction: f64, data: Option<&Value>) {
+    match data {
+        Some(data) => job.set_progress_with(fraction, data).expect("the tests report valid data"),
+        None => job.set_progress(fraction),
+    }
 }
 
 fn block_until_exists(file: &Path) {

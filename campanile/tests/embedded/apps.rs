@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use campanile::client::{Client, RunError, SyncOptions};
+use campanile::client::{Client, Removed, RunError, SyncOptions};
 use campanile::model::{Millis, Overlap, RunState};
 use campanile::{App, JobError, Listen, Node, testing};
 
@@ -133,4 +133,34 @@ async fn a_handler_that_blocks_the_runtime_keeps_its_lease() {
     assert!(watcher.join().unwrap());
     assert_eq!(node.client().get_run(id).await.unwrap().attempt, 1);
     worker.shutdown(Duration::ZERO).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_schedule_runs_its_task_with_the_labels_of_the_middleware_and_outlasts_a_sync() {
+    in_both_modes(async |client| {
+        let (sender, mut jobs) = tokio::sync::mpsc::unbounded_channel();
+        let mut app = App::with_state("shop", client, sender);
+        app.around_enqueue(async |mut call, next| {
+            call.jobs[0].labels.insert("tenant".into(), "acme".into());
+            next.run(call).await
+        });
+        let report = app.task("report").handler(async |job, text: String| {
+            let _ = job.state().send((text, job.labels().clone()));
+            Ok(())
+        });
+        let _worker = app.start().await.unwrap();
+        let text = "{{ secrets.key }} ${ 1 + 1 }".to_owned();
+        report.schedule("acme", &text, "0 0 1 1 *", "UTC").await.unwrap();
+        report.schedule("acme", &text, "* * * * * *", "Asia/Tokyo").await.unwrap();
+        assert_eq!(jobs.recv().await.unwrap(), (text.clone(), [("tenant".into(), "acme".into())].into()));
+
+        app.sync(SyncOptions::default().removed(Removed::Prune)).await.unwrap();
+        let [stored] = &report.schedules().await.unwrap()[..] else { panic!("the task should have one schedule") };
+        assert_eq!((stored.id.as_str(), stored.time_zone.as_str(), &stored.payload), ("acme", "Asia/Tokyo", &text));
+        assert!(report.schedule("a/b", &text, "* * * * *", "UTC").await.is_err());
+        assert!(report.unschedule("acme").await.unwrap());
+        assert!(!report.unschedule("acme").await.unwrap());
+        assert_eq!(report.schedules().await.unwrap(), []);
+    })
+    .await;
 }

@@ -88,6 +88,9 @@ struct Flags {
     /// Label the task; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
     label: Vec<(String, String)>,
+    /// Label every run of the task; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair, help_heading = "Runs")]
+    run_label: Vec<(String, String)>,
     /// Priority of the runs, from -100 to 100; higher goes first
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, value_parser = clap::value_parser!(i8).range(-100..=100))]
     #[arg(help_heading = "Runs")]
@@ -139,10 +142,10 @@ struct Flags {
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     /// Remove a field: cron, at, delay, every, repeat, only-in, except-in, shift, on, if, payload, label.KEY,
-    /// header.NAME, signing-secret, oauth2, templates, follow-redirects, allow-denied-networks, capture, fair-key,
-    /// worker-label.KEY, arg, env.NAME, cwd, user, deadline, start-at, end-at, remaining, pause-on-failure,
-    /// concurrency, rate-limit, dedup, coalesce, start-by, shards, broadcast, success-ratio, on-success, on-failure,
-    /// on-end, callback, keep-versions or description; repeatable
+    /// run-label.KEY, header.NAME, signing-secret, oauth2, templates, follow-redirects, allow-denied-networks, capture,
+    /// fair-key, worker-label.KEY, arg, env.NAME, cwd, user, deadline, start-at, end-at, remaining, pause-on-failure,
+    /// concurrency, rate-limit, breaker, dedup, coalesce, start-by, shards, broadcast, success-ratio, on-success,
+    /// on-failure, on-end, callback, keep-versions or description; repeatable
     #[arg(long, value_name = "FIELD")]
     remove: Vec<String>,
     /// What to do with the task after its last occurrence [default: keep]
@@ -285,6 +288,8 @@ impl Flags {
         }
         ensure_unique("--label", self.label.iter().map(|(key, _)| key.clone()))?;
         spec.labels.extend(self.label);
+        ensure_unique("--run-label", self.run_label.iter().map(|(key, _)| key.clone()))?;
+        spec.run_labels.extend(self.run_label);
         set(&mut spec.priority, self.priority);
         set_optional(&mut spec.deadline, self.deadline);
         set(&mut spec.overlap, self.overlap);
@@ -389,15 +394,16 @@ fn in_place_of(old: &[Schedule], new: impl Iterator<Item = Schedule>) -> impl It
 }
 
 /// The fields that `--remove` takes. Those that end with a dot are followed by a name.
-const REMOVABLE: &str = "cron at delay every repeat only-in except-in shift on if payload label. header. signing-secret \
-    oauth2 templates follow-redirects allow-denied-networks capture fair-key worker-label. arg env. cwd user deadline \
-    start-at end-at remaining pause-on-failure concurrency rate-limit dedup coalesce start-by shards broadcast \
-    success-ratio on-success on-failure on-end callback keep-versions description";
+const REMOVABLE: &str = "cron at delay every repeat only-in except-in shift on if payload label. run-label. header. \
+    signing-secret oauth2 templates follow-redirects allow-denied-networks capture fair-key worker-label. arg env. cwd \
+    user deadline start-at end-at remaining pause-on-failure concurrency rate-limit breaker dedup coalesce start-by \
+    shards broadcast success-ratio on-success on-failure on-end callback keep-versions description";
 
 /// Removes one field for `--remove`. One that is not set stays so, and the command can be repeated.
 fn remove(field: &str, spec: &mut TaskSpec) -> Result<(), Failure> {
     let is_removed = match field.split_once('.') {
         Some(("label", key)) => spec.labels.remove(key).is_some(),
+        Some(("run-label", key)) => spec.run_labels.remove(key).is_some(),
         Some(_) => target::remove(field, &mut spec.target),
         None => {
             // Accept both the flag's spelling and the JSON field's.

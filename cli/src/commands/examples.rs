@@ -97,6 +97,10 @@ pub const RUN_CANCEL: &str = "Examples:
   campanile run cancel r81923 --force
   campanile run cancel --run-label order=8812 --yes";
 
+pub const RUN_ERASE: &str = "Examples:
+  campanile run erase --run-label customer=8812 --dry-run
+  campanile run erase --run-label customer=8812 --yes";
+
 pub const WORKFLOW_VALIDATE: &str = "Examples:
   campanile workflow validate order.yaml etl.yaml";
 

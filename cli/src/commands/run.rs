@@ -20,6 +20,7 @@ use super::times::{Clock, When};
 use super::words::{self, words};
 use selection::{Action, Selection};
 
+mod erase;
 mod list;
 mod selection;
 
@@ -129,6 +130,9 @@ pub enum Run {
     },
     /// Move the live runs that match a filter to the queue that their task has now
     Move(Selection),
+    /// Erase the payloads, results, errors, steps and logs of the runs with given labels, and cancel the live ones
+    #[command(after_help = examples::RUN_ERASE)]
+    Erase(erase::Erase),
     /// Change when a delayed job is due
     Reschedule {
         /// The run's id, such as r81923
@@ -202,6 +206,7 @@ impl Run {
                 return Err(Failure::usage("--dry-run cannot be used with the id of a run to cancel"));
             }
             Self::Move(runs) => return runs.apply(Action::Move, client, output).await,
+            Self::Erase(erase) => return erase.run(client, output).await,
             Self::RetryNow { id } => client.retry_run_now(id).await?,
             Self::Cancel { id: Some(id), force: true, .. } => client.force_cancel_run(id).await?,
             Self::Cancel { id: Some(id), grace, force: false, .. } => client.cancel_run_within(id, grace).await?,
@@ -327,6 +332,8 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         ("worker", run.worker.clone().unwrap_or_default()),
         ("attempt", format!("{}{node}, fencing token {}", run.attempt, run.fencing_token)),
         ("progress", run.progress.map(|done| format!("{} %", f64::from(done.0) / 10.0)).unwrap_or_default()),
+        ("progress data", run.progress_data.as_ref().map(|data| data.as_str().to_owned()).unwrap_or_default()),
+        ("erased", if run.erased { "yes".to_owned() } else { String::new() }),
         ("parts", run.parts.map(describe_part_counts).unwrap_or_default()),
         ("left out", run.left_out.as_ref().map(steps::describe_left_out).unwrap_or_default()),
         (

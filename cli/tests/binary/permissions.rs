@@ -98,6 +98,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("run settle", "r1 --made"),
     ("run cancel", "r1"),
     ("run move", "--task a --yes"),
+    ("run erase", "--run-label a=b --yes"),
     ("run reschedule", "r1 --delay 1h"),
     ("run prioritize", "r1 5"),
     ("workflow graph", "r1"),

@@ -59,7 +59,13 @@ async fn a_run_waits_in_its_queue_until_a_worker_has_done_it() {
     let claimed = client.claim(&ClaimRequest::new("postman", vec!["mail".into()])).await.unwrap();
     let [lease] = &claimed.runs[..] else { panic!("{claimed:?}") };
     assert_eq!((lease.run.to_string(), lease.payload.as_ref().map(Json::as_str)), (run.clone(), Some(r#"{"to":"a"}"#)));
-    let heartbeat = BeatRun { run: lease.run, token: lease.token, progress: Some(Ratio(400)), checkpoint: None };
+    let heartbeat = BeatRun {
+        run: lease.run,
+        token: lease.token,
+        progress: Some(Ratio(400)),
+        checkpoint: None,
+        progress_data: None,
+    };
     client.heartbeat(&BeatRequest { worker: "postman".into(), runs: vec![heartbeat] }).await.unwrap();
     cli.assert_prints(&["run", "why", &run], &["running", "postman"]);
     cli.assert_prints(&["run", "get", &run], &["queue         mail", "worker        postman", "progress      40 %"]);

@@ -3,6 +3,7 @@
 
 mod declare;
 mod middleware;
+mod schedules;
 mod sync;
 mod task;
 
@@ -11,6 +12,7 @@ use std::sync::{Arc, PoisonError};
 
 pub use declare::{Context, JobResult, TaskBuilder};
 pub use middleware::Next;
+pub use schedules::{NewSchedule, StoredSchedule};
 pub use sync::{Removed, SyncOptions, SyncReport};
 pub use task::{Enqueue, EnqueueCall, Enqueued, Run, RunError, Task};
 

@@ -54,8 +54,8 @@ fn random_key() -> String {
 
 /// A task whose payload is a `P`, and whose result is an `R`. It is cheap to clone.
 pub struct Task<P, R = ()> {
-    producer: Arc<Producer>,
-    name: Arc<str>,
+    pub(super) producer: Arc<Producer>,
+    pub(super) name: Arc<str>,
     /// Whether the definition has a payload.
     has_payload: bool,
     types: PhantomData<fn(P) -> R>,
@@ -106,9 +106,7 @@ impl<P: Serialize + DeserializeOwned + PartialEq, R> Task<P, R> {
     where
         P: 'p,
     {
-        let invalid =
-            |why| Error::new(ErrorKind::InvalidRequest, format!("the payload for task {:?} {why}", self.name));
-        let payloads = payloads.into_iter().map(|payload| self.encode(payload).map_err(invalid)).collect();
+        let payloads = payloads.into_iter().map(|payload| self.job_payload(payload)).collect();
         let producer = self.producer.clone();
         Enqueue {
             producer,
@@ -119,6 +117,11 @@ impl<P: Serialize + DeserializeOwned + PartialEq, R> Task<P, R> {
             key_ttl: None,
             finish,
         }
+    }
+
+    pub(super) fn job_payload(&self, payload: &P) -> Result<Json> {
+        self.encode(payload)
+            .map_err(|why| Error::new(ErrorKind::InvalidRequest, format!("the payload for task {:?} {why}", self.name)))
     }
 
     fn encode(&self, payload: &P) -> std::result::Result<Json, String> {

@@ -93,7 +93,7 @@ pub(super) async fn confirm(
     on_error: OnError,
 ) -> Result<ConfirmedClaim> {
     let give_up_at = Instant::now() + request.lease.to_std();
-    let item = |run: &ClaimedAttempt| BeatRun { run: run.run, token: run.token, progress: None, checkpoint: None };
+    let item = |run: &ClaimedAttempt| BeatRun::new(run.run, run.token);
     let heartbeat = BeatRequest { worker: request.worker, runs: claimed.runs.iter().map(item).collect() };
     loop {
         let sent_at = Instant::now();

@@ -5,43 +5,45 @@
 //! gets no response. Handlers run in their own tasks ([`super::attempt`]).
 
 mod claiming;
+mod starting;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::api::{
-    BeatRequest, BeatRun, Beaten, ClaimedAttempt, Completed, Held, Holding, RetryAsked, RunReport, WorkResult,
-};
+use campanile_model::api::{BeatRequest, BeatRun, Beaten, Completed, Held, Holding, RetryAsked, RunReport, WorkResult};
 use campanile_model::{Code, Json, Millis, RunId, Token, limits};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
-use tracing::Instrument;
 
-use self::claiming::Claims;
+use self::claiming::{Claims, fits_in_claim};
+use self::starting::WaitingRun;
 use super::Worker;
-use super::attempt::{HandlerExit, Outcome, run_handler};
+use super::attempt::{HandlerExit, Outcome};
 use super::claim::{ClaimExchange, ConfirmedClaim, HEARTBEAT_RETRY_DELAY};
-use super::job::{Job, PendingUpdate};
+use super::job::PendingUpdate;
 use super::job_error::JobError;
 use super::lease::Lease;
 use super::log::{AttemptLog, Outbox};
-use super::report::{decline_completion, log_failure, log_untaken_messages, outcome_completion, send_results};
-use super::steps::{StepRequest, Steps, WorkerTransport};
+use super::pace::Pace;
+use super::report::{log_failure, log_untaken_messages, outcome_completion, send_results};
+use super::steps::StepRequest;
 use crate::error::{Error, ErrorKind, Result};
 
 /// The delay after a failed call (on top of the client's own back-off), and the minimum interval between empty claims.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the first call with a result waits for its answer. Each repeat waits twice as long, for slow links.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The least time between two heartbeats that are sent only for progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// A handler is hung if it still runs this long after its lease has ended.
 pub(super) const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// The maximum number of completions in one call.
 const MAX_COMPLETION_BATCH: usize = 250;
-/// The maximum bytes of checkpoints or outputs in one call. The other half of the body limit is for the remaining
+/// The maximum bytes of checkpoints, outputs and progress in one call. The rest of the body limit is for the remaining
 /// fields.
-const MAX_ATTACHED_BYTES: usize = limits::BODY_BYTES / 2;
+const MAX_ATTACHED_BYTES: usize = limits::OUTPUT_BYTES + limits::PROGRESS_BYTES;
 
 /// A call in flight, if there is one.
 type InFlight<T> = Option<Pin<Box<dyn Future<Output = T> + Send>>>;
@@ -55,12 +57,14 @@ pub(super) struct EventLoop {
     /// Whether a completion has been accepted, and no call has failed since.
     is_healthy: bool,
     attempts: BTreeMap<Held, Attempt>,
+    waiting: VecDeque<WaitingRun>,
+    pace: Pace,
     /// The runs of hung handlers, which have no slot any more.
     hung: BTreeSet<RunId>,
     /// Carries handler exits. Its capacity is the worker's, so a send never waits.
     exits: (mpsc::Sender<HandlerExit>, mpsc::Receiver<HandlerExit>),
-    /// Notified when a handler saves a checkpoint.
-    checkpoint_saved: Arc<Notify>,
+    /// Notified when a handler saves a checkpoint or reports progress.
+    updated: Arc<Notify>,
     outbox: Arc<Outbox>,
     step_requests: mpsc::Sender<StepRequest>,
     /// How many runs the worker may hold now, or why it claims none.
@@ -78,11 +82,14 @@ pub(super) struct EventLoop {
     claim_at: Instant,
     /// When the next heartbeat is due. `None` while there is no lease to renew, or a heartbeat is in flight.
     heartbeat_at: Option<Instant>,
+    /// When the last heartbeat was sent.
+    heartbeat_sent_at: Instant,
     complete_at: Instant,
 }
 
-/// A run that occupies a slot, until the cluster has its result or has taken the lease away.
+/// A run that was started or given back, until the cluster has its result or has taken the lease away.
 struct Attempt {
+    received_at: Instant,
     started_at: Instant,
     lease: watch::Sender<Lease>,
     update: Arc<PendingUpdate>,
@@ -110,8 +117,16 @@ enum Ownership {
 }
 
 impl Attempt {
-    fn heartbeat_at(&self, now: Instant) -> Instant {
-        if self.update.has_checkpoint() { now } else { self.lease.borrow().heartbeat_at() }
+    fn heartbeat_at(&self, now: Instant, last_sent_at: Instant) -> Instant {
+        let renew_at = self.lease.borrow().heartbeat_at();
+        if self.update.has_checkpoint() {
+            now
+        } else if self.update.has_progress() && self.completion.is_none() {
+            // The result of a short job takes its progress along.
+            renew_at.min(last_sent_at.max(self.started_at) + PROGRESS_INTERVAL)
+        } else {
+            renew_at
+        }
     }
 
     /// Returns when a handler that has lost its run counts as hung.
@@ -143,13 +158,15 @@ impl EventLoop {
             step_requests,
             room: Ok(worker.capacity()),
             admission_at: worker.admission.as_ref().map(|_| now),
+            claims: Claims::new(&worker),
             worker,
-            claims: Claims::new(),
             is_healthy: false,
             attempts: BTreeMap::new(),
+            waiting: VecDeque::new(),
+            pace: Pace::default(),
             hung: BTreeSet::new(),
             exits,
-            checkpoint_saved: Arc::default(),
+            updated: Arc::default(),
             claim_call: None,
             confirm_call: None,
             heartbeat_call: None,
@@ -158,6 +175,7 @@ impl EventLoop {
             completion_timeout: COMPLETION_TIMEOUT,
             claim_at: now,
             heartbeat_at: None,
+            heartbeat_sent_at: now,
             complete_at: now,
         }
     }
@@ -172,6 +190,7 @@ impl EventLoop {
             }
             let times_out_at = self.stop_timed_out(now);
             let hung_at = self.give_up_hung(now);
+            let declines_at = self.start_waiting(now, drain_until.is_some());
             self.update_room(now);
             self.start_heartbeat(now);
             let gather_until = self.gather_until(now);
@@ -189,6 +208,7 @@ impl EventLoop {
                 drain_until,
                 times_out_at,
                 hung_at,
+                declines_at,
                 gather_until,
                 self.admission_at,
             ];
@@ -199,7 +219,7 @@ impl EventLoop {
                 (sent_at, request, response) = wait_for_call(&mut self.heartbeat_call) => {
                     self.on_heartbeat_response(sent_at, request, response);
                 }
-                () = self.checkpoint_saved.notified() => self.heartbeat_at = Some(Instant::now()),
+                () = self.updated.notified() => self.schedule_heartbeat(Instant::now()),
                 Some((held, outcome)) = self.exits.1.recv() => {
                     self.on_handler_exit(held, outcome);
                     while let Ok((held, outcome)) = self.exits.1.try_recv() {
@@ -266,86 +286,10 @@ impl EventLoop {
         }
     }
 
-    fn start_attempt(
-        &mut self,
-        run: ClaimedAttempt,
-        cluster_tag: Option<Arc<str>>,
-        mut lease: Lease,
-        times_out: Option<(Instant, Millis)>,
-    ) {
-        let held = Held { run: run.run, token: run.token };
-        lease.grace = self.worker.grace;
-        let outlasts = self.worker.outlasts_outages && run.may_outlast;
-        lease.outlasts_until = times_out.filter(|_| outlasts).map(|(at, _)| at + lease.grace);
-        let log = Arc::new(AttemptLog::new(held, self.outbox.clone()));
-        let (lease, lease_receiver) = watch::channel(lease);
-        let update = Arc::new(PendingUpdate::new(self.checkpoint_saved.clone()));
-        let mut attempt = Attempt {
-            started_at: Instant::now(),
-            lease,
-            update: update.clone(),
-            log: log.clone(),
-            times_out,
-            ownership: Ownership::Leased,
-            outlasts,
-            completion: None,
-            is_reporting: false,
-        };
-        if self.worker.drain.borrow().is_some() {
-            attempt.completion = Some(decline_completion(held));
-        } else if self.is_still_running(held) {
-            attempt.completion = Some(outcome_completion(held, Err(JobError::release(RETRY_DELAY))));
-        } else if let Some(handler) = self.worker.handler(&run) {
-            let span = tracing::info_span!("attempt", task = run.task, run = %run.run, attempt = run.attempt);
-            let threads = update.threads.clone();
-            let steps = self.steps(&run, &lease_receiver);
-            let job = Job::new(
-                run,
-                cluster_tag,
-                lease_receiver.clone(),
-                update,
-                log.clone(),
-                steps.clone().unwrap_or_default(),
-            );
-            // Call the handler inside its task, because it may also panic before its first `await`.
-            let work = async move {
-                let steps = steps?;
-                let mut outcome = handler(job.clone()).await;
-                if outcome.is_ok() && job.has_seen_stop() {
-                    outcome = Err(JobError::new("the handler returned after it was told to stop"));
-                }
-                // Middleware cannot change how a function has stopped.
-                steps.as_ref().map_or(Ok(()), Steps::check_stop).and(outcome)
-            };
-            let work = Box::pin(work.instrument(span));
-            (self.worker.spawn)(Box::pin(run_handler(held, work, lease_receiver, log, threads, self.exits.0.clone())));
-        } else {
-            let (worker, ClaimedAttempt { task, queue, .. }) = (&self.worker.claim.worker, run);
-            let error =
-                format!("worker {worker:?} has no handler for task {task:?} of queue {queue:?}; leaving it to others");
-            (self.worker.on_error)(&Error::new(ErrorKind::Refused, error));
-            let mut decline = decline_completion(held);
-            decline.unhandled = true;
-            attempt.completion = Some(decline);
-        }
-        self.attempts.insert(held, attempt);
-    }
-
-    /// Returns a run's steps, if its handler is durable.
-    fn steps(
-        &self,
-        run: &ClaimedAttempt,
-        lease: &watch::Receiver<Lease>,
-    ) -> std::result::Result<Option<Steps>, JobError> {
-        let Some(changed) = self.worker.durable.get(&run.task) else { return Ok(None) };
-        let drain = self.worker.drain.subscribe();
-        let transport = Box::new(WorkerTransport { requests: self.step_requests.clone(), lease: lease.clone(), drain });
-        Steps::new(Held { run: run.run, token: run.token }, run.journal.clone(), changed.clone(), transport).map(Some)
-    }
-
     fn on_handler_exit(&mut self, held: Held, outcome: Option<Outcome>) {
         self.hung.remove(&held.run);
         let Some(attempt) = self.attempts.get_mut(&held) else { return };
+        self.pace.record_job(Instant::now() - attempt.started_at);
         if let Some(Err(JobError { retry: RetryAsked::Unreadable, message, .. })) = &outcome {
             (self.worker.on_error)(&Error::new(ErrorKind::Refused, format!("run {}: {message}", held.run)));
         }
@@ -364,6 +308,7 @@ impl EventLoop {
             // The lease is gone, so the cluster would reject a completion.
             (Ownership::Leased, None) | (Ownership::Lost, _) => None,
         };
+        attempt.completion.iter_mut().for_each(|completion| attempt.update.add_progress(completion));
         match &mut attempt.completion {
             Some(completion) if completion.result == WorkResult::Fail => {
                 completion.output_tail = attempt.log.tail();
@@ -393,6 +338,7 @@ impl EventLoop {
         if runs.is_empty() {
             return;
         }
+        self.heartbeat_sent_at = now;
         let (client, worker) = (self.worker.client.clone(), self.worker.claim.worker.clone());
         self.heartbeat_call = Some(Box::pin(async move {
             let request = BeatRequest { worker, runs };
@@ -411,14 +357,14 @@ impl EventLoop {
                 self.heartbeat_at = Some(now + HEARTBEAT_RETRY_DELAY);
                 if error.is_body_rejected() {
                     // Losing a checkpoint is better than losing the run.
-                    request.runs.iter().for_each(|item| self.forget_checkpoint(item));
+                    request.runs.iter().for_each(|item| self.forget_update(item));
                 }
                 return (self.worker.on_error)(&error);
             }
         };
         let is_refused = heartbeat.runs.iter().any(|item_result| item_result.state == Holding::Refused);
         for (item, item_result) in request.runs.into_iter().zip(heartbeat.runs) {
-            self.forget_checkpoint(&item);
+            self.forget_update(&item);
             let has_failed = item_result.has_failed();
             if let Some(reason) = item_result.reason.filter(|_| item_result.code.is_some()) {
                 let refused = Error::new(
@@ -453,17 +399,16 @@ impl EventLoop {
         }
     }
 
-    /// Stops resending the checkpoint in this heartbeat item.
-    fn forget_checkpoint(&self, BeatRun { run, token, checkpoint, .. }: &BeatRun) {
-        let attempt = self.attempts.get(&Held { run: *run, token: *token });
-        if let (Some(attempt), Some(checkpoint)) = (attempt, checkpoint) {
-            attempt.update.clear_checkpoint(checkpoint);
+    /// Stops resending the checkpoint and the progress in this heartbeat item.
+    fn forget_update(&self, item: &BeatRun) {
+        if let Some(attempt) = self.attempts.get(&Held { run: item.run, token: item.token }) {
+            attempt.update.clear(item);
         }
     }
 
     fn schedule_heartbeat(&mut self, now: Instant) {
         let leased = self.attempts.values().filter(|attempt| attempt.ownership != Ownership::Lost);
-        self.heartbeat_at = leased.map(|attempt| attempt.heartbeat_at(now)).min();
+        self.heartbeat_at = leased.map(|attempt| attempt.heartbeat_at(now, self.heartbeat_sent_at)).min();
     }
 
     /// Handles the cluster's report that this worker no longer holds a run.
@@ -487,7 +432,8 @@ impl EventLoop {
         if self.completion_call.is_some() || now < self.complete_at {
             return;
         }
-        let runs = self.next_completions(|_| true);
+        let keeps_successes = self.expects_next_claim();
+        let runs = self.next_completions(|completion| !(keeps_successes && fits_in_claim(completion)));
         if runs.is_empty() {
             return;
         }
@@ -504,7 +450,8 @@ impl EventLoop {
     fn next_completions(&self, is_wanted: impl Fn(&RunReport) -> bool) -> Vec<RunReport> {
         let mut budget = MAX_ATTACHED_BYTES;
         let fits = |completion: &&RunReport| {
-            let left = budget.checked_sub(completion.output.as_ref().map_or(0, Json::len));
+            let left =
+                budget.checked_sub(completion.output.iter().chain(&completion.progress_data).map(Json::len).sum());
             budget = left.unwrap_or(budget);
             left.is_some()
         };
@@ -552,6 +499,9 @@ impl EventLoop {
             } else if item_result.code.as_deref() == Some(Code::UnknownField.as_str()) {
                 // An upgraded node will take the result.
                 self.complete_at = Instant::now() + RETRY_DELAY;
+            } else if result == WorkResult::Succeed && item_result.code.as_deref() == Some(Code::LimitExceeded.as_str())
+            {
+                self.fail_for_output(Held { run, token }, item_result.detail.as_deref().unwrap_or_default());
             } else {
                 // Whether accepted or rejected, the attempt is over.
                 self.attempts.remove(&Held { run, token });
@@ -577,12 +527,18 @@ impl EventLoop {
         };
         self.completion_batch = MAX_COMPLETION_BATCH;
         let held = Held { run: *run, token: *token };
-        match self.attempts.get_mut(&held).filter(|_| *result == WorkResult::Succeed) {
-            Some(attempt) => {
-                let failed = JobError::unusable_output(format!("the cluster rejected the output: {error}"));
-                attempt.completion = Some(outcome_completion(held, Err(failed)));
-            }
-            None => drop(self.attempts.remove(&held)),
+        if *result == WorkResult::Succeed {
+            self.fail_for_output(held, &error.to_string());
+        } else {
+            self.attempts.remove(&held);
+        }
+    }
+
+    /// Reports a success whose output was rejected as a permanent failure.
+    fn fail_for_output(&mut self, held: Held, why: &str) {
+        if let Some(attempt) = self.attempts.get_mut(&held) {
+            let failed = JobError::unusable_output(format!("the cluster rejected the output: {why}"));
+            attempt.completion = Some(outcome_completion(held, Err(failed)));
         }
     }
 

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use campanile_model::api::{BeatRun, ClaimedAttempt, Held, StepContext};
+use campanile_model::api::{BeatRun, ClaimedAttempt, Held, RunReport, StepContext};
 use campanile_model::{Json, Labels, OccurrenceId, Part, Ratio, RunId, Timestamp, Token, json, limits};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -154,13 +154,26 @@ impl Job {
     ///
     /// Fails if the value cannot be serialized as JSON, is larger than 64 KiB, or is nested deeper than 124 levels.
     pub fn save_checkpoint(&self, value: &impl Serialize) -> Result<()> {
-        self.update.save(to_json(value)?);
+        self.update.save(to_json(value, limits::CHECKPOINT_BYTES)?);
         Ok(())
     }
 
-    /// Reports progress as a fraction from 0 to 1. It is sent with the next heartbeat.
+    /// Reports progress as a fraction from 0 to 1. The worker sends changes once a second, and with the run's result.
     pub fn set_progress(&self, done: f64) {
-        self.update.lock().progress = Some(Ratio((done.clamp(0.0, 1.0) * 1000.0).round() as u32));
+        self.report_progress(done, None);
+    }
+
+    /// Like [`Self::set_progress`], with data for a user interface. Fails unless that is at most 1 KiB of JSON.
+    pub fn set_progress_with(&self, done: f64, data: &impl Serialize) -> Result<()> {
+        self.report_progress(done, Some(to_json(data, limits::PROGRESS_BYTES)?));
+        Ok(())
+    }
+
+    /// A function that replays its stored steps has reported further progress before.
+    fn report_progress(&self, done: f64, data: Option<Json>) {
+        if !self.details.steps.as_ref().is_some_and(Steps::is_replaying) {
+            self.update.set_progress(done, data);
+        }
     }
 
     /// Adds a line to the attempt's log, which `campanile run logs` and the console show. Never blocks or fails.
@@ -251,21 +264,23 @@ impl Job {
 #[derive(Debug)]
 pub(super) struct PendingUpdate {
     state: Mutex<UpdateState>,
-    /// Wakes the worker when there is a checkpoint to send. Several notifications collapse into one.
-    checkpoint_saved: Arc<Notify>,
+    /// Wakes the worker when there is a checkpoint or progress to send. Several notifications collapse into one.
+    changed: Arc<Notify>,
     /// Has a receiver for each blocking call of the handler.
     pub threads: watch::Sender<()>,
 }
 
+/// What the cluster has not acknowledged.
 #[derive(Debug, Default)]
 struct UpdateState {
     progress: Option<Ratio>,
+    progress_data: Option<Json>,
     checkpoint: Option<Json>,
 }
 
 impl PendingUpdate {
-    pub fn new(checkpoint_saved: Arc<Notify>) -> Self {
-        Self { state: Mutex::default(), checkpoint_saved, threads: watch::Sender::new(()) }
+    pub fn new(changed: Arc<Notify>) -> Self {
+        Self { state: Mutex::default(), changed, threads: watch::Sender::new(()) }
     }
 
     fn lock(&self) -> MutexGuard<'_, UpdateState> {
@@ -275,8 +290,28 @@ impl PendingUpdate {
     fn save(&self, checkpoint: Json) {
         let is_first = self.lock().checkpoint.replace(checkpoint).is_none();
         if is_first {
-            self.checkpoint_saved.notify_one();
+            self.changed.notify_one();
         }
+    }
+
+    fn set_progress(&self, done: f64, data: Option<Json>) {
+        let mut state = self.lock();
+        let is_first = state.progress.replace(Ratio((done.clamp(0.0, 1.0) * 1000.0).round() as u32)).is_none();
+        state.progress_data = data.or(state.progress_data.take());
+        if is_first {
+            self.changed.notify_one();
+        }
+    }
+
+    pub fn has_progress(&self) -> bool {
+        self.lock().progress.is_some()
+    }
+
+    /// Adds the progress that the cluster may not have to a run's result.
+    pub fn add_progress(&self, report: &mut RunReport) {
+        let state = self.lock();
+        report.progress = state.progress;
+        report.progress_data.clone_from(&state.progress_data);
     }
 
     /// Returns whether there is a checkpoint that the cluster has not acknowledged.
@@ -284,28 +319,38 @@ impl PendingUpdate {
         self.lock().checkpoint.is_some()
     }
 
-    /// Builds the run's heartbeat item. Includes the checkpoint only if it fits in `budget` bytes, and subtracts its
-    /// size from `budget`.
+    /// Builds the run's heartbeat item. Includes the checkpoint and the progress's data only if they fit in `budget`
+    /// bytes, and subtracts their sizes from `budget`.
     pub fn heartbeat_item(&self, Held { run, token }: Held, budget: &mut usize) -> BeatRun {
         let state = self.lock();
-        let checkpoint = state.checkpoint.clone().filter(|checkpoint| checkpoint.len() <= *budget);
-        *budget -= checkpoint.as_ref().map_or(0, Json::len);
-        BeatRun { run, token, progress: state.progress, checkpoint }
+        let mut if_fits = |json: &Option<Json>| {
+            let json = json.clone().filter(|json| json.len() <= *budget);
+            *budget -= json.as_ref().map_or(0, Json::len);
+            json
+        };
+        let checkpoint = if_fits(&state.checkpoint);
+        BeatRun { run, token, progress: state.progress, progress_data: if_fits(&state.progress_data), checkpoint }
     }
 
-    /// Stops sending this checkpoint. A newer one stays pending.
-    pub fn clear_checkpoint(&self, checkpoint: &Json) {
+    /// Stops sending what this heartbeat item has. Newer values stay pending.
+    pub fn clear(&self, sent: &BeatRun) {
         let mut state = self.lock();
-        state.checkpoint = state.checkpoint.take().filter(|newer| newer != checkpoint);
+        if state.checkpoint == sent.checkpoint {
+            state.checkpoint = None;
+        }
+        if state.progress == sent.progress && state.progress_data == sent.progress_data {
+            state.progress = None;
+            state.progress_data = None;
+        }
     }
 }
 
-/// Serializes an output or a checkpoint, and checks its size and nesting depth.
-fn to_json(value: &impl Serialize) -> Result<Json> {
+/// Serializes a value for the cluster, and checks its size and nesting depth.
+fn to_json(value: &impl Serialize, max_bytes: usize) -> Result<Json> {
     let invalid = |reason: String| Error::new(ErrorKind::InvalidRequest, reason);
     let json = Json::of(value).map_err(|error| invalid(format!("cannot be serialized as JSON: {error}")))?;
-    if json.len() > limits::OUTPUT_BYTES {
-        return Err(invalid(format!("too large: {} bytes as JSON, the limit is {}", json.len(), limits::OUTPUT_BYTES)));
+    if json.len() > max_bytes {
+        return Err(invalid(format!("too large: {} bytes as JSON, the limit is {max_bytes}", json.len())));
     }
     // The cluster would reject the item that carried it.
     json::check(json.as_str().as_bytes(), json::MAX_DEPTH - ENVELOPE_LEVELS)
@@ -316,8 +361,8 @@ fn to_json(value: &impl Serialize) -> Result<Json> {
 /// Converts a handler's return value to the run's output. `()` and other values that serialize to `null` mean no
 /// output.
 pub(crate) fn to_output(value: &impl Serialize) -> std::result::Result<Option<Json>, JobError> {
-    let json =
-        to_json(value).map_err(|error| JobError::unusable_output(format!("invalid output: {}", error.message())))?;
+    let json = to_json(value, limits::OUTPUT_BYTES)
+        .map_err(|error| JobError::unusable_output(format!("invalid output: {}", error.message())))?;
     Ok(Some(json).filter(|json| json.as_str() != "null"))
 }
 
@@ -339,10 +384,11 @@ mod tests {
         assert_eq!(update.heartbeat_item(held, &mut 4).checkpoint, None, "the checkpoint exceeds the budget");
         let mut budget = 100;
         assert_eq!((update.heartbeat_item(held, &mut budget).checkpoint, budget), (Some(json("one")), 95));
+        let sent = update.heartbeat_item(held, &mut 100);
         update.save(json("two"));
-        update.clear_checkpoint(&json("one"));
+        update.clear(&sent);
         assert!(update.has_checkpoint(), "the newer checkpoint is still pending");
-        update.clear_checkpoint(&json("two"));
+        update.clear(&update.heartbeat_item(held, &mut 100));
         assert!(!update.has_checkpoint());
         update.save(json("three"));
         notify.notified().await;

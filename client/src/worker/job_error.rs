@@ -28,13 +28,21 @@ pub struct JobError {
     pub(super) retry: RetryAsked,
     /// The run goes back to its queue instead of failing. Without a delay in `retry`, it has not started.
     pub(super) is_release: bool,
+    /// The delay of the release also applies to the other runs of its breaker.
+    pub(super) is_throttled: bool,
     pub(super) failure: FailureKind,
 }
 
 impl JobError {
     /// Creates an error that follows the task's retry policy.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), retry: RetryAsked::Auto, is_release: false, failure: FailureKind::Error }
+        Self {
+            message: message.into(),
+            retry: RetryAsked::Auto,
+            is_release: false,
+            is_throttled: false,
+            failure: FailureKind::Error,
+        }
     }
 
     /// Converts the one kind of error that `?` cannot: `call().await.map_err(JobError::from_boxed)?`.
@@ -45,6 +53,12 @@ impl JobError {
     /// Gives the run back without counting an attempt. It can be claimed again after this delay (at most a week).
     pub fn release(delay: Duration) -> Self {
         Self { is_release: true, ..Self::new("released").after(delay) }
+    }
+
+    /// Like [`Self::release`], for a provider that has asked for a pause, as with status 429. If the task has a `breaker`,
+    /// the other runs with its key wait too.
+    pub fn throttled(delay: Duration) -> Self {
+        Self { message: "throttled".to_owned(), is_throttled: true, ..Self::release(delay) }
     }
 
     /// Gives back a run of which nothing was done. Unlike a release, this does not fail an at-most-once run.
@@ -66,6 +80,11 @@ impl JobError {
     /// Returns whether the run goes back to its queue instead of failing.
     pub fn is_release(&self) -> bool {
         self.is_release
+    }
+
+    #[doc(hidden)]
+    pub fn is_throttled(&self) -> bool {
+        self.is_throttled
     }
 
     #[doc(hidden)]

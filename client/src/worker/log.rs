@@ -5,7 +5,8 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use campanile_model::api::{AppendLogsRequest, Held, LogLine, RunLines};
@@ -87,6 +88,7 @@ pub(super) struct AttemptLog {
     held: Held,
     outbox: Arc<Outbox>,
     buffer: Mutex<Buffer>,
+    is_muted: OnceLock<Arc<AtomicBool>>,
 }
 
 #[derive(Debug, Default)]
@@ -168,7 +170,12 @@ impl Buffer {
 
 impl AttemptLog {
     pub fn new(held: Held, outbox: Arc<Outbox>) -> Self {
-        Self { held, outbox, buffer: Mutex::default() }
+        Self { held, outbox, buffer: Mutex::default(), is_muted: OnceLock::new() }
+    }
+
+    /// Drops lines whenever this flag is set.
+    pub fn mute_while(&self, flag: Arc<AtomicBool>) {
+        self.is_muted.get_or_init(|| flag);
     }
 
     fn buffer(&self) -> MutexGuard<'_, Buffer> {
@@ -176,6 +183,9 @@ impl AttemptLog {
     }
 
     pub fn add(self: &Arc<Self>, is_error: bool, bytes: &[u8]) {
+        if self.is_muted.get().is_some_and(|flag| flag.load(Ordering::Relaxed)) {
+            return;
+        }
         let mut buffer = self.buffer();
         let text = text::decode_piece(&mut buffer.cut[usize::from(is_error)], bytes);
         buffer.add(is_error, &text);

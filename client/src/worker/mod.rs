@@ -2,7 +2,8 @@
 //!
 //! It must never start a run that another worker may hold, continue a run whose lease has expired unless the cluster
 //! allows that, exceed its capacity, or stop because the cluster is unreachable. `lease` computes the timing, `claim`
-//! claims runs, `attempt` runs one handler, `log` sends what it logs, and `event_loop` drives them all.
+//! claims runs, `pace` says how many, `attempt` runs one handler, `log` sends what it logs, and `event_loop` drives them
+//! all.
 
 mod attempt;
 mod claim;
@@ -11,12 +12,14 @@ mod job;
 mod job_error;
 mod lease;
 mod log;
+mod pace;
 mod report;
 #[cfg(not(madsim))]
 mod running;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -181,18 +184,6 @@ impl Worker {
         may_decline.then(|| format!("{:016x}", hash.finish()))
     }
 
-    /// Returns the queues in the order of the claim with this number.
-    fn queues_in_turn(&self, number: u64) -> Vec<String> {
-        let mut queues = self.claim.queues.clone();
-        if !self.weights.is_empty() {
-            let weights = queues.iter().map(|queue| self.weights.get(queue).map_or(1, |weight| *weight as usize));
-            let mut turns = weights.clone().enumerate().flat_map(|(index, weight)| std::iter::repeat_n(index, weight));
-            let first = turns.nth(number as usize % weights.sum::<usize>()).unwrap_or(0);
-            queues.rotate_left(first);
-        }
-        queues
-    }
-
     fn handler(&self, run: &ClaimedAttempt) -> Option<Handler> {
         let is_unfit = run.journal.is_some() && !self.durable.contains_key(&run.task);
         let is_filtered = self.filter.as_ref().is_some_and(|(filter, _)| !(filter.takes)(run));
@@ -294,7 +285,7 @@ impl WorkerBuilder {
         self
     }
 
-    /// Claims from this queue, and makes all queues take turns: each is first in a share of the claims that follows its
+    /// Claims from this queue, and makes all queues take turns: each is first for a share of the runs that follows its
     /// weight, from 1 to 100. The other queues have the weight 1.
     pub fn weight(mut self, queue: impl Into<String>, weight: u32) -> Self {
         let queue = queue.into();

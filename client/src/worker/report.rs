@@ -20,8 +20,8 @@ pub(super) fn outcome_completion(held: Held, outcome: Outcome) -> RunReport {
     match outcome {
         Ok(output) => RunReport { output, ..report(WorkResult::Succeed) },
         Err(JobError { retry: RetryAsked::Auto, is_release: true, .. }) => decline_completion(held),
-        Err(JobError { retry, is_release: true, .. }) => {
-            RunReport { retry: Some(retry), ..report(WorkResult::Release) }
+        Err(JobError { retry, is_release: true, is_throttled, .. }) => {
+            RunReport { retry: Some(retry), throttled: is_throttled, ..report(WorkResult::Release) }
         }
         Err(error) => RunReport {
             failure: Some(error.failure()),

@@ -114,6 +114,7 @@ async fn the_client_resends_what_the_document_allows() {
         cancel_runs(&empty());
         retry_runs(&empty());
         move_runs(&empty());
+        erase_runs(&Default::default());
         retry_run(run, &empty(), None);
         retry_run(run, &empty(), key);
         plan_retry(run, &empty());

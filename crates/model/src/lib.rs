@@ -15,6 +15,7 @@ pub use base::ratio::Ratio;
 pub use base::time::{Millis, ParseTimeError, Timestamp};
 pub use base::{json, limits, text};
 pub use spec::alert::*;
+pub use spec::breaker::Breaker;
 pub use spec::broker::*;
 pub use spec::calendar::{CalendarRules, CalendarSpec, Shift, TimeWindow};
 pub use spec::event::*;
@@ -82,6 +83,7 @@ pub use {
         work::*,
         workflow::*,
     },
+    spec::breaker::BreakerState,
     spec::defaults::Defaults,
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},

@@ -15,7 +15,7 @@ use crate::limiter::Limiter;
 
 const WASI: &str = "wasi_snapshot_preview1";
 /// Bytes kept of standard output: more than an output may have, so that the caller can tell that it is too large.
-const OUTPUT_BYTES: usize = limits::OUTPUT_BYTES + 1024;
+const OUTPUT_BYTES: usize = limits::CAPTURE_BYTES + 1024;
 /// Bytes kept of the end of standard error.
 const ERROR_BYTES: usize = 1024;
 /// The most buffers of one read or write, and subscriptions of one poll.

@@ -3278,7 +3278,7 @@ pub struct WorkersClaimRequest {
     /// Makes the claim safe to repeat: it then returns the same runs. Use a new id for each claim.
     #[prost(string, tag = "4")]
     pub claim_id: ::prost::alloc::string::String,
-    /// The most runs to return. Default: 1.
+    /// The most runs to return for free slots. Without `ahead`, 0 means 1.
     #[prost(uint32, tag = "5")]
     pub max: u32,
     /// How long to wait if no run is available, up to 30 s.
@@ -3303,6 +3303,16 @@ pub struct WorkersClaimRequest {
     /// Identifies the worker's set of handlers, in at most 16 letters and digits. See `Completion.unhandled`.
     #[prost(string, tag = "12")]
     pub handlers: ::prost::alloc::string::String,
+    /// Asks to start runs without a first heartbeat: see their `confirmed`. If the worker never gets the response, they
+    /// wait for their leases to end, and lose an attempt.
+    #[prost(bool, tag = "13")]
+    pub confirm: bool,
+    /// With `confirm`: the most further runs, which wait in the worker for a slot.
+    #[prost(uint32, tag = "14")]
+    pub ahead: u32,
+    /// Results to report, as in `Complete`. The claim then waits only with `confirm`. An invalid item fails the call.
+    #[prost(message, repeated, tag = "15")]
+    pub completions: ::prost::alloc::vec::Vec<Completion>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WorkersClaimResponse {
@@ -3323,6 +3333,9 @@ pub struct WorkersClaimResponse {
         ::prost::alloc::string::String,
         Error,
     >,
+    /// One result for each of the request's completions, in order.
+    #[prost(message, repeated, tag = "6")]
+    pub completions: ::prost::alloc::vec::Vec<CompletionResult>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClaimedRun {
@@ -3364,6 +3377,9 @@ pub struct ClaimedRun {
     /// The attributes of the event that started the run.
     #[prost(message, optional, tag = "15")]
     pub event: ::core::option::Option<Event>,
+    /// The run may start at once, without a first heartbeat.
+    #[prost(bool, tag = "16")]
+    pub confirmed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelledRun {

@@ -24,6 +24,7 @@ use openraft::{OptionalSend, RaftNetworkV2};
 use tokio::sync::oneshot;
 
 use super::channel::{CallError, Channel};
+use super::commit_notices::{AwaitedCommits, thin_out};
 use super::empty_appends::EmptyAppends;
 use super::snapshot::send_snapshot;
 use super::stream::{self as frames, AppendRequest, AppendResult, FrameReader};
@@ -78,6 +79,7 @@ struct Inner {
     election_timeout: ElectionTimeout,
     channels: Mutex<BTreeMap<(NodeId, Traffic), Channel>>,
     transfers: Mutex<BTreeMap<NodeId, Transfer>>,
+    awaited_commits: AwaitedCommits,
 }
 
 impl Peers {
@@ -90,6 +92,7 @@ impl Peers {
                 election_timeout,
                 channels: Mutex::default(),
                 transfers: Mutex::default(),
+                awaited_commits: AwaitedCommits::default(),
             }),
         }
     }
@@ -120,6 +123,10 @@ impl Peers {
     /// The snapshots that this node sends, or has last tried to send, as the leader.
     pub fn transfers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Transfer>> {
         self.inner.transfers.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+
+    pub fn awaited_commits(&self) -> &AwaitedCommits {
+        &self.inner.awaited_commits
     }
 
     pub fn timing(&self) -> &Timing {
@@ -259,6 +266,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             return Box::pin(async move { Ok(responses.boxed()) });
         }
         let channel = self.channel.clone();
+        let input = thin_out(input, self.node, self.peers.awaited_commits().clone());
         Box::pin(async move {
             let sent = Arc::new(AtomicU64::new(0));
             let counter = sent.clone();

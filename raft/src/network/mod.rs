@@ -10,6 +10,7 @@
 
 pub mod channel;
 pub mod client;
+pub mod commit_notices;
 pub mod empty_appends;
 #[cfg(madsim)]
 pub mod fake_peer;

@@ -195,7 +195,7 @@ impl Server {
     ) -> Response<Body> {
         let theirs = request.headers().get(HEADER_CLUSTER).and_then(|id| id.to_str().ok()?.parse::<ClusterId>().ok());
         let result = match self.admit(&request, certificate) {
-            Ok(call) if slot.try_verify() => self.dispatch(call, request.into_body()).await,
+            Ok((call, caller)) if slot.try_verify() => self.dispatch(call, caller, request.into_body()).await,
             Ok(_) => Err(PeerError::new(StatusCode::SERVICE_UNAVAILABLE, "this node has too many peer connections")),
             Err(error) => Err(error),
         };
@@ -236,8 +236,8 @@ impl Server {
         }
     }
 
-    /// Checks everything that can be checked before the body is read.
-    fn admit(&self, request: &Request<Incoming>, certificate: &PeerCertificate) -> Result<Call, PeerError> {
+    /// Checks everything that can be checked before the body is read. Returns the call and its sender.
+    fn admit(&self, request: &Request<Incoming>, certificate: &PeerCertificate) -> Result<(Call, NodeId), PeerError> {
         let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
         let this_node = self.node.identity.node();
         let (theirs, ours) = (header(HEADER_LEVELS), self.node.identity.levels().range());
@@ -271,11 +271,12 @@ impl Server {
             return Err(PeerError::new(StatusCode::FORBIDDEN, reason));
         }
         let theirs = header(HEADER_CLUSTER);
+        let from = NodeId(from);
         match self.node.identity.cluster() {
-            _ if call.outside_cluster => Ok(call),
+            _ if call.outside_cluster => Ok((call, from)),
             // A removed node may still ask whether it was removed.
-            Some(ours) if ours.to_string() == theirs && call.path == wire::SELF_CHECK.path => Ok(call),
-            Some(ours) if ours.to_string() == theirs => self.check_not_removed(NodeId(from)).map(|()| call),
+            Some(ours) if ours.to_string() == theirs && call.path == wire::SELF_CHECK.path => Ok((call, from)),
+            Some(ours) if ours.to_string() == theirs => self.check_not_removed(from).map(|()| (call, from)),
             Some(ours) => {
                 let reason = format!("this node belongs to cluster {ours}, but the sender to {theirs:?}");
                 Err(PeerError::new(StatusCode::CONFLICT, reason))
@@ -299,7 +300,7 @@ impl Server {
         Ok(())
     }
 
-    async fn dispatch(self: &Arc<Self>, call: Call, body: Incoming) -> Result<Body, PeerError> {
+    async fn dispatch(self: &Arc<Self>, call: Call, from: NodeId, body: Incoming) -> Result<Body, PeerError> {
         let node = &self.node;
         let level = node.identity.levels().current();
         if call == wire::APPEND {
@@ -317,6 +318,9 @@ impl Server {
             return Ok(encoded(&wire::PeerSnapshotResponse { vote: StoredVote::from(&vote) }, level));
         }
         let body = read_small(call, body).await?;
+        if call == wire::PROPOSE || call == wire::READ_INDEX {
+            node.peers.awaited_commits().record(from);
+        }
         Ok(match call.path {
             path if path == wire::VOTE.path => encoded(&self.vote(decoded(&body)?, false).await?, level),
             path if path == wire::PRE_VOTE.path => encoded(&self.vote(decoded(&body)?, true).await?, level),

@@ -161,6 +161,10 @@ impl Job {
         self.taken
     }
 
+    pub fn commands(&self) -> &[Command] {
+        &self.commands
+    }
+
     /// The commands that have no reply yet.
     pub fn pending(&self) -> Vec<Command> {
         let pending = self.commands.iter().zip(&self.replies).filter(|(_, reply)| reply.is_none());
@@ -406,12 +410,15 @@ impl Lanes {
         Arrival(self)
     }
 
-    /// Puts jobs back in front, in their order.
+    /// Puts jobs back in front, in their order. It does not announce them.
     pub fn push_front(&self, jobs: Vec<Job>) {
         for job in jobs.into_iter().rev() {
             self.state(job.lane).queue().jobs_of(&job.reservation.namespace).push_front(job);
         }
-        self.arrived.notify_one();
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.states.iter().all(|state| state.queue().by_namespace.is_empty())
     }
 
     /// Wakes the task that waits in [`Self::arrived`].

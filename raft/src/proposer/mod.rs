@@ -12,7 +12,9 @@
 
 mod batcher;
 mod dedup;
+mod drafts;
 mod forwarder;
+mod in_flight;
 mod lanes;
 mod rejected;
 mod write_window;
@@ -26,7 +28,7 @@ use campanile_model::{Code, Command, Rejection, Reply, Timestamp};
 use campanile_seam::{self as seam, Clock, Supervisor, planted, sometimes};
 use campanile_store::View;
 use futures::future::join_all;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use crate::clock_guard::ClockGuard;
 use crate::config::Limits;
@@ -52,6 +54,9 @@ pub trait Prepare: Send + Sync + 'static {
     /// settle what is due. `Err` rejects the whole proposal, and nothing is appended for it. Single commands may be
     /// rejected in the result.
     fn prepare(&self, view: &View, time: Timestamp, commands: Vec<Command>) -> Result<Prepared, Rejection>;
+
+    /// Whether preparing this command takes no more than reading a few rows.
+    fn is_quick(&self, command: &Command) -> bool;
 }
 
 /// Commands ready to be appended.
@@ -90,10 +95,6 @@ struct Inner {
     levels: Levels,
     metrics: Arc<Metrics>,
     stopping: watch::Receiver<bool>,
-    /// Ends the batcher when dropped. Declared before `_thread`, whose drop waits for the batcher.
-    _stop_on_drop: oneshot::Sender<()>,
-    /// The batcher's thread. It may be the last to hold the store, and must not close it while the process exits.
-    _thread: seam::Dedicated,
 }
 
 impl Inner {
@@ -129,41 +130,23 @@ pub struct Deps {
     pub metrics: Arc<Metrics>,
     pub stopping: watch::Receiver<bool>,
     pub supervisor: Supervisor,
-    /// For calls to peers, because the batcher's own thread has no sockets.
-    pub threads: seam::Threads,
 }
 
 impl Proposer {
     /// Starts the batcher and the forwarder. `running` is dropped when the batcher has ended and released the store.
-    pub fn start(deps: Deps, running: watch::Sender<()>) -> std::io::Result<Self> {
+    pub fn start(deps: Deps, running: watch::Sender<()>) -> Self {
         let lanes = Arc::new(Lanes::new(&deps.limits));
         let outgoing = Arc::new(Lanes::new(&deps.limits));
         let Deps { leadership, clock, leaderless, levels, metrics, stopping, supervisor, .. } = deps.clone();
         forwarder::start(outgoing.clone(), &deps);
-        let batcher = supervisor.watch("batcher", batcher::run(lanes.clone(), deps));
-        let (stop_on_drop, dropped) = oneshot::channel();
-        let thread = seam::spawn_dedicated("campanile-propose", async move {
-            tokio::select! {
-                biased;
-                _ = dropped => {}
-                () = batcher => {}
-            }
+        let batcher = batcher::run(lanes.clone(), deps);
+        supervisor.start("batcher", async move {
+            batcher.await;
             drop(running);
-        })?;
-        let inner = Inner {
-            lanes,
-            outgoing,
-            dedup: Mutex::default(),
-            leadership,
-            clock,
-            leaderless,
-            levels,
-            metrics,
-            stopping,
-            _stop_on_drop: stop_on_drop,
-            _thread: thread,
-        };
-        Ok(Self { inner: Arc::new(inner) })
+        });
+        let dedup = Mutex::default();
+        let inner = Inner { lanes, outgoing, dedup, leadership, clock, leaderless, levels, metrics, stopping };
+        Self { inner: Arc::new(inner) }
     }
 
     /// Commits commands in one entry and returns one reply for each. Commands above the cluster's feature level are

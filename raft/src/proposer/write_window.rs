@@ -63,16 +63,15 @@ pub fn applied_by_followers(deps: &Deps, index: u64) -> BoxFuture<'static, ()> {
         .filter(|(_, matched)| matched.is_some_and(|id| id.index + MAX_LAG_ENTRIES >= index))
         .map(|(node, _)| NodeId(node))
         .filter(|node| Some(*node) != leader)
+        .inspect(|node| deps.peers.awaited_commits().record(*node))
         .filter_map(|node| Some(deps.peers.channel(node, &address_of(&deps.raft, node)?, Traffic::Output)))
         .collect();
-    let waiting = async move {
+    Box::pin(async move {
         let request = AppliedRequest { index };
         let calls = channels.iter().map(|to| to.call::<_, AppliedResponse>(wire::APPLIED, &request, MAX_APPLY_WAIT));
         // A failed call frees the slot too.
         drop(join_all(calls).await);
-    };
-    let threads = deps.threads.clone();
-    Box::pin(async move { drop(threads.run(waiting).await) })
+    })
 }
 
 #[cfg(test)]

@@ -211,6 +211,10 @@ impl Prepare for SlowToClose {
     fn prepare(&self, view: &View, time: Timestamp, commands: Vec<Command>) -> Result<Prepared, Rejection> {
         PrepareManual.prepare(view, time, commands)
     }
+
+    fn is_quick(&self, command: &Command) -> bool {
+        PrepareManual.is_quick(command)
+    }
 }
 
 impl Drop for SlowToClose {

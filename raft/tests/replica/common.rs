@@ -23,6 +23,10 @@ pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub struct PrepareManual;
 
 impl Prepare for PrepareManual {
+    fn is_quick(&self, command: &Command) -> bool {
+        !matches!(command, Command::PutTask(_))
+    }
+
     fn prepare(&self, view: &View, time: Timestamp, mut commands: Vec<Command>) -> Result<Prepared, Rejection> {
         for command in &mut commands {
             if let Command::PutTask(put) = command {

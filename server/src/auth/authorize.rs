@@ -114,6 +114,9 @@ fn concerns_backups(view: &View, command: &Command) -> StoreResult<bool> {
     let is_run = |namespace: &str, run: RunId| {
         view.run_or_delayed(run)?.map_or(Ok(false), |run| is_named(namespace, &run.task.to_string()))
     };
+    let is_any_run = |namespace: &str, runs: &[RunId]| {
+        runs.iter().try_fold(false, |found, run| StoreResult::Ok(found || is_run(namespace, *run)?))
+    };
     match command {
         Command::PutTask(put) => {
             let triggered = put.spec.references().into_iter().filter_map(|reference| reference.task());
@@ -143,13 +146,9 @@ fn concerns_backups(view: &View, command: &Command) -> StoreResult<bool> {
         | Command::MoveRun { namespace, run }
         | Command::PrioritizeRun { namespace, run, .. }
         | Command::RetryNow { namespace, run } => is_run(namespace, *run),
-        Command::ForgetDead { namespace, runs } => {
-            for run in runs {
-                if is_run(namespace, *run)? {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
+        Command::ForgetDead { namespace, runs } => is_any_run(namespace, runs),
+        Command::EraseRuns { namespace, cancel, erase } => {
+            Ok(is_any_run(namespace, cancel)? || is_any_run(namespace, erase)?)
         }
         Command::EventAction { namespace, action } => match &**action {
             EventAction::CancelMatches { task, .. } | EventAction::ReplayMatches { task, .. } => {
@@ -255,6 +254,7 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
         | Command::PutQueue { .. }
         | Command::DeleteQueue { .. }
         | Command::RetryRun(_)
+        | Command::EraseRuns { .. }
         | Command::ForgetDead { .. }
         | Command::OrderWorker { .. }
         | Command::StartRun(_)

@@ -49,6 +49,8 @@ pub(super) fn check_policies(spec: &TaskSpec) -> Result<(), Rejection> {
 /// Validates the limits that hold runs back, fan-out, successors and the callback.
 fn check_flow(spec: &TaskSpec) -> Result<(), Rejection> {
     check_templates(spec)?;
+    check_breaker(spec)?;
+    check_labels("run_labels", &spec.run_labels)?;
     if let Some(dedup) = &spec.dedup {
         check_range("dedup.ttl", dedup.ttl, Millis(1), limits::DEDUP_TTL_MAX)?;
     }
@@ -69,6 +71,21 @@ fn check_flow(spec: &TaskSpec) -> Result<(), Rejection> {
     let Some(callback) = &spec.callback else { return Ok(()) };
     super::placeholders::check_callback(callback)?;
     check_http("callback", callback)
+}
+
+fn check_breaker(spec: &TaskSpec) -> Result<(), Rejection> {
+    let Some(breaker) = &spec.breaker else { return Ok(()) };
+    if spec.target.workflow().is_some() {
+        return Err(invalid(
+            "breaker",
+            "a workflow makes no attempts itself; give the breaker to a task that a step runs",
+        ));
+    }
+    if !(1..=limits::BREAKER_FAILURES).contains(&breaker.after) {
+        let message = format!("{} is not between 1 and {}", breaker.after, limits::BREAKER_FAILURES);
+        return Err(limit("breaker.after", message));
+    }
+    check_range("breaker.probe", breaker.probe, limits::PROBE_MIN, limits::PROBE_MAX)
 }
 
 fn check_durable(spec: &TaskSpec) -> Result<(), Rejection> {

@@ -174,7 +174,8 @@ impl Backends {
         sometimes!(CommandAbandoned, end == End::Abandoned);
         let stopped = || (end == End::Stopped).then(|| deadline.stop_completion());
         let own = end.completion(exec, claimed.spec.timeout);
-        let ended = own.map(|completion| Ended { completion, failure: Some(end.failure()) }).or_else(stopped)?;
+        let ended =
+            own.map(|completion| Ended { failure: Some(end.failure()), ..completion.into() }).or_else(stopped)?;
         if let (Completion::Succeeded { .. }, Some(captured)) = (&ended.completion, captured) {
             let mut captured = captured.lock().unwrap_or_else(PoisonError::into_inner);
             captured.is_text = exec.capture_text;

@@ -2,28 +2,39 @@
 
 use campanile_client::JobError;
 use campanile_model::api::{FailureKind, RetryAsked};
-use campanile_model::{Completion, Json, Millis, limits, unanswered};
+use campanile_model::{Completion, Json, Level, Millis, unanswered};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Ended {
     pub completion: Completion,
     pub failure: Option<FailureKind>,
+    /// See [`campanile_model::api::RunReport::throttled`].
+    pub is_throttled: bool,
 }
 
 impl Ended {
     pub fn succeeded(output: Option<Json>) -> Self {
-        match output {
-            Some(output) if output.len() > limits::OUTPUT_BYTES => {
-                let limit = limits::OUTPUT_BYTES;
+        Completion::Succeeded { output }.into()
+    }
+
+    /// Turns a success into a failure if its output is too large for the cluster.
+    pub fn within_limit(self, level: Level) -> Self {
+        let limit = level.output_bytes();
+        match &self.completion {
+            Completion::Succeeded { output: Some(output) } if output.len() > limit => {
                 let error = format!("{} {} bytes, the limit is {limit}", unanswered::LARGE_OUTPUT, output.len());
                 JobError::unusable_output(error).into()
             }
-            output => Completion::Succeeded { output }.into(),
+            _ => self,
         }
     }
 
     pub fn failed(failure: FailureKind, error: String, retry: RetryAsked) -> Self {
-        Self { completion: Completion::Failed { error, retry, prepared: None }, failure: Some(failure) }
+        Self {
+            completion: Completion::Failed { error, retry, prepared: None },
+            failure: Some(failure),
+            is_throttled: false,
+        }
     }
 
     pub fn has_failed(&self) -> bool {
@@ -38,7 +49,9 @@ impl Ended {
     pub fn delayed_by(error: &JobError) -> Option<Self> {
         Some(match error.retry() {
             RetryAsked::After(Millis(0)) if error.is_release() => Completion::Released.into(),
-            RetryAsked::After(delay) if error.is_release() => Completion::Postponed(delay).into(),
+            RetryAsked::After(delay) if error.is_release() => {
+                Self { is_throttled: error.is_throttled(), ..Completion::Postponed(delay).into() }
+            }
             retry @ RetryAsked::After(_) => Self::failed(error.failure(), error.message().to_owned(), retry),
             _ => return None,
         })
@@ -47,7 +60,7 @@ impl Ended {
 
 impl From<Completion> for Ended {
     fn from(completion: Completion) -> Self {
-        Self { completion, failure: None }
+        Self { completion, failure: None, is_throttled: false }
     }
 }
 

@@ -82,6 +82,9 @@ impl HandlerContext {
 
     /// Adds a line to the attempt's log, which `campanile run logs` and the console show.
     pub fn log(&self, line: impl std::fmt::Display) {
+        if self.steps.as_ref().is_some_and(Steps::is_replaying) {
+            return;
+        }
         self.log.iter().for_each(|log| log.add(format!("{line}\n").as_bytes()));
     }
 

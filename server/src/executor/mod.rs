@@ -413,6 +413,7 @@ impl Executor {
         self.claims += 1;
         let claim = Claim {
             confirm: false,
+            ahead: 0,
             worker: self.worker(&queue.0),
             id: Some(format!("{:016x}-{}", self.claim_id_prefix, self.claims)),
             queues: vec![queue.1.clone()],
@@ -437,7 +438,7 @@ impl Executor {
         for (run, running) in self.running.iter_mut().filter(|(_, running)| running.namespace == namespace) {
             if runs.len() < limits::BEAT_RUNS {
                 running.next_heartbeat = now + RETRY_DELAY;
-                runs.push(BeatRun { run: *run, token: running.token, progress: None, checkpoint: None });
+                runs.push(BeatRun::new(*run, running.token));
             }
         }
         self.heartbeating.insert(namespace.clone());
@@ -464,6 +465,7 @@ impl Executor {
     /// Reports the results of finished attempts to the log.
     fn report_results(&mut self) {
         let mut by_namespace: BTreeMap<&str, Vec<CompleteItem>> = BTreeMap::new();
+        let level = self.service.level();
         let mut tails = self.backends.tails();
         tails.retain(|run, _| self.running.contains_key(run));
         for (run, running) in &self.running {
@@ -472,8 +474,14 @@ impl Executor {
             {
                 let items = by_namespace.entry(&running.namespace).or_default();
                 if items.len() < limits::CLAIM_RUNS as usize {
+                    let ended = ended.within_limit(level);
                     let output_tail = if ended.has_failed() { tails.get(run).cloned() } else { None };
-                    let item = CompleteItem { output_tail, ..CompleteItem::new(*run, running.token, ended.completion) };
+                    let is_throttled = ended.is_throttled && level >= campanile_model::since!(Breakers);
+                    let item = CompleteItem {
+                        output_tail,
+                        is_throttled,
+                        ..CompleteItem::new(*run, running.token, ended.completion)
+                    };
                     items.push(item.with_failure(ended.failure));
                 }
             }

@@ -6,6 +6,7 @@
 
 mod appended;
 pub(crate) mod capture;
+mod erasure;
 mod files;
 mod redact;
 

@@ -37,7 +37,7 @@ async fn repeated_claim_id_returns_the_same_runs() {
     let worker = executor.worker("default");
     let row = node.replica.store().view().worker(&worker).expect("a disk").expect("the worker has claimed");
     let (id, queues, info) = (row.claims.last().cloned(), vec![queue], AboutWorker::default());
-    let retry_at = Claim { worker, id, queues, max: 1, lease: LEASE, about: info, confirm: false };
+    let retry_at = Claim { worker, id, queues, max: 1, lease: LEASE, about: info, confirm: false, ahead: 0 };
     assert_eq!(claimed(executor.service.claim_local(retry_at).await), first);
     node.stop().await;
 }

@@ -143,6 +143,6 @@ fn cost_and_result_are_bounded() {
         assert!(error(expression, &payload).contains("too costly"), "{expression}");
     }
     assert_eq!(evaluate(&json!("size(payload.xs.filter(x, payload.xs[x] % 2 == 0))"), &payload).unwrap(), "10000");
-    let too_large = evaluate(&json!(["payload.s", "payload.s", "payload.s"]), &payload).unwrap_err();
+    let too_large = evaluate(&json!(vec!["payload.s"; 6]), &payload).unwrap_err();
     assert!(too_large.contains(&limits::PAYLOAD_BYTES.to_string()), "{too_large}");
 }

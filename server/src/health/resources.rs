@@ -16,7 +16,7 @@ pub fn check_definition(namespace: &str, found: &api::Finding) -> Finding {
         if code.starts_with("backup_") || ["overdue", "no_member"].contains(&code) { problem } else { warning };
     let kind = if found.kind == "alert" { "alert rule" } else { &found.kind };
     let finding = report(None, format!("{kind} {} of namespace {namespace}: {}", found.name, found.warning.message));
-    if ["worker_full", "untaken_messages"].contains(&code) { finding.urgent() } else { finding }
+    if ["worker_full", "untaken_messages", "breaker_open"].contains(&code) { finding.urgent() } else { finding }
 }
 
 pub fn check_token(token: &TokenView, now: Timestamp) -> Option<Finding> {

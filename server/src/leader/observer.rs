@@ -4,9 +4,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use campanile_model::{AttemptResult, RunId, RunState, StepState, Timestamp};
-use campanile_raft::{EffectEvent, Replica};
+use campanile_raft::{EffectEvent, EffectStream, Replica};
+use campanile_seam::clock;
 use campanile_store::{Effect, RunChange, StoreResult, View};
 
 use crate::leader::leading::while_leading;
@@ -15,6 +17,7 @@ use crate::telemetry::run_log::error_of;
 use crate::telemetry::traces::{RunTrace, Span, SpanContext, SpanExporter, SpanKind, Tracer};
 
 const EFFECT_BUFFER: usize = 4096;
+const PAUSE: Duration = Duration::from_millis(20);
 /// The most attempts whose starts are remembered. The span of another begins at the end of the attempt before it.
 const MAX_STARTS: usize = 100_000;
 
@@ -27,8 +30,9 @@ async fn observe(replica: &Replica, metrics: &Metrics, tracer: &Tracer) -> Store
         Some(_) => |effect| matches!(effect, Effect::Activity { .. } | Effect::RunChanged(_)),
         None => |effect| matches!(effect, Effect::Activity { .. }),
     };
-    let (mut effects, mut starts) = (replica.subscribe("observer", EFFECT_BUFFER, is_relevant), BTreeMap::new());
-    while let Some(event) = effects.next().await {
+    let mut effects = replica.subscribe("observer", EFFECT_BUFFER, is_relevant);
+    let mut starts = BTreeMap::new();
+    while let Some(event) = next_event(&mut effects).await {
         let EffectEvent::Effects(effects) = event else {
             tracing::warn!("the reporting of runs fell behind the log; metrics and traces miss some runs");
             continue;
@@ -53,6 +57,14 @@ async fn observe(replica: &Replica, metrics: &Metrics, tracer: &Tracer) -> Store
         }
     }
     Ok(())
+}
+
+/// Pauses whenever the queue is empty, so that a stream of entries does not wake this thread for each.
+async fn next_event(effects: &mut EffectStream) -> Option<EffectEvent> {
+    if effects.is_empty() {
+        clock::sleep(PAUSE).await;
+    }
+    effects.next().await
 }
 
 fn log_failure(view: &View, tracer: &Tracer, namespace: &str, run: RunId) -> StoreResult<()> {

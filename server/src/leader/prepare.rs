@@ -198,6 +198,7 @@ impl Preparer {
             | Command::DeleteQueue { .. }
             | Command::Beat(_)
             | Command::StoreSteps(_)
+            | Command::EraseRuns { .. }
             | Command::ForgetDead { .. }
             | Command::OrderWorker { .. }
             | Command::StopRun { .. }
@@ -348,6 +349,18 @@ impl Prepare for Preparer {
         }
         let replies = settling..ready.len();
         Ok(Prepared { commands: ready, replies, rejected })
+    }
+
+    fn is_quick(&self, command: &Command) -> bool {
+        let computes_occurrences = matches!(
+            command.inner(),
+            Command::PutTask(_)
+                | Command::PauseTask(_)
+                | Command::ResumeTask(_)
+                | Command::ResumeSkipping(_)
+                | Command::DeleteTask(_)
+        );
+        !computes_occurrences
     }
 }
 

@@ -151,6 +151,8 @@ impl Node {
             writing.await;
             Ok(())
         });
+        let erasing = logs.clone().keep_erasing(replica.clone());
+        start(&deliveries, supervisor, "log-erasure", erasing);
         let settings = Reloadable::new(&config);
         let (targets_sender, targets) = oneshot::channel();
         let dispatcher = {

@@ -94,7 +94,16 @@ pub fn report(run: &Run, spec: &TaskSpec, result: SendResult, now: Timestamp, ra
         }
     };
     let error = text::shorten(error, limits::ERROR_BYTES);
-    OutcomeItem { run: run.id, token: run.token, result, status, error, output, failure: None }
+    let breaker_delay = match kind {
+        _ if run.breaker().is_none() => None,
+        ResultKind::Failed { wait } => Some(wait.unwrap_or_default()),
+        // Status 410 is not retried, but it is about the receiver and not the run.
+        ResultKind::TimedOut | ResultKind::Gone => Some(Millis(0)),
+        // An immediate retry follows a connection that had gone stale.
+        ResultKind::RetryAfter { wait } => (wait > Millis(0)).then_some(wait),
+        ResultKind::Succeeded | ResultKind::Permanent => None,
+    };
+    OutcomeItem { status, error, output, breaker_delay, ..OutcomeItem::new(run.id, run.token, result) }
 }
 
 /// Decides the action for a run whose attempt's owner was lost.
@@ -301,6 +310,7 @@ mod tests {
             error: error.into(),
             output: None,
             failure: None,
+            breaker_delay: None,
         };
         let failed = ResultKind::Failed { wait: None };
         let again = Outcome::Retry { after: Millis(1000), timed_out: false };

@@ -22,6 +22,20 @@ fn command(namespace: String, action: EventAction) -> Command {
     Command::EventAction { namespace, action: Box::new(action) }
 }
 
+/// Reads a rule's alerts. A summary quotes a run's error after a colon, and loses that once the run has.
+fn firing_alerts(view: &View, namespace: &str, rule: &str, max: usize) -> ServiceResult<Vec<Alert>> {
+    let mut alerts = view.alerts(namespace, rule, max)?;
+    for Alert { summary, .. } in &mut alerts {
+        let Some((head, _)) = summary.split_once(": ") else { continue };
+        if let Some(run) = head.split(' ').find_map(|word| word.parse().ok())
+            && view.is_erased_or_removed(run)?
+        {
+            summary.truncate(head.len());
+        }
+    }
+    Ok(alerts)
+}
+
 impl Service {
     /// Lists a namespace's rules by name.
     pub async fn list_alerts(&self, by: &Principal, namespace: String) -> ServiceResult<Vec<AlertRuleView>> {
@@ -31,7 +45,7 @@ impl Service {
         self.read(&namespace.clone(), move |view| {
             check_namespace(view, &namespace)?;
             let rules = view.all_named::<AlertRule>(Some(&namespace))?.into_iter().map(|(_, name, rule)| {
-                let alerts = view.alerts(&namespace, &name, ALERTS_IN_LIST.min(rule.firing as usize))?;
+                let alerts = firing_alerts(view, &namespace, &name, ALERTS_IN_LIST.min(rule.firing as usize))?;
                 Ok(AlertRuleView::new(name, rule, alerts, now))
             });
             rules.collect()
@@ -50,7 +64,7 @@ impl Service {
         check_namespace(&view, namespace)?;
         let missing = || ServiceError::new(Code::AlertNotFound, format!("there is no alert rule {name:?}"));
         let rule = view.named(namespace, &name)?.ok_or_else(missing)?;
-        let alerts = view.alerts(namespace, &name, usize::MAX)?;
+        let alerts = firing_alerts(&view, namespace, &name, usize::MAX)?;
         Ok(AlertRuleView::new(name, rule, alerts, self.clock.now()))
     }
 

@@ -8,9 +8,9 @@ use campanile_model::{
 use campanile_store::{DeadLetterQuery, Page, RunBlob, View};
 
 use super::admission::check_page_size;
-use super::field_checks::check_count;
+use super::field_checks::{check_count, check_json_bytes};
 use super::runs::find_run;
-use super::tasks::{Listed, check_payload};
+use super::tasks::Listed;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
 use crate::error::unexpected_reply;
 
@@ -85,7 +85,7 @@ impl Service {
         }
         let count = request.runs.as_ref().map_or(0, Vec::len);
         check_count("runs", count, limits::PAGE_ITEMS)?;
-        check_payload(request.payload.as_ref())?;
+        check_json_bytes("payload", request.payload.as_ref(), self.level().payload_bytes())?;
         if request.payload.is_some() && !replay {
             return Err(ServiceError::field(Code::InvalidField, "payload", "a payload is only allowed with a replay"));
         }

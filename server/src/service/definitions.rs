@@ -100,6 +100,7 @@ impl Service {
         let now = self.clock.now();
         let Put { command, warnings, past } = Put::new(request, now);
         let (task, spec) = (command.task.clone(), command.spec.clone());
+        self.check_schedule(&task.namespace, &spec).await?;
         let reply = expect_task(self.write(by, Command::PutTask(Box::new(command))).await?)?;
 
         let past = past.warnings(&reply);

@@ -160,12 +160,16 @@ impl Service {
             RunState::Pending if run.retry_at.is_some() && has_come_back(run) => {
                 (Why::Retrying, "it can be claimed again after a delay".into(), run.retry_at)
             }
+            RunState::Pending if run.retry_at.is_some() && run.breaker().is_some() => {
+                describe_breaker_wait(view, run, now)?
+            }
             RunState::Pending if run.retry_at.is_some() => {
                 let rate = run.flow.as_ref().and_then(|flow| flow.flow.rate.clone());
                 let rate_text =
                     rate.map_or_else(String::new, |limit| format!("{} for key {:?}", limit.rate, limit.key));
                 (Why::RateReached, format!("attempts are limited to {rate_text}"), run.retry_at)
             }
+            RunState::Pending if run.waits_for_breaker() => describe_breaker_wait(view, run, now)?,
             RunState::Pending if run.waits_in_line() => describe_line_wait(run),
             RunState::Pending if run.waits_for_rate() => describe_rate_wait(view, run)?,
             RunState::Pending if run.blocked_on() == Some(BlockedOn::Turn) => {
@@ -425,6 +429,27 @@ fn describe_unrunnable(workers: &Workers, queue: &str, labels: &Labels, now: Tim
         None => "the others have had no capacity for it yet".into(),
     };
     Some(format!("{noun} {} cannot run it, and {others}", nodes.join(", ")))
+}
+
+fn describe_breaker_wait(view: &View, run: &Run, now: Timestamp) -> ServiceResult<(Why, String, Option<Timestamp>)> {
+    let Some((flow, breaker)) = run.flow.as_deref().zip(run.breaker()) else {
+        return Ok((Why::BreakerOpen, String::new(), None));
+    };
+    let key = &breaker.key;
+    let state = view.breaker_state(&flow.namespace, key, now)?;
+    let until = state.holds_until(now);
+    let cause = match until {
+        _ if state.probe_at.is_some() => {
+            format!(
+                "the breaker of key {key:?} is open after {} failures in a row, and lets only probes start",
+                state.failures
+            )
+        }
+        Some(_) => format!("a receiver or a handler has asked the runs of key {key:?} to wait"),
+        None => format!("the breaker of key {key:?} has closed, and its runs are starting"),
+    };
+    let waiting = view.breaker_wait_queue(&flow.namespace, key)?.waiting;
+    Ok((Why::BreakerOpen, format!("{cause}; {waiting} are held"), until))
 }
 
 /// Describes a run that waits for a rate limit. Gives a time only if it waits alone, because slots are not assigned

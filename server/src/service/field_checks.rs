@@ -1,6 +1,6 @@
 //! Checks of single fields that several operations share.
 
-use campanile_model::{Code, limits, parse_node_worker};
+use campanile_model::{Code, Json, limits, parse_node_worker};
 
 use super::{ServiceError, ServiceResult};
 
@@ -26,6 +26,10 @@ pub fn check_bytes(field: &str, text: &str, max: usize) -> ServiceResult<()> {
         return Err(ServiceError::field(Code::LimitExceeded, field, message));
     }
     Ok(())
+}
+
+pub fn check_json_bytes(field: &str, value: Option<&Json>, max: usize) -> ServiceResult<()> {
+    check_bytes(field, value.map_or("", Json::as_str), max)
 }
 
 /// Checks that a list has at most `max` items. The field `queues` must also have at least one.

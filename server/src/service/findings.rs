@@ -61,6 +61,7 @@ impl Service {
         let mut findings = stuck::unserved_queues(view, namespace, self.clock.now())?;
         findings.extend(super::machines::findings(view, namespace, self.clock.now())?);
         findings.extend(stuck::unsettled_runs(view, namespace)?);
+        findings.extend(stuck::open_breakers(view, namespace, self.clock.now())?);
         findings.extend(super::permit_cycles::find(view, namespace)?);
         for task in view.backup_tasks()?.into_iter().filter(|task| task.namespace == namespace) {
             findings.extend(

@@ -6,7 +6,7 @@ use campanile_model::{HTTP_QUEUE, Timestamp, parse_private_queue};
 use campanile_store::{StoreResult, View};
 
 use super::{Service, ServiceResult};
-use crate::telemetry::queues::QueueGauges;
+use crate::telemetry::queues::{QueueGauges, WaitingWork};
 
 /// The most queues with their own gauges. A cluster can have more than a metrics collector should store.
 const MAX_QUEUES: usize = 1000;
@@ -16,11 +16,15 @@ const DEAD_LETTER_BUDGET: usize = 200_000;
 const MIN_DEAD_LETTERS: usize = 10;
 
 impl Service {
-    /// Returns the gauges of the fullest queues.
-    pub async fn queue_gauges(&self) -> ServiceResult<Vec<QueueGauges>> {
+    /// Returns the gauges of the fullest queues, and of breakers.
+    pub async fn waiting_work(&self) -> ServiceResult<WaitingWork> {
         let now = self.clock.now();
-        self.read("", move |view| Ok(fullest_queues(view, now)?)).await
+        self.read("", move |view| Ok(WaitingWork { queues: fullest_queues(view, now)?, held: held_runs(view)? })).await
     }
+}
+
+fn held_runs(view: &View) -> StoreResult<Vec<(String, u64)>> {
+    view.namespaces()?.into_keys().map(|namespace| Ok((namespace.clone(), view.count_held_runs(&namespace)?))).collect()
 }
 
 fn fullest_queues(view: &View, now: Timestamp) -> StoreResult<Vec<QueueGauges>> {

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use campanile_model::api::{EndedRun, JobRequest, RescheduleRequest, RunView, Triggered};
 use campanile_model::{
-    APP_NAME_LABEL, Code, Command, ContentKey, Idempotency, JobOptions, Millis, Rejection, Right, RunContext, RunId,
-    RunSource, RunState, StartRun, TaskName, TaskState, Timestamp, TriggerTask, limits,
+    APP_NAME_LABEL, Code, Command, ContentKey, Idempotency, JobOptions, Level, Millis, Rejection, Right, RunContext,
+    RunId, RunSource, RunState, StartRun, TaskName, TaskState, Timestamp, TriggerTask, limits,
 };
 use campanile_seam as seam;
 use futures::future::join;
 
 use super::definitions::{CHUNK_BYTES, CHUNK_ITEMS, batch_too_long};
+use super::field_checks::check_json_bytes;
 use super::runs::{check_priority, find_run, output_of};
-use super::tasks::{check_payload, triggered};
+use super::tasks::triggered;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
 use crate::definition::check_labels;
 
@@ -85,9 +86,9 @@ impl JobContext {
     }
 
     /// Validates a request, and builds its command.
-    fn command(&self, request: &JobRequest, fingerprint: u128, now: Timestamp) -> ServiceResult<Command> {
+    fn command(&self, request: &JobRequest, fingerprint: u128, now: Timestamp, level: Level) -> ServiceResult<Command> {
         let JobRequest { payload, delay, at, priority, labels, key, content_key, .. } = request.clone();
-        check_payload(payload.as_ref())?;
+        check_json_bytes("payload", payload.as_ref(), level.payload_bytes())?;
         check_labels("labels", &labels)?;
         priority.map_or(Ok(()), check_priority)?;
         if key.is_none() && self.key_ttl.is_some() {
@@ -144,8 +145,9 @@ impl Service {
         JobContext::check_task(&job.request, false)?;
         self.check_app(&context).await?;
         wait.map_or(Ok(()), check_wait)?;
-        let submit =
-            async |fingerprint| self.write(by, context.command(&job.request, fingerprint, self.clock.now())?).await;
+        let submit = async |fingerprint| {
+            self.write(by, context.command(&job.request, fingerprint, self.clock.now(), self.level())?).await
+        };
         let fingerprint = context.fingerprint(&job.request);
         // In this order, so that the job is queued for the log before a claim is.
         let (reply, ()) = join(submit(fingerprint), async { self.announce(&context.task, &job.request) }).await;
@@ -299,6 +301,7 @@ impl Service {
         if jobs.len() > limits::BATCH_TASKS {
             return Err(batch_too_long());
         }
+        let level = self.level();
         let (mut results, mut jobs) = (Vec::with_capacity(jobs.len()), jobs.into_iter().peekable());
         // The chunks are committed one after the other, so that the runs have the order of the lines.
         while jobs.peek().is_some() {
@@ -311,7 +314,8 @@ impl Service {
                     }
                     bytes += job.payload.as_ref().map_or(0, |payload| payload.len());
                     bytes += job.labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
-                    commands.push(context.command(&job, context.fingerprint(&job), now).map_err(|error| error.0)?);
+                    commands
+                        .push(context.command(&job, context.fingerprint(&job), now, level).map_err(|error| error.0)?);
                     Ok(())
                 }));
             }

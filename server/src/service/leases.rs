@@ -7,23 +7,20 @@ use campanile_model::api::{
     BeatRequest, BeatRun, Beaten, BeatenRun, Completed, CompletedRun, Holding, RetryAsked, RunReport, WorkResult,
 };
 use campanile_model::{
-    Beat, Code, Command, Complete, CompleteItem, CompleteReply, Completion, HeartbeatItem, HeartbeatReply, Json,
+    Beat, Code, Command, Complete, CompleteItem, CompleteReply, Completion, HeartbeatItem, HeartbeatReply, Json, Level,
     Millis, Ratio, Reply, Run, RunId, RunState, Token, WorkerName, limits, parse_node_worker, text,
 };
 use campanile_seam::planted;
-use campanile_store::View;
+use campanile_store::{RunBlob, View};
 use lru::LruCache;
 
-use super::field_checks::{check_count, check_worker};
+use super::field_checks::{check_count, check_json_bytes, check_worker};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::auth::check_runs;
 use crate::error::unexpected_reply;
 
 /// The longest retry delay that a worker may request. A task's retry policy has the same limit.
 const MAX_RETRY_DELAY: Millis = Millis::from_days(7);
-/// The smallest change of progress, in thousandths, that is written to the log. Steady progress thus costs a run at
-/// most a hundred entries, however often it sends heartbeats.
-const PROGRESS_STEP: u32 = 10;
 /// Maximum renewals cached.
 const MAX_RENEWALS: usize = 100_000;
 /// The latest lease renewals made through this node, cached so that not every heartbeat is written to the log.
@@ -79,11 +76,9 @@ impl Service {
                 continue;
             }
             // An oversized value is dropped. It must not cost the worker this lease, or any other.
-            if run.progress.take_if(|progress| *progress > Ratio::ONE).is_some() {
-                let error = ServiceError::field(Code::LimitExceeded, "progress", "must be at most 1");
-                invalid.push((index, error));
-            }
-            if let Err(error) = check_blob_size("checkpoint", run.checkpoint.as_ref()) {
+            let errors = drop_invalid_progress(&mut run.progress, &mut run.progress_data, self.level());
+            invalid.extend(errors.into_iter().map(|error| (index, error)));
+            if let Err(error) = check_json_bytes("checkpoint", run.checkpoint.as_ref(), limits::CHECKPOINT_BYTES) {
                 run.checkpoint = None;
                 invalid.push((index, error));
             }
@@ -120,9 +115,9 @@ impl Service {
         }
         if !unanswered.is_empty() {
             let line = |index: &usize| {
-                let BeatRun { run, token, progress, checkpoint } = request.runs[*index].clone();
+                let BeatRun { run, token, progress, progress_data, checkpoint } = request.runs[*index].clone();
                 let progress = progress.map(|progress| progress.0 as u16);
-                HeartbeatItem { run, token, progress, checkpoint }
+                HeartbeatItem { run, token, progress, checkpoint, progress_data }
             };
             let worker = WorkerName { namespace, name: request.worker };
             let beat = Beat { worker, lines: unanswered.iter().map(line).collect() };
@@ -172,8 +167,9 @@ impl Service {
         let is_own = |row: &Run| row.lease().is_some_and(|lease| lease.worker == worker);
         let row = self.view().run(run.run)?.filter(|row| row.token == run.token && is_own(row));
         let in_namespace = |row: &Run| row.work.as_ref().is_some_and(|work| work.route.namespace == namespace);
-        let row = row.filter(|row| in_namespace(row) && !is_cancelled(row) && !has_new_progress(run, row));
-        Ok(row.map(|_| heartbeat_item(run.run, HeartbeatReply::Leased(duration))))
+        let Some(row) = row.filter(|row| in_namespace(row) && !is_cancelled(row)) else { return Ok(None) };
+        let is_unchanged = !has_new_progress(&self.view(), run, &row)?;
+        Ok(is_unchanged.then(|| heartbeat_item(run.run, HeartbeatReply::Leased(duration))))
     }
 
     /// Classifies, from local state, the attempt that a heartbeat names.
@@ -212,10 +208,10 @@ impl Service {
                     continue;
                 }
             };
-            let error = self.forbidden(by, &namespace, run.run)?.or_else(|| check_completion(&run).err());
+            let error = self.forbidden(by, &namespace, run.run)?.or_else(|| check_completion(&run, self.level()).err());
             responses.push(error.map(|error| rejected_completion(run.run, error)));
             if matches!(responses.last(), Some(None)) {
-                lines.push(completion_item(run));
+                lines.push(completion_item(run, self.level()));
             }
         }
         let local = self.local_completion_replies((&namespace, &worker), &lines).await?;
@@ -305,11 +301,27 @@ enum AttemptStatus {
     MaybeHeld,
 }
 
-/// Returns whether the reported progress differs enough from the stored one to be written.
-fn has_new_progress(run: &BeatRun, row: &Run) -> bool {
-    let stored = row.lease().and_then(|lease| lease.progress).map(u32::from);
-    let is_significant = |reported: u32| stored.is_none_or(|known| reported.abs_diff(known) >= PROGRESS_STEP);
-    run.progress.is_some_and(|reported| is_significant(reported.0))
+fn has_new_progress(view: &View, run: &BeatRun, row: &Run) -> ServiceResult<bool> {
+    let has_new_fraction = run.progress.is_some_and(|reported| Some(reported.0) != row.progress().map(u32::from));
+    Ok(has_new_fraction
+        || (run.progress_data.is_some() && run.progress_data != view.run_blob(row.id, RunBlob::Progress)?))
+}
+
+/// Drops the parts of a reported progress that cannot be stored, and returns what is wrong with them.
+fn drop_invalid_progress(progress: &mut Option<Ratio>, data: &mut Option<Json>, level: Level) -> Vec<ServiceError> {
+    let mut errors = Vec::new();
+    if progress.take_if(|progress| *progress > Ratio::ONE).is_some() {
+        errors.push(ServiceError::field(Code::LimitExceeded, "progress", "must be at most 1"));
+    }
+    if let Err(error) = check_json_bytes("progress_data", data.as_ref(), limits::PROGRESS_BYTES) {
+        *data = None;
+        errors.push(error);
+    }
+    let since = campanile_model::since!(StoredProgress);
+    if data.take_if(|_| level < since).is_some() {
+        errors.push(ServiceError::field(Code::LevelTooLow, "progress_data", format!("it needs feature level {since}")));
+    }
+    errors
 }
 
 fn heartbeat_item(run: RunId, reply: HeartbeatReply) -> BeatenRun {
@@ -355,7 +367,10 @@ fn completed_run(run: RunId, reply: CompleteReply) -> CompletedRun {
     }
 }
 
-fn completion_item(run: RunReport) -> CompleteItem {
+fn completion_item(mut run: RunReport, level: Level) -> CompleteItem {
+    // Progress must not cost a run its result.
+    drop_invalid_progress(&mut run.progress, &mut run.progress_data, level);
+    let progress = run.progress.filter(|_| level >= campanile_model::since!(StoredProgress));
     let stack = run.stack.map(|stack| text::shorten(stack, limits::STACK_BYTES));
     let output_tail = run.output_tail.map(|tail| text::plain_tail(&tail, limits::OUTPUT_TAIL_BYTES));
     let result = match run.result {
@@ -372,22 +387,20 @@ fn completion_item(run: RunReport) -> CompleteItem {
             _ => Completion::Released,
         },
     };
-    let outlasts = run.outlasts;
-    CompleteItem { stack, output_tail, outlasts, ..CompleteItem::new(run.run, run.token, result) }
-        .with_failure(run.failure)
+    let item = CompleteItem {
+        stack,
+        output_tail,
+        outlasts: run.outlasts,
+        is_throttled: run.throttled && level >= campanile_model::since!(Breakers),
+        progress: progress.map(|progress| progress.0 as u16),
+        progress_data: run.progress_data,
+        ..CompleteItem::new(run.run, run.token, result)
+    };
+    item.with_failure(run.failure)
 }
 
-fn check_blob_size(field: &str, json: Option<&Json>) -> ServiceResult<()> {
-    let length = json.map_or(0, |json| json.len());
-    if length > limits::OUTPUT_BYTES {
-        let message = format!("it has {length} bytes, the limit is {}", limits::OUTPUT_BYTES);
-        return Err(ServiceError::field(Code::LimitExceeded, field, message));
-    }
-    Ok(())
-}
-
-fn check_completion(run: &RunReport) -> ServiceResult<()> {
-    check_blob_size("output", run.output.as_ref())?;
+fn check_completion(run: &RunReport, level: Level) -> ServiceResult<()> {
+    check_json_bytes("output", run.output.as_ref(), level.output_bytes())?;
     let invalid = |field, message: &str| Err(ServiceError::field(Code::InvalidField, field, message));
     let is_delayed_release = run.result == WorkResult::Release && matches!(run.retry, Some(RetryAsked::After(_)));
     match run.result {
@@ -402,6 +415,7 @@ fn check_completion(run: &RunReport) -> ServiceResult<()> {
         WorkResult::Release | WorkResult::Decline if run.outlasts => {
             invalid("outlasts", "only with `succeed` or `fail`")
         }
+        _ if run.throttled && !is_delayed_release => invalid("throttled", "only with `release` and a delay"),
         result if result != WorkResult::Decline && run.unhandled => invalid("unhandled", "only with `decline`"),
         result if result != WorkResult::Succeed && run.output.is_some() => invalid("output", "only with `succeed`"),
         _ => match run.retry {

@@ -32,6 +32,9 @@ impl Service {
         }
         self.barrier(Consistency::Linearizable).await?;
         let (row, _) = find_run(&self.view(), namespace, run)?;
+        if row.is_erased() {
+            return Err(not_found(run, "its data has been erased"));
+        }
         if row.is_workflow() {
             return Err(not_found(run, "each of its steps has its own output"));
         }

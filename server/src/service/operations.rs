@@ -215,6 +215,8 @@ operations! {
     RESCHEDULE_RUN = new("reschedule_run", "POST", "/v1/namespaces/{ns}/runs/{id}/reschedule", Permission(Run));
     CANCEL_RUNS = new("cancel_runs", "POST", "/v1/namespaces/{ns}/runs:cancel", Permission(Run)).class(Control);
     RETRY_RUNS = new("retry_runs", "POST", "/v1/namespaces/{ns}/runs:retry", Permission(Run));
+    ERASE_RUNS = new("erase_runs", "POST", "/v1/namespaces/{ns}/runs:erase", Permission(Operate))
+        .resend(Resend::Always);
     MOVE_RUNS = new("move_runs", "POST", "/v1/namespaces/{ns}/runs:move", Permission(Write));
     RETRY_RUN = new("retry_run", "POST", "/v1/namespaces/{ns}/runs/{id}/retry", Permission(Run))
         .resend(Resend::WithKey);

@@ -65,5 +65,6 @@ pub(super) fn find(view: &View, namespace: &str) -> StoreResult<Option<Finding>>
 fn permit_of<'r>(run: &'r Run, namespace: &str) -> Option<(&'r String, bool)> {
     let flow = run.flow.as_deref().filter(|flow| flow.namespace == namespace)?;
     let holds = flow.holds_permit();
-    (holds || (run.waits_for_limit() && !run.waits_for_rate())).then_some((&flow.flow.concurrency.as_ref()?.key, holds))
+    (holds || (run.waits_for_limit() && !run.waits_for_wakeup()))
+        .then_some((&flow.flow.concurrency.as_ref()?.key, holds))
 }

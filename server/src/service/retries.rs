@@ -6,15 +6,15 @@ use campanile_model::api::{
     PlannedStep, RetryFrom, RetryPlan, RetryRequest, RetryVersion, RunView, SettleRequest, Triggered,
 };
 use campanile_model::{
-    Code, Command, Idempotency, Json, Phase, Plan, Reply, RetryRun, RetrySteps, Run, RunContext, RunId, RunSource,
-    RunState, StartRun, WorkState, WorkflowAction, WorkflowRun, limits,
+    Code, Command, Idempotency, Json, Level, Phase, Plan, Reply, RetryRun, RetrySteps, Run, RunContext, RunId,
+    RunSource, RunState, StartRun, WorkState, WorkflowAction, WorkflowRun, limits,
 };
 use campanile_store::View;
 
-use super::field_checks::check_count;
+use super::field_checks::{check_count, check_json_bytes};
 use super::runs::find_run;
-use super::tasks::{check_payload, triggered};
-use super::workflows::{check_output, command};
+use super::tasks::triggered;
+use super::workflows::command;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 use crate::workflows::retry_plan::{describe, plan_steps, planned_step};
 
@@ -32,7 +32,7 @@ impl Service {
         idempotency: Option<Idempotency>,
     ) -> ServiceResult<Triggered> {
         self.authorize(&op::RETRY_RUN, by, Some(&namespace)).await?;
-        check_request(&request)?;
+        check_request(&request, self.level())?;
         let (mut run, mut plan) = (self.view().run(id)?, RetryPlan::default());
         let has_pieces = |run: &Run| run.is_workflow() || run.details.journal.is_some() || request.force;
         if run.as_ref().is_none_or(has_pieces) {
@@ -75,7 +75,7 @@ impl Service {
         request: RetryRequest,
     ) -> ServiceResult<RetryPlan> {
         self.authorize(&op::PLAN_RETRY, by, Some(&namespace)).await?;
-        check_request(&request)?;
+        check_request(&request, self.level())?;
         self.barrier(Consistency::Linearizable).await?;
         self.read(&namespace.clone(), move |view| {
             let (run, _) = find_run(view, &namespace, id)?;
@@ -102,7 +102,7 @@ impl Service {
         request: SettleRequest,
     ) -> ServiceResult<RunView> {
         self.authorize(&op::SETTLE_RUN, by, Some(namespace)).await?;
-        check_output(request.output.as_ref())?;
+        check_json_bytes("output", request.output.as_ref(), self.level().output_bytes())?;
         if request.output.is_some() && (!request.made || request.undo) {
             return Err(ServiceError::field(
                 Code::InvalidField,
@@ -138,7 +138,7 @@ impl Service {
     }
 }
 
-fn check_request(request: &RetryRequest) -> ServiceResult<()> {
+fn check_request(request: &RetryRequest, level: Level) -> ServiceResult<()> {
     let invalid = |field, message: &str| Err(ServiceError::field(Code::InvalidField, field, message));
     match &request.from {
         Some(RetryFrom::Undo) if request.payload.is_some() => {
@@ -152,7 +152,7 @@ fn check_request(request: &RetryRequest) -> ServiceResult<()> {
         _ => Ok(()),
     }?;
     check_count("keep", request.keep.len(), limits::WORKFLOW_STEPS)?;
-    check_payload(request.payload.as_ref())
+    check_json_bytes("payload", request.payload.as_ref(), level.payload_bytes())
 }
 
 /// Returns what a request means for the steps of a workflow run, or for the parts of a fan-out.

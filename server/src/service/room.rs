@@ -112,6 +112,7 @@ fn adds_data(command: &Command) -> bool {
         | Command::Beat(_)
         | Command::StoreSteps(_)
         | Command::Complete(_)
+        | Command::EraseRuns { .. }
         | Command::ForgetDead { .. }
         | Command::OrderWorker { .. }
         | Command::StopRun { .. }

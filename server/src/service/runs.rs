@@ -133,6 +133,7 @@ impl Service {
             output: None,
             stack: None,
             output_tail: None,
+            progress_data: None,
             error: None,
             attempts: Vec::new(),
             ..view
@@ -181,7 +182,9 @@ pub fn run_view(view: &View, namespace: &str, id: RunId) -> ServiceResult<RunVie
         Some(left) => view.chains().unsettled(&left, limits::PAGE_ITEMS_DEFAULT)?,
         None => super::journals::unsettled(view, &run)?,
     };
-    Ok(RunView { payload, stack, output_tail, unsettled, ..with_output(view, run, task)? })
+    let progress_data = if run.details.has_progress_data { view.run_blob(id, RunBlob::Progress)? } else { None };
+    let payload = payload.filter(|_| !run.is_erased());
+    Ok(RunView { payload, stack, output_tail, progress_data, unsettled, ..with_output(view, run, task)? })
 }
 
 /// Returns a run of this namespace, and the name of its task.

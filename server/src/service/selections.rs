@@ -173,9 +173,7 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<(
     let mut commands = Vec::new();
     for run in runs {
         let is_selected = match action {
-            // A second cancel would free its permits, and a repeated request does not mean that.
-            RunAction::Cancel if run.details.has_no_grace => false,
-            RunAction::Cancel => filter.run_labels.is_empty() || !is_spared(view, filter, &run)?,
+            RunAction::Cancel => is_cancelled_by(view, filter, &run)?,
             RunAction::Retry => view.awaits_retry(&filter.namespace, &run)?,
             RunAction::Move => view.task(run.task)?.and_then(|task| run.old_queue(&task.route?.queue)).is_some(),
         };
@@ -213,6 +211,12 @@ fn check_task_labels(view: &View, filter: &RunFilter) -> ServiceResult<()> {
     }
     let message = "no task has these labels; to select runs by their own labels, use run_labels (--run-label)";
     Err(ServiceError::field(Code::InvalidField, "labels", message))
+}
+
+/// Returns whether a cancel by this filter applies to a live run that matches it.
+pub(super) fn is_cancelled_by(view: &View, filter: &RunFilter, run: &Run) -> ServiceResult<bool> {
+    // A second cancel would free its permits, and a repeated request does not mean that.
+    Ok(!run.details.has_no_grace && (filter.run_labels.is_empty() || !is_spared(view, filter, run)?))
 }
 
 /// Returns whether a cancel by label leaves a run alone that has only inherited its labels. What follows a cancelled

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use campanile_model::api::{ClaimedJournal, RunSteps, RunStepsResult, StepReport, StepsResponse};
 use campanile_model::{
-    Code, Command, Json, Millis, Reply, Run, RunId, StepChange, StepWrite, StepsReply, StoreSteps, WorkState,
+    Code, Command, Json, Level, Millis, Reply, Run, RunId, StepChange, StepWrite, StepsReply, StoreSteps, WorkState,
     WorkerName, limits, parse_node_worker, text,
 };
 use campanile_raft::Lane;
@@ -61,7 +61,11 @@ impl Service {
                 (Ok(_), None) => {
                     let names: Vec<String> = item.steps.iter().map(|report| report.step.clone()).collect();
                     let mut steps = Vec::new();
-                    let invalid = item.steps.into_iter().try_for_each(|it| checked(it).map(|it| steps.push(it))).err();
+                    let invalid = item
+                        .steps
+                        .into_iter()
+                        .try_for_each(|it| checked(it, view.level()).map(|it| steps.push(it)))
+                        .err();
                     commands.push(Command::StoreSteps(Box::new(StoreSteps {
                         worker: worker.clone(),
                         run,
@@ -146,7 +150,7 @@ fn read_page(view: &View, run: &Run, after: u32, room: &mut u64) -> StoreResult<
     let next = rows.last().map(|last| last.position + 1).filter(|next| *next < journal.rows);
     // A worker would take a message for a step that its code has not reached.
     rows.retain(|row| !row.is_message());
-    let mut result = result_of(run.id, view.chains().steps_reply(run, &journal, rows)?, None);
+    let mut result = result_of(run.id, view.chains().steps_reply(run, &journal, rows, view.level())?, None);
     result.next = next;
     Ok(result)
 }
@@ -177,7 +181,7 @@ fn naming(step: Option<&String>, error: ServiceError) -> ServiceError {
     ServiceError::new(error.0.code, format!("step {step:?}: {}", error.detail()))
 }
 
-fn checked(report: StepReport) -> ServiceResult<StepWrite> {
+fn checked(report: StepReport, level: Level) -> ServiceResult<StepWrite> {
     let StepReport { step, key, output, error, doubt, took, sleep, signal, timeout, task, payload, .. } = report;
     let invalid = |field, message: &str| Err(ServiceError::field(Code::InvalidField, field, message));
     let queue = signal.as_ref().and_then(|signal| signal.name.as_ref());
@@ -198,8 +202,8 @@ fn checked(report: StepReport) -> ServiceResult<StepWrite> {
             ));
         }
     }
-    let max_payload = if task.is_some() { limits::PAYLOAD_BYTES } else { limits::OUTPUT_BYTES };
-    check_bytes("output", output.as_ref().map_or("", Json::as_str), limits::OUTPUT_BYTES)?;
+    let max_payload = if task.is_some() { level.payload_bytes() } else { limits::SIGNAL_BYTES };
+    check_bytes("output", output.as_ref().map_or("", Json::as_str), level.output_bytes())?;
     check_bytes("payload", payload.as_ref().map_or("", Json::as_str), max_payload)?;
     if signal.is_none() && (timeout.is_some() || (payload.is_some() && task.is_none())) {
         return invalid("signal", "`timeout` needs it, and `payload` needs it or `task`");

@@ -17,6 +17,8 @@ const MAX_LATENESS: Millis = Millis::from_mins(1);
 const MIN_WAIT: Millis = Millis::from_secs(10);
 /// How long a backup may run while its next occurrences are skipped.
 const MAX_BACKUP_OVERLAP: Millis = Millis::from_hours(1);
+/// The most breakers that the findings of a namespace name.
+const MAX_BREAKERS: usize = 100;
 
 pub(super) fn overdue(view: &View, task: &TaskState, now: Timestamp) -> Option<Warning> {
     let next = task.next.filter(|_| task.status == TaskStatus::Active && !view.is_held())?;
@@ -35,6 +37,24 @@ pub(super) fn untaken_messages(view: &View, task: &TaskState) -> ServiceResult<O
     let message =
         format!("run {run} has succeeded with {messages} that no wait took; `campanile run steps {run}` shows them");
     Ok(view.run(run)?.map(|_| Warning::new("untaken_messages", message)))
+}
+
+/// Names the breakers that are open and hold runs.
+pub(super) fn open_breakers(view: &View, namespace: &str, now: Timestamp) -> ServiceResult<Vec<Finding>> {
+    let mut findings = Vec::new();
+    for held in view.held_keys(namespace) {
+        let (key, count) = held?;
+        let state = view.breaker_state(namespace, &key, now)?;
+        if state.probe_at.is_some() {
+            let runs = super::words::pluralize(count as usize, "run");
+            let message = format!("it is open after {} failures in a row, and holds {runs}", state.failures);
+            findings.push(Finding::new("breaker", key, Warning::new("breaker_open", message)));
+        }
+        if findings.len() == MAX_BREAKERS {
+            break;
+        }
+    }
+    Ok(findings)
 }
 
 /// Warns if the task runs on nodes, and no member has its labels.

@@ -2,8 +2,7 @@
 
 use campanile_model::api::{NextView, Preview, ResultsView, TaskView, TaskWritten, Triggered};
 use campanile_model::{
-    Code, Command, Json, PauseTask, Reply, ResumeTask, RunReply, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp,
-    limits,
+    Code, Command, PauseTask, Reply, ResumeTask, RunReply, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::{knob, planted};
 use campanile_store::{RunQuery, TaskQuery, View};
@@ -250,15 +249,6 @@ fn task_page(
 fn occurrences(plan: &Plan, after: Timestamp, count: usize, left: Option<u32>) -> Preview {
     let count = left.map_or(count, |left| count.min(left as usize));
     Preview { items: plan.firings(after).take(count).map(NextView::from).collect(), schedules: Vec::new() }
-}
-
-pub fn check_payload(payload: Option<&Json>) -> ServiceResult<()> {
-    let length = payload.map_or(0, |payload| payload.len());
-    if length > limits::PAYLOAD_BYTES {
-        let message = format!("it has {length} bytes, the limit is {}", limits::PAYLOAD_BYTES);
-        return Err(ServiceError::field(Code::LimitExceeded, "payload", message));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -2,11 +2,11 @@
 
 use campanile_model::api::{RunView, SignalRequest, StepView};
 use campanile_model::{
-    Code, Command, Json, Right, RunId, SentSignal, StepKey, WorkflowAction, WorkflowCommand, limits, text,
+    Code, Command, Right, RunId, SentSignal, StepKey, WorkflowAction, WorkflowCommand, limits, text,
 };
 
 use super::admission::check_page_size;
-use super::field_checks::check_bytes;
+use super::field_checks::{check_bytes, check_json_bytes};
 use super::runs::find_run;
 use super::steps::{StepQuery, StepReader};
 use super::tasks::Listed;
@@ -78,7 +78,7 @@ impl Service {
                 format!("the comment has {} bytes, the limit is {}", comment.len(), limits::APPROVAL_TEXT_BYTES);
             return Err(ServiceError::field(Code::LimitExceeded, "comment", message));
         }
-        check_output(output.as_ref())?;
+        check_json_bytes("output", output.as_ref(), limits::SIGNAL_BYTES)?;
         check_bytes("key", key.as_deref().unwrap_or_default(), limits::IDEMPOTENCY_KEY_BYTES)?;
         let signal = SentSignal { name: &step, key: key.as_deref(), answer: Ok((output.as_ref(), &comment)) };
         let (step, output, comment) = (step.clone(), output.clone(), comment.clone());
@@ -168,10 +168,4 @@ impl Service {
         self.write(by, command(namespace, run, WorkflowAction::ForceCancel)).await?;
         self.cancelled_run(by, namespace, run).await
     }
-}
-
-pub(super) fn check_output(output: Option<&Json>) -> ServiceResult<()> {
-    let Some(length) = output.map(Json::len).filter(|length| *length > limits::OUTPUT_BYTES) else { return Ok(()) };
-    let message = format!("the output has {length} bytes, the limit is {}", limits::OUTPUT_BYTES);
-    Err(ServiceError::field(Code::LimitExceeded, "output", message))
 }

@@ -1,4 +1,4 @@
-//! The gauges of queues. They come from the replicated state, so every node reports the same.
+//! The gauges of queues and breakers. They come from the replicated state, so every node reports the same.
 
 use std::sync::atomic::AtomicU64;
 
@@ -14,6 +14,17 @@ use super::events::register;
 struct QueueLabels {
     namespace: String,
     queue: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct NamespaceLabels {
+    namespace: String,
+}
+
+pub struct WaitingWork {
+    pub queues: Vec<QueueGauges>,
+    /// How many runs the breakers of each namespace hold.
+    pub held: Vec<(String, u64)>,
 }
 
 pub struct QueueGauges {
@@ -33,6 +44,7 @@ pub struct QueueMetrics {
     demand: Family<QueueLabels, Gauge>,
     dead: Family<QueueLabels, Gauge>,
     oldest: Family<QueueLabels, Gauge<f64, AtomicU64>>,
+    held: Family<NamespaceLabels, Gauge>,
 }
 
 impl QueueMetrics {
@@ -43,11 +55,16 @@ impl QueueMetrics {
             demand: register(registry, "queue_demand", "Worker slots that a queue could use now"),
             dead: register(registry, "queue_dead_letters", "Dead letters of a queue; those of webhooks are in @http"),
             oldest: register(registry, "queue_oldest_waiting_seconds", "How long the oldest run of a queue has waited"),
+            held: register(registry, "breaker_held_runs", "Runs that wait because a breaker holds their key"),
         }
     }
 
     /// Replaces all gauges.
-    pub fn set(&self, queues: Vec<QueueGauges>) {
+    pub fn set(&self, WaitingWork { queues, held }: WaitingWork) {
+        self.held.clear();
+        for (namespace, runs) in held {
+            self.held.get_or_create(&NamespaceLabels { namespace }).set(runs as i64);
+        }
         [&self.waiting, &self.claimed, &self.demand, &self.dead].into_iter().for_each(Family::clear);
         self.oldest.clear();
         for QueueGauges { namespace, queue, waiting, claimed, demand, dead, oldest } in queues {

@@ -725,7 +725,8 @@ async fn invalid_worker_requests_name_the_field() {
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
     let long = "x".repeat(101);
-    let (oversized, many) = ("y".repeat(70_000), vec!["mail"; 17]);
+    let oversized = "y".repeat(530_000);
+    let many = vec!["mail"; 17];
     let claims = [
         (json!({"queues": ["mial"]}), 404, "queue_not_found", "queues[0]"),
         (json!({"queues": []}), 400, "invalid_field", "queues"),
@@ -781,7 +782,7 @@ async fn invalid_worker_requests_name_the_field() {
     assert!(retry["detail"].as_str().unwrap().starts_with("retry: "), "{retry}");
     let heartbeat = json!({"worker": "w1", "runs": [{"run": "r1", "token": 1, "checkpoint": oversized}]});
     let (_, response) = call_api(api, "POST", "beats", heartbeat).await;
-    assert!(response["runs"][0]["reason"].as_str().unwrap().contains("70002 bytes"), "{response}");
+    assert!(response["runs"][0]["reason"].as_str().unwrap().contains("530002 bytes"), "{response}");
     assert_eq!(response["runs"][0]["code"], "limit_exceeded", "{response}");
     for call in ["beats", "completions"] {
         let (status, rejected) = call_api(api, "POST", call, json!({"worker": "node-1", "runs": []})).await;

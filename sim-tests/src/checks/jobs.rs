@@ -3,6 +3,7 @@
 //! - Every acknowledged job was done, was cancelled at the client's request, is listed as a dead letter, or is among
 //!   those that the dead letters' own bounds have counted as gone (P19).
 //! - No job succeeds in two runs, although its submission and the retries by filter are repeated.
+//! - The SDK's worker starts no attempt twice, and none without a free slot, although it claims ahead.
 //! - The jobs of a line run one after the other, through their retries. Those without a delay run in the order of
 //!   their acceptance.
 
@@ -22,6 +23,7 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("jobs");
     let (mut accepted, mut settled, mut succeeded) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
     let mut lines: BTreeMap<&str, Claims> = BTreeMap::new();
+    let mut started = BTreeSet::new();
     for timed in &facts.history.events {
         let Event::Job(event) = &timed.event else { continue };
         match event {
@@ -31,6 +33,10 @@ pub fn check(facts: &Facts) -> Finding {
                 if let Some(line) = &job.line {
                     lines.entry(line).or_default().insert(*token, (*run, job.is_delayed, timed.t));
                 }
+            }
+            JobEvent::Started { run, token, has_slot } => {
+                report.check(started.insert(*token), timed.t, || format!("run {run} started twice under {token}"));
+                report.check(*has_slot, timed.t, || format!("run {run} started without a free slot"));
             }
             // A one-time task has no key: a repeated request may create it again after it was removed.
             JobEvent::Succeeded { job, .. } if accepted.get(job).is_none_or(Option::is_none) => {}
@@ -102,6 +108,14 @@ mod tests {
         let succeeded = |index| JobEvent::Succeeded { job: 1, run: run(index) };
         accepts(NAME, script([accepted(1), succeeded(1), succeeded(1)]));
         refuses(NAME, script([accepted(1), succeeded(1), succeeded(2)]));
+    }
+
+    #[test]
+    fn an_attempt_starts_once_and_in_a_slot() {
+        let started = |token, has_slot| JobEvent::Started { run: run(1), token: Token(token), has_slot };
+        accepts(NAME, script([started(1, true), started(2, true)]));
+        refuses(NAME, script([started(1, true), started(1, true)]));
+        refuses(NAME, script([started(1, false)]));
     }
 
     #[test]

@@ -150,7 +150,9 @@ fn state_after_failure(
     facts: &Facts,
 ) -> Option<RunState> {
     let final_state = if record.result == AttemptResult::TimedOut { RunState::TimedOut } else { RunState::Failed };
-    if is_last_attempt(spec, record) {
+    // A history does not show which attempts were probes. The postconditions check that they do not count.
+    let may_have_probed = spec.breaker.is_some() && spec.delivery != Delivery::AtMostOnce;
+    if is_last_attempt(spec, record) && !(may_have_probed && after.value.state == RunState::Retrying) {
         return Some(final_state);
     }
     // The run may also end if the backoff could extend beyond the deadline.

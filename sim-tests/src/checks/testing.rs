@@ -219,6 +219,8 @@ pub fn view(row: &RunRow) -> RunView {
         backfill: false,
         event: None,
         output_tail: Default::default(),
+        erased: false,
+        progress_data: None,
     }
 }
 

@@ -22,7 +22,8 @@ pub enum CalendarEvent {
     BackfillRequested { task: TaskId, request: BackfillRequest },
     /// The log accepted a backfill.
     BackfillStarted(StartedBackfill),
-    /// The log created a backfill's run. `beside` counts the live runs of the same version of its task.
+    /// The log created a backfill's run. `beside` counts the live runs of the same version of its task, except those
+    /// that wait for its resume.
     BackfillRun {
         at: Timestamp,
         task: TaskId,

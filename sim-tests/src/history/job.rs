@@ -31,6 +31,12 @@ pub enum JobEvent {
         run: RunId,
         token: Token,
     },
+    /// The SDK's worker called its handler.
+    Started {
+        run: RunId,
+        token: Token,
+        has_slot: bool,
+    },
     /// A worker did a job's work. It reports that next.
     Done {
         job: u64,

@@ -2,7 +2,7 @@
 //! may do to runs.
 
 use campanile_model::{
-    Admission, Command, FairnessBucket, Reply, Run, RunId, RunSource, RunState, TaskId, TaskState, TaskStatus,
+    Admission, Command, FairnessBucket, Labels, Reply, Run, RunId, RunSource, RunState, TaskId, TaskState, TaskStatus,
 };
 use campanile_store::schema;
 
@@ -95,11 +95,13 @@ fn check_inheritance(step: &Step, run: &Run) {
     let cause = caused_by.or(run.started_by()).or(run.part().map(|part| part.of));
     let find = |id: RunId| step.run(id).cloned().or_else(|| step.new_rows().ended_run(id));
     if let Some(cause) = cause.and_then(find).filter(|_| run.retry_of.is_none()) {
+        let of_task = step.task(run.task).map(|task| task.details.run_labels.clone()).unwrap_or_default();
+        let labels: Labels = of_task.into_iter().chain(cause.details.labels.clone()).collect();
         let has_priority = run.details.called_by.is_none() || run.details.priority == cause.details.priority;
         step.require_of_run(
             run,
             [
-                ("the run has the labels of the run that has caused it", run.details.labels == cause.details.labels),
+                ("the run has the labels of the run that has caused it", run.details.labels == labels),
                 ("a call has its function's priority", has_priority),
             ],
         );
@@ -148,7 +150,7 @@ fn check_lines(step: &Step, before: Option<&Run>, run: &Run) {
     }
     let is_at_limit = |other: &Run| {
         let gate = other.flow.as_ref().map(|it| it.gate);
-        other.waits_for_limit() && !matches!(gate, Some(Admission::Behind { .. }))
+        other.waits_for_limit() && !matches!(gate, Some(Admission::Behind { .. } | Admission::Held { .. }))
     };
     let has_arrived = is_at_limit(run) && before.is_none();
     if has_arrived && is_as_submitted(run) && work.route.share != FairnessBucket::of("") && !flow.flow.is_ordered() {

@@ -26,7 +26,8 @@ pub(super) fn check(step: &Step) {
     let has_arrived = step.before.runs.get(&run.id).is_none_or(asks_again);
     // For an older version, the limits may differ from those that the run fired under. A part follows its parent's task.
     let is_current = step.task(run.task).is_some_and(|task| task.version == run.version) && run.part().is_none();
-    if has_arrived && is_current && (is_admitted || (run.waits_for_limit() && !run.waits_in_line())) {
+    let is_at_limit = run.waits_for_limit() && !run.waits_in_line() && !run.waits_for_breaker();
+    if has_arrived && is_current && (is_admitted || is_at_limit) {
         check_admission(step, run, flow, is_admitted);
     }
 }

@@ -24,6 +24,7 @@ pub(super) fn check(step: &Step) {
             reply: step.reply.clone(),
             has_content_key: content_key_of(step.command).is_some(),
             is_held: false,
+            breaker: Default::default(),
         };
         step.require_all([
             ("the reply is stored under the idempotency key", step.new_rows().get(IDEM, &key) == Some(row)),
@@ -181,7 +182,9 @@ fn check_dedup_key(step: &Step, run: &Run) {
         }
         _ => true,
     };
-    let holds_key = step.new_rows().get(IDEM, &key).is_some_and(is_held);
+    // A run that the same command has cancelled has freed its key again.
+    let has_ended = step.run(run.id).is_some_and(|run| run.state.is_finished());
+    let holds_key = has_ended || step.new_rows().get(IDEM, &key).is_some_and(is_held);
     step.require_of_run(
         run,
         [("the dedup key was free or was handed over", was_free), ("the run holds its dedup key", holds_key)],

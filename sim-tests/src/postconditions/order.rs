@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::{
-    Admission, Claim, ClaimReply, Command, FairnessBucket, QueueBinding, QueueStage, Reply, Run, RunId, Timestamp,
-    labels_match,
+    Admission, Claim, ClaimReply, Command, FairnessBucket, QueueBinding, QueueStage, Reply, Run, RunId, RunState,
+    Timestamp, labels_match,
 };
 
 use super::Step;
@@ -80,12 +80,21 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply, queue: &str) {
     let may_take = |run: &&&Run| route(run).is_some_and(|route| labels_match(&route.labels, &claim.about.labels));
     let mut waiting: Vec<Waiting> = queued.iter().filter(may_take).filter_map(|run| in_queue(run)).collect();
     // A run that may kill workers can be put off in its turn, and the reply does not say when that was.
-    // So is a run that a deletion has closed.
-    let is_plain = queued.iter().all(|run| !run.may_kill_workers() && !super::accepted::is_closed_run(step, run));
+    // So is a run that a deletion has closed, or that its breaker holds.
+    let is_held = |run: &Run| {
+        run.breaker().is_some()
+            && step.run(run.id).is_some_and(|run| run.state == RunState::Pending && !run.is_in_queue())
+    };
+    let is_plain =
+        queued.iter().all(|run| !run.may_kill_workers() && !is_held(run) && !super::accepted::is_closed_run(step, run));
     let has_one_cursor = is_plain && queued.iter().all(|run| route(run).is_some_and(|route| route.labels.is_empty()));
     let shared = campanile_model::parse_private_queue(queue).map_or(queue, |(shared, _)| shared);
     let is_strict = step.old_rows().queue(namespace, shared).is_some_and(|row| row.settings.strict_priority);
     let mut turns = step.before.turns.borrow_mut();
+    if queued.iter().any(|run| is_held(run)) {
+        // A run that is held has used its fair key's turn.
+        turns.retain(|key, _| (&key.0, key.1.as_str()) != (namespace, queue));
+    }
     for leased in &reply.runs {
         let Some(position) = waiting.iter().position(|other| other.run == leased.run) else { continue };
         let taken = waiting.remove(position);
@@ -123,6 +132,7 @@ fn gate(run: &Run) -> Admission {
         Admission::Slowed { .. } | Admission::Backlogged { .. } if state.flow.concurrency.is_some() => {
             Admission::Through
         }
+        Admission::Held { .. } if state.flow.is_ordered() => Admission::Through,
         gate => gate,
     }
 }

@@ -127,11 +127,21 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
     )]);
     // A run that may kill workers leaves its queue for a while if this worker holds another such run.
     let mut dequeued = taken.clone();
+    let mut has_held = false;
     for run in step.written.runs.values().filter_map(|rows| rows.last()) {
         let was_queued = step.before.runs.get(&run.id).is_some_and(Run::is_in_queue);
-        let Some(work) = run.work.as_ref().filter(|_| was_queued && run.retry_at.is_some()) else { continue };
-        let has_cause = run.may_kill_workers() || super::accepted::is_held_for_deletion(step, run);
-        step.require_of_run(run, [("only a run that was lost twice, or is to be cancelled, is put off", has_cause)]);
+        let is_put_off = was_queued && (run.retry_at.is_some() || run.waits_for_breaker());
+        let Some(work) = run.work.as_ref().filter(|_| is_put_off) else { continue };
+        let is_closed = super::accepted::is_held_for_deletion(step, run);
+        // The others are put off for some time.
+        let has_no_delay = run.retry_at.is_none_or(|at| at <= step.time);
+        let is_held = has_no_delay && super::breakers::is_key_held(step, run);
+        has_held |= is_held;
+        let has_cause = run.may_kill_workers() || is_closed || is_held;
+        step.require_of_run(
+            run,
+            [("only a run that was lost twice, is held or is to be cancelled is put off", has_cause)],
+        );
         *dequeued.entry(&work.route.queue).or_default() += 1;
     }
     for (queue, count) in &dequeued {
@@ -160,7 +170,11 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
     let is_suspect = worker.is_some_and(|row| row.is_weak(step.time));
     let is_overdue = is_suspect && claims(old, claim).any(|(_, row)| row.runs.into_iter().any(holds));
     let max_runs = if is_overdue { claim.max.min(1) } else { claim.max } as usize;
-    step.require_all([("a suspect worker that holds runs gets at most one more", returned.len() <= max_runs)]);
+    let ahead = if is_overdue { 0 } else { claim.ahead } as usize;
+    step.require_all([("a suspect worker that holds runs gets at most one more", returned.len() <= max_runs + ahead)]);
+    if returned.len() > max_runs {
+        returned.iter().filter_map(|(run, _)| step.run(*run)).for_each(|run| check_run_ahead(step, run));
+    }
     // A claim makes room for the next runs of a rate, which are for the next claim.
     let is_admitted = |run: &Run| run.is_in_queue() && !step.before.runs.get(&run.id).is_some_and(Run::is_in_queue);
     let has_admitted = step.written.runs.values().flatten().any(is_admitted);
@@ -172,14 +186,36 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
         // A run that is put off frees its place under the queue's limit only for the next claim.
         let has_put_off = dequeued.values().sum::<u64>() > returned.len() as u64;
         let again_in = left.iter().filter_map(|row| row.opens_in(step.time)).min();
+        let again_in = if has_held { Some(Millis(0)) } else { again_in };
         step.require_all([
             (
                 "the claim leaves no run that it may take",
                 has_put_off || left.iter().all(|row| row.allows(step.time) == 0),
             ),
-            ("the reply says when a rate allows more", reply.again_in == again_in),
+            ("the reply says when to claim again", reply.again_in == again_in),
         ]);
     }
+}
+
+/// Checks a run of a claim that has runs ahead. Each of them must be one that may wait in its worker.
+fn check_run_ahead(step: &Step, run: &Run) {
+    let Some(QueueBinding { namespace, queue, timeout, .. }) = run.work.as_ref().map(|work| &work.route) else {
+        return;
+    };
+    let settings = step.old_rows().queue(namespace, queue).map(|row| row.settings).unwrap_or_default();
+    let has_queue_limit = settings.rate.is_some() || settings.concurrency.is_some();
+    let has_own_limit = run.flow.as_ref().is_some_and(|it| it.flow.rate.is_some() || it.flow.concurrency.is_some());
+    let is_piece = run.step().is_some() || run.part().is_some() || run.details.called_by.is_some();
+    step.require_of_run(
+        run,
+        [
+            ("a run that waits in a worker is confirmed", run.lease().is_some_and(|lease| lease.confirmed)),
+            ("a run that waits in a worker has time for that", *timeout >= Millis::from_secs(10)),
+            ("a run that waits in a worker is under no limit", !has_queue_limit && !has_own_limit),
+            ("no step, call or part waits in a worker", !is_piece),
+            ("no function waits in a worker", run.details.journal.is_none() && !run.details.may_send_steps),
+        ],
+    );
 }
 
 /// Checks the new leases, and returns how many runs the claim took under the limits of each queue.

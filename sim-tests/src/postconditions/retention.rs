@@ -296,6 +296,7 @@ fn check_dead_letters(step: &Step) {
         let made = step.written.ended.iter().filter(|run| run.details.work_state == Some(WorkState::Made));
         resolved.extend(made.map(|run| run.id));
     }
+    resolved.extend(step.written.ended.iter().filter(|run| run.is_erased()).map(|run| run.id));
     // The retry of a workflow's step, or of a retry that never began, resolves a dead letter too.
     resolved.extend(
         step.written

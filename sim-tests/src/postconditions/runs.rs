@@ -1,7 +1,7 @@
 //! Postconditions of every run row, whichever command writes it. A row must be consistent with itself and with the
 //! previous row, and a first row with the task's definition.
 
-use campanile_model::{Admission, LEASE_CLOCK_MARGIN, NodeId, Run, RunState, TaskId, TaskSpec};
+use campanile_model::{Admission, LEASE_CLOCK_MARGIN, NodeId, Origin, Run, RunState, TaskId, TaskSpec};
 
 use super::Step;
 
@@ -28,7 +28,9 @@ fn check_children_cancelled(step: &Step, parent: &Run) {
     for (first, count) in old_parts.tasks.iter().filter(|tasks| !new_parts.tasks.contains(tasks)) {
         let parts = first.0..first.0 + u64::from(*count);
         let will_fire = parts.clone().any(|part| step.task(TaskId(part)).is_some_and(|task| task.next.is_some()));
-        let runs = step.before.runs.values().filter(|run| parts.contains(&run.task.0));
+        // A parent that ends with its last part leaves alone the parts that were run again by hand.
+        let is_counted = |run: &&Run| run.origin == Origin::Schedule || parent.state == RunState::Cancelled;
+        let runs = step.before.runs.values().filter(|run| parts.contains(&run.task.0)).filter(is_counted);
         let have_ended =
             runs.filter_map(|run| step.run(run.id)).all(|run| run.state.is_finished() || run.is_stopping());
         step.require_of_run(parent, [("the child runs are cancelled", !will_fire && have_ended)]);
@@ -123,6 +125,9 @@ fn check_against_spec(step: &Step, run: &Run, spec: &TaskSpec) {
     // A delayed job or a successor that ends as soon as it has a run takes no `dedup` key, nor does a backfill.
     let is_dropped = (run.details.submitted_at.is_some() || run.details.error.is_some())
         && step.run(run.id).is_some_and(|run| run.state.is_finished());
+    // A job that has fired with its key can be cancelled by the next one in the same command.
+    let is_overtaken = flow.dedup.is_some() && step.new_runs().any(|it| it.task == run.task && it.turn() > run.turn());
+    let is_dropped = is_dropped && !is_overtaken;
     let expected_keys = [
         spec.concurrency.is_some(),
         spec.rate_limit.is_some(),

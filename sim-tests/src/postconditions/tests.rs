@@ -132,20 +132,11 @@ fn succeeded() -> Run {
 }
 
 fn claim() -> Applied {
-    let (run, lease) = (leased(false), Millis::from_secs(3));
-    let (queues, about) = (vec!["mail".to_owned()], AboutWorker::default());
+    let run = leased(false);
     let runs = vec![LeasedRun { run: run.id, token: run.token, task: run.task, version: 1 }];
     let remembered = ClaimRow { runs: vec![(run.id, run.token)], since: Trailing(Some(Box::new(NOW))) };
     Applied {
-        command: Command::Claim(Box::new(Claim {
-            worker: worker(),
-            id: None,
-            queues,
-            max: 1,
-            lease,
-            about,
-            confirm: false,
-        })),
+        command: Command::Claim(Box::new(Claim::new(worker(), "mail", Millis::from_secs(3)))),
         reply: Reply::Claimed(ClaimReply { runs, again_in: None }),
         effects: vec![Hint::RunChanged(run.id, RunState::Running, 1), Hint::LeasesArmed(after(4))],
         others: vec![
@@ -157,7 +148,7 @@ fn claim() -> Applied {
 }
 
 fn heartbeat(token: Token, reply: HeartbeatReply) -> Applied {
-    let lines = vec![HeartbeatItem { run: waiting().id, token, progress: None, checkpoint: None }];
+    let lines = vec![HeartbeatItem::new(waiting().id, token)];
     Applied {
         command: Command::Beat(Box::new(Beat { worker: worker(), lines })),
         reply: Reply::Beaten { lines: vec![reply] },

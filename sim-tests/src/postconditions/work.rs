@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use campanile_model::api::RetryAsked;
 use campanile_model::{
     Claim, Command, CompleteItem, CompleteReply, Completion, Delivery, EXCLUDED_NODES_LABEL, HeartbeatItem,
-    HeartbeatReply, LEASE_CLOCK_MARGIN, Lease, LeasedRun, Millis, NodeId, Outcome, QueueStage, Reply, Run, RunState,
-    Token, WorkerName, WorkerOrder, WorkerState, excluded_nodes, labels_match, limits, node_worker,
+    HeartbeatReply, Json, LEASE_CLOCK_MARGIN, Lease, LeasedRun, Millis, NodeId, Outcome, QueueStage, Reply, Run,
+    RunState, Token, WorkerName, WorkerOrder, WorkerState, excluded_nodes, labels_match, limits, node_worker,
 };
 use campanile_seam::knob;
 use campanile_seam::sim::Hint;
@@ -122,7 +122,8 @@ fn check_claim(step: &Step, claim: &Claim, runs: &[LeasedRun]) {
             check_lease(step, claim, before, run, lease);
         }
     }
-    step.require(taken <= claim.max, || format!("the claim took {taken} runs, but its maximum is {}", claim.max));
+    let max = claim.max + claim.ahead;
+    step.require(taken <= max, || format!("the claim took {taken} runs, but its maximum is {max}"));
     for claimed in runs {
         let run = step.run(claimed.run).filter(|run| (run.task, run.version) == (claimed.task, claimed.version));
         let lease = run.and_then(|run| lease_of(run, &claim.worker, claimed.token));
@@ -139,7 +140,7 @@ fn check_lease(step: &Step, claim: &Claim, before: &Run, run: &Run, lease: &Leas
         |spec: &campanile_model::TaskSpec| spec.delivery != Delivery::AtMostOnce && spec.retry.max_attempts > 1;
     // A step with a target has its settings in its workflow.
     let is_retried = run.owned_step().is_some() || step.spec(run.task, run.version).is_none_or(has_retry);
-    let may_confirm = claim.confirm && run.counted_attempts() == 1 && is_retried && before.expires_at().is_none();
+    let may_confirm = claim.confirm && run.counted_attempts() <= 1 && is_retried && before.expires_at().is_none();
     let is_at_work = step.before.workers.get(&claim.worker).is_none_or(|row| row.order == WorkerOrder::Work);
     step.require_of_run(
         run,
@@ -218,7 +219,11 @@ fn check_heartbeat(
             ),
             ("the lease lasts as long as the reply says", (lease.renewed_at, lease.until) == (step.time, until)),
             ("the lease is confirmed", lease.confirmed),
-            ("the run has the last reported progress", lease.progress == item.progress.or(old_lease.progress)),
+            (
+                "the run has the last reported progress",
+                run.progress() == item.progress.or(before.and_then(Run::progress)),
+            ),
+            ("the progress's data is stored", has_progress_data(step, run, item.progress_data.as_ref())),
             ("the checkpoint is stored", item.checkpoint.as_ref().is_none_or(has_checkpoint)),
             (
                 "the reply reports a cancellation exactly when there is one",
@@ -226,6 +231,12 @@ fn check_heartbeat(
             ),
         ],
     );
+}
+
+fn has_progress_data(step: &Step, run: &Run, data: Option<&Json>) -> bool {
+    data.is_none_or(|data| {
+        run.details.has_progress_data && step.new_rows().has_run_blob(run.id, RunBlob::Progress, data)
+    })
 }
 
 fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, before: &Run, reply: CompleteReply) {
@@ -245,7 +256,14 @@ fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, befor
     };
     let has_left_messages = matches!(reply, CompleteReply::LeftMessages(_)) && run.state == RunState::Succeeded;
     let has_state = reply == CompleteReply::Taken(run.state) || has_left_messages;
-    step.require_of_run(run, [("the reply has the run's new state", has_state)]);
+    step.require_of_run(
+        run,
+        [
+            ("the reply has the run's new state", has_state),
+            ("the progress outlasts the attempt", run.progress() == item.progress.or(before.progress())),
+            ("the progress's data is stored", has_progress_data(step, run, item.progress_data.as_ref())),
+        ],
+    );
     if before.details.has_no_grace {
         return step.require_of_run(run, [("a cancel without grace stands", run.state == RunState::Cancelled)]);
     }

@@ -18,7 +18,8 @@ struct Piece {
 /// Returns the conditions that a workflow run violates. A run that is gone, or is being removed, has none.
 pub fn violations(view: &View, id: RunId) -> StoreResult<Vec<String>> {
     let (Some(run), Some(workflow)) = (view.run(id)?, view.workflow_run(id)?) else { return Ok(Vec::new()) };
-    if workflow.phase > Phase::Done {
+    // An erasure takes the texts that several conditions are about.
+    if workflow.phase > Phase::Done || run.is_erased() {
         return Ok(Vec::new());
     }
     let pieces = pieces(view, &workflow)?;

@@ -111,9 +111,10 @@ pub const KINDS: &[Kind] = &[
 
 /// The names of the node components that the `panic` fault can target. A random component is chosen by its position
 /// here, so a different order changes what a seed does.
-pub const COMPONENTS: [&str; 42] = [
+pub const COMPONENTS: [&str; 43] = [
     "heartbeats",
     "log-compaction",
+    "log-erasure",
     "bootstrap",
     "leadership",
     "membership",

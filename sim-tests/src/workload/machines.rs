@@ -178,7 +178,7 @@ impl Driver {
         self.trigger(ONCE).await?;
         let Some(claimed) = self.claim(REMOTE, ONCE, 1).await?.pop() else { return Ok(()) };
         let ClaimedAttempt { run, token, .. } = claimed;
-        let runs = vec![BeatRun { run, token, progress: None, checkpoint: None }];
+        let runs = vec![BeatRun::new(run, token)];
         let beat = &BeatRequest { worker: REMOTE.into(), runs };
         let answer = self.nodes.call_with_retry(|client| async move { client.heartbeat(beat).await }).await?;
         if answer.runs.iter().any(|item| item.state != Holding::Ok) {

@@ -15,8 +15,14 @@ pub struct CalendarLog {
     tasks: BTreeMap<TaskId, TaskState>,
     /// The newest run of those tasks.
     newest_run: RunId,
-    /// The task and version of each of their live runs.
-    live: BTreeMap<RunId, (TaskId, u32)>,
+    /// Their live runs.
+    live: BTreeMap<RunId, LiveRun>,
+}
+
+struct LiveRun {
+    task: TaskId,
+    version: u32,
+    is_buffered: bool,
 }
 
 impl CalendarLog {
@@ -90,8 +96,12 @@ impl CalendarLog {
             Row::Run(run) if run.id > self.newest_run && self.tasks.contains_key(&run.task) => {
                 self.newest_run = run.id;
                 let (task, first) = (run.task, run.scheduled_at);
-                let beside = self.live.values().filter(|other| **other == (task, run.version)).count();
-                self.live.extend((!run.state.is_finished()).then_some((run.id, (task, run.version))));
+                let is_paused = self.tasks[&task].status == TaskStatus::Paused;
+                let of_version = self.live.values().filter(|other| other.task == task && other.version == run.version);
+                let beside = of_version.filter(|other| !(is_paused && other.is_buffered)).count();
+                if !run.state.is_finished() {
+                    self.live.insert(run.id, LiveRun { task, version: run.version, is_buffered: run.is_buffered() });
+                }
                 Some(match run.origin {
                     Origin::Schedule => CalendarEvent::Decided { at, task, first, last: first, count: 1, reason: None },
                     // The workload triggers nothing else.
@@ -101,6 +111,10 @@ impl CalendarLog {
                 })
             }
             Row::Run(run) if run.state.is_finished() => self.live.remove(&run.id).and(None),
+            Row::Run(run) => {
+                self.live.get_mut(&run.id)?.is_buffered = run.is_buffered();
+                None
+            }
             _ => None,
         }
     }

@@ -264,7 +264,7 @@ impl Simulation {
         let workflows = WorkflowMachine::start(&scenario, seed, &recorder);
         let calendars = WorkloadMachine::calendars(&scenario, seed, &recorder);
         let events = WorkloadMachine::events(&scenario, seed, broker, &recorder);
-        let jobs = WorkloadMachine::jobs(&scenario, seed, &recorder);
+        let jobs = WorkloadMachine::jobs(&scenario, seed, level, &recorder);
         let recovery = WorkloadMachine::recovery(&scenario, seed, &recorder);
         let restore = WorkloadMachine::restore(&scenario, seed, &nemesis.cluster, &recorder);
         let machines = WorkloadMachine::machines(&scenario, seed, &recorder);

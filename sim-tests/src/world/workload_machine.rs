@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use campanile_model::NodeId;
+use campanile_model::{Level, NodeId};
 use madsim::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -39,12 +39,13 @@ impl WorkloadMachine {
         Some(Self::start("event", "10.0.8.6", |stop| events::run(nodes, broker, rng, recorder.clone(), stop)))
     }
 
-    /// Starts the job workload, if the seed has it.
-    pub fn jobs(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
+    /// Starts the job workload, if the seed has it. Its payloads fit the level at which the cluster starts.
+    pub fn jobs(scenario: &Scenario, seed: u64, level: Level, recorder: &Recorder) -> Option<Self> {
         let (rng, nodes) = (generate::job_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
         let confirm = generate::workers_confirm(scenario, seed);
+        let payload_bytes = scenario.world.payload_bytes.min(level.payload_bytes());
         Some(Self::start("job", "10.0.8.7", |stop| {
-            jobs::run(nodes, rng, scenario.world.payload_bytes, confirm, recorder.clone(), stop)
+            jobs::run(nodes, rng, payload_bytes, confirm, recorder.clone(), stop)
         }))
     }
 

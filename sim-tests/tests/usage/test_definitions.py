@@ -234,3 +234,13 @@ def test_the_ci_recipe():
     command = [ROOT / "examples/ci/test-definitions.sh", write("tick.json", TICK)]
     subprocess.run(command, env={**os.environ, "CAMPANILE_SIMULATOR": SIMULATOR}, check=True)
     assert len(ElementTree.parse("sim-results.xml").findall(".//testcase")) == 5
+
+
+def test_a_breaker_spares_a_receiver_that_is_down_for_ten_minutes():
+    file = ROOT / "sim-tests/scenarios/receiver-outage-with-breaker.toml"
+    [held] = json.loads(sim("run", file, "--json", "--history", "history.jsonl"))["tasks"]
+    events = map(json.loads, Path("history.jsonl").read_text().splitlines())
+    failures = [event for event in events if event.get("is") == "answered" and not event["is_done"]]
+    assert held["due"] == held["arrived"] > 240
+    # Five open the breaker, one more may be under way then, and a probe follows every 30 s.
+    assert 5 < len(failures) <= 5 + 1 + 20

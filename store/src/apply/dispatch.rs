@@ -65,6 +65,7 @@ impl<'a> Apply<'a> {
             Command::AdvanceBackfill { task } => self.advance_backfill(*task),
             Command::IndexRuns { max_runs } => self.index_runs(*max_runs),
             Command::ContinueDeletion { task } => self.continue_deletion(*task),
+            Command::EraseRuns { namespace, cancel, erase } => self.erase_runs(namespace, cancel, erase),
             Command::AddQueueToSet { namespace, queue, set } => self.add_queue_to_set(namespace, queue, set),
             Command::EventAction { namespace, action } => self.handle_event_action(namespace, action),
             Command::EventStep { namespace, step } => self.handle_event_step(namespace, step),

@@ -275,6 +275,9 @@ impl Apply<'_> {
         if run.details.has_output_tail {
             schema::delete_run_blob(self.overlay, run.id, RunBlob::OutputTail);
         }
+        if run.details.has_progress_data {
+            schema::delete_run_blob(self.overlay, run.id, RunBlob::Progress);
+        }
         schema::delete_run_labels(self.overlay, namespace, run.id, &run.details.labels);
         Ok(())
     }

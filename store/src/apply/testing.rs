@@ -43,6 +43,13 @@ pub fn queue_task() -> TaskSpec {
     TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new("mail")))
 }
 
+/// Returns a queue task with more fields.
+pub fn task_with(fields: serde_json::Value) -> TaskSpec {
+    let mut spec = serde_json::to_value(queue_task()).unwrap();
+    spec.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    serde_json::from_value(spec).unwrap()
+}
+
 pub fn worker(name: &str) -> WorkerName {
     WorkerName { namespace: "default".into(), name: name.into() }
 }
@@ -62,6 +69,7 @@ pub fn claim_of(name: &str, id: Option<&str>, max: u32) -> Claim {
         lease,
         about,
         confirm: false,
+        ahead: 0,
     }
 }
 
@@ -254,8 +262,7 @@ impl Machine {
     }
 
     pub fn outcome_with(&mut self, run: RunId, token: Token, result: Outcome) -> bool {
-        let item =
-            OutcomeItem { run, token, result, status: Some(200), error: String::new(), output: None, failure: None };
+        let item = OutcomeItem { status: Some(200), ..OutcomeItem::new(run, token, result) };
         match self.run(Command::Outcomes { lines: vec![item] }) {
             Reply::Outcomes { accepted } => accepted[0],
             reply => panic!("{reply:?}"),
@@ -285,7 +292,7 @@ impl Machine {
     pub fn heartbeat(&mut self, worker_name: &str, lease: (RunId, Token), checkpoint: Option<&str>) -> HeartbeatReply {
         let (run, token) = lease;
         let checkpoint = checkpoint.map(|text| Json::from_value(&text.into()));
-        let items = vec![HeartbeatItem { run, token, progress: Some(500), checkpoint }];
+        let items = vec![HeartbeatItem { progress: Some(500), checkpoint, ..HeartbeatItem::new(run, token) }];
         match self.run(Command::Beat(Box::new(Beat { worker: worker(worker_name), lines: items }))) {
             Reply::Beaten { lines: items } => items[0],
             reply => panic!("{reply:?}"),

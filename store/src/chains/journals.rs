@@ -110,13 +110,19 @@ impl<'a> Chains<'a> {
     }
 
     /// Builds the reply to the worker that holds a run.
-    pub fn steps_reply(self, run: &Run, journal: &Journal, rows: Vec<JournalRow>) -> StoreResult<StepsReply> {
+    pub fn steps_reply(
+        self,
+        run: &Run,
+        journal: &Journal,
+        rows: Vec<JournalRow>,
+        level: Level,
+    ) -> StoreResult<StepsReply> {
         let max_attempts = schema::required_spec(self.0, run.task, run.version)?.retry.max_attempts;
         Ok(StepsReply {
             rows,
             refusal: None,
             attempts_left: max_attempts.saturating_sub(run.counted_attempts()),
-            is_full: journal.has_reached(1),
+            is_full: journal.has_reached(1, level),
             is_cancelled: run.is_stopping(),
             is_in_doubt: run.work_state() == WorkState::InDoubt,
         })

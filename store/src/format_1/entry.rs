@@ -57,7 +57,16 @@ fn outcome(OldOutcomeItem(run, token, result, status, error): OldOutcomeItem) ->
         OldOutcome::TimedOut => Outcome::TimedOut,
         OldOutcome::Gone => Outcome::Gone,
     };
-    OutcomeItem { run, token, result, status: status.map(i32::from), error, output: None, failure: None }
+    OutcomeItem {
+        run,
+        token,
+        result,
+        status: status.map(i32::from),
+        error,
+        output: None,
+        failure: None,
+        breaker_delay: None,
+    }
 }
 
 fn command(old: OldCommand, time: Timestamp) -> Command {

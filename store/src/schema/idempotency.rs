@@ -1,4 +1,4 @@
-//! The `idem` family of expiring keys (idempotency, rate and dedup keys), and `idem_expiry`, its index by expiry.
+//! The `idem` family of expiring keys (idempotency, rate, dedup and breaker keys), and `idem_expiry`, its index by expiry.
 //!
 //! | Key | Value |
 //! |---|---|
@@ -6,7 +6,7 @@
 //! | `idem`: namespace, 0, [`TtlKeyKind`], key | `IdempotencyRow` |
 //! | `idem_expiry`: `expires_at`, the key in `idem` | [`LONG_KEY`], or empty |
 
-use campanile_model::{IdempotencyRow, Partition, Timestamp};
+use campanile_model::{BreakerState, IdempotencyRow, Partition, Timestamp};
 
 use super::keys::{decode_instant, instant_prefix, namespaced_key, parse_key_namespace};
 use super::rows::{get, put};
@@ -31,10 +31,12 @@ pub enum TtlKeyKind {
     Dedup = 2,
     /// Stores the reply to a job of a batch. Each has an idempotency key too, whose limit therefore bounds both.
     Content = 3,
+    /// Stores the state of a `breaker` key that has had failures, or is throttled.
+    Breaker = 4,
 }
 
 impl TtlKeyKind {
-    pub const ALL: [Self; 3] = [Self::Rate, Self::Dedup, Self::Content];
+    pub const ALL: [Self; 4] = [Self::Rate, Self::Dedup, Self::Content, Self::Breaker];
 }
 
 /// Returns the key in `idem` for a [`campanile_model::JobOptions::content_key`].
@@ -42,7 +44,7 @@ pub fn content_key(partition: Partition, namespace: &str, key: u128) -> Vec<u8> 
     ttl_key(partition, TtlKeyKind::Content, namespace, &format!("{key:032x}"))
 }
 
-/// Returns the key in `idem` for a `rate_limit` or `dedup` key.
+/// Returns the key in `idem` for a `rate_limit`, `dedup` or `breaker` key.
 pub fn ttl_key(partition: Partition, kind: TtlKeyKind, namespace: &str, key: &str) -> Vec<u8> {
     let mut bytes = namespaced_key(partition, namespace, "");
     bytes.push(kind as u8);
@@ -72,6 +74,11 @@ pub fn parse_expiry_key(key: &[u8]) -> Option<(Timestamp, &[u8])> {
 
 pub(crate) fn idempotency(read: &dyn Read, key: &[u8]) -> StoreResult<Option<IdempotencyRow>> {
     get(read, IDEM, key)
+}
+
+/// Reads the state that the breaker's key with this row key has at `now`.
+pub(crate) fn breaker_state(read: &dyn Read, key: &[u8], now: Timestamp) -> StoreResult<BreakerState> {
+    Ok(idempotency(read, key)?.filter(|row| row.expires_at > now).map(|row| row.breaker).unwrap_or_default())
 }
 
 pub(crate) fn put_idempotency(overlay: &mut Overlay, key: Vec<u8>, row: &IdempotencyRow) {

@@ -46,6 +46,8 @@ pub enum RunBlob {
     Stack,
     /// The end of the log of the latest failed attempt that had one.
     OutputTail,
+    /// The data that a worker has last reported with its progress.
+    Progress,
 }
 
 /// Returns the key of a run's blob in `runs`. It sorts directly after the run's own key.

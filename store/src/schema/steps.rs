@@ -225,6 +225,33 @@ pub(crate) fn removable_step_rows(read: &dyn Read, run: RunId, max: usize) -> St
     scan(read, run, &key(run, ROW, &[]), StepValue::Sent as u8).take(max).map(|row| removable(row?)).collect()
 }
 
+/// A row of a workflow run's steps, as erasure sees it.
+pub(crate) enum ErasableRow {
+    Step(StepKey, Box<StepRow>),
+    /// An input, an output or a payload, or the hash of one.
+    Value,
+    /// A timer or a waiter.
+    Other,
+}
+
+/// Iterates over the rows of a workflow run's steps after the key `after`, each with its key and its size.
+pub(crate) fn erasable_step_rows<'a>(
+    read: &'a dyn Read,
+    run: RunId,
+    after: &[u8],
+) -> impl Iterator<Item = StoreResult<(Vec<u8>, usize, ErasableRow)>> + use<'a> {
+    let start = key(run, ROW, &[]).max([after, &[0]].concat());
+    scan(read, run, &start, StepValue::Sent as u8).map(|row| {
+        let (key, value) = row?;
+        let erasable = match (key.get(8), key.last_chunk()) {
+            (Some(&ROW), Some(step)) => ErasableRow::Step(decode_step(*step), Box::new(decode(&value)?)),
+            (Some(&TIMER | &WAITER), _) => ErasableRow::Other,
+            _ => ErasableRow::Value,
+        };
+        Ok((key, value.len(), erasable))
+    })
+}
+
 /// Adds a run to `evaluations`, or removes it.
 pub(crate) fn set_needs_evaluation(overlay: &mut Overlay, run: RunId, is_needed: bool) {
     if is_needed {

@@ -20,6 +20,11 @@ pub fn rate_wait_queue_key(partition: Partition, namespace: &str, key: &str) -> 
     subspace_key(partition, Subspace::WaitQueue, namespace, &format!("\u{1}{key}"))
 }
 
+/// Returns the key of the wait queue for a `breaker` key.
+pub fn breaker_wait_queue_key(partition: Partition, namespace: &str, key: &str) -> Vec<u8> {
+    subspace_key(partition, Subspace::WaitQueue, namespace, &format!("\u{5}{key}"))
+}
+
 /// Returns the key of the wait queue for runs that have both this `concurrency` key and this `rate_limit` key.
 pub fn combined_wait_queue_key(
     partition: Partition,

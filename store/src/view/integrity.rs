@@ -261,6 +261,7 @@ impl View {
         // From level 17 on, so does a run that has left its buffer or is kept apart from another.
         let may_wait = came_back
             || run.details.journal.is_some()
+            || run.breaker().is_some()
             || (self.level().has(Rule::Jobs) && (run.attempt == 0 || run.may_kill_workers()));
         // A deletion holds back the runs that it cancels. It cancels steps, calls and parts through the run above them.
         let is_closed = |task: &TaskState| self.is_closed(run, &task.namespace).unwrap_or_default();
@@ -275,7 +276,7 @@ impl View {
         let timers = rows.timers.get(&Timer::Retry(id)).map_or(&[][..], Vec::as_slice);
         let has_timer = |at: Timestamp| timers.iter().any(|row| row.token == Some(run.token) && row.key.wake_at >= at);
         violations.require(run.expires_at().is_none_or(has_timer), || {
-            format!("run {id} has no timer for its deadline at {:?}", run.expires_at())
+            format!("run {id} has no timer for its deadline at {:?}: {run:?}", run.expires_at())
         });
         violations.require(!run.has_immediate_step() || has_timer(Timestamp::MIN), || {
             format!("run {id} has a pending step but no timer")

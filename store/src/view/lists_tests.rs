@@ -180,6 +180,7 @@ fn a_tasks_dead_letters_are_found_among_many_others() {
             error: String::new(),
             output: None,
             failure: None,
+            breaker_delay: None,
         }
     });
     m.run(Command::Outcomes { lines: failed.collect() });

@@ -1,5 +1,4 @@
-//! A gRPC load generator for methods whose requests have only text fields. The clients share one connection to each
-//! server, as those of gRPC's libraries do.
+//! A gRPC load generator. The clients share one connection to each server, as those of gRPC's libraries do.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,28 +11,27 @@ use http::header::{CONTENT_TYPE, TE};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use crate::latency::Latencies;
 use crate::load::Submitted;
 
-/// Encodes a message from its fields' numbers (below 16) and bytes, with the prefix that gRPC puts before it.
+/// The flag and the length that gRPC puts before a message.
+const PREFIX_BYTES: usize = 5;
+
+fn with_prefix(message: &[u8]) -> Bytes {
+    [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat().into()
+}
+
+/// Encodes a message of text fields from their numbers and bytes, with its prefix.
 pub fn message(fields: &[(u8, &[u8])]) -> Bytes {
-    let mut bytes = vec![0; 5];
+    let mut bytes = Vec::new();
     for (number, value) in fields {
-        bytes.push(number << 3 | 2);
-        let mut length = value.len();
-        while length >= 0x80 {
-            bytes.push(length as u8 | 0x80);
-            length >>= 7;
-        }
-        bytes.push(length as u8);
-        bytes.extend_from_slice(value);
+        prost::encoding::bytes::encode((*number).into(), &value.to_vec(), &mut bytes);
     }
-    let length = bytes.len() as u32 - 5;
-    bytes[1..5].copy_from_slice(&length.to_be_bytes());
-    bytes.into()
+    with_prefix(&bytes)
 }
 
 /// One method of one server.
@@ -53,13 +51,18 @@ impl Method {
         Ok(Self { sender, uri: format!("http://{server}{path}").parse()? })
     }
 
-    pub async fn call(&mut self, message: Bytes) -> Result<()> {
+    pub async fn ask<T: Message + Default>(&mut self, request: &impl Message) -> Result<T> {
+        let response = self.call(with_prefix(&request.encode_to_vec())).await?;
+        Ok(T::decode(response.get(PREFIX_BYTES..).context("a response has no message")?)?)
+    }
+
+    pub async fn call(&mut self, message: Bytes) -> Result<Bytes> {
         let request = Request::post(self.uri.clone()).header(CONTENT_TYPE, "application/grpc").header(TE, "trailers");
         let (head, body) = self.sender.send_request(request.body(Full::new(message))?).await?.into_parts();
         let body = body.collect().await?;
         let trailers = body.trailers().unwrap_or(&head.headers);
         ensure!(trailers.get("grpc-status").is_some_and(|status| status == "0"), "a call failed: {trailers:?}");
-        Ok(())
+        Ok(body.to_bytes())
     }
 }
 

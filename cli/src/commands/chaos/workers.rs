@@ -49,7 +49,7 @@ pub fn loss(lease: Lease, lost: Chosen) -> RunReport {
 /// Ends an attempt in its worker's name.
 pub async fn fail(proxy: &Proxy, worker: &str, failure: RunReport) -> Result<(), Error> {
     let RunReport { run, token, .. } = failure;
-    let runs = vec![BeatRun { run, token, progress: None, checkpoint: None }];
+    let runs = vec![BeatRun::new(run, token)];
     proxy.client.heartbeat(&BeatRequest { worker: worker.into(), runs }).await?;
     proxy.client.complete(&CompleteRequest { worker: worker.into(), runs: vec![failure] }).await?;
     proxy.state().to_hurry.insert(run);

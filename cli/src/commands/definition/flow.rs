@@ -1,7 +1,7 @@
 //! Flags for a task's flow control: limits, deduplication, fan-out and successors. A key and its value are one
 //! argument, such as `KEY=LIMIT`.
 
-use campanile_model::{AbsentWorkers, Concurrency, Dedup, DedupMode, Millis, RateLimit, Ratio, TaskSpec};
+use campanile_model::{AbsentWorkers, Breaker, Concurrency, Dedup, DedupMode, Millis, RateLimit, Ratio, TaskSpec};
 use clap::Args;
 
 use super::super::failure::Failure;
@@ -18,6 +18,13 @@ pub struct FlowFlags {
     /// Limit the rate of attempts with this key, across all tasks: {{ host }}=10/s
     #[arg(long, value_name = "KEY=RATE", value_parser = rate_limit, help_heading = "Limits")]
     rate_limit: Option<RateLimit>,
+    /// Hold the runs with this key after this many failures in a row, until a probe succeeds: {{ host }}=5. Without a
+    /// key, the whole task is held
+    #[arg(long, value_name = "[KEY=]FAILURES", value_parser = breaker, help_heading = "Limits")]
+    breaker: Option<Breaker>,
+    /// How often an open breaker lets one attempt start [default: 30s]
+    #[arg(long, value_name = "SPAN", help_heading = "Limits")]
+    breaker_probe: Option<Millis>,
     /// Drop an occurrence if another with the same key fired within this time
     #[arg(long, value_name = "KEY=SPAN", value_parser = dedup, help_heading = "Limits")]
     dedup: Option<Dedup>,
@@ -60,6 +67,13 @@ impl FlowFlags {
     pub fn apply_to(self, spec: &mut TaskSpec) -> Result<(), Failure> {
         set_optional(&mut spec.concurrency, self.concurrency);
         set_optional(&mut spec.rate_limit, self.rate_limit);
+        let probe = self.breaker_probe.or(spec.breaker.as_ref().map(|current| current.probe));
+        set_optional(&mut spec.breaker, self.breaker);
+        match (&mut spec.breaker, probe) {
+            (Some(breaker), probe) => set(&mut breaker.probe, probe),
+            (None, Some(_)) => return Err(Failure::usage("--breaker-probe needs --breaker, and the task has none")),
+            (None, None) => {}
+        }
         let mode = spec.dedup.as_ref().map(|current| current.mode).unwrap_or_default();
         set_optional(&mut spec.dedup, self.dedup.map(|dedup| Dedup { mode, ..dedup }));
         match (&mut spec.dedup, self.dedup_mode) {
@@ -95,6 +109,7 @@ pub fn remove(field: &str, spec: &mut TaskSpec) -> bool {
     match field {
         "concurrency" => spec.concurrency.take().is_some(),
         "rate-limit" => spec.rate_limit.take().is_some(),
+        "breaker" => spec.breaker.take().is_some(),
         "dedup" => spec.dedup.take().is_some(),
         "coalesce" => std::mem::take(&mut spec.coalesce),
         "start-by" => spec.start_by.take().is_some(),
@@ -140,6 +155,13 @@ fn concurrency(text: &str) -> Result<Concurrency, String> {
 
 fn rate_limit(text: &str) -> Result<RateLimit, String> {
     parse_keyed(text).map(|(key, rate)| RateLimit { key, rate })
+}
+
+fn breaker(text: &str) -> Result<Breaker, String> {
+    if let Ok(failures) = text.parse() {
+        return Ok(Breaker::after(failures));
+    }
+    parse_keyed(text).map(|(key, failures)| Breaker::after(failures).key(key))
 }
 
 fn dedup(text: &str) -> Result<Dedup, String> {

@@ -119,7 +119,7 @@ impl Selection {
 }
 
 /// Refuses two values for one key. Keeping either would select runs that the filter does not match.
-fn labels_of(pairs: Vec<(String, String)>) -> Result<campanile_model::Labels, Failure> {
+pub fn labels_of(pairs: Vec<(String, String)>) -> Result<campanile_model::Labels, Failure> {
     let labels: campanile_model::Labels = pairs.iter().cloned().collect();
     match pairs.iter().find(|(key, value)| labels[key] != *value) {
         Some((key, _)) => Err(Failure::usage(format!("the label {key} is given twice, and no run has both values"))),

@@ -116,6 +116,7 @@ pub fn task(task: &TaskView) -> String {
         ("user", optional(exec.and_then(|exec| exec.user.clone()))),
         ("payload", optional(spec.payload.as_ref().map(|payload| payload.as_str().into()))),
         ("labels", pairs(&spec.labels, "=")),
+        ("run labels", pairs(&spec.run_labels, "=")),
         ("priority", unless_default(spec.priority != defaults.priority, spec.priority.to_string())),
         ("timeout", unless_default(workflow.is_none(), spec.timeout.to_string())),
         ("deadline", optional(spec.deadline.map(|span| span.to_string()))),
@@ -135,6 +136,14 @@ pub fn task(task: &TaskView) -> String {
             })),
         ),
         ("rate limit", optional(spec.rate_limit.as_ref().map(|policy| format!("{}, key {}", policy.rate, policy.key)))),
+        (
+            "breaker",
+            optional(
+                spec.breaker
+                    .as_ref()
+                    .map(|it| format!("after {} failures, probe {}, key {}", it.after, it.probe, it.key)),
+            ),
+        ),
         (
             "dedup",
             optional(

@@ -3,19 +3,25 @@
 //! A healthy worker puts its successes into its next claim, and asks the cluster to confirm the new runs, so that a
 //! short job takes one call. A failed claim must hold back no result, and a claim with `confirm` must not be abandoned:
 //! its runs would lose an attempt.
+//!
+//! While jobs are short, the claim also asks for runs that wait for a slot. The next claim follows when half of them
+//! have started, so the slots work during its commit.
 
 use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
 use std::time::Duration;
 
-use campanile_model::api::{ClaimRequest, Completed, RefusedQueue, WorkResult};
+use campanile_model::api::{ClaimRequest, Completed, RefusedQueue, RunReport, WorkResult};
 use campanile_model::{Millis, WorkerOrder, limits, text};
 use tokio::time::Instant;
 
+use super::starting::WaitingRun;
 use super::{EventLoop, RETRY_DELAY};
 use crate::error::{Error, ErrorKind, Result};
+use crate::worker::Worker;
 use crate::worker::claim::{self, ClaimExchange, ConfirmedClaim};
 use crate::worker::lease::Lease;
+use crate::worker::turns::Turns;
 
 /// How long a claim long-polls for runs.
 const CLAIM_WAIT: Millis = Millis::from_secs(20);
@@ -23,7 +29,7 @@ const CLAIM_WAIT: Millis = Millis::from_secs(20);
 const SHORT_CLAIM_WAIT: Millis = Millis::from_secs(1);
 /// The same for a claim with `confirm` and completions, whose answers come only with its response.
 const COMBINED_CLAIM_WAIT: Millis = Millis(50);
-/// How long calls wait for handlers that have just started, so that their results can share the next claim.
+/// How long calls wait for the handlers of runs that have just arrived, so that their results can share the next claim.
 const GATHER_TIME: Duration = Duration::from_millis(1);
 
 /// What the worker remembers from one claim to the next.
@@ -36,20 +42,33 @@ pub(super) struct Claims {
     is_sent: bool,
     /// Whether it had `confirm`.
     may_be_confirmed: bool,
+    /// Whether it had `ahead`.
+    may_have_runs_ahead: bool,
+    /// Whether the claim in flight has only `ahead`, so that it does not wait for runs.
+    is_only_ahead: bool,
     /// The queues that the cluster rejected in the last claim.
     refused_queues: Vec<RefusedQueue>,
+    turns: Turns,
 }
 
 impl Claims {
-    pub fn new() -> Self {
+    pub fn new(worker: &Worker) -> Self {
         Self {
             process: RandomState::new().hash_one(()),
             number: 0,
             is_sent: false,
             may_be_confirmed: false,
+            may_have_runs_ahead: false,
+            is_only_ahead: false,
             refused_queues: Vec::new(),
+            turns: Turns::new(&worker.claim.queues, &worker.weights),
         }
     }
+}
+
+/// Returns whether a claim may carry this completion.
+pub(super) fn fits_in_claim(completion: &RunReport) -> bool {
+    completion.result == WorkResult::Succeed && !completion.outlasts
 }
 
 impl EventLoop {
@@ -62,13 +81,18 @@ impl EventLoop {
         self.is_healthy && !self.claims.is_sent
     }
 
-    /// Returns until when claims and completions wait for handlers that have just started, if they do.
+    /// Returns whether a claim will soon follow, for which successes can wait.
+    pub(super) fn expects_next_claim(&self) -> bool {
+        self.is_healthy && (self.claims.is_only_ahead || (self.may_combine() && !self.waiting.is_empty()))
+    }
+
+    /// Returns until when claims and completions wait for the handlers of runs that have just arrived, if they do.
     pub(super) fn gather_until(&self, now: Instant) -> Option<Instant> {
         if !self.may_combine() {
             return None;
         }
         let running = self.attempts.values().filter(|attempt| attempt.completion.is_none());
-        running.map(|attempt| attempt.started_at + GATHER_TIME).find(|until| now < *until)
+        running.map(|attempt| attempt.received_at + GATHER_TIME).find(|until| now < *until)
     }
 
     /// Starts a claim for the free slots and those that its completions free, if there are any. A worker that has a
@@ -89,10 +113,20 @@ impl EventLoop {
             return;
         }
         let may_combine = self.may_combine() && self.room.is_ok();
-        let completions = self.next_completions(|it| may_combine && it.result == WorkResult::Succeed && !it.outlasts);
-        let occupied = (self.attempts.len() - completions.len()) as u32;
-        let free = self.room.as_ref().map_or(1, |room| room.saturating_sub(occupied));
-        if free == 0 {
+        // A worker whose room can vanish might be unable to repeat the claim in time.
+        let confirm = may_combine && self.worker.admission.is_none();
+        let wanted_ahead = if confirm { self.pace.runs_ahead(self.worker.capacity()) } else { 0 };
+        if confirm && self.waiting.len() as u32 > wanted_ahead / 2 {
+            return;
+        }
+        let completions = self.next_completions(|it| may_combine && fits_in_claim(it));
+        let held = (self.attempts.len() + self.waiting.len() - completions.len()) as u32;
+        let free = self.room.as_ref().map_or(1, |room| room.saturating_sub(held));
+        let mut ahead = (self.worker.capacity() + wanted_ahead).saturating_sub(held + free).min(wanted_ahead);
+        if free == 0 && self.claims.may_have_runs_ahead {
+            // The repeat only learns which runs the unanswered claim got.
+            ahead = 1;
+        } else if free == 0 && (ahead == 0 || completions.is_empty()) {
             return;
         }
         if let Some((filter, filters)) = &mut self.worker.filter
@@ -104,15 +138,17 @@ impl EventLoop {
             }
             *filter = filters.borrow_and_update().clone();
         }
-        // A worker whose room can vanish might be unable to repeat the claim in time.
-        let confirm = may_combine && self.worker.admission.is_none();
         self.claims.is_sent = true;
         self.claims.may_be_confirmed |= confirm;
+        let ahead = ahead.min(limits::CLAIM_RUNS.saturating_sub(free));
+        self.claims.may_have_runs_ahead |= ahead > 0;
+        self.claims.is_only_ahead = free == 0;
         self.set_reporting(&completions, true);
-        let mut request = ClaimRequest { confirm, completions, ..self.claim_request(free) };
+        let mut request = ClaimRequest { confirm, ahead, completions, ..self.claim_request(free) };
         let client = self.worker.client.clone();
         if request.completions.is_empty() {
-            self.claim_at = now + RETRY_DELAY;
+            // The node answers a claim without a free slot at once.
+            self.claim_at = if free > 0 { now + RETRY_DELAY } else { now };
             request.wait = if self.worker.admission.is_some() { SHORT_CLAIM_WAIT } else { CLAIM_WAIT };
             let filters = self.worker.filter.as_ref().map(|(_, filters)| filters.clone());
             self.claim_call = Some(Box::pin(claim::long_poll(client, request, self.worker.drain.subscribe(), filters)));
@@ -130,22 +166,27 @@ impl EventLoop {
             busy: self.room.clone().err().map(|reason| text::shorten(reason, limits::LABEL_BYTES)),
             max,
             durable: !self.worker.durable.is_empty(),
-            queues: self.worker.queues_in_turn(self.claims.number),
+            queues: self.claims.turns.order(),
             ..self.worker.claim.clone()
         }
     }
 
     pub(super) fn on_claim_response(&mut self, exchange: Option<ClaimExchange>) {
+        self.claims.is_only_ahead = false;
         let Some((sent_at, mut request, response)) = exchange else { return };
         let mut claimed = match response {
             Ok(claimed) => claimed,
             Err(error) => return self.on_claim_error(&request, &error),
         };
+        let now = Instant::now();
         if !request.completions.is_empty() {
+            // A claim with fewer runs than free slots may have waited for them.
+            if claimed.runs.len() as u32 >= request.max {
+                self.pace.record_claim(now - sent_at);
+            }
             let completed = Completed { runs: take(&mut claimed.completions) };
             self.on_completion_response(take(&mut request.completions), Ok(completed));
         }
-        let now = Instant::now();
         let beat_within = claimed.beat_within.to_std();
         let is_draining = self.worker.drain.borrow().is_some();
         let leases = claimed.runs.iter().map(|run| {
@@ -188,8 +229,10 @@ impl EventLoop {
             }
         };
         self.claims.number += 1;
+        self.claims.turns.charge(runs.len());
         self.claims.is_sent = false;
         self.claims.may_be_confirmed = false;
+        self.claims.may_have_runs_ahead = false;
         for RefusedQueue { queue, detail, .. } in refused.iter().filter(|it| !self.claims.refused_queues.contains(it)) {
             (self.worker.on_error)(&Error::new(
                 ErrorKind::Refused,
@@ -207,14 +250,15 @@ impl EventLoop {
             self.claim_at = now;
         }
         for (run, lease, timeout) in runs {
-            self.start_attempt(
+            self.waiting.push_back(WaitingRun {
                 run,
-                cluster_tag.clone(),
+                cluster_tag: cluster_tag.clone(),
                 lease,
-                timeout.map(|timeout| (now + timeout.to_std(), timeout)),
-            );
+                timeout,
+                received_at: now,
+            });
         }
-        self.schedule_heartbeat(now);
+        self.decline_cancelled(&cancelled);
         if is_cancelled {
             // The heartbeat response says whether the cancelled runs have a grace period.
             self.heartbeat_at = Some(now);

@@ -7,13 +7,15 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use campanile_model::api::{ClaimedJournal, RunStepsResult, StepReport, StepView};
-use campanile_model::{Code, Json, StepState};
+use campanile_model::{Code, Json, StepState, limits};
 use serde::de::DeserializeOwned;
 
 use super::step::{AskedStep, StepFailed};
 use crate::worker::job_error::JobError;
 
 const OVERLOADED_DELAY: Duration = Duration::from_secs(1);
+const CHUNKS: &str = "Split the items into chunks, and give each step or call one";
+const REFERENCES: &str = "Store large results elsewhere, and return references to them";
 
 #[derive(Default)]
 pub(super) struct Journal {
@@ -42,6 +44,14 @@ pub(super) fn misuse(step: &str, problem: impl Display) -> JobError {
 
 pub(super) fn park() -> JobError {
     JobError::release(Duration::ZERO)
+}
+
+/// Returns whether a name in `changed` stands for a step. A `*` stands for any text.
+fn matches(pattern: &str, name: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else { return pattern == name };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let between = name.strip_prefix(first).and_then(|name| name.strip_suffix(last));
+    between.and_then(|text| middle.split('*').try_fold(text, |text, part| Some(text.split_once(part)?.1))).is_some()
 }
 
 fn is_final(row: &StepView) -> bool {
@@ -114,10 +124,31 @@ impl Journal {
             step.report.key = self.reach(step)?;
         }
         steps.retain(|step| !self.is_stored(&step.report.step));
-        if let Some(step) = steps.iter().find(|step| !self.changed.contains(&step.report.step)) {
+        if let Some(step) = steps.iter().find(|step| !self.is_changed(&step.report.step)) {
             self.check_reached(format_args!("asked for step {:?}", step.report.step))?;
         }
         Ok(steps)
+    }
+
+    fn is_changed(&self, name: &str) -> bool {
+        self.changed.iter().any(|pattern| matches(pattern, name))
+    }
+
+    /// Returns whether stored steps are still ahead. One that was removed on purpose never comes.
+    pub fn has_steps_to_replay(&self) -> bool {
+        self.unreached.iter().any(|name| !self.is_changed(name))
+    }
+
+    /// Fails unless the journal has room for all these steps.
+    pub fn check_room(&self, steps: &[AskedStep<'_>]) -> Result<(), JobError> {
+        let added = steps.iter().filter(|step| !self.rows.contains_key(&step.report.step)).count();
+        let stored = self.rows.len();
+        let max = limits::JOURNAL_ROWS as usize;
+        if added <= 1 || stored + added <= max {
+            return Ok(());
+        }
+        let problem = format!("`all` has {added} new steps and {stored} are stored, but the limit is {max}. {CHUNKS}");
+        Err(misuse(&steps[0].report.step, problem))
     }
 
     /// Returns the step's key (rule 6).
@@ -132,7 +163,7 @@ impl Journal {
         }
         let row = &self.rows[name];
         let kind = row.kind.as_deref().unwrap_or_default();
-        let is_unaccepted = |wait: &&String| is_approval(&self.rows[*wait]) && !self.changed.contains(wait);
+        let is_unaccepted = |wait: &&String| is_approval(&self.rows[*wait]) && !self.is_changed(wait);
         let problem = if kind != step.kind {
             format!("is stored as a {kind}, and is a {} now", step.kind)
         } else if is_approval(row) {
@@ -142,7 +173,7 @@ impl Journal {
                 "has another input now, for which the signal of step {wait:?} may not hold. \
                  Restore the code, or name both steps in `changed` if it does"
             )
-        } else if !self.changed.contains(name) {
+        } else if !self.is_changed(name) {
             "has another input now. Restore the code, or name the step in `changed`".to_owned()
         } else {
             return Ok(row.key.clone().filter(|_| step.body.is_some()).unwrap_or(key));
@@ -152,7 +183,7 @@ impl Journal {
 
     /// Rule 5.
     fn check_reached(&self, action: impl Display) -> Result<(), JobError> {
-        let Some(name) = self.unreached.iter().find(|name| !self.changed.contains(name)) else { return Ok(()) };
+        let Some(name) = self.unreached.iter().find(|name| !self.is_changed(name)) else { return Ok(()) };
         let advice = "Restore the code. `changed` is only for a step that was inserted or removed on purpose: \
                       going on after a refund would ship an order unpaid, and a renamed step would run again";
         Err(JobError::unreadable(format!("the code {action} without reaching the stored step {name:?}. {advice}")))
@@ -163,7 +194,15 @@ impl Journal {
             return Err(park());
         }
         if self.is_full && !self.rows.contains_key(name) {
-            return Err(misuse(name, "the journal is full. Split the function with calls"));
+            let problem = if self.rows.len() >= limits::JOURNAL_ROWS as usize {
+                format!("the journal is full: it has reached its limit of {} steps. {CHUNKS}", limits::JOURNAL_ROWS)
+            } else {
+                format!(
+                    "the journal is full: it has reached its limit of {} MiB. {REFERENCES}",
+                    limits::JOURNAL_BYTES >> 20
+                )
+            };
+            return Err(misuse(name, problem));
         }
         Ok(())
     }

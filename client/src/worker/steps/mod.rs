@@ -50,6 +50,8 @@ struct Shared {
     stopped: Notify,
     /// A body has run, and the cluster has not confirmed its outcome.
     has_unstored: AtomicBool,
+    /// See [`Steps::is_replaying`].
+    is_replaying: Arc<AtomicBool>,
 }
 
 impl fmt::Debug for Steps {
@@ -135,6 +137,7 @@ impl Steps {
             stop: OnceLock::new(),
             stopped: Notify::new(),
             has_unstored: AtomicBool::new(false),
+            is_replaying: Arc::default(),
         })))
     }
 
@@ -147,6 +150,7 @@ impl Steps {
             () = self.0.stopped.notified() => Err(park()),
             result = handler => result,
         };
+        self.0.is_replaying.store(false, Ordering::Relaxed);
         self.check_stop()?;
         let output = result.map_err(|error| {
             // `?` keeps only an error's text.
@@ -161,6 +165,16 @@ impl Steps {
     /// Fails with the reason for which the function has stopped, if it has.
     pub(super) fn check_stop(&self) -> Result<(), JobError> {
         self.0.stop.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Returns whether the code has yet to reach a stored step. It has then logged the same lines before.
+    #[doc(hidden)]
+    pub fn is_replaying(&self) -> bool {
+        self.0.is_replaying.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn replay_flag(&self) -> Arc<AtomicBool> {
+        self.0.is_replaying.clone()
     }
 
     pub(super) fn is_last_attempt(&self) -> bool {
@@ -198,6 +212,7 @@ impl Steps {
             next = self.journal().on_answer(answer)?;
         }
         self.journal().is_loaded = true;
+        self.0.is_replaying.store(self.journal().has_steps_to_replay(), Ordering::Relaxed);
         Ok(())
     }
 
@@ -216,9 +231,12 @@ impl Steps {
     async fn act(&self, steps: Vec<AskedStep<'_>>) -> Result<(), JobError> {
         self.check_stop()?;
         let new = self.journal().begin(steps)?;
+        let is_replaying = new.is_empty() && self.journal().has_steps_to_replay();
+        self.0.is_replaying.fetch_and(is_replaying, Ordering::Relaxed);
         if new.is_empty() {
             return Ok(());
         }
+        self.journal().check_room(&new)?;
         new.iter().try_for_each(|step| self.check_may_start(&step.report.step))?;
         self.store_failures().await?;
         let mut reports = Vec::new();

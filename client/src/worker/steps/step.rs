@@ -68,7 +68,7 @@ impl Wait {
 
     /// Sets what the approver sees. Default: the run's payload.
     pub fn data(self, data: &impl Serialize) -> Self {
-        Self { data: Some(encode(data, limits::OUTPUT_BYTES)), ..self }
+        Self { data: Some(encode(data, limits::SIGNAL_BYTES)), ..self }
     }
 
     /// Takes the next signal of this name, instead of the step's own. Those queue, so that the waits of a loop can listen

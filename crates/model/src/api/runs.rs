@@ -26,7 +26,7 @@ pub struct RunView {
     /// The run is a job that is not due yet. It is `pending` until `due_at`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub delayed: bool,
-    /// The run's own labels, which its trigger gave.
+    /// The run's own labels, which its trigger or its task gave.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,
     pub scheduled_at: Timestamp,
@@ -60,9 +60,15 @@ pub struct RunView {
     /// The worker that holds the run, or held it last, or that a part of a broadcast is for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<String>,
-    /// The progress that the worker last reported, from 0 to 1.
+    /// The progress that a worker last reported, from 0 to 1. A success makes it 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Ratio>,
+    /// The data that a worker last reported with its progress. Present only in responses for a single run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress_data: Option<Json>,
+    /// The run's data has been erased.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub erased: bool,
     /// The run's own payload, if a trigger or a retry gave one, or else its task's. Present only in responses for a
     /// single run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -178,6 +184,8 @@ impl RunView {
             QueueStage::Leased(lease) => Some(lease),
             QueueStage::Outside | QueueStage::Waiting { .. } => None,
         });
+        // A run that has ended below level 20 shows what it always did.
+        let is_complete = run.state == RunState::Succeeded && run.details.progress.is_some();
         let flow = run.flow.as_deref();
         let (followed_by, callback) = match flow.map(|flow| &flow.followed) {
             Some(crate::OnEndState::Done { runs, callback }) => (runs.clone(), *callback),
@@ -226,7 +234,9 @@ impl RunView {
             worker: lease.map(|lease| lease.worker.clone()).or_else(|| run.work.as_ref()?.route.worker.clone()),
             starts: run.details.starts.clone(),
             left_out: run.details.parts.as_ref().map(|parts| parts.left_out.clone()).filter(|it| it.count > 0),
-            progress: lease.and_then(|lease| lease.progress).map(|progress| Ratio(u32::from(progress))),
+            progress: run.progress().map(|done| if is_complete { Ratio::ONE } else { Ratio(done.into()) }),
+            progress_data: None,
+            erased: run.is_erased(),
             queue: run.work.as_ref().map(|work| work.route.queue.clone()),
             payload: None,
             output: None,

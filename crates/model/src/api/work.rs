@@ -18,9 +18,13 @@ pub struct ClaimRequest {
     pub claim_id: Option<String>,
     /// The queues to claim from, in order.
     pub queues: Vec<String>,
-    /// The maximum number of runs to return.
+    /// The maximum number of runs to return for free slots. It may be 0 with `ahead`, and the claim then never waits.
     #[serde(default = "default_max")]
     pub max: u32,
+    /// With `confirm`: the maximum number of further runs, which wait in the worker for a slot. The node adds only runs
+    /// that lose no more than their first attempt if the worker is killed.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub ahead: u32,
     /// How long to wait if no run is available.
     #[serde(default)]
     pub wait: Millis,
@@ -68,6 +72,10 @@ fn default_max() -> u32 {
     1
 }
 
+fn is_zero(count: &u32) -> bool {
+    *count == 0
+}
+
 fn default_lease() -> Millis {
     Millis::from_secs(30)
 }
@@ -80,6 +88,7 @@ impl ClaimRequest {
             claim_id: None,
             queues,
             max: default_max(),
+            ahead: 0,
             wait: Millis(0),
             lease: default_lease(),
             capacity: None,
@@ -196,9 +205,19 @@ pub struct BeatRun {
     /// The run's progress, from 0 to 1.
     #[serde(default, deserialize_with = "Ratio::nearest", skip_serializing_if = "Option::is_none")]
     pub progress: Option<Ratio>,
+    /// What else a user interface should show of the progress, in at most 1 KiB. The latest is kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress_data: Option<Json>,
     /// State to pass to the next attempt, if there is one. The latest checkpoint is kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<Json>,
+}
+
+impl BeatRun {
+    /// Creates an item that only renews a lease.
+    pub fn new(run: RunId, token: Token) -> Self {
+        Self { run, token, progress: None, progress_data: None, checkpoint: None }
+    }
 }
 
 /// The response to a heartbeat: one item per run, in the order of the request.
@@ -303,6 +322,14 @@ pub struct RunReport {
     /// be claimed again. `delay` is another name for this field.
     #[serde(default, alias = "delay", skip_serializing_if = "Option::is_none")]
     pub retry: Option<RetryAsked>,
+    /// With `release` and a delay: the run's `breaker` also holds the other runs with its key for that long.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub throttled: bool,
+    /// The run's last progress, as in a heartbeat.
+    #[serde(default, deserialize_with = "Ratio::nearest", skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Ratio>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress_data: Option<Json>,
     /// With `fail`: the stack trace. The first 16 KiB are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
@@ -333,6 +360,9 @@ impl RunReport {
             output: None,
             error: None,
             retry: None,
+            throttled: false,
+            progress: None,
+            progress_data: None,
             stack: None,
             output_tail: None,
             unhandled: false,
@@ -653,4 +683,6 @@ pub enum Why {
     Paused,
     /// A step of the workflow run waits for a signal.
     AwaitingSignal,
+    /// The run's breaker holds its key, after failures in a row or because a receiver has asked for that.
+    BreakerOpen,
 }

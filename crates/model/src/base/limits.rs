@@ -10,7 +10,7 @@ pub const NAMESPACE_BYTES: usize = 64;
 /// Namespaces of a cluster.
 pub const NAMESPACES: usize = 1000;
 /// Bytes of a task's payload as compact JSON.
-pub const PAYLOAD_BYTES: usize = 256 << 10;
+pub const PAYLOAD_BYTES: usize = 512 << 10;
 /// Bytes of stored payloads that one log entry copies, to retries or to the parts of a run. More take further entries.
 pub const COPIED_BYTES: usize = 4 << 20;
 /// Schedules of one task.
@@ -173,7 +173,7 @@ pub const AUDIT_ROWS: u64 = 1_000_000;
 pub const BROADCAST_WORKERS: u64 = 10_000;
 /// Time for a worker to start its part of a broadcast before the part fails, unless `deadline` or `start_by` is set.
 pub const BROADCAST_DEADLINE: Millis = Millis::from_mins(10);
-/// Bytes of a `concurrency`, `rate_limit`, `dedup` or `fair_key` key, both as a template and once rendered.
+/// Bytes of a `concurrency`, `rate_limit`, `breaker`, `dedup` or `fair_key` key, both as a template and once rendered.
 pub const KEY_BYTES: usize = 200;
 /// Longest grace period for a worker to end a cancelled run.
 pub const CANCEL_GRACE_MAX: Millis = Millis::from_hours(1);
@@ -209,6 +209,10 @@ pub const LEASE_MIN: Millis = Millis::from_secs(1);
 pub const LEASE_MAX: Millis = Millis::from_hours(1);
 /// How long a claimed run waits for its first heartbeat before it returns to its queue.
 pub const CONFIRM_WITHIN: Millis = Millis::from_secs(5);
+/// The shortest timeout of a run that may wait in a worker, because the timeout counts from the claim.
+pub const AHEAD_TIMEOUT_MIN: Millis = Millis::from_secs(10);
+/// A claim takes runs ahead only while all its payloads fit in this, so that its response crosses a slow link in time.
+pub const AHEAD_BYTES: usize = 256 << 10;
 /// Longest delay before a run that keeps going back without a heartbeat can be claimed again.
 pub const RETURN_DELAY_MAX: Millis = Millis::from_mins(5);
 /// How long a worker may be silent before it loses its leases, however long they are. A queue can override this.
@@ -257,8 +261,26 @@ pub const LOG_LINE_BYTES_MIN: usize = 32;
 pub const LOGS_UNWRITTEN_BYTES: usize = 64 << 20;
 /// How long after its end an attempt may still send lines.
 pub const LOG_LATE: Millis = Millis::from_mins(1);
-/// Bytes of a checkpoint, and of an output, as compact JSON.
-pub const OUTPUT_BYTES: usize = 64 << 10;
+/// Bytes of the output of a run or a step, as compact JSON.
+pub const OUTPUT_BYTES: usize = 512 << 10;
+/// Bytes of a checkpoint.
+pub const CHECKPOINT_BYTES: usize = 64 << 10;
+/// Bytes of a signal's output, and of the data that a wait shows.
+pub const SIGNAL_BYTES: usize = 64 << 10;
+/// Bytes of an output that is captured from a webhook, a command or a plug-in.
+pub const CAPTURE_BYTES: usize = 64 << 10;
+/// Bytes of the data that goes with a run's progress.
+pub const PROGRESS_BYTES: usize = 1 << 10;
+/// Largest `breaker.after`.
+pub const BREAKER_FAILURES: u32 = 1000;
+/// Shortest `breaker.probe`.
+pub const PROBE_MIN: Millis = Millis::from_secs(1);
+/// Longest `breaker.probe`, and the longest time for which a receiver or a handler can hold a breaker's key.
+pub const PROBE_MAX: Millis = Millis::from_days(1);
+/// How long after it has fired a run's probes cost no attempt. A run that always fails must end.
+pub const FREE_PROBES: Millis = Millis::from_days(1);
+/// How long a breaker remembers the failures of a key that no run uses.
+pub const BREAKER_KEPT: Millis = Millis::from_days(1);
 /// Bytes of a request's body that defines a workflow.
 pub const WORKFLOW_BYTES: usize = 4 << 20;
 /// Steps of a workflow, including its `finally` steps.
@@ -278,7 +300,7 @@ pub const WORKFLOW_DEPTH: usize = 10;
 /// Steps of a durable function after which it can start no other. Results are stored up to twice this number.
 pub const JOURNAL_ROWS: u32 = 10_000;
 /// The same in bytes.
-pub const JOURNAL_BYTES: u64 = 8 << 20;
+pub const JOURNAL_BYTES: u64 = 16 << 20;
 /// Calls of one durable function that have not ended.
 pub const OPEN_CALLS: usize = 1000;
 /// Tasks in `durable.calls`.

@@ -159,6 +159,9 @@ impl Command {
             Self::ForgetDead { namespace, runs } => {
                 ("purge_dead_letters", Operate, namespace, format!("{} runs", runs.len()))
             }
+            Self::EraseRuns { namespace, cancel, erase } => {
+                ("erase_runs", Operate, namespace, format!("{} runs", cancel.len() + erase.len()))
+            }
             Self::OrderWorker { worker, .. } => ("order_worker", Operate, &worker.namespace, worker.name.clone()),
             Self::ForgetWorker { worker } => ("forget_worker", Operate, &worker.namespace, worker.name.clone()),
             Self::ReportMachine { worker, .. } => ("report_machine", Work, &worker.namespace, worker.name.clone()),

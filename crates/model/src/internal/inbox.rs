@@ -137,6 +137,8 @@ pub struct StoredEvent {
     pub late: Option<Late>,
     /// A hash that is the same whenever a stream or a hook delivers this event, and differs if its id is used again.
     pub delivery: Option<u128>,
+    /// For an own event: the labels of the run that it is about, which its own runs inherit.
+    pub labels: crate::Labels,
 }
 
 /// Describes an event that may have been sent long before it was accepted, because its source was catching up.
@@ -151,8 +153,18 @@ pub struct Late {
 impl StoredEvent {
     /// Creates an event that came from outside.
     pub fn new(event: CloudEvent, accepted_at: Timestamp) -> Self {
-        let (starters, chain) = Default::default();
-        Self { event, accepted_at, depth: 0, starters, about: None, chain, may_wait: false, late: None, delivery: None }
+        Self {
+            event,
+            accepted_at,
+            depth: 0,
+            starters: Vec::new(),
+            about: None,
+            chain: EventChain::default(),
+            may_wait: false,
+            late: None,
+            delivery: None,
+            labels: crate::Labels::new(),
+        }
     }
 
     /// Returns what makes the event's runs the same work as others. `window` is that of its namespace.
@@ -170,7 +182,9 @@ impl StoredEvent {
     }
 }
 
-extended_layout! { StoredEvent, [event, accepted_at, depth], [starters, about, chain, may_wait, late], [delivery] }
+extended_layout! {
+    StoredEvent, [event, accepted_at, depth], [starters, about, chain, may_wait, late], [delivery], [labels]
+}
 
 impl Versioned for StoredEvent {
     const NAME: &'static str = "event";

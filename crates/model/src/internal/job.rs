@@ -12,6 +12,8 @@ use crate::{
 pub const DELAYED_STEP: usize = 250;
 /// The most runs that one step of a task's deletion cancels.
 pub const DELETION_STEP: usize = 1000;
+/// The most rows that one command of an erasure goes through.
+pub const ERASURE_STEP: usize = 1000;
 
 /// What a trigger chooses beside its payload. All of it needs level 17.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -116,6 +118,15 @@ pub struct RunDetails {
     pub has_job_doubt: bool,
     /// The run was cancelled without a grace period, and is live only until its worker has stopped it.
     pub has_no_grace: bool,
+    /// How many attempts were probes of a breaker. They do not count for the retry policy.
+    pub probes: u32,
+    /// Whether the latest attempt is among those.
+    pub is_probe: bool,
+    /// The last reported progress, in thousandths.
+    pub progress: Option<u16>,
+    /// Whether data about the progress is stored next to the run.
+    pub has_progress_data: bool,
+    pub erasure: Option<Erasure>,
 }
 
 super::codec::extended_layout! {
@@ -130,6 +141,15 @@ super::codec::extended_layout! {
     [journal, called_by],
     [may_send_steps, has_job_doubt],
     [has_no_grace],
+    [probes, is_probe, progress, has_progress_data, erasure],
+}
+
+/// How far the data of a run has been erased.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Erasure {
+    /// Its own data is erased, and that of its steps up to this cursor.
+    Steps(Vec<u8>),
+    Done,
 }
 
 /// What a fan-out records about its parts for a retry.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bincode::{Decode, Encode};
 
 use super::codec::{Versioned, encoded_len, extended_layout};
-use crate::{EventKey, Json, RunId, StepState, Timestamp, limits};
+use crate::{EventKey, Json, Level, RunId, StepState, Timestamp, limits};
 
 /// The label that a run with stored steps requires, and that only `durable` claims have.
 pub const DURABLE_LABEL: &str = "durable=";
@@ -75,8 +75,8 @@ impl Versioned for Journal {
 
 impl Journal {
     /// Returns whether it has reached this multiple of a limit.
-    pub fn has_reached(&self, times: u32) -> bool {
-        self.rows >= times * limits::JOURNAL_ROWS || self.bytes >= u64::from(times) * limits::JOURNAL_BYTES
+    pub fn has_reached(&self, times: u32, level: Level) -> bool {
+        self.rows >= times * limits::JOURNAL_ROWS || self.bytes >= u64::from(times) * level.journal_bytes()
     }
 
     pub fn is_being_removed(&self) -> bool {
@@ -244,6 +244,20 @@ impl JournalRow {
 
     pub fn awaits_signal(&self) -> bool {
         self.is_open() && self.kind == JournalKind::Wait
+    }
+
+    /// Returns the row without what the function or a person has given it.
+    pub fn erased(&self) -> Self {
+        let answer = self.answer.clone().map(|answer| SignalAnswer { text: String::new(), ..answer });
+        Self {
+            output: None,
+            error: String::new(),
+            prompt: None,
+            data: None,
+            answer,
+            rejected_before: None,
+            ..self.clone()
+        }
     }
 
     pub fn bytes(&self) -> u64 {

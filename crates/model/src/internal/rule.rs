@@ -4,6 +4,7 @@
 //! The level of a rule never changes.
 
 use super::level::Level;
+use crate::limits;
 
 macro_rules! rules {
     ($($level:ident { $($(#[$doc:meta])* $rule:ident,)* })*) => {
@@ -221,6 +222,20 @@ rules! {
         CredentialWords,
         /// A webhook's URL can refer to secrets.
         SecretsInUrls,
+        /// A claim can take runs that wait in the worker for a slot.
+        ClaimsAhead,
+        /// A run that waits for a time before its first attempt is missed at its `start_by`.
+        WaitsKeepStartBy,
+        /// A task can have a breaker, and a worker can hold its key.
+        Breakers,
+        /// A task can give labels to its runs.
+        TaskRunLabels,
+        /// A run keeps its progress between attempts, and can have data with it.
+        StoredProgress,
+        /// Payloads, outputs and journals may be larger.
+        LargerValues,
+        /// The data of finished runs can be erased.
+        Erasure,
     }
 }
 
@@ -228,6 +243,24 @@ impl Level {
     #[doc(hidden)]
     pub const fn has(self, rule: Rule) -> bool {
         self.0 >= rule.since().0
+    }
+
+    /// Returns [`limits::PAYLOAD_BYTES`] at this level.
+    #[doc(hidden)]
+    pub const fn payload_bytes(self) -> usize {
+        if self.has(Rule::LargerValues) { limits::PAYLOAD_BYTES } else { 256 << 10 }
+    }
+
+    /// Returns [`limits::OUTPUT_BYTES`] at this level.
+    #[doc(hidden)]
+    pub const fn output_bytes(self) -> usize {
+        if self.has(Rule::LargerValues) { limits::OUTPUT_BYTES } else { 64 << 10 }
+    }
+
+    /// Returns [`limits::JOURNAL_BYTES`] at this level.
+    #[doc(hidden)]
+    pub const fn journal_bytes(self) -> u64 {
+        if self.has(Rule::LargerValues) { limits::JOURNAL_BYTES } else { 8 << 20 }
     }
 }
 

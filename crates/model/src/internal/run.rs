@@ -130,7 +130,7 @@ impl Run {
 
     /// Returns the attempts that count for the retry policy. Each step of a durable function renews that policy.
     pub fn counted_attempts(&self) -> u32 {
-        self.attempt.saturating_sub(self.uncounted_attempts())
+        self.attempt.saturating_sub(self.uncounted_attempts() + self.details.probes)
     }
 
     /// Returns the workflow run or the durable function that has started the run.
@@ -298,7 +298,7 @@ impl Run {
         (queue != current && !queue.starts_with('@') && !current.starts_with('@')).then_some(queue)
     }
 
-    /// Returns whether the run waits for a concurrency permit or a rate slot.
+    /// Returns whether the run waits for a concurrency permit, a rate slot or its breaker.
     pub fn waits_for_limit(&self) -> bool {
         self.flow.as_ref().is_some_and(|flow| {
             !matches!(flow.gate, Admission::Outside | Admission::Through | Admission::Replaced { .. })
@@ -328,6 +328,32 @@ impl Run {
             gate,
             Some(Admission::Slowed { .. } | Admission::Both { lacks: BlockedOn::Time | BlockedOn::TimeToKeep, .. })
         )
+    }
+
+    /// Returns the breaker of the task version that fired the run, with its key filled in.
+    pub fn breaker(&self) -> Option<&crate::Breaker> {
+        self.flow.as_ref()?.flow.breaker.as_ref()
+    }
+
+    pub fn waits_for_breaker(&self) -> bool {
+        self.flow.as_ref().is_some_and(|flow| matches!(flow.gate, Admission::Held { .. }))
+    }
+
+    /// Returns whether the run is in a wait queue that a timer wakes. See [`crate::WakeTimer`].
+    pub fn waits_for_wakeup(&self) -> bool {
+        self.waits_for_rate() || self.waits_for_breaker()
+    }
+
+    /// Returns the progress that a worker last reported, in thousandths.
+    pub fn progress(&self) -> Option<u16> {
+        match self.work.as_ref().map(|work| &work.stage) {
+            Some(QueueStage::Leased(lease)) => self.details.progress.or(lease.progress),
+            _ => self.details.progress,
+        }
+    }
+
+    pub fn is_erased(&self) -> bool {
+        self.details.erasure.is_some()
     }
 
     /// Returns what blocks a run that needs both a concurrency permit and a rate slot.

@@ -104,7 +104,7 @@ pub struct TaskDetails {
     pub excess_fires: u32,
     /// How many jobs started no run because their `dedup` key was taken.
     pub deduplicated_jobs: u64,
-    /// The labels that the task's scheduled runs get.
+    /// See [`crate::TaskSpec::run_labels`]. For a part or a callback, the labels of the run that it works for.
     pub run_labels: crate::Labels,
     /// The last run of a function that succeeded and left messages, and their number.
     pub untaken_messages: Option<(RunId, u32)>,
@@ -526,13 +526,17 @@ pub struct IdempotencyRow {
     pub has_content_key: bool,
     /// The key's TTL is over, and it lasts only while its run is live. `expires_at` is when that is checked again.
     pub is_held: bool,
+    /// For a `breaker` key.
+    pub breaker: crate::BreakerState,
 }
 
-super::codec::extended_layout! { IdempotencyRow, [fingerprint, expires_at, reply], [has_content_key], [is_held] }
+super::codec::extended_layout! {
+    IdempotencyRow, [fingerprint, expires_at, reply], [has_content_key], [is_held], [breaker]
+}
 
 impl IdempotencyRow {
     pub fn new(fingerprint: u128, expires_at: Timestamp, reply: crate::Reply) -> Self {
-        Self { fingerprint, expires_at, reply, has_content_key: false, is_held: false }
+        Self { fingerprint, expires_at, reply, has_content_key: false, is_held: false, breaker: Default::default() }
     }
 }
 

@@ -6,8 +6,8 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::internal::codec::{Extended, Trailing, Versioned, decode_extended, encode_extended};
-use crate::{Cause, FanOut, Millis, Parts, Rate, RunId, TaskId, TaskSpec, Timestamp};
+use crate::internal::codec::{Extended, Marked, Trailing, Versioned, decode_extended, encode_extended};
+use crate::{Breaker, Cause, FanOut, Millis, Parts, Rate, RunId, TaskId, TaskSpec, Timestamp};
 
 /// Limits how many runs with the same key are in progress at once, across tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
@@ -128,9 +128,10 @@ pub enum DedupMode {
 /// show them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunContext {
-    /// This and the next three fields hold the rendered templates of [`Concurrency::key`], [`RateLimit::key`],
-    /// [`Dedup::key`] and [`crate::QueueTarget::fair_key`].
+    /// This and the next four fields hold the rendered templates of [`Concurrency::key`], [`Breaker::key`],
+    /// [`RateLimit::key`], [`Dedup::key`] and [`crate::QueueTarget::fair_key`].
     pub concurrency: Option<String>,
+    pub breaker: Option<String>,
     pub rate: Option<String>,
     pub dedup: Option<String>,
     pub fair: Option<String>,
@@ -143,16 +144,17 @@ pub struct RunContext {
 
 impl Encode for RunContext {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { concurrency, rate, dedup, fair, trace, inherited, cause } = self;
+        let Self { concurrency, breaker, rate, dedup, fair, trace, inherited, cause } = self;
         let (fair, trace) = (Extended(fair, cause.as_ref()), Extended(trace, inherited.as_ref()));
-        (concurrency, rate, dedup, fair, trace).encode(encoder)
+        (concurrency, Marked(breaker.as_ref()), rate, dedup, fair, trace).encode(encoder)
     }
 }
 
 impl<Context> Decode<Context> for RunContext {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (concurrency, rate, dedup, Extended(fair, cause), Extended(trace, inherited)) = Decode::decode(decoder)?;
-        Ok(Self { concurrency, rate, dedup, fair, trace, inherited, cause })
+        let (concurrency, Marked(breaker), rate, dedup, Extended(fair, cause), Extended(trace, inherited)) =
+            Decode::decode(decoder)?;
+        Ok(Self { concurrency, breaker, rate, dedup, fair, trace, inherited, cause })
     }
 }
 
@@ -173,6 +175,7 @@ pub struct Inherited {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunPolicy {
     pub concurrency: Option<Concurrency>,
+    pub breaker: Option<Breaker>,
     pub rate: Option<RateLimit>,
     pub dedup: Option<Dedup>,
     /// See [`TaskSpec::start_by`].
@@ -198,7 +201,8 @@ impl Encode for RunPolicy {
         let level_16 = (&self.inherited, self.is_workflow, self.captures);
         let trace = Extended(trace, (level_16 != (&None, false, false)).then_some(level_16));
         let deadline = Extended(deadline, self.cause.as_ref());
-        let base = (concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace);
+        let breaker = Marked(self.breaker.as_ref());
+        let base = (concurrency, breaker, rate, dedup, start_by, deadline, priority, is_followed, trace);
         encode_extended(encoder, &base, fan.as_ref())
     }
 }
@@ -206,11 +210,13 @@ impl Encode for RunPolicy {
 impl<Context> Decode<Context> for RunPolicy {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let (base, fan) = decode_extended(decoder)?;
-        let (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Extended(trace, level_16)) = base;
+        let (concurrency, Marked(breaker), rate, dedup, start_by, deadline, priority, is_followed, trace) = base;
+        let Extended(trace, level_16) = trace;
         let Extended(deadline, cause) = deadline;
         let (inherited, is_workflow, captures) = level_16.unwrap_or_default();
         Ok(Self {
             concurrency,
+            breaker,
             rate,
             dedup,
             start_by,
@@ -238,6 +244,7 @@ impl RunPolicy {
             || spec.part.is_some();
         let mut flow = Self {
             concurrency: spec.concurrency.clone(),
+            breaker: spec.breaker.clone(),
             rate: spec.rate_limit.clone(),
             dedup: spec.dedup.clone(),
             start_by: spec.start_by,
@@ -264,6 +271,7 @@ impl RunPolicy {
     pub fn context(&self) -> RunContext {
         RunContext {
             concurrency: self.concurrency.as_ref().map(|policy| policy.key.clone()),
+            breaker: self.breaker.as_ref().map(|policy| policy.key.clone()),
             rate: self.rate.as_ref().map(|policy| policy.key.clone()),
             dedup: self.dedup.as_ref().map(|policy| policy.key.clone()),
             fair: None,
@@ -275,9 +283,10 @@ impl RunPolicy {
 
     /// Overrides the keys, trace context and inherited values with those that are set in `context`.
     pub fn apply_context(&mut self, context: &RunContext) {
-        let RunContext { concurrency, rate, dedup, trace, inherited, cause, .. } = context.clone();
+        let RunContext { concurrency, breaker, rate, dedup, trace, inherited, cause, .. } = context.clone();
         let keys = [
             (self.concurrency.as_mut().map(|policy| &mut policy.key), concurrency),
+            (self.breaker.as_mut().map(|policy| &mut policy.key), breaker),
             (self.rate.as_mut().map(|policy| &mut policy.key), rate),
             (self.dedup.as_mut().map(|policy| &mut policy.key), dedup),
         ];
@@ -301,7 +310,7 @@ pub struct RunPolicyState {
     /// The task's namespace.
     pub namespace: String,
     pub gate: Admission,
-    pub lines: crate::codec::Marked<Lines>,
+    pub lines: Marked<Lines>,
     /// Whether the next attempt already has its rate slot.
     pub is_paced: bool,
     /// Set if the run was cancelled: its worker has until then to end it.
@@ -316,8 +325,11 @@ pub struct RunPolicyState {
 impl RunPolicyState {
     /// Returns whether the run counts against its concurrency limit.
     pub fn holds_permit(&self) -> bool {
-        let is_past_permit =
-            matches!(self.gate, Admission::Through | Admission::Slowed { .. } | Admission::Backlogged { .. });
+        let is_past_permit = match self.gate {
+            Admission::Through | Admission::Slowed { .. } | Admission::Backlogged { .. } => true,
+            Admission::Held { .. } => self.flow.is_ordered(),
+            _ => false,
+        };
         is_past_permit && self.flow.concurrency.is_some()
     }
 }
@@ -353,6 +365,8 @@ pub enum Admission {
     Behind { since: Timestamp },
     /// Waiting in [`Lines::burst`]. If the run has a concurrency limit, it holds a permit meanwhile.
     Backlogged { since: Timestamp },
+    /// Waiting for its breaker. Only an ordered run holds a permit meanwhile.
+    Held { since: Timestamp },
 }
 
 /// What blocks a run that needs both a concurrency permit and a rate slot.
@@ -392,7 +406,7 @@ pub struct WaitQueue {
     pub waiting: u64,
     /// The priority and id of the first waiting run.
     pub first: Option<(i8, RunId)>,
-    /// For a rate key: the timer that wakes the queue at the next rate slot.
+    /// For the key of a rate limit or a breaker: the timer that wakes the queue.
     pub bell: Trailing<WakeTimer>,
 }
 

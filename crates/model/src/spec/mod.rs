@@ -1,6 +1,7 @@
 //! Task definitions, as users write them: schedules, targets and policies.
 
 pub(crate) mod alert;
+pub(crate) mod breaker;
 pub(crate) mod broker;
 pub(crate) mod calendar;
 pub(crate) mod defaults;

@@ -32,6 +32,9 @@ pub struct TaskSpec {
     pub payload: Option<Json>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// Labels that every run of the task has. A job's own label with the same key wins.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub run_labels: BTreeMap<String, String>,
     #[serde(default)]
     pub priority: i8,
     /// The longest time that one attempt may take. Default: 10 minutes for `http`, 30 s for `publish`, and otherwise
@@ -78,6 +81,9 @@ pub struct TaskSpec {
     /// Limits how fast attempts with the same key start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<RateLimit>,
+    /// Holds back runs while attempts with the same key keep failing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub breaker: Option<crate::Breaker>,
     /// Suppresses occurrences whose key has fired recently.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dedup: Option<Dedup>,
@@ -123,8 +129,8 @@ pub struct TaskSpec {
     pub for_worker: Option<String>,
 }
 
-// `keep_versions` and `triggers` belong to level 16, `description` to level 17, and the last two groups to level 18.
-// To add a field, see the header of `codec`.
+// `keep_versions` and `triggers` belong to level 16, `description` to level 17, the next two groups to level 18, and
+// the last to level 20. To add a field, see the header of `codec`.
 extended_layout! {
     TaskSpec,
     [
@@ -139,6 +145,7 @@ extended_layout! {
     [description],
     [coalesce, absent_workers],
     [durable],
+    [breaker, run_labels],
 }
 
 /// The settings of a durable function.
@@ -199,6 +206,7 @@ impl TaskSpec {
             triggers: Vec::new(),
             payload: None,
             labels: BTreeMap::new(),
+            run_labels: BTreeMap::new(),
             priority: 0,
             deadline: None,
             overlap: Overlap::default(),
@@ -214,6 +222,7 @@ impl TaskSpec {
             on_finish: OnFinish::default(),
             concurrency: None,
             rate_limit: None,
+            breaker: None,
             dedup: None,
             start_by: None,
             on_success: None,

@@ -10,11 +10,12 @@ use crate::base::limits;
 use crate::{Code, Json, Level, Rejection, RunContext, Target, TaskName, TaskSpec};
 
 /// Returns the path and value of each field that may be a template.
-fn templates(spec: &TaskSpec) -> [(&'static str, Option<&String>); 4] {
+fn templates(spec: &TaskSpec) -> [(&'static str, Option<&String>); 5] {
     let fair = if let Target::Queue(queue) = &spec.target { queue.fair_key.as_ref() } else { None };
     [
         ("concurrency.key", spec.concurrency.as_ref().map(|policy| &policy.key)),
         ("rate_limit.key", spec.rate_limit.as_ref().map(|policy| &policy.key)),
+        ("breaker.key", spec.breaker.as_ref().map(|policy| &policy.key)),
         ("dedup.key", spec.dedup.as_ref().map(|policy| &policy.key)),
         ("target.queue.fair_key", fair),
     ]
@@ -36,7 +37,7 @@ pub fn names_namespace(template: &str) -> bool {
 pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, _level: Level) -> Result<RunContext, Rejection> {
     let templates = templates(spec);
     let has_placeholder = |text: &&String| text.contains("{{");
-    let mut rendered = [None, None, None, None];
+    let mut rendered = [None, None, None, None, None];
     if has_placeholders(spec) {
         let values = values(spec, task, payload.or(spec.payload.as_ref()));
         for (slot, (field, text)) in rendered.iter_mut().zip(templates) {
@@ -45,8 +46,8 @@ pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, _level: Le
             *slot = Some(key.map_err(|message| Rejection::new(Code::InvalidField, message).with_field(field))?);
         }
     }
-    let [concurrency, rate, dedup, fair] = rendered;
-    Ok(RunContext { concurrency, rate, dedup, fair, ..RunContext::default() })
+    let [concurrency, rate, breaker, dedup, fair] = rendered;
+    Ok(RunContext { concurrency, breaker, rate, dedup, fair, ..RunContext::default() })
 }
 
 /// Rejects placeholders that no payload could fill, such as a label that the task does not have.

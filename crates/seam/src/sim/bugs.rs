@@ -29,6 +29,8 @@ named! {
         ChangeOvertakes, "change_overtakes", "a task is updated without first deciding its due occurrences";
         ComponentsUnsupervised, "parts_unwatched", "a component that panics is dropped silently";
         LevelRaisedAlone, "level_raised_alone", "the feature level is raised although a member does not support it";
+        BreakerIgnored, "breaker_ignored", "runs start although their breaker holds their key";
+        OutputSurvivesErasure, "output_survives_erasure", "an erased run keeps its output";
         StaleWorkerAccepted, "stale_worker_heard", "a worker that has lost a run can still complete it";
         CommandsOutlive, "commands_outlive", "a node's commands keep running after its lease has expired";
         JumpEndsLeases, "jump_ends_leases", "a forward clock jump expires leases that workers still rely on";

@@ -93,6 +93,9 @@ named! {
         RunQueuedOnKey, "run_in_line", "a run was queued because its concurrency key was at its limit";
         RunRateLimited, "run_paced", "an attempt waited for a slot of its key's rate limit";
         RateSlotWithoutPermit, "rate_slot_without_permit", "a run got its rate slot while its concurrency key was at its limit";
+        RunHeldByBreaker, "run_held_by_breaker", "a run waited because its breaker held its key";
+        BreakerProbed, "breaker_probed", "an attempt started while its breaker was open";
+        RunErased, "run_erased", "the data of a finished run was erased";
         Deduplicated, "deduplicated", "an occurrence did not fire because its dedup key was taken";
         RunReplaced, "run_replaced", "a run that had not started was replaced by another with the same dedup key";
         RunMissed, "run_missed", "a run missed its start deadline and never started";

@@ -1008,6 +1008,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/runs:erase": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["erase_runs"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/runs:move": {
 parameters: {
 query?: never;
@@ -2072,6 +2088,7 @@ worker: string;
 BeatRun: {
 checkpoint?: components["schemas"]["Json"] | null;
 progress?: components["schemas"]["Ratio"] | null;
+progress_data?: components["schemas"]["Json"] | null;
 run: components["schemas"]["RunId"];
 token: components["schemas"]["Token"];
 };
@@ -2088,6 +2105,12 @@ stop_now?: boolean;
 };
 /** @enum {string} */
 BodyFormat: "json" | "form" | "text";
+Breaker: {
+/** Format: int32 */
+after: number;
+key?: string;
+probe?: components["schemas"]["Millis"];
+};
 Broadcast: {
 labels?: components["schemas"]["BTreeMap"];
 };
@@ -2222,6 +2245,8 @@ CatchUpPolicy: "fire_once" | "fire_all" | "skip";
 /** @enum {string} */
 Change: "created" | "updated" | "unchanged" | "paused" | "resumed" | "deleted";
 ClaimRequest: {
+/** Format: int32 */
+ahead?: number;
 busy?: string | null;
 /** Format: int64 */
 capacity?: number | null;
@@ -2358,10 +2383,13 @@ failure?: components["schemas"]["FailureKind"] | null;
 outlasts?: boolean;
 output?: components["schemas"]["Json"] | null;
 output_tail?: string | null;
+progress?: components["schemas"]["Ratio"] | null;
+progress_data?: components["schemas"]["Json"] | null;
 result: components["schemas"]["WorkResult"];
 retry?: components["schemas"]["RetryAsked"] | null;
 run: components["schemas"]["RunId"];
 stack?: string | null;
+throttled?: boolean;
 token: components["schemas"]["Token"];
 unhandled?: boolean;
 unreadable?: boolean;
@@ -2475,6 +2503,17 @@ state: components["schemas"]["RunState"];
 /** Format: int32 */
 status?: number | null;
 task: string;
+};
+EraseRequest: {
+dry_run?: boolean;
+page_token?: string | null;
+run_labels: components["schemas"]["BTreeMap"];
+};
+ErasedRuns: {
+/** Format: int64 */
+erased: number;
+next_page_token?: string | null;
+remaining: components["schemas"]["RemainingRun"][];
 };
 EventFilter: {
 if?: string | null;
@@ -3293,6 +3332,12 @@ code: string;
 detail: string;
 id: string;
 };
+/** @enum {string} */
+RemainingReason: "live" | "unsettled";
+RemainingRun: {
+reason: components["schemas"]["RemainingReason"];
+run: components["schemas"]["RunId"];
+};
 Repeat: {
 every: components["schemas"]["Millis"];
 fail_unless?: string | null;
@@ -3512,6 +3557,7 @@ delayed?: boolean;
 due_at: components["schemas"]["Timestamp"];
 durable?: boolean;
 ending?: components["schemas"]["RunState"] | null;
+erased?: boolean;
 error?: string | null;
 event?: components["schemas"]["CloudEvent"] | null;
 /** Format: int64 */
@@ -3537,6 +3583,7 @@ payload?: components["schemas"]["Json"] | null;
 /** Format: int32 */
 priority?: number | null;
 progress?: components["schemas"]["Ratio"] | null;
+progress_data?: components["schemas"]["Json"] | null;
 queue?: string | null;
 replaced_by?: components["schemas"]["RunId"] | null;
 retried_as?: components["schemas"]["RunId"] | null;
@@ -3976,6 +4023,7 @@ TaskId: string;
 */
 TaskSpec: {
 absent_workers?: components["schemas"]["AbsentWorkers"];
+breaker?: components["schemas"]["Breaker"] | null;
 broadcast?: components["schemas"]["Broadcast"] | null;
 callback?: components["schemas"]["HttpTarget"] | null;
 catch_up?: components["schemas"]["CatchUp"];
@@ -4011,6 +4059,9 @@ rate_limit?: components["schemas"]["RateLimit"] | null;
 remaining?: number | null;
 retention?: components["schemas"]["Retention"];
 retry?: components["schemas"]["Retry"];
+run_labels?: {
+[key: string]: string;
+};
 schedules?: components["schemas"]["Schedule"][];
 /** Format: int32 */
 shards?: number | null;
@@ -4034,6 +4085,7 @@ task?: string | null;
 };
 TaskView: {
 absent_workers?: components["schemas"]["AbsentWorkers"];
+breaker?: components["schemas"]["Breaker"] | null;
 broadcast?: components["schemas"]["Broadcast"] | null;
 callback?: components["schemas"]["HttpTarget"] | null;
 catch_up?: components["schemas"]["CatchUp"];
@@ -4069,6 +4121,9 @@ rate_limit?: components["schemas"]["RateLimit"] | null;
 remaining?: number | null;
 retention?: components["schemas"]["Retention"];
 retry?: components["schemas"]["Retry"];
+run_labels?: {
+[key: string]: string;
+};
 schedules?: components["schemas"]["Schedule"][];
 /** Format: int32 */
 shards?: number | null;
@@ -4227,6 +4282,7 @@ rollback_of?: number | null;
 /** Format: int64 */
 version: number;
 absent_workers?: components["schemas"]["AbsentWorkers"];
+breaker?: components["schemas"]["Breaker"] | null;
 broadcast?: components["schemas"]["Broadcast"] | null;
 callback?: components["schemas"]["HttpTarget"] | null;
 catch_up?: components["schemas"]["CatchUp"];
@@ -4262,6 +4318,9 @@ rate_limit?: components["schemas"]["RateLimit"] | null;
 remaining?: number | null;
 retention?: components["schemas"]["Retention"];
 retry?: components["schemas"]["Retry"];
+run_labels?: {
+[key: string]: string;
+};
 schedules?: components["schemas"]["Schedule"][];
 /** Format: int32 */
 shards?: number | null;
@@ -4286,7 +4345,7 @@ grants: components["schemas"]["Grant"][];
 name: string;
 };
 /** @enum {string} */
-Why: "finished" | "running" | "retrying" | "earlier_run" | "queue_paused" | "concurrency_reached" | "rate_reached" | "no_workers" | "in_line" | "paused" | "awaiting_signal";
+Why: "finished" | "running" | "retrying" | "earlier_run" | "queue_paused" | "concurrency_reached" | "rate_reached" | "no_workers" | "in_line" | "paused" | "awaiting_signal" | "breaker_open";
 WhyView: {
 detail: string;
 state: components["schemas"]["RunState"];
@@ -4463,6 +4522,7 @@ seeks?: unknown;
 */
 TaskSpecSentBack: {
 absent_workers?: components["schemas"]["AbsentWorkers"];
+breaker?: components["schemas"]["Breaker"] | null;
 broadcast?: components["schemas"]["Broadcast"] | null;
 callback?: components["schemas"]["HttpTarget"] | null;
 catch_up?: components["schemas"]["CatchUp"];
@@ -4498,6 +4558,9 @@ rate_limit?: components["schemas"]["RateLimit"] | null;
 remaining?: number | null;
 retention?: components["schemas"]["Retention"];
 retry?: components["schemas"]["Retry"];
+run_labels?: {
+[key: string]: string;
+};
 schedules?: components["schemas"]["Schedule"][];
 /** Format: int32 */
 shards?: number | null;
@@ -7658,6 +7721,39 @@ headers: {
 };
 content: {
 "application/json": components["schemas"]["SelectedRuns"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+erase_runs: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["EraseRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["ErasedRuns"];
 };
 };
 default: {

@@ -26,7 +26,7 @@ impl Captured {
     /// Appends bytes, up to the limit on outputs. Returns whether they all fitted.
     pub fn add(&mut self, bytes: &[u8]) -> bool {
         // Leaves room for a final line break, which is not stored.
-        let room = limits::OUTPUT_BYTES + "\r\n".len() - self.bytes.len();
+        let room = limits::CAPTURE_BYTES + "\r\n".len() - self.bytes.len();
         self.bytes.extend_from_slice(&bytes[..bytes.len().min(room)]);
         self.is_cut |= bytes.len() > room;
         !self.is_cut
@@ -54,8 +54,8 @@ impl Captured {
             // The program wrote these stars itself. With an escape they are the same JSON, and no step takes them for a mask.
             output = output.and_then(|output| output.as_str().replace(MASK, r"**\u002a").parse().ok());
         }
-        if self.is_cut || output.as_ref().is_some_and(|output| output.len() > limits::OUTPUT_BYTES) {
-            return Err(format!("{}: the limit is {} bytes", unanswered::LARGE_CAPTURE, limits::OUTPUT_BYTES));
+        if self.is_cut || output.as_ref().is_some_and(|output| output.len() > limits::CAPTURE_BYTES) {
+            return Err(format!("{}: the limit is {} bytes", unanswered::LARGE_CAPTURE, limits::CAPTURE_BYTES));
         }
         Ok(output)
     }
@@ -91,7 +91,7 @@ mod tests {
 
     fn captured(bytes: &[u8]) -> Captured {
         let mut captured = Captured::default();
-        assert_eq!(bytes.chunks(5).all(|chunk| captured.add(chunk)), bytes.len() <= limits::OUTPUT_BYTES + 2);
+        assert_eq!(bytes.chunks(5).all(|chunk| captured.add(chunk)), bytes.len() <= limits::CAPTURE_BYTES + 2);
         captured
     }
 
@@ -122,9 +122,9 @@ mod tests {
     #[test]
     fn output_over_the_limit_is_an_error() {
         let digits = |count| captured(&vec![b'x'; count]).output(Vec::new(), false);
-        assert!(digits(limits::OUTPUT_BYTES - 2).is_ok());
-        assert!(digits(limits::OUTPUT_BYTES - 1).unwrap_err().contains("too large"));
-        assert!(digits(10 * limits::OUTPUT_BYTES).is_err());
+        assert!(digits(limits::CAPTURE_BYTES - 2).is_ok());
+        assert!(digits(limits::CAPTURE_BYTES - 1).unwrap_err().contains("too large"));
+        assert!(digits(10 * limits::CAPTURE_BYTES).is_err());
     }
 
     #[test]

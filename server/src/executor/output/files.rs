@@ -132,6 +132,20 @@ impl OutputFiles {
         }
     }
 
+    /// Deletes the files of the runs that `is_unwanted` selects.
+    pub fn delete_runs<E>(&self, mut is_unwanted: impl FnMut(RunId) -> Result<bool, E>) -> Result<(), E> {
+        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            let Some(name) = parse_name(&entry.file_name().to_string_lossy()) else { continue };
+            if is_unwanted(name.0)? {
+                lock(&self.index).remove(name);
+                if let Err(error) = fs::remove_file(entry.path()) {
+                    tracing::warn!(run = %name.0, %error, "cannot delete the log of a run that was erased or removed");
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Reads the output of an attempt, by default the last one on this node. An unreadable file counts as missing.
     pub fn read(&self, run: RunId, attempt: Option<u32>) -> Option<Log> {
         let read = |name: FileName| {

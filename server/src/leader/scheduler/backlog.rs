@@ -349,8 +349,8 @@ fn just_after(last: Timestamp) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use campanile_model::{
-        AboutWorker, AttemptAction, CatchUp, CatchUpPolicy, Claim, DELETED_KEPT, DeleteTask, Outcome, PutMode, PutTask,
-        Reply, RunId, Schedule, TaskSpec, TaskStatus, Token, WorkerName,
+        AttemptAction, CatchUp, CatchUpPolicy, Claim, DELETED_KEPT, DeleteTask, Outcome, PutMode, PutTask, Reply,
+        RunId, Schedule, TaskSpec, TaskStatus, Token, WorkerName,
     };
     use campanile_store::Store;
     use campanile_store::engine::MemDisk;
@@ -629,9 +629,7 @@ mod tests {
         node.put("work", queue_task()).await;
         let leased = node.trigger("work").await;
         let worker = WorkerName { namespace: "default".into(), name: "w".into() };
-        let (queues, lease, about) = (vec!["mail".into()], Millis::from_secs(30), AboutWorker::default());
-        node.write(Command::Claim(Box::new(Claim { worker, id: None, queues, max: 1, lease, about, confirm: false })))
-            .await;
+        node.write(Command::Claim(Box::new(Claim::new(worker, "mail", Millis::from_secs(30))))).await;
         let deleted = node.put("gone", webhook(Vec::new())).await;
         let delete = DeleteTask { task: named("gone"), if_version: None, cancel_runs: false, only_closes: false };
         node.write(Command::DeleteTask(delete)).await;

@@ -323,7 +323,7 @@ pub(crate) fn decide_retry(
     let expired_at = now.max(wake_at);
     let is_due = |row: &Run| {
         let is_late = row.expires_at().into_iter().chain(row.refusals_expire_at()).any(|at| at <= expired_at);
-        row.retry_at.is_some() || row.waits_for_rate() || row.lease().is_some() || is_late || row.has_immediate_step()
+        row.retry_at.is_some() || row.waits_for_wakeup() || row.lease().is_some() || is_late || row.has_immediate_step()
     };
     let mut items = [None, None];
     if let Some(row) = view.run(run)?.filter(|row| row.token == token) {

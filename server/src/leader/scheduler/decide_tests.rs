@@ -240,7 +240,7 @@ async fn lease_expiry_depends_on_heartbeats_and_leader_changes() {
     let run = node.trigger("a").await;
     let worker = WorkerName { namespace: "default".into(), name: "w".into() };
     let (queues, lease, about) = (vec!["mail".into()], Millis::from_secs(30), AboutWorker::default());
-    let claim = Claim { worker: worker.clone(), id: None, queues, max: 1, lease, about, confirm: false };
+    let claim = Claim { worker: worker.clone(), id: None, queues, max: 1, lease, about, confirm: false, ahead: 0 };
     node.write(Command::Claim(Box::new(claim))).await;
     let context = leader_context(&node);
     let leading_since = |secs| Context { leader_since: at(secs), ..Context::clone(&context) };
@@ -250,7 +250,7 @@ async fn lease_expiry_depends_on_heartbeats_and_leader_changes() {
     assert_eq!(actions(&context), [AttemptAction::Return], "the worker never confirmed the claim");
     assert_eq!(actions(&leading_since(0)), [AttemptAction::Return]);
     assert_eq!(actions(&leading_since(1)), [AttemptAction::Extend], "the lease was granted under another leader");
-    let lines = vec![HeartbeatItem { run, token: node.run(run).token, progress: None, checkpoint: None }];
+    let lines = vec![HeartbeatItem::new(run, node.run(run).token)];
     node.write(Command::Beat(Box::new(Beat { worker, lines }))).await;
     node.clock.shift(36_000);
     assert_eq!(actions(&context), [], "the lease was renewed");
@@ -268,9 +268,9 @@ async fn a_new_leader_waits_one_lease_before_it_times_an_attempt_out() {
         let run = node.trigger("a").await;
         let worker = WorkerName { namespace: "default".into(), name: "w".into() };
         let (queues, lease, about) = (vec!["mail".into()], Millis::from_secs(30), AboutWorker::default());
-        let claim = Claim { worker: worker.clone(), id: None, queues, max: 1, lease, about, confirm: false };
+        let claim = Claim { worker: worker.clone(), id: None, queues, max: 1, lease, about, confirm: false, ahead: 0 };
         node.write(Command::Claim(Box::new(claim))).await;
-        let lines = vec![HeartbeatItem { run, token: node.run(run).token, progress: None, checkpoint: None }];
+        let lines = vec![HeartbeatItem::new(run, node.run(run).token)];
         node.write(Command::Beat(Box::new(Beat { worker, lines }))).await;
         let context = leader_context(&node);
         let after_outage = Context { leader_since: at(18), ..Context::clone(&context) };

@@ -267,6 +267,7 @@ mod tests {
                 error: String::new(),
                 output: None,
                 failure: None,
+                breaker_delay: None,
             }
         });
         node.write(Command::Outcomes { lines: lines.collect() }).await;

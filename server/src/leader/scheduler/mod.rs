@@ -30,7 +30,7 @@ mod window;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use campanile_model::{Command, NodeId, Restored, Timestamp, parse_private_queue};
+use campanile_model::{Command, Millis, NodeId, Restored, Timestamp, parse_private_queue};
 use campanile_raft::{EffectEvent, EffectStream, Lane, Replica};
 use campanile_seam::{Clock, knob, planted, sometimes};
 use campanile_store::{Effect, Effects, StoreError};
@@ -48,6 +48,8 @@ use window::Window;
 
 /// Batches of effects that may be buffered. On overflow the scheduler reads the tables again.
 const EFFECT_BUFFER: usize = 1024;
+/// The scheduler has several ticks before the end of a lease that is this long.
+const DISTANT_LEASE: Millis = Millis::from_secs(2);
 
 #[derive(Clone)]
 pub struct SchedulerConfig {
@@ -116,6 +118,17 @@ fn previous_leader(last_leader: Option<(NodeId, u64)>, term: u64) -> Option<Node
     last_leader.filter(|(_, led_term)| led_term + 1 == term).map(|(leader, _)| leader)
 }
 
+/// Returns whether the scheduler needs these effects before its next tick. Those of an ordinary job can wait.
+fn is_urgent(effects: &Effects) -> bool {
+    effects.list.iter().any(|effect| match effect {
+        Effect::LeasesArmed { wake_at, .. } => wake_at.since(effects.time) < DISTANT_LEASE,
+        Effect::QueueReady { queue, .. } => parse_private_queue(queue).is_some(),
+        Effect::RunsErased => false,
+        Effect::RunChanged(_) | Effect::RunEnded { .. } | Effect::Activity { .. } | Effect::TrimDue { .. } => false,
+        _ => true,
+    })
+}
+
 /// Why the scheduler left a term.
 enum TermEnd {
     /// Another node leads, or none.
@@ -146,7 +159,7 @@ struct LeaderTerm {
 impl LeaderTerm {
     fn begin(context: &Arc<Context>, previous_leader: Option<NodeId>) -> Result<Self, StoreError> {
         // Subscribe before taking the view, so that no effect falls between the two.
-        let effects = context.replica.subscribe("scheduler", knob!(SchedulerEffects, EFFECT_BUFFER), |_| true);
+        let effects = context.replica.subscribe_to_all("scheduler", knob!(SchedulerEffects, EFFECT_BUFFER), is_urgent);
         let view = context.replica.store().view();
         let now = context.clock.now();
         let context = Arc::new(Context { leader_since: now, restored: view.restored(), ..Context::clone(context) });
@@ -382,6 +395,7 @@ impl LeaderTerm {
                 Effect::ShardsMoved => self.placement.on_shards_moved(),
                 Effect::TaskDisarmed { .. }
                 | Effect::AttemptReady { .. }
+                | Effect::RunsErased
                 | Effect::RunEnded { .. }
                 | Effect::RunChanged(_)
                 | Effect::QueueReady { .. }

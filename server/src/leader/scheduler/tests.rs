@@ -250,7 +250,7 @@ async fn a_timer_becomes_a_run_once_every_shard_has_an_owner() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clock_jump_does_not_shorten_a_workers_lease() {
-    use campanile_model::{AboutWorker, AttemptAction, Beat, Claim, HeartbeatItem, WorkerName};
+    use campanile_model::{AttemptAction, Beat, Claim, HeartbeatItem, WorkerName};
 
     use crate::testing::{OneNode, queue_task};
 
@@ -262,15 +262,12 @@ async fn clock_jump_does_not_shorten_a_workers_lease() {
     let worker = WorkerName { namespace: "default".into(), name: "w".into() };
     let claim_run = async || {
         let run = node.trigger("a").await;
-        let (worker, queues, about) = (worker.clone(), vec!["mail".into()], AboutWorker::default());
-        let lease = Millis::from_mins(1);
-        node.write(Command::Claim(Box::new(Claim { worker, id: None, queues, max: 1, lease, about, confirm: false })))
-            .await;
+        node.write(Command::Claim(Box::new(Claim::new(worker.clone(), "mail", Millis::from_mins(1))))).await;
         run
     };
     // Until its first heartbeat, a lease lasts only a few seconds.
     let (brief, long) = (claim_run().await, claim_run().await);
-    let lines = vec![HeartbeatItem { run: long, token: node.run(long).token, progress: None, checkpoint: None }];
+    let lines = vec![HeartbeatItem::new(long, node.run(long).token)];
     node.write(Command::Beat(Box::new(Beat { worker, lines }))).await;
     term.fill(node.clock.now()).unwrap();
     node.clock.shift(3_600_000);

@@ -91,18 +91,32 @@ impl Service {
     ) -> ServiceResult<ClaimResponse> {
         self.authorize(&op::CLAIM, by, Some(&namespace)).await?;
         check_claim(&request)?;
+        if request.max == 0 {
+            // A slot that becomes free must not wait for this claim.
+            request.wait = Millis(0);
+        }
+        if !request.confirm || self.view().level() < campanile_model::since!(ClaimsAhead) {
+            request.ahead = 0;
+        }
         let (completions, heartbeats) = (take(&mut request.completions), take(&mut request.heartbeats));
         if completions.is_empty() && heartbeats.is_empty() {
             self.end_earlier_requests(&namespace, &request).await;
             return self.claim_runs(by, namespace, request, Effort::Thorough).await;
         }
         let worker = request.worker.clone();
+        let name = WorkerName { namespace: namespace.clone(), name: worker.clone() };
+        if request.claim_id.as_ref().is_some_and(|id| self.waiters.has_ended(&name, id)) {
+            // Its repeat has overtaken it, as on a slow link with large results. Nobody would receive new runs.
+            request.max = 0;
+            request.ahead = 0;
+        }
         let completing = (!completions.is_empty())
             .then(|| self.complete(by, namespace.clone(), worker.clone(), completions.into_iter().map(Ok).collect()));
         let renewing = (!heartbeats.is_empty())
             .then(|| self.heartbeat(by, namespace.clone(), BeatRequest { worker, runs: heartbeats }));
-        let (wait, effort) =
-            if request.confirm { (request.wait, Effort::Thorough) } else { (Millis(0), Effort::Quick) };
+        let may_wait = request.confirm && request.max > 0;
+        let wait = if may_wait { request.wait } else { Millis(0) };
+        let effort = if may_wait { Effort::Thorough } else { Effort::Quick };
         let claiming = async {
             if wait.to_std() > GATHER_DELAY && self.has_few_runs(&namespace, &request)? {
                 self.clock.sleep(GATHER_DELAY).await;
@@ -223,9 +237,9 @@ impl Service {
             } else {
                 // Measure before proposing: no lease starts earlier, however long the reply takes.
                 let waited = self.clock.instant().saturating_duration_since(started);
-                let max = if self.is_on_probation(&worker)? { 1 } else { request.max };
-                handle.begin_claim(max);
-                let reply = self.propose_claim(by, &worker, queues.clone(), &request, max).await?;
+                let claim = self.claim_command(&worker, queues.clone(), &request)?;
+                handle.begin_claim(claim.max);
+                let reply = self.propose_claim(by, claim).await?;
                 if let Some(first) = reply.runs.first().map(|first| (first.run, first.token)) {
                     let (runs, beat_within) =
                         self.load_claimed_runs(by, &worker, &handle, reply, &request, waited).await?;
@@ -380,23 +394,21 @@ impl Service {
         Ok(claimable.runs)
     }
 
-    async fn propose_claim(
-        &self,
-        by: &Principal,
-        worker: &WorkerName,
-        queues: Vec<String>,
-        request: &ClaimRequest,
-        max: u32,
-    ) -> ServiceResult<ClaimReply> {
-        let claim = Claim {
+    fn claim_command(&self, worker: &WorkerName, queues: Vec<String>, request: &ClaimRequest) -> ServiceResult<Claim> {
+        let is_on_probation = self.is_on_probation(worker)?;
+        Ok(Claim {
             worker: worker.clone(),
             id: request.claim_id.clone().filter(|id| !id.is_empty()),
             queues,
-            max,
+            max: if is_on_probation { request.max.min(1) } else { request.max },
             lease: request.lease,
             about: request.worker_info(),
             confirm: request.confirm,
-        };
+            ahead: if is_on_probation { 0 } else { request.ahead },
+        })
+    }
+
+    async fn propose_claim(&self, by: &Principal, claim: Claim) -> ServiceResult<ClaimReply> {
         let applied = self.view().index();
         match self.write(by, Command::Claim(Box::new(claim))).await {
             Ok(Reply::Claimed(reply)) => {
@@ -636,7 +648,10 @@ fn check_claim(request: &ClaimRequest) -> ServiceResult<()> {
         if (min..=max).contains(&value) { Ok(()) } else { Err(ServiceError::field(Code::LimitExceeded, field, text)) }
     };
     let max = limits::CLAIM_RUNS;
-    within("max", request.max.into(), 1, max.into(), format!("{} is not between 1 and {max}", request.max))?;
+    let min = u64::from(request.ahead == 0);
+    within("max", request.max.into(), min, max.into(), format!("{} is not between {min} and {max}", request.max))?;
+    let total = u64::from(request.max) + u64::from(request.ahead);
+    within("ahead", total, 1, max.into(), format!("max and ahead ask for {total} runs, but the limit is {max}"))?;
     let spans = [
         ("wait", request.wait, Millis(0), limits::CLAIM_WAIT),
         ("lease", request.lease, limits::LEASE_MIN, limits::LEASE_MAX),

@@ -17,6 +17,7 @@ use campanile_model::{AboutWorker, Labels, WorkerName, labels_match, limits, par
 use campanile_raft::{EffectEvent, EffectStream, Leadership};
 use campanile_seam::Clock;
 use campanile_store::Effect;
+use lru::LruCache;
 use tokio::sync::{Notify, watch};
 
 /// Batches of effects that may be buffered. On overflow, all waiters are woken.
@@ -26,6 +27,8 @@ const FOLLOWER_CLAIM_DELAY: Duration = Duration::from_millis(10);
 /// A namespace's waiters are capped at this many times the free slots. A lone namespace can thus take five sixths of
 /// all slots.
 const NAMESPACE_CAP_FACTOR: usize = 5;
+/// How many ended claims are remembered.
+const ENDED_CLAIMS: usize = 4096;
 /// How long to sleep when no wake-up is scheduled.
 const IDLE_SLEEP: Duration = Duration::from_secs(3600);
 
@@ -60,8 +63,23 @@ struct State {
     pending: Registrations,
     /// Workers that have waited here since the last call of [`Waiters::take_seen`].
     seen: Registrations,
+    ended: EndedClaims,
     /// The node is stopping, so claims no longer wait.
     closed: bool,
+}
+
+/// The latest claims whose earlier requests were ended, by namespace, worker and id.
+struct EndedClaims(LruCache<(String, String, String), ()>);
+
+impl Default for EndedClaims {
+    fn default() -> Self {
+        // Unbounded so that it allocates on demand. `Waiters::end` enforces the limit.
+        Self(LruCache::unbounded())
+    }
+}
+
+fn claim_key(worker: &WorkerName, claim_id: &str) -> (String, String, String) {
+    (worker.namespace.clone(), worker.name.clone(), claim_id.to_owned())
 }
 
 /// The waiters of one queue, by arrival number.
@@ -289,12 +307,22 @@ impl Waiters {
 
     /// Ends the worker's waiting claims that have this id.
     pub fn end(&self, worker: &WorkerName, claim_id: &str) {
-        for waiter in self.lock().workers.get(worker).into_iter().flat_map(BTreeMap::values) {
+        let mut registry = self.lock();
+        for waiter in registry.workers.get(worker).into_iter().flat_map(BTreeMap::values) {
             if waiter.claim_id.as_deref() == Some(claim_id) {
                 waiter.state().is_ended = true;
                 waiter.notify.notify_one();
             }
         }
+        registry.ended.0.put(claim_key(worker, claim_id), ());
+        if registry.ended.0.len() > ENDED_CLAIMS {
+            registry.ended.0.pop_lru();
+        }
+    }
+
+    /// Returns whether [`Self::end`] was lately called for this claim.
+    pub fn has_ended(&self, worker: &WorkerName, claim_id: &str) -> bool {
+        self.lock().ended.0.contains(&claim_key(worker, claim_id))
     }
 
     /// Queues a registration for a worker that the log does not know, or whose metadata has changed.

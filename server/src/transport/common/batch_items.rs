@@ -37,7 +37,7 @@ impl WorkerReport<Result<BeatRun, InvalidItem>> {
         let (mut items, mut invalid) = (Vec::with_capacity(runs.len()), Vec::with_capacity(runs.len()));
         for item in runs {
             let lease = item.as_ref().err().and_then(|item| item.run.zip(item.token));
-            items.extend(lease.map(|(run, token)| BeatRun { run, token, progress: None, checkpoint: None }));
+            items.extend(lease.map(|(run, token)| BeatRun::new(run, token)));
             match item {
                 Ok(item) => {
                     items.push(item);

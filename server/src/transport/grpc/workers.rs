@@ -27,9 +27,14 @@ impl Workers for Handlers {
     async fn claim(&self, request: Request<pb::WorkersClaimRequest>) -> Answer<pb::WorkersClaimResponse> {
         let (call, message) = Call::of(request)?;
         let defaults = ClaimRequest::new(message.worker, message.queues);
+        let read = |item: &pb::Completion| read_item(&item.run, item.fencing_token, |run| read_completion(run, item));
+        let completions: Result<Vec<RunReport>, InvalidItem> = message.completions.iter().map(read).collect();
         let request = ClaimRequest {
             claim_id: optional(message.claim_id),
-            max: if message.max == 0 { defaults.max } else { message.max },
+            max: if message.max == 0 && message.ahead == 0 { defaults.max } else { message.max },
+            ahead: message.ahead,
+            confirm: message.confirm,
+            completions: completions.map_err(|item| ServiceError(item.error))?,
             wait: read_duration("wait", message.wait)?.unwrap_or(defaults.wait),
             lease: read_duration("lease", message.lease)?.unwrap_or(defaults.lease),
             capacity: message.capacity,
@@ -52,8 +57,10 @@ impl Workers for Handlers {
             refused: refused
                 .filter_map(|it| Some((it.queue, item_error(Some(it.code), Some(it.detail), None)?)))
                 .collect(),
+            completions: claimed.completions.into_iter().map(|result| completion_result((result, None))).collect(),
         };
-        let is_forbidden = any_forbidden(response.refused.values());
+        let rejected = response.completions.iter().flat_map(|result| &result.error);
+        let is_forbidden = any_forbidden(response.refused.values().chain(rejected));
         Ok(partial_response(response, is_forbidden))
     }
 
@@ -100,7 +107,7 @@ fn read_heartbeat(run: RunId, item: &pb::Heartbeat) -> ServiceResult<BeatRun> {
     }
     let progress = item.progress.map(|progress| Ratio((progress * f64::from(Ratio::ONE.0)).round() as u32));
     let checkpoint = read_json("checkpoint_json", &item.checkpoint_json, LEVELS_AROUND)?;
-    Ok(BeatRun { run, token: Token(item.fencing_token), progress, checkpoint })
+    Ok(BeatRun { progress, checkpoint, ..BeatRun::new(run, Token(item.fencing_token)) })
 }
 
 fn read_completion(run: RunId, item: &pb::Completion) -> ServiceResult<RunReport> {
@@ -150,6 +157,7 @@ fn claimed_run(run: ClaimedAttempt) -> pb::ClaimedRun {
         workflow: run.workflow.map(step_context),
         part: run.part.map(part),
         event: run.event.map(event),
+        confirmed: run.confirmed,
     }
 }
 

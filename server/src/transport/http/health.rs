@@ -30,7 +30,7 @@ pub(super) async fn readyz(State(api): State<Api>) -> ServiceResult<String> {
 /// Serves OpenMetrics to a client that asks for it, and the classic text format to any other.
 pub(super) async fn metrics(State(api): State<Api>, headers: HeaderMap) -> Response {
     // A node that is busy with other scans serves the gauges of the last scrape.
-    let queues = seam::timeout(QUEUE_SCAN_TIMEOUT, api.service.queue_gauges()).await;
+    let queues = seam::timeout(QUEUE_SCAN_TIMEOUT, api.service.waiting_work()).await;
     // Another scrape must not see the gauges while they are replaced.
     let _exclusive = api.metrics.scrape.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     queues.into_iter().flatten().for_each(|queues| api.metrics.queues.set(queues));

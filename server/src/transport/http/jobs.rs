@@ -5,8 +5,10 @@ use axum::body::{Body, HttpBody};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use campanile_model::api::{JobLine, JobRequest, RescheduleRequest, RunSelection, RunView, SelectedRuns, Triggered};
-use campanile_model::{Code, ContentKeys, Millis, Rejection, TaskName, limits};
+use campanile_model::api::{
+    EraseRequest, ErasedRuns, JobLine, JobRequest, RescheduleRequest, RunSelection, RunView, SelectedRuns, Triggered,
+};
+use campanile_model::{Code, ContentKeys, Millis, Rejection, RunId, TaskName, limits};
 use futures::future::Either;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
@@ -23,6 +25,7 @@ use crate::transport::common::extract::{
     Empty, Params, ResourcePath, Segments, body, check_idempotency_key, fingerprint, idempotency_key, json, read_json,
     reject_conditions,
 };
+use crate::transport::common::extract::{page_position, page_token};
 use crate::transport::common::requests::change_runs;
 
 #[derive(Deserialize)]
@@ -195,6 +198,27 @@ pub async fn retry_runs(
     request: Body,
 ) -> ServiceResult<Json<SelectedRuns>> {
     change_runs(&api, &caller, ns, RunAction::Retry, json(request, &[]).await?).await.map(Json)
+}
+
+/// Erases the data of the runs that have the given labels, and cancels the live ones, a page at a time.
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::ERASE_RUNS.route, operation_id = op::ERASE_RUNS.name, tag = "runs", request_body = EraseRequest,
+    params(("ns" = String, Path, description = "Namespace")),
+    responses((status = 200, body = ErasedRuns))))]
+pub async fn erase_runs(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(ns): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<Json<ErasedRuns>> {
+    let request: EraseRequest = json(request, &[]).await?;
+    // The token of a dry run is refused otherwise: the real run would skip the pages before it.
+    let list = format!("erase/{ns}?{:?}", (&request.run_labels, request.dry_run));
+    let position = page_position(&list, request.page_token.as_deref())?;
+    let after = position.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
+    let (mut page, next) = api.service.erase_runs(&caller, ns, request, RunId(after)).await?;
+    page.next_page_token = next.map(|run| page_token(&list, &run.0.to_be_bytes()));
+    Ok(Json(page))
 }
 
 /// Moves the live runs that match a filter to the queue that their task has now, a page at a time.

@@ -114,6 +114,7 @@ handlers! {
         PRIORITIZE_RUN => runs::prioritize,
         RESCHEDULE_RUN => jobs::reschedule,
         CANCEL_RUNS => jobs::cancel_runs,
+        ERASE_RUNS => jobs::erase_runs,
         MOVE_RUNS => jobs::move_runs,
         RETRY_RUNS => jobs::retry_runs,
         RETRY_RUN => work::retry,

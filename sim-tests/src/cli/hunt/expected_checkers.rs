@@ -36,6 +36,8 @@ const EXPECTED: &[(&str, &[&str])] = &[
     ("change_overtakes", &["postconditions", "no_lost_fire", "ledger_balance"]),
     ("parts_unwatched", &["no_crash"]),
     ("level_raised_alone", &["no_crash"]),
+    ("breaker_ignored", &["postconditions"]),
+    ("output_survives_erasure", &["postconditions"]),
     ("stale_worker_heard", &["work_done"]),
     ("commands_outlive", &["exclusive_programs"]),
     ("jump_ends_leases", &["exclusive_programs"]),

@@ -198,6 +198,7 @@ impl<'d> Planner<'d> {
             || spec.successors().next().is_some()
             || spec.dedup.is_some()
             || spec.rate_limit.is_some()
+            || spec.breaker.is_some()
             || spec.concurrency.is_some()
             || spec.overlap != Overlap::Allow
             || spec.jitter > AIMED_JITTER

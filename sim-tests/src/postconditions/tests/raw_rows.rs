@@ -80,8 +80,14 @@ fn a_full_audit_log_drops_the_busiest_callers_oldest_row() {
 #[test]
 fn only_expired_keys_are_removed() {
     let key = |name, expires_at| {
-        let row =
-            IdempotencyRow { fingerprint: 1, expires_at, reply: Reply::Done, has_content_key: false, is_held: false };
+        let row = IdempotencyRow {
+            fingerprint: 1,
+            expires_at,
+            reply: Reply::Done,
+            has_content_key: false,
+            is_held: false,
+            breaker: Default::default(),
+        };
         stored(IDEM, schema::namespaced_key(PARTITION, "default", name), &row)
     };
     let rows = [key("old", NOW.saturating_sub(Millis(1))), key("young", after(1))];

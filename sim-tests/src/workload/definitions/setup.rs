@@ -191,6 +191,7 @@ impl Setup {
             let defaults = spec.target.workflow().map(|workflow| &workflow.defaults);
             spec.concurrency.is_some()
                 || spec.rate_limit.is_some()
+                || spec.breaker.is_some()
                 || spec.overlap == Overlap::BufferAll
                 || spec.targets().any(is_limited)
                 || selectors(spec).any(|labels| !labels.is_empty())

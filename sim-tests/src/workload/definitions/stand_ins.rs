@@ -218,7 +218,7 @@ impl StandIns {
     /// Executes one attempt. As a real worker must, it starts only after its first heartbeat is accepted.
     async fn execute(self, mut nodes: Nodes, worker: String, claimed: ClaimedAttempt) {
         let ClaimedAttempt { run, token, task, occurrence, workflow, .. } = claimed;
-        let runs = vec![BeatRun { run, token, progress: None, checkpoint: None }];
+        let runs = vec![BeatRun::new(run, token)];
         let heartbeat = &BeatRequest { worker: worker.clone(), runs };
         if !holds_lease(&mut nodes, heartbeat).await {
             return;

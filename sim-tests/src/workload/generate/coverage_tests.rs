@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 127] = [
+const UNPLANNED_ROUTES: [(&str, &str); 128] = [
     ("get /v1/namespaces/{ns}/plugins", "the simulated build has no sandbox"),
     ("get /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
     ("put /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
@@ -144,6 +144,7 @@ const UNPLANNED_ROUTES: [(&str, &str); 127] = [
     ("post /v1/namespaces/{ns}/runs:cancel", "job workload"),
     ("post /v1/namespaces/{ns}/runs:retry", "job workload"),
     ("post /v1/namespaces/{ns}/runs:move", "job workload"),
+    ("post /v1/namespaces/{ns}/runs:erase", "the generator of `apply` sends its command"),
 ];
 
 /// Query parameters that no plan uses, each with the reason.
@@ -238,7 +239,7 @@ const UNPLANNED_PARAMETERS: [(&str, &str, &str); 86] = [
 
 /// Task fields that only the worker workload uses, and other checkers verify. In a plan, runs for workers would wait
 /// forever, and runs that share a key cannot be checked task by task.
-const WORKER_WORKLOAD_FIELDS: [&str; 16] = [
+const WORKER_WORKLOAD_FIELDS: [&str; 18] = [
     "target.backup",
     "target.plugin",
     "shards",
@@ -249,6 +250,8 @@ const WORKER_WORKLOAD_FIELDS: [&str; 16] = [
     "target.handler",
     "concurrency",
     "rate_limit",
+    "breaker",
+    "run_labels",
     "dedup",
     "start_by",
     "on_success",
@@ -265,7 +268,9 @@ const CALENDAR_WORKLOAD_FIELDS: [&str; 4] =
 const EVENT_WORKLOAD_FIELDS: [&str; 2] = ["triggers", "target.publish"];
 
 /// Prefixes of task fields that the worker workload does not use either, each with the reason.
-const UNUSED_FIELDS: [(&str, &str); 17] = [
+const UNUSED_FIELDS: [(&str, &str); 19] = [
+    ("breaker", "the generator of `apply` and the generated definitions set it"),
+    ("run_labels", "as breaker"),
     ("dedup.mode=reject", "the generator of `apply` sets it"),
     ("target.exec.vars", "they change only the environment of a real process"),
     ("target.backup", "a backup needs real files"),

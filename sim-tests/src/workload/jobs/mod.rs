@@ -1,9 +1,10 @@
 //! The job workload. In a namespace of its own, one client submits jobs, alone and in batches, at once and with delays.
 //! It reschedules, cancels, moves and retries some, and updates their tasks, which keep very few runs. Two workers do
-//! the jobs. At the end the client waits until none is live, lists the dead letters, and deletes the namespace.
+//! the jobs, and one of the Rust SDK does short ones. At the end the client waits until none is live, lists the dead letters, and deletes the namespace.
 //!
 //! The history has only what the client and the workers saw, as [`JobEvent`]s.
 
+mod sdk_worker;
 mod worker;
 
 use std::sync::Arc;
@@ -19,7 +20,9 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use self::sdk_worker::SHORT;
 use self::worker::Worker;
+use super::clients::MASTER_KEY;
 use super::generate::QUEUE;
 use super::nodes::{Nodes, RETRY_DELAY, is_transient, unless};
 use super::recorder::Recorder;
@@ -29,6 +32,7 @@ pub const NAMESPACE: &str = "jobs";
 /// Tasks whose jobs run in any order, in order for each key, and all in order.
 const TASKS: [&str; 3] = ["plain", "ordered", "serial"];
 const MAX_ATTEMPTS: u32 = 3;
+const SDK_LEASE: Duration = Duration::from_secs(5);
 /// A delay that outlasts the simulation and its clock faults.
 const FAR: Millis = Millis::from_days(300);
 /// The label of a run that has its job's number. The name of a one-time task ends in it.
@@ -36,14 +40,20 @@ const NUMBER_LABEL: &str = "job";
 
 /// Runs until `stop` is set and all jobs have ended.
 pub async fn run(
-    nodes: Vec<String>,
-    rng: SmallRng,
+    addresses: Vec<String>,
+    mut rng: SmallRng,
     payload_bytes: usize,
     confirm: bool,
     recorder: Recorder,
     stop: Arc<AtomicBool>,
 ) {
-    let nodes = Nodes::new(nodes, NAMESPACE);
+    let nodes = Nodes::new(addresses.clone(), NAMESPACE);
+    let worker_rng = SmallRng::from_rng(&mut rng);
+    let working = async {
+        let remote = || Client::builder(addresses).namespace(NAMESPACE).token(MASTER_KEY)?.build();
+        let client = super::in_process::client(NAMESPACE).map_or_else(remote, Ok)?;
+        sdk_worker::run(client, SDK_LEASE, worker_rng, recorder.clone()).await
+    };
     let driver = Driver {
         nodes,
         rng,
@@ -55,7 +65,12 @@ pub async fn run(
         one_shots: Vec::new(),
         has_old_queue: false,
     };
-    if let Err(error) = driver.run(&stop).await {
+    let result = tokio::select! {
+        biased;
+        result = driver.run(&stop) => result,
+        result = working => result,
+    };
+    if let Err(error) = result {
         let (what, error) = ("the result of the job workload".to_owned(), error.to_string());
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
@@ -64,7 +79,7 @@ pub async fn run(
 /// Returns the definition of a task, with these further fields.
 fn task(name: &str, fields: Value) -> TaskSpec {
     let mut spec = json!({
-        "target": {"queue": {"name": QUEUE}},
+        "target": {"queue": {"name": if name == SHORT { SHORT } else { QUEUE }}},
         "overlap": if name == "serial" { "buffer_all" } else { "allow" },
         "concurrency": (name == "ordered").then(|| json!({"key": "{{ payload.line }}", "limit": 1, "ordered": true})),
         "retry": {"max_attempts": MAX_ATTEMPTS, "initial": "100ms"},
@@ -108,7 +123,7 @@ impl Driver {
         let quota = Some(Quota { dead_letters: self.rng.random_bool(0.5).then_some(3), ..Quota::default() });
         let put = &PutNamespace { quota, networks: None };
         self.nodes.call_with_retry(|client| async move { client.put_namespace(NAMESPACE, put).await }).await?;
-        for name in TASKS {
+        for name in TASKS.into_iter().chain([SHORT]) {
             self.put_task(name, json!({})).await?;
         }
         Ok(())
@@ -135,7 +150,7 @@ impl Driver {
     /// Does one random thing.
     async fn act(&mut self) -> Result<(), Error> {
         let task = *TASKS.choose(&mut self.rng).expect("there are tasks");
-        match self.rng.random_range(0..20) {
+        match self.rng.random_range(0..22) {
             0 => self.submit_to_old_queue(task).await,
             1 => self.submit_list_again().await,
             2..9 => self.submit(task, 1).await,
@@ -150,7 +165,8 @@ impl Driver {
                 retried.map(drop).or_else(|error| if is_transient(&error) { Ok(()) } else { Err(error) })
             }
             17 => self.cancel_far_job().await,
-            _ => self.reschedule_far_job().await,
+            18..20 => self.reschedule_far_job().await,
+            _ => self.submit(SHORT, 16).await,
         }
     }
 
@@ -321,7 +337,8 @@ impl Driver {
         }
         // Deleting the namespace cancels them.
         self.far.iter().for_each(|(job, _)| self.record(JobEvent::CancelRequested { job: *job }));
-        let failed = self.dead_letters().await?;
+        let mut failed = self.dead_letters(QUEUE).await?;
+        failed.extend(self.dead_letters(SHORT).await?);
         let counts = self.nodes.call_with_retry(read_counts).await?;
         let (evicted, expired) = (counts.dead_letters_evicted, counts.dead_letters_expired);
         self.record(JobEvent::Drained { failed, evicted, expired });
@@ -330,7 +347,7 @@ impl Driver {
     }
 
     /// Returns the numbers of the jobs that are listed as dead letters.
-    async fn dead_letters(&mut self) -> Result<Vec<u64>, Error> {
+    async fn dead_letters(&mut self, queue: &str) -> Result<Vec<u64>, Error> {
         let number = |run: &RunView| {
             let of_task = || run.task.as_deref()?.rsplit('-').next();
             run.labels.get(NUMBER_LABEL).map(String::as_str).or_else(of_task)?.parse::<u64>().ok()
@@ -338,7 +355,7 @@ impl Driver {
         let (mut numbers, mut page_token) = (Vec::new(), None::<String>);
         loop {
             let token = page_token.as_deref();
-            let page = self.nodes.call_with_retry(|client| async move { client.list_dead(QUEUE, None, token).await });
+            let page = self.nodes.call_with_retry(|client| async move { client.list_dead(queue, None, token).await });
             let page = page.await?;
             numbers.extend(page.items.iter().filter_map(number));
             page_token = page.next_page_token;

@@ -95,8 +95,7 @@ impl Receiver {
                 continue;
             }
             // Work begins only once the cluster knows that it may have.
-            let beat =
-                |run: &ClaimedAttempt| BeatRun { run: run.run, token: run.token, progress: None, checkpoint: None };
+            let beat = |run: &ClaimedAttempt| BeatRun::new(run.run, run.token);
             let beat = &BeatRequest { worker: NAME.to_owned(), runs: claimed.runs.iter().map(beat).collect() };
             let accepted_at = Instant::now();
             let Ok(held) = nodes.call_once(|client| async move { client.heartbeat(beat).await }).await else {

@@ -43,6 +43,8 @@ fn optional_fields() -> Value {
         "concurrency": [{"key": "one", "limit": 1}, {"key": "two-{{ payload.n }}", "limit": 2},
                         {"key": "line", "limit": 1, "ordered": true}],
         "rate_limit": [{"key": "slow", "rate": "4/s"}, {"key": "fast", "rate": "20/s"}],
+        "breaker": [{"after": 1, "probe": "1s"}, {"after": 2, "probe": "1s", "key": "host-{{ payload.n }}"}],
+        "run_labels": [{"tenant": "c"}, {"team": "night"}],
         "dedup": dedup,
         "keep_versions": [2],
         "labels": [{campanile_model::APPLIED_LABEL: "true"}],

@@ -65,7 +65,9 @@ impl Generator {
         // The retry of a broadcast's part may require labels that its worker lacks.
         let is_unclaimable = run.retry_of.is_some() && run.work.as_ref().is_some_and(|it| it.route.worker.is_some());
         let waits_for_resume = run.origin == Origin::Schedule && run.is_buffered();
-        if is_unclaimable || waits_for_resume {
+        // The receiver never comes back, and a breaker would probe it for a day.
+        let probes_in_vain = run.work.is_none() && run.details.probes > 0;
+        if is_unclaimable || waits_for_resume || probes_in_vain {
             return Ok(vec![Command::CancelRun { namespace: NAMESPACE.into(), run: run.id }]);
         }
         let holds_key = run.flow.as_deref().is_some_and(|state| state.flow.concurrency.is_some());

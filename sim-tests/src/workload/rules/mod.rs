@@ -57,6 +57,7 @@ const MAKERS: &[(u32, Maker)] = &[
     (6, Generator::send_event),
     (12, Generator::change_run),
     (12, Generator::retry_run),
+    (4, Generator::erase_runs),
     (12, Generator::act_on_steps),
     (60, Generator::claim),
     (20, Generator::heartbeat),

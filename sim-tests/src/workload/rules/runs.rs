@@ -109,6 +109,16 @@ impl Generator {
         })
     }
 
+    /// Names runs that may be live, gone or of another namespace.
+    pub(super) fn erase_runs(&mut self) -> Option<Command> {
+        let (namespace, first) = self.known_run()?;
+        let others = (0..3).filter_map(|_| Some(self.known_run()?.1));
+        let erase = others.chain([first]).collect();
+        let live = self.live_run(|_| true).filter(|_| self.chance(20));
+        let cancel = live.map(|live| live.run.id).into_iter().collect();
+        Some(Command::EraseRuns { namespace: namespace.into(), cancel, erase })
+    }
+
     pub(super) fn retry_run(&mut self) -> Option<Command> {
         let Known { namespace, run } = self.stored_run(|run| run.state.is_finished())?;
         let payload = self.chance(30).then(|| self.value());

@@ -37,6 +37,7 @@ pub fn claim_of(worker: WorkerName, queue: &str) -> Claim {
         lease: Millis::from_secs(1),
         about: AboutWorker { labels, queues: vec![queue.to_owned()], ..AboutWorker::default() },
         confirm: false,
+        ahead: 0,
         worker,
     }
 }
@@ -49,12 +50,19 @@ impl Generator {
     pub(super) fn claim(&mut self) -> Option<Command> {
         let worker = self.worker();
         let queue = self.pick(&QUEUES);
+        let confirm = self.chance(30);
+        let ahead = if confirm && self.view().level() >= campanile_model::since!(ClaimsAhead) {
+            self.pick(&[0, 2, 8])
+        } else {
+            0
+        };
         Some(Command::Claim(Box::new(Claim {
             // Close ids are equal, so some claims are repeated.
             id: self.chance(50).then(|| (self.count / 8).to_string()),
-            max: self.pick(&[1, 1, 2, 4]),
+            max: if ahead > 0 { self.pick(&[0, 1]) } else { self.pick(&[1, 1, 2, 4]) },
             lease: Millis::from_secs(self.pick(&[1, 3])),
-            confirm: self.chance(30),
+            confirm,
+            ahead,
             ..claim_of(worker, queue)
         })))
     }
@@ -82,7 +90,9 @@ impl Generator {
         let Held { worker, run, token } = self.attempt(false)?;
         let progress = self.maybe(30, &[0, 500]);
         let checkpoint = self.chance(30).then(|| self.value());
-        Some(Command::Beat(Box::new(Beat { worker, lines: vec![HeartbeatItem { run, token, progress, checkpoint }] })))
+        let progress_data = self.chance(20).then(|| self.value());
+        let lines = vec![HeartbeatItem { run, token, progress, checkpoint, progress_data }];
+        Some(Command::Beat(Box::new(Beat { worker, lines })))
     }
 
     pub(super) fn complete(&mut self) -> Option<Command> {
@@ -99,7 +109,11 @@ impl Generator {
             9 | 10 => Completion::Postponed(self.span_up_to(300)),
             _ => Completion::Succeeded { output: self.chance(90).then(|| self.value()) },
         };
-        Some(Command::Complete(Box::new(Complete { worker, lines: vec![CompleteItem::new(run, token, result)] })))
+        let mut item = CompleteItem::new(run, token, result);
+        item.is_throttled = matches!(item.result, Completion::Postponed(_)) && self.chance(50);
+        item.progress = self.maybe(10, &[700]);
+        item.progress_data = self.chance(10).then(|| self.value());
+        Some(Command::Complete(Box::new(Complete { worker, lines: vec![item] })))
     }
 
     /// Stores a step of a held run, most often of a durable function.
@@ -134,9 +148,11 @@ impl Generator {
         let (result, status) = self.pick(&[(Outcome::Succeeded, 200), (Outcome::Failed, 404), (Outcome::Gone, 410)]);
         let error = if result == Outcome::Succeeded { String::new() } else { format!("HTTP {status}") };
         let token = Token(run.token.0 - u64::from(self.chance(15)));
-        Some(Command::Outcomes {
-            lines: vec![OutcomeItem { status: Some(status), error, ..OutcomeItem::new(run.id, token, result) }],
-        })
+        let counts = result == Outcome::Gone && run.breaker().is_some();
+        let breaker_delay = counts.then(|| self.pick(&[Millis(0), Millis(400)]));
+        let item =
+            OutcomeItem { status: Some(status), error, breaker_delay, ..OutcomeItem::new(run.id, token, result) };
+        Some(Command::Outcomes { lines: vec![item] })
     }
 
     pub(super) fn change_worker(&mut self) -> Option<Command> {

@@ -215,6 +215,7 @@ async fn abandon(queue: &str, nodes: &mut Nodes) -> Result<(), Error> {
         token: claimed_run.token,
         progress: None,
         checkpoint: None,
+        progress_data: None,
     });
     let heartbeat = &BeatRequest { worker: WORKER.into(), runs: begun.collect() };
     nodes.call_once(|client| async move { client.heartbeat(heartbeat).await }).await.map(drop)

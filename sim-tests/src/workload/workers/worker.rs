@@ -278,13 +278,14 @@ impl Worker {
         let sent_at = self.recorder.now();
         self.checkpoints_sent += u32::from(saves);
         let is_too_large = saves && self.checkpoints_sent.is_multiple_of(OVERSIZED_CHECKPOINT_EVERY);
-        let value = if is_too_large { "x".repeat(limits::OUTPUT_BYTES).into() } else { sent_at.into() };
+        let value = if is_too_large { "x".repeat(limits::CHECKPOINT_BYTES).into() } else { sent_at.into() };
         let checkpoint = saves.then(|| Json::from_value(&value));
         let item = |held: &Held| BeatRun {
             run: held.run,
             token: held.token,
             progress: saves.then_some(Ratio(500)),
             checkpoint: checkpoint.clone(),
+            progress_data: None,
         };
         let mut request = BeatRequest { worker: self.name.clone(), runs: runs.iter().map(item).collect() };
         if self.checkpoints_sent.is_multiple_of(3) {

@@ -112,7 +112,8 @@ impl Targets {
         else {
             return;
         };
-        let (end, runs) = (Instant::now() + takes, vec![BeatRun { run, token, progress: None, checkpoint: None }]);
+        let end = Instant::now() + takes;
+        let runs = vec![BeatRun::new(run, token)];
         let heartbeat = &BeatRequest { worker: WORKER.to_owned(), runs };
         while Instant::now() < end {
             nodes.call_once(|client| async move { client.heartbeat(heartbeat).await }).await.ok();

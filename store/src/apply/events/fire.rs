@@ -107,6 +107,7 @@ impl Apply<'_> {
         let late = stored.late.map(|late| (number, late));
         input.workflow = WorkflowStart { events_from: Some(events_from), late, ..WorkflowStart::default() };
         input.details.starters.clone_from(&stored.starters);
+        input.details.labels.clone_from(&stored.labels);
         let window = self.cached.namespaces[&task.namespace].row.quota().window();
         input.details.occurrence = self.derived_id(task.id, stored.work_cause(window));
         let dedup = self.dedup_of(task, &input)?;

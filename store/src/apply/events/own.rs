@@ -101,9 +101,11 @@ impl Apply<'_> {
         let about = about.filter(|_| self.level().has(Rule::WorkIds));
         let chain = |run: &Run| run.cause().map(|cause| cause.chain.clone()).unwrap_or_default().after(run.task);
         let chain = run.filter(|_| self.level().has(Rule::EventChains)).map(chain).unwrap_or_default();
+        let labels = run.filter(|_| self.level().has(Rule::Erasure)).map(|run| run.details.labels.clone());
+        let labels = labels.unwrap_or_default();
         self.store_event(
             namespace,
-            &StoredEvent { depth, starters, about, chain, ..StoredEvent::new(event, self.time) },
+            &StoredEvent { depth, starters, about, chain, labels, ..StoredEvent::new(event, self.time) },
         );
         self.inbox_mut(namespace).own += 1;
     }

@@ -46,6 +46,7 @@ impl Apply<'_> {
             return reject(Code::RetryRefused, message);
         }
         let earlier = old.map(|old| self.earlier_call(old, &task)).transpose()?.flatten();
+        earlier.iter().try_for_each(Self::check_not_erased)?;
         // Without a payload, a retry would take that of the earlier run.
         let default = match earlier {
             Some(_) if payload.is_none() => schema::required_spec(&self.read(), task.id, task.version)?.payload,

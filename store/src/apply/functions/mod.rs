@@ -76,7 +76,7 @@ impl Apply<'_> {
     }
 
     /// Writes a row in place of `old`, and counts it. The caller writes the journal.
-    fn replace_row(&mut self, journal: &mut Journal, old: Option<&JournalRow>, row: &JournalRow) {
+    pub fn replace_row(&mut self, journal: &mut Journal, old: Option<&JournalRow>, row: &JournalRow) {
         journal.rows += u32::from(old.is_none());
         journal.bytes += row.bytes();
         journal.effects += u32::from(row.has_effect());

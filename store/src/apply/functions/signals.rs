@@ -140,7 +140,7 @@ impl Apply<'_> {
         if name.is_empty() || name.len() > limits::STEP_NAME_BYTES || name.contains(char::is_control) {
             return reject(Code::StepNotFound, "no step can have that name");
         }
-        if journal.early_signals >= limits::EARLY_SIGNALS || journal.has_reached(1) {
+        if journal.early_signals >= limits::EARLY_SIGNALS || journal.has_reached(1, self.level()) {
             return refuse(signal, "has not been reached, and the run has no room for another early signal");
         }
         Ok(JournalRow { position: journal.rows, ..self.early(run, signal) })

@@ -52,6 +52,7 @@ impl Apply<'_> {
                 }
                 if !matches!(write.change, StepChange::Doubt(_)) {
                     run.details.journal = Some(JournalLink { id: journal.id, earlier_attempts: run.attempt - 1 });
+                    run.details.probes = run.details.is_probe.into();
                     run.details.work_state = None;
                 }
             }
@@ -67,7 +68,7 @@ impl Apply<'_> {
                 schema::put_live_run(self.overlay, &run);
             }
         }
-        let reply = Chains(&self.read()).steps_reply(&run, &journal, rows)?;
+        let reply = Chains(&self.read()).steps_reply(&run, &journal, rows, self.level())?;
         Ok(Reply::Steps(Box::new(StepsReply { refusal, ..reply })))
     }
 
@@ -98,9 +99,15 @@ impl Apply<'_> {
         }
         // A worker's result has been made already, so it gets more room.
         let is_new = old.is_none_or(JournalRow::is_early_signal);
-        let is_full = if kind == JournalKind::Run { journal.has_reached(2) } else { is_new && journal.has_reached(1) };
+        let level = self.level();
+        let is_full = if kind == JournalKind::Run {
+            journal.has_reached(2, level)
+        } else {
+            is_new && journal.has_reached(1, level)
+        };
         if is_full {
-            let (rows, bytes) = (limits::JOURNAL_ROWS, limits::JOURNAL_BYTES);
+            let rows = limits::JOURNAL_ROWS;
+            let bytes = level.journal_bytes();
             return reject(
                 Code::LimitExceeded,
                 format!("a function may have at most {rows} steps, of {bytes} bytes in all"),

@@ -43,7 +43,7 @@ impl Apply<'_> {
         let row = JournalRow { rejected_before: old.and_then(earlier_rejection), ..row };
         let (task, kind) = (schema::required_task(&self.read(), run.task)?, OwnEventType::ApprovalWaiting);
         if self.is_listened_for(&task.namespace, kind)? {
-            let payload = Chains(&self.read()).payload(run)?.filter(|payload| payload.len() <= limits::OUTPUT_BYTES);
+            let payload = Chains(&self.read()).payload(run)?.filter(|payload| payload.len() <= limits::SIGNAL_BYTES);
             let (of, name) = (run.occurrence(), task.display_name());
             let cause = WorkCause::Step { of, name: &row.name, part: StepPart::Whole, round: 0, payload: None };
             let data = OwnEventData::Approval(row.clone().approval(name.clone(), payload));

@@ -72,6 +72,29 @@ impl Apply<'_> {
         origin: Origin,
         due_at: Timestamp,
     ) -> ApplyResult<Option<RunReply>> {
+        self.settle_dedup(task, dedup, Some(origin), due_at)
+    }
+
+    /// Like [`Self::apply_dedup`], for a delayed job. It was accepted, so no quota and no full buffer refuses it now.
+    pub fn apply_dedup_when_due(
+        &mut self,
+        task: &mut TaskState,
+        dedup: Option<&Dedup>,
+        origin: Origin,
+        due_at: Timestamp,
+    ) -> ApplyResult<Option<RunReply>> {
+        let refusable = (!self.level().has(Rule::DedupPerTask)).then_some(origin);
+        self.settle_dedup(task, dedup, refusable, due_at)
+    }
+
+    /// `refusable` is the new run's origin, if the caller may still refuse that run.
+    fn settle_dedup(
+        &mut self,
+        task: &mut TaskState,
+        dedup: Option<&Dedup>,
+        refusable: Option<Origin>,
+        due_at: Timestamp,
+    ) -> ApplyResult<Option<RunReply>> {
         let Some(dedup) = dedup else { return Ok(None) };
         let Some((row, holder)) = self.dedup_holder(&task.namespace, dedup, due_at)? else { return Ok(None) };
         let key = self.dedup_key(&task.namespace, dedup);
@@ -80,7 +103,9 @@ impl Apply<'_> {
             && run.state == RunState::Pending
             && !run.has_begun()
         {
-            if self.is_blocked_even_without(task, &run, origin)? {
+            if let Some(origin) = refusable
+                && self.is_blocked_even_without(task, &run, origin)?
+            {
                 // Cancelling the holder would lose both runs. The caller rejects or skips the new one.
                 return Ok(None);
             }

@@ -152,7 +152,7 @@ impl Apply<'_> {
     }
 
     /// Puts a run that is in no queue behind all runs so far.
-    fn take_new_turn(&mut self, run: &mut Run) {
+    pub(super) fn take_new_turn(&mut self, run: &mut Run) {
         let turn = RunId::at(self.next_log_position());
         if let Some(earlier) = run.details.turn.replace(turn) {
             schema::delete_turn(self.overlay, earlier);

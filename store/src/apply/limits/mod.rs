@@ -5,12 +5,14 @@
 //!    so waiting costs nothing and no permit stays unused.
 //! 2. **Rate.** Attempts with one key start at spaced rate slots. A run that is too early also joins a wait queue: see
 //!    [`rate`].
+//! 3. **Breaker.** A run whose key is held waits before and after these two: see [`breaker`].
 //!
 //! A run holds its permit until the attempt ends, including while it waits in a work queue, so workers only find runs
 //! that they may start. A run that waits for a rate slot holds no permit: see [`combined`].
 //!
 //! An ordered run keeps its permit from its first attempt to its end, and has no priority in its wait queue.
 
+mod breaker;
 mod combined;
 mod dedup;
 mod lines;
@@ -106,6 +108,7 @@ impl Apply<'_> {
 
     /// Releases a run's permit, or removes it from its wait queues, when its attempt or the waiting run ends.
     pub fn release_limits(&mut self, run: &mut Run) -> StoreResult<()> {
+        self.leave_breaker_queue(run)?;
         self.leave_lines(run)?;
         if run.blocked_on().is_some() {
             self.leave_combined_queue(run)?;
@@ -199,6 +202,9 @@ impl Apply<'_> {
         if run.waits_in_line() {
             return Ok(false);
         }
+        if run.waits_for_breaker() {
+            return self.wake_breaker_queue(&run);
+        }
         if run.blocked_on() == Some(BlockedOn::Turn) {
             if self.concurrency_limit_of(&run)?.is_some() && self.rate_limit_of(&run)?.is_some() {
                 return Ok(false);
@@ -241,6 +247,7 @@ impl Apply<'_> {
             Admission::Slowed { .. } | Admission::Both { lacks: BlockedOn::Time | BlockedOn::TimeToKeep, .. } => {
                 self.rate_wait_queue(flow)
             }
+            Admission::Held { .. } => self.breaker_queue_key(flow),
             Admission::Behind { .. } => Some(self.concurrency_queue_key(&flow.namespace, flow.lines.fair.as_ref()?)),
             Admission::Backlogged { .. } => {
                 Some(self.concurrency_queue_key(&flow.namespace, flow.lines.burst.as_ref()?))
@@ -456,7 +463,7 @@ fn has_capacity(queue: &WaitQueue, limit: Option<u32>) -> bool {
 fn waiting_since(run: &Run) -> Timestamp {
     match run.flow.as_deref().map(|flow| flow.gate) {
         Some(Admission::InLine { since } | Admission::Slowed { since } | Admission::Both { since, .. }) => since,
-        Some(Admission::Behind { since } | Admission::Backlogged { since }) => since,
+        Some(Admission::Behind { since } | Admission::Backlogged { since } | Admission::Held { since }) => since,
         _ => run.fired_at,
     }
 }

@@ -124,8 +124,8 @@ impl Apply<'_> {
         }
     }
 
-    /// Arms a rate queue's timer for `at`, unless it is already armed for that time or earlier.
-    fn arm_wakeup(&mut self, run: &Run, key: &[u8], mut queue: WaitQueue, at: Timestamp) {
+    /// Arms a wait queue's timer for `at`, unless it is already armed for that time or earlier.
+    pub(super) fn arm_wakeup(&mut self, run: &Run, key: &[u8], mut queue: WaitQueue, at: Timestamp) {
         if queue.bell.as_ref().is_some_and(|timer| timer.at <= at) {
             return;
         }

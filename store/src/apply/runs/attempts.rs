@@ -2,12 +2,12 @@
 //! applies `RetryNow`.
 
 use campanile_model::{
-    AttemptAction, AttemptItem, AttemptResult, Code, NodeId, Outcome, Reply, Rule, Run, RunId, RunReply, RunState,
-    TaskSpec, Token,
+    AttemptAction, AttemptItem, AttemptResult, Code, Millis, NodeId, Outcome, Reply, Rule, Run, RunId, RunReply,
+    RunState, TaskSpec, Token,
 };
 use campanile_seam::sometimes;
 
-use super::AttemptReport;
+use super::{AttemptReport, BreakerEvent};
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::attempt_error::AttemptError;
 use crate::effect::Effect;
@@ -82,6 +82,7 @@ impl Apply<'_> {
             AttemptAction::Extend if lost && leased_until.is_some() => self.extend_lease(run),
             AttemptAction::TimeOut { retry_after } if lost && leased_until.is_some() => {
                 let outcome = retry_after.map_or(Outcome::TimedOut, |after| Outcome::Retry { after, timed_out: true });
+                self.note_attempt_end(&run, BreakerEvent::Failure(Millis(0)))?;
                 let error = self.timeout_error(&run);
                 self.finish_attempt(run, None, outcome, AttemptReport::error(error))?;
             }

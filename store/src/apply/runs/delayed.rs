@@ -67,7 +67,7 @@ impl Apply<'_> {
             submitted_at: self.time,
             due_at,
             priority: input.details.priority,
-            labels: input.details.labels.clone(),
+            labels: input.labels_for(&task),
             own_payload: input.payload.is_some(),
             trace: input.carried.as_ref().and_then(|context| context.trace.clone()),
             caller: self.caller.clone(),
@@ -191,7 +191,7 @@ impl Apply<'_> {
         let dedup = self.dedup_of(&task, &input)?;
         let holder = match self.later_dedup_holder(&task.namespace, dedup.as_ref(), job)? {
             Some(later) => Some(later),
-            None => self.apply_dedup(&mut task, dedup.as_ref(), origin, job.due_at)?,
+            None => self.apply_dedup_when_due(&mut task, dedup.as_ref(), origin, job.due_at)?,
         };
         if let Some(holder) = holder {
             task.details.deduplicated_jobs += u64::from(self.level().has(Rule::DedupPerTask));

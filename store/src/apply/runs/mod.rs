@@ -6,6 +6,7 @@ mod dead_letters;
 mod delayed;
 mod doubts;
 mod ending;
+mod erasure;
 mod failures;
 mod index;
 pub(crate) mod manual;
@@ -18,7 +19,7 @@ mod retries;
 mod sets;
 
 use super::notice::{Notice, WorkflowStart};
-pub(super) use outcomes::AttemptReport;
+pub(super) use outcomes::{AttemptReport, BreakerEvent};
 pub(super) use overlap::OverlapDecision;
 pub(crate) use retries::RetryKind;
 
@@ -93,6 +94,11 @@ impl RunInput {
         flow.filter(|flow| *flow != RunPolicy::default())
     }
 
+    /// Returns the run's own labels, with those that its task gives to all its runs.
+    pub fn labels_for(&self, task: &TaskState) -> Labels {
+        task.details.run_labels.clone().into_iter().chain(self.details.labels.clone()).collect()
+    }
+
     /// Returns whether the run is neither a step's, a call's nor one that only undoes.
     fn is_job(&self) -> bool {
         let inherited = self.carried.as_ref().and_then(|context| context.inherited.as_ref());
@@ -160,11 +166,9 @@ impl Apply<'_> {
             occurrence,
             may_delay,
             has_tagged_id,
+            labels: input.labels_for(task),
             ..input.details.clone()
         });
-        if origin == Origin::Schedule {
-            details.labels.clone_from(&task.details.run_labels);
-        }
         task.details.work.take().into_iter().for_each(|work| details.resend(&work));
         if task.route.as_ref().is_some_and(|route| route.queue == BACKUP_QUEUE) && task.status != TaskStatus::Deleted {
             // The task may be from before level 17.
@@ -280,8 +284,15 @@ impl Apply<'_> {
         if let Some(delay) = self.parking_time(&run)? {
             return self.wait_for_attempt(run, RunState::Pending, delay);
         }
+        if self.is_held_by_breaker(&run)? {
+            return self.hold_for_breaker(run);
+        }
         if !self.admit(&mut run)? {
             return Ok(());
+        }
+        // An ordered run may have got its place only now.
+        if run.flow.as_ref().is_some_and(|flow| flow.flow.is_ordered()) && self.is_held_by_breaker(&run)? {
+            return self.hold_for_breaker(run);
         }
         if run.work.is_some() {
             if !self.admit_to_queue(&mut run)? {
@@ -295,6 +306,7 @@ impl Apply<'_> {
         }
         assert!(token > run.token, "the token of run {} must increase: it has {} and got {token}", run.id, run.token);
         let shard = if run.is_workflow() { ShardOwner::default() } else { self.shard_owner(run.task) };
+        self.note_attempt_start(&mut run)?;
         run.state = RunState::Running;
         run.attempt += 1;
         run.token = token;

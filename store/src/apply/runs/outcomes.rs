@@ -26,6 +26,16 @@ impl AttemptReport {
     }
 }
 
+/// What the end of an attempt tells its breaker.
+#[derive(Clone, Copy)]
+pub(crate) enum BreakerEvent {
+    Success,
+    /// A retryable failure, with the pause that the receiver has asked for.
+    Failure(Millis),
+    /// A handler has asked for a pause, and has not failed.
+    Throttle(Millis),
+}
+
 impl Apply<'_> {
     pub fn handle_outcomes(&mut self, items: &[OutcomeItem]) -> ApplyResult {
         let mut accepted = Vec::with_capacity(items.len());
@@ -61,6 +71,11 @@ impl Apply<'_> {
         // The node may not have known yet that the level has risen.
         let failure = item.failure.unwrap_or_else(|| legacy_doubt::failure_of(item.status, &item.error, self.level()));
         let report = AttemptReport { status: item.status, error: item.error.clone(), failure: Some(failure) };
+        if item.result == Outcome::Succeeded {
+            self.note_attempt_end(&run, BreakerEvent::Success)?;
+        } else if let Some(delay) = item.breaker_delay {
+            self.note_attempt_end(&run, BreakerEvent::Failure(delay))?;
+        }
         self.finish_attempt(run, task, item.result, report)?;
         Ok(true)
     }
@@ -132,6 +147,9 @@ impl Apply<'_> {
         let wake_at = self.time.saturating_add(delay);
         self.set_live_state(&mut run, state)?;
         run.retry_at = Some(wake_at);
+        if self.level().has(Rule::WaitsKeepStartBy) {
+            self.arm_deadline(&run);
+        }
         self.emit_run_changed(&run);
         schema::put_live_run(self.overlay, &run);
         schema::put_retry_timer(self.overlay, wake_at, run.id, run.token);
@@ -174,6 +192,7 @@ mod tests {
             error: String::new(),
             output: None,
             failure: None,
+            breaker_delay: None,
         });
         let accepted = vec![true, false, true];
         assert_eq!(m.run(Command::Outcomes { lines: lines.to_vec() }), Reply::Outcomes { accepted });
@@ -265,6 +284,7 @@ mod tests {
                 error: "no".into(),
                 output: None,
                 failure: None,
+                breaker_delay: None,
             };
             m.run(Command::Outcomes { lines: vec![item] });
             let (ended_at, status, error) = (at(3), Some(503), "no".to_owned());
@@ -305,6 +325,7 @@ mod tests {
                 error: error.clone(),
                 output: None,
                 failure: None,
+                breaker_delay: None,
             }
         });
         let accepted = vec![false, true, true, true];

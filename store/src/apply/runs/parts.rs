@@ -50,6 +50,7 @@ fn part_spec(part: Part, run: &Run, parent_spec: TaskSpec, own_payload: Option<J
         delivery: parent_spec.delivery,
         concurrency: parent_spec.concurrency,
         rate_limit: parent_spec.rate_limit,
+        breaker: parent_spec.breaker,
         start_by: parent_spec.start_by,
         carried: carried.map(Box::new),
         part: Some(part),

@@ -53,6 +53,7 @@ impl Apply<'_> {
         } else {
             None
         };
+        newest.iter().try_for_each(Self::check_not_erased)?;
         if kind != RetryKind::Forced {
             self.check_not_retried(newest.as_ref().unwrap_or(&run))?;
         }
@@ -380,6 +381,14 @@ impl Apply<'_> {
         if !run.state.is_finished() {
             return reject(Code::RunLive, format!("run {id} has not finished"));
         }
+        Self::check_not_erased(&run)?;
         Ok((run, task))
+    }
+
+    pub fn check_not_erased(run: &Run) -> ApplyResult<()> {
+        if run.is_erased() {
+            return reject(Code::RetryRefused, format!("the data of run {} has been erased", run.id));
+        }
+        Ok(())
     }
 }

@@ -15,12 +15,13 @@ use crate::error::StoreResult;
 use crate::schema::{self, TtlKeyKind};
 use crate::{legacy, lookups};
 
-/// How many rate keys, dedup keys and content keys a namespace has.
+/// How many keys of each [`TtlKeyKind`] a namespace has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunKeyCounts {
     rates: u64,
     dedups: u64,
     contents: u64,
+    breakers: u64,
 }
 
 impl RunKeyCounts {
@@ -43,6 +44,7 @@ impl RunKeyCounts {
             TtlKeyKind::Rate => &mut self.rates,
             TtlKeyKind::Dedup => &mut self.dedups,
             TtlKeyKind::Content => &mut self.contents,
+            TtlKeyKind::Breaker => &mut self.breakers,
         }
     }
 }
@@ -174,13 +176,8 @@ impl Apply<'_> {
     ) -> ApplyResult<()> {
         let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(()) };
         let expires_at = self.time.saturating_add(ttl.unwrap_or(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL)));
-        let row = IdempotencyRow {
-            fingerprint: *fingerprint,
-            expires_at,
-            reply: reply.clone(),
-            has_content_key: content_key.is_some(),
-            is_held: false,
-        };
+        let mut row = IdempotencyRow::new(*fingerprint, expires_at, reply.clone());
+        row.has_content_key = content_key.is_some();
         if let Some(content_key) = content_key {
             self.put_expiring_key(
                 schema::content_key(self.partition, namespace, content_key.key),
@@ -211,7 +208,8 @@ impl Apply<'_> {
     /// Returns whether a namespace has `limit` idempotency keys of at most the default life.
     fn has_too_many_keys(&self, namespace: &str, limit: u64) -> StoreResult<bool> {
         let CachedNamespace { row, run_keys, .. } = &self.cached.namespaces[namespace];
-        let all = row.counts.idempotency_keys - run_keys.rates - run_keys.dedups - run_keys.contents;
+        let all =
+            row.counts.idempotency_keys - run_keys.rates - run_keys.dedups - run_keys.contents - run_keys.breakers;
         Ok(all >= limit && all.saturating_sub(self.job_counts(namespace)?.long_keys) >= limit)
     }
 
@@ -289,7 +287,7 @@ mod tests {
         for (all, rejected) in cases {
             let mut m = Machine::new();
             m.create("a", manual_task(), None);
-            set_key_counts(&mut m, RunKeyCounts { rates: 2, dedups: 3, contents: 0 }, all);
+            set_key_counts(&mut m, RunKeyCounts { rates: 2, dedups: 3, contents: 0, breakers: 0 }, all);
             assert_eq!(code(&m.run(trigger(Some("new")))), rejected, "{all} keys");
         }
     }
@@ -301,7 +299,7 @@ mod tests {
         for (rates, dedups, rejected) in cases {
             let mut m = Machine::new();
             m.create("a", with_keys(), None);
-            set_key_counts(&mut m, RunKeyCounts { rates, dedups, contents: 0 }, rates + dedups);
+            set_key_counts(&mut m, RunKeyCounts { rates, dedups, contents: 0, breakers: 0 }, rates + dedups);
             let actual = code(&m.run(trigger(None)));
             let expected = rejected.then_some(Code::QuotaExceeded);
             assert_eq!(actual, expected, "{rates} rates, {dedups} dedups");
@@ -309,7 +307,7 @@ mod tests {
         let mut m = Machine::new();
         m.create("a", with_keys(), None);
         m.run(trigger(None));
-        set_key_counts(&mut m, RunKeyCounts { rates: limit, dedups: limit, contents: 0 }, 2 * limit);
+        set_key_counts(&mut m, RunKeyCounts { rates: limit, dedups: limit, contents: 0, breakers: 0 }, 2 * limit);
         assert_eq!(code(&m.run(trigger(None))), None, "existing keys need no quota");
     }
 
@@ -325,7 +323,7 @@ mod tests {
             assert_eq!(RunKeyCounts::load(m.view().read(), Partition::FIRST, "default").unwrap(), counts.0);
             counts
         };
-        assert_eq!(counts(&mut m), (RunKeyCounts { rates: 1, dedups: 1, contents: 0 }, 3));
+        assert_eq!(counts(&mut m), (RunKeyCounts { rates: 1, dedups: 1, contents: 0, breakers: 0 }, 3));
         let run = m.view().live_runs(None, 1).unwrap()[0].id;
         m.outcome(run, Outcome::Succeeded);
         m.now = at(3600);

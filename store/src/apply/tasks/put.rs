@@ -225,6 +225,7 @@ impl Apply<'_> {
         task.period = prepared.period;
         task.overlap = spec.overlap;
         task.details.coalesces = spec.coalesce;
+        task.details.run_labels.clone_from(&spec.run_labels);
         task.pause_on_failure = spec.pause_on_failure;
         if task.retention != spec.retention && task.lines > spec.retention.runs {
             self.emit(crate::Effect::TrimDue { task: task.id });

@@ -6,13 +6,6 @@ use serde_json::json;
 
 use crate::apply::testing::*;
 
-/// Returns a queue task with more fields.
-fn task_with(fields: serde_json::Value) -> TaskSpec {
-    let mut spec = serde_json::to_value(queue_task()).unwrap();
-    spec.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
-    serde_json::from_value(spec).unwrap()
-}
-
 fn submit(m: &mut Machine, task: &str, key: Option<&str>) -> Reply {
     let idempotency = key.map(|key| Idempotency { key: key.into(), fingerprint: 1 });
     m.run(Command::TriggerTask(TriggerTask { task: named(task), idempotency }))
@@ -183,6 +176,18 @@ fn a_cancelled_run_that_reports_success_is_cancelled() {
 }
 
 #[test]
+fn the_release_of_a_cancelled_run_can_be_repeated() {
+    let mut m = Machine::new();
+    m.create("a", task_with(json!({"concurrency": {"key": "k", "limit": 1}})), None);
+    let run = m.trigger("a");
+    let lease = claim_all(&mut m)[0];
+    cancel(&mut m, run);
+    for _ in 0..2 {
+        assert_eq!(m.complete("w", lease, Completion::Released), CompleteReply::Taken(RunState::Cancelled));
+    }
+}
+
+#[test]
 fn a_rate_admits_only_a_burst_while_no_worker_claims() {
     let mut m = Machine::new();
     m.create("a", task_with(json!({"rate_limit": {"key": "k", "rate": "2/s"}})), None);
@@ -193,4 +198,28 @@ fn a_rate_admits_only_a_burst_while_no_worker_claims() {
     assert_intact(&m);
     assert_eq!(claim_all(&mut m).len(), 1);
     assert_intact(&m);
+}
+
+#[test]
+fn every_run_has_the_run_labels_of_its_task() {
+    let mut m = Machine::new();
+    let run_labels: Labels = [("customer".to_owned(), "7".to_owned())].into();
+    let task = m.create("a", TaskSpec { run_labels: run_labels.clone(), ..recurring() }, next(60));
+    for run in [m.fire(task, next(120)).unwrap(), m.trigger("a")] {
+        assert_eq!(m.get_run(run).details.labels, run_labels);
+    }
+    assert_intact(&m);
+}
+
+#[test]
+fn a_run_that_is_put_off_before_its_first_attempt_keeps_its_start_deadline() {
+    let mut m = Machine::new();
+    m.create("a", task_with(json!({"start_by": "1s"})), None);
+    let run = m.trigger("a");
+    let lease = claim_all(&mut m)[0];
+    // The deadline's timer expires while a worker has the run.
+    m.now = at(5);
+    m.complete("w", lease, Completion::Postponed(Millis::from_secs(60)));
+    let token = m.get_run(run).token;
+    assert!(m.effects.contains(&crate::Effect::RunTimerArmed { run, token, wake_at: at(5) }), "{:?}", m.effects);
 }

@@ -62,6 +62,7 @@ impl Transcript {
             error: "HTTP 503".into(),
             output: None,
             failure: None,
+            breaker_delay: None,
         };
         self.step(title, secs, vec![Command::Outcomes { lines: vec![item] }]);
     }
@@ -348,6 +349,9 @@ fn script_confirming_claim(t: &mut Transcript) {
     let Reply::Claimed(ClaimReply { runs, .. }) = &replies[1] else { panic!("{replies:?}") };
     let confirmed: Vec<bool> = runs.iter().map(|it| t.m.get_run(it.run).lease().unwrap().confirmed).collect();
     assert_eq!(confirmed, [true, false]);
+    t.step("Another run of each is queued", 90_003, vec![trigger("retried"), trigger("single")]);
+    let claim = Claim { confirm: true, ahead: 2, queues: vec!["short".into()], ..claim_of("w3", Some("2"), 0) };
+    t.step("A claim takes only the first ahead", 90_003, vec![Command::Claim(Box::new(claim))]);
 }
 
 /// Scripts the worker protocol: claims, heartbeats, completions and retries.
@@ -373,7 +377,7 @@ fn script_workers(t: &mut Transcript) {
     let Reply::Claimed(ClaimReply { runs, .. }) = &replies[0] else { panic!("{replies:?}") };
     let LeasedRun { run, token, .. } = runs[0];
     let checkpoint = Some(Json::from_value(&7.into()));
-    let lines = vec![HeartbeatItem { run, token, progress: Some(250), checkpoint }];
+    let lines = vec![HeartbeatItem { run, token, progress: Some(250), checkpoint, progress_data: None }];
     let heartbeat = Command::Beat(Box::new(Beat { worker: worker("w1"), lines }));
     t.step("The worker confirms the run with a heartbeat", 5055, vec![heartbeat]);
     let replies = t.step("The rate limit allows one more claim", 5056, vec![claim("2")]);
@@ -534,7 +538,7 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
 }
 
 /// Runs the transcript and the other scripts, which together use every command but the steps of a long deletion.
-pub(super) fn all_scripts() -> [Machine; 11] {
+pub(super) fn all_scripts() -> [Machine; 12] {
     [
         record_transcript().m,
         super::workflow_formats::script_workflows(),
@@ -543,6 +547,7 @@ pub(super) fn all_scripts() -> [Machine; 11] {
         super::alerts::script_operations(),
         super::plugins::script_plugins(),
         super::jobs::script_jobs(),
+        super::jobs::script_breaker_and_erasure(),
         super::kept_events::script_kept_events(),
         super::deploys::script_deploys(),
         super::deploys::script_machines(),

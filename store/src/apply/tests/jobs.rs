@@ -210,6 +210,28 @@ pub(super) fn script_jobs() -> Machine {
     m
 }
 
+/// Writes the rows of an open breaker, of progress and of an erased run.
+pub(super) fn script_breaker_and_erasure() -> Machine {
+    let mut m = Machine::new();
+    let breaker = Some(Breaker::after(1).key("k"));
+    m.create("a", TaskSpec { breaker: breaker.clone(), run_labels: gpu(), ..queue_task() }, None);
+    m.create("b", TaskSpec { breaker, ..manual_task() }, None);
+    let webhook = m.trigger("b");
+    m.trigger("a");
+    let LeasedRun { run, token, .. } = m.claim(claim_of("w", None, 1))[0];
+    let progress_data = Some(Json::from_value(&"half".into()));
+    let beat = HeartbeatItem { progress_data: progress_data.clone(), ..HeartbeatItem::new(run, token) };
+    m.run(Command::Beat(Box::new(Beat { worker: worker("w"), lines: vec![beat] })));
+    let release = CompleteItem::new(run, token, Completion::Postponed(Millis::from_secs(5)));
+    let release = CompleteItem { is_throttled: true, progress: Some(500), progress_data, ..release };
+    m.run(Command::Complete(Box::new(Complete { worker: worker("w"), lines: vec![release] })));
+    let failure = OutcomeItem::new(webhook, m.get_run(webhook).token, Outcome::Gone);
+    m.run(Command::Outcomes { lines: vec![OutcomeItem { breaker_delay: Some(Millis(0)), ..failure }] });
+    m.trigger("a");
+    m.run(Command::EraseRuns { namespace: "default".into(), cancel: Vec::new(), erase: vec![webhook] });
+    m
+}
+
 /// Deletes a task in steps.
 pub fn script_deletion() -> Machine {
     let mut m = Machine::new();

@@ -334,6 +334,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
                 error: "because".into(),
                 output: None,
                 failure: None,
+                breaker_delay: None,
             };
             Command::Outcomes { lines: vec![item.clone(), item] }
         }
@@ -407,7 +408,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             let run = pick(&live, number)?;
             let token = Token(run.token.0 + u64::from(stale));
             let checkpoint = (number % 2 == 0).then(|| Json::from_value(&number.into()));
-            let lines = vec![HeartbeatItem { run: run.id, token, progress: None, checkpoint }];
+            let lines = vec![HeartbeatItem { run: run.id, token, progress: None, checkpoint, progress_data: None }];
             Command::Beat(Box::new(Beat { worker: worker("w0"), lines }))
         }
         Step::Complete { pick: number, result, stale } => {

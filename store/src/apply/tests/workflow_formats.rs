@@ -37,7 +37,16 @@ pub(super) fn script_workflows() -> Machine {
     let output = Some(json(json!({"id": 7})));
     let (result, status, error) = (Outcome::Succeeded, Some(200), String::new());
     m.run(Command::Outcomes {
-        lines: vec![OutcomeItem { run: hook.id, token: hook.token, result, status, error, output, failure: None }],
+        lines: vec![OutcomeItem {
+            run: hook.id,
+            token: hook.token,
+            result,
+            status,
+            error,
+            output,
+            failure: None,
+            breaker_delay: None,
+        }],
     });
     let start = StepStart::Items { list: json(json!([1, 2])), total: 2, payloads: vec![Ok(json(json!(1)))] };
     let items = vec![

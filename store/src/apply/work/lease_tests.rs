@@ -436,12 +436,13 @@ fn leases_that_are_renewed_together_end_together() {
             token: claim.token,
             progress,
             checkpoint: None,
+            progress_data: None,
         });
         m.run(Command::Beat(Box::new(Beat { worker: worker("w"), lines: lines.collect() })));
         let [Effect::LeasesArmed { position: place, wake_at }] = &m.effects[..] else { panic!("{:?}", m.effects) };
         let (timer, wake_at) = (Timer::Leases(*place), *wake_at);
         let ending = m.view().lease_timer_runs(TimerKey { wake_at, timer }).unwrap();
-        let stored_progress = runs.iter().map(|run| m.get_run(*run).lease().and_then(|lease| lease.progress));
+        let stored_progress = runs.iter().map(|run| m.get_run(*run).progress());
         (wake_at, ending, stored_progress.collect::<Vec<_>>())
     };
     assert_eq!(heartbeat(2, [Some(500), None]), (at(33), runs.clone(), vec![Some(500), None]));
@@ -466,7 +467,7 @@ fn final_state_is_reported_only_to_the_last_lease_holder() {
     ];
     for (namespace, token, heartbeat_reply, complete_reply) in cases {
         let by = WorkerName { namespace: namespace.into(), name: "w".into() };
-        let lines = vec![HeartbeatItem { run, token, progress: None, checkpoint: None }];
+        let lines = vec![HeartbeatItem::new(run, token)];
         let reply = m.run(Command::Beat(Box::new(Beat { worker: by.clone(), lines })));
         assert_eq!(reply, Reply::Beaten { lines: vec![heartbeat_reply] }, "{namespace}, {token}");
         let lines = vec![CompleteItem::new(run, token, SUCCEEDED)];

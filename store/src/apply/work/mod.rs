@@ -5,25 +5,26 @@
 //! they are. After it, they are rejected.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use campanile_model::api::RetryAsked;
 use campanile_model::codec::Trailing;
 use campanile_model::{
     AttemptStart, Beat, Claim, ClaimReply, ClaimRow, Code, Complete, CompleteItem, CompleteReply, Completion,
-    DURABLE_LABEL, DefinitionKey, Delivery, HeartbeatItem, HeartbeatReply, Json, Lease, LeasedRun, Millis, NodeId,
-    Outcome, QueueBinding, QueueStage, Reply, Rule, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer,
-    Timestamp, Token, WorkState, WorkerName, limits, parse_private_queue,
+    DURABLE_LABEL, Delivery, HeartbeatItem, HeartbeatReply, Json, Lease, LeasedRun, Millis, NodeId, Outcome,
+    QueueBinding, QueueStage, Reply, Rule, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp,
+    Token, WorkState, WorkerName, limits, parse_private_queue,
 };
 use campanile_seam::{knob, planted, sometimes};
 
 use super::context::{Apply, ApplyResult, reject};
-use crate::apply::runs::AttemptReport;
+use crate::apply::runs::{AttemptReport, BreakerEvent};
 use crate::attempt_error::AttemptError;
 use crate::duplicate_completion::reply;
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob, TimerKey};
+use ahead::{Definitions, Room};
+use queues::Dequeued;
 use unreadable::{LiveWorkers, take_refusals};
 
 /// Leased runs grouped by expiry time, so that leases that expire together share one timer.
@@ -37,7 +38,11 @@ impl Apply<'_> {
         for queue in claim.queues.iter().filter(|queue| parse_private_queue(queue).is_none()) {
             self.check_queue(namespace, queue)?;
         }
-        let max = if self.is_suspect_with_leases(&claim.worker)? { claim.max.min(1) } else { claim.max };
+        let room = if self.is_suspect_with_leases(&claim.worker)? {
+            Room { free: claim.max.min(1).into(), ahead: 0 }
+        } else {
+            Room { free: claim.max.into(), ahead: claim.ahead.into() }
+        };
         let mut worker = self.touch_worker(&claim.worker)?;
         self.update_worker(&claim.worker, &mut worker, &claim.about, &claim.queues);
         let (mut reply, mut expiries) = (ClaimReply::default(), LeaseExpiries::new());
@@ -47,7 +52,7 @@ impl Apply<'_> {
             sometimes!(ClaimAnsweredAgain, !reply.runs.is_empty());
         }
         if reply.runs.is_empty() && claim.queues.iter().all(|queue| worker.may_claim_from(queue)) {
-            self.claim_new_runs(claim, max, &mut reply, &mut expiries)?;
+            self.claim_new_runs(claim, room, &mut reply, &mut expiries)?;
             if !reply.runs.is_empty() {
                 self.store_claim(&claim.worker, &mut worker, id, &reply.runs);
                 machines::note_last_runs(&mut worker, &reply.runs);
@@ -61,14 +66,19 @@ impl Apply<'_> {
     fn claim_new_runs(
         &mut self,
         claim: &Claim,
-        max: u32,
+        room: Room,
         reply: &mut ClaimReply,
         expiries: &mut LeaseExpiries,
     ) -> StoreResult<()> {
-        let (mut retried, mut durable) = (BTreeMap::new(), BTreeMap::new());
+        let mut definitions = Definitions::default();
+        let mut has_found_runs = false;
         for queue in &claim.queues {
-            let remaining = u64::from(max) - reply.runs.len() as u64;
-            if remaining == 0 {
+            let mut remaining = room.after(reply.runs.len() as u64);
+            if has_found_runs {
+                // A run of a later queue must not take the next free slot from those of an earlier one.
+                remaining.ahead = 0;
+            }
+            if remaining.total() == 0 {
                 break;
             }
             let is_other_workers_queue =
@@ -76,8 +86,9 @@ impl Apply<'_> {
             if is_other_workers_queue {
                 continue;
             }
-            let (runs, retry_in) =
-                self.dequeue_for_claim(&claim.worker.namespace, queue, &claim.about.labels, remaining)?;
+            let Dequeued { runs, retry_in, had_claimable } =
+                self.dequeue_for_claim(claim, queue, remaining, &mut definitions)?;
+            has_found_runs |= had_claimable;
             reply.again_in = reply.again_in.into_iter().chain(retry_in).min();
             for (run, id) in schema::live_runs(self.base, &runs)?.into_iter().zip(runs) {
                 let run = schema::overlaid_live_run(self.overlay, run, id)?;
@@ -89,9 +100,17 @@ impl Apply<'_> {
                     self.hold_for_deletion(run)?;
                     continue;
                 }
+                if self.is_held_by_breaker(&run)? {
+                    self.free_lease_slot(&claim.worker.namespace, parse_private_queue(queue).map_or(queue, |it| it.0));
+                    self.hold_for_breaker(run)?;
+                    // Runs of other keys may be behind it.
+                    reply.again_in = Some(Millis(0));
+                    continue;
+                }
                 if let Some(mut run) = self.admit_suspect(run, &claim.worker)? {
-                    run.details.may_send_steps = self.may_send_steps(claim, &run, &mut durable)?;
-                    let confirms = claim.confirm && self.can_spare_attempt(&run, &mut retried)?;
+                    run.details.may_send_steps = self.may_send_steps(claim, &run, &mut definitions)?;
+                    let confirms = claim.confirm && self.can_spare_attempt(&run, &mut definitions)?;
+                    self.note_attempt_start(&mut run)?;
                     self.set_live_state(&mut run, RunState::Running)?;
                     reply.runs.push(self.grant_lease(run, claim, confirms, expiries));
                 }
@@ -100,33 +119,12 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Whether a claim gives the run to a durable handler that can store its steps. `durable` caches which tasks are.
-    fn may_send_steps(&self, claim: &Claim, run: &Run, durable: &mut BTreeMap<TaskId, bool>) -> StoreResult<bool> {
+    /// Whether a claim gives the run to a durable handler that can store its steps.
+    fn may_send_steps(&self, claim: &Claim, run: &Run, definitions: &mut Definitions) -> StoreResult<bool> {
         if !claim.about.labels.contains_key(DURABLE_LABEL) || run.is_in_doubt_as_job() {
             return Ok(false);
         }
-        Ok(match durable.entry(run.task) {
-            _ if run.details.journal.is_some() => true,
-            Entry::Occupied(known) => *known.get(),
-            Entry::Vacant(unknown) => *unknown.insert(self.is_function(run)?),
-        })
-    }
-
-    /// Whether the run's next attempt is its first and not its last, so that a lost response can cost it only that one.
-    /// `retried` caches which definitions have a second attempt.
-    fn can_spare_attempt(&self, run: &Run, retried: &mut BTreeMap<DefinitionKey, bool>) -> StoreResult<bool> {
-        // A lost attempt would also use up the run's deadline, and let it start after its `start_by`.
-        if run.counted_attempts() > 0 || run.expires_at().is_some() {
-            return Ok(false);
-        }
-        let key = run.definition_key();
-        if let Some(is_retried) = retried.get(&key) {
-            return Ok(*is_retried);
-        }
-        let spec = crate::lookups::run_spec(&self.read(), key)?;
-        let is_retried = spec.is_some_and(|spec| spec.delivery != Delivery::AtMostOnce && spec.retry.max_attempts > 1);
-        retried.insert(key, is_retried);
-        Ok(is_retried)
+        definitions.is_function(self, run)
     }
 
     /// Answers a repeated claim with the runs that the worker still holds. The first reply may have been lost, so
@@ -282,15 +280,28 @@ impl Apply<'_> {
             work.checkpoint |= item.checkpoint.is_some();
             if let QueueStage::Leased(lease) = &mut work.stage {
                 lease.confirmed = true;
-                lease.progress = item.progress.or(lease.progress);
             }
         }
+        self.store_progress(&mut run, item.progress, item.progress_data.as_ref());
         let duration = self.renew_lease(&mut run, expiries);
         Ok(match run.is_stopping() {
             true if run.details.has_no_grace => HeartbeatReply::ToStopNow(duration),
             true => HeartbeatReply::ToStop(duration),
             false => HeartbeatReply::Leased(duration),
         })
+    }
+
+    /// Records what a worker reports of the progress of a run that it holds. The caller writes the run.
+    fn store_progress(&mut self, run: &mut Run, progress: Option<u16>, data: Option<&Json>) {
+        if self.level().has(Rule::StoredProgress) {
+            run.details.progress = progress.or(run.progress());
+        } else if let Some(QueueStage::Leased(lease)) = run.work.as_mut().map(|work| &mut work.stage) {
+            lease.progress = progress.or(lease.progress);
+        }
+        if let Some(data) = data {
+            run.details.has_progress_data = true;
+            schema::put_run_blob(self.overlay, run.id, RunBlob::Progress, data);
+        }
     }
 
     pub fn handle_complete(&mut self, complete: &Complete) -> ApplyResult {
@@ -352,17 +363,23 @@ impl Apply<'_> {
                 None => CompleteReply::Lost,
             });
         };
+        if matches!(item.result, Completion::Succeeded { .. })
+            && !run.details.has_no_grace
+            && crate::chains::Chains(&self.read()).has_open_steps(&run)?
+        {
+            return Ok(CompleteReply::HasOpenSteps);
+        }
+        self.store_progress(&mut run, item.progress, item.progress_data.as_ref());
+        if item.result.gives_back() {
+            let released = Some(item.token);
+            run.work.iter_mut().for_each(|work| work.released = released);
+        }
         // A handler may return early because it was cancelled, so its result shows only that it has stopped.
         if run.details.has_no_grace {
             if !matches!(item.result, Completion::Declined | Completion::Unhandled) {
                 self.note_interruption(&mut run)?;
             }
             return Ok(CompleteReply::Taken(self.end_run_after_stop(run)?));
-        }
-        if matches!(item.result, Completion::Succeeded { .. })
-            && crate::chains::Chains(&self.read()).has_open_steps(&run)?
-        {
-            return Ok(CompleteReply::HasOpenSteps);
         }
         // Any worker that has started the run could read its payload.
         let is_declined = matches!(item.result, Completion::Declined | Completion::Unhandled);
@@ -374,9 +391,8 @@ impl Apply<'_> {
             self.requeue_after(run, delay)?;
             return Ok(CompleteReply::Taken(RunState::Pending));
         }
-        if item.result.gives_back() {
-            let released = Some(item.token);
-            run.work.iter_mut().for_each(|work| work.released = released);
+        if let Some(event) = breaker_event(item) {
+            self.note_attempt_end(&run, event)?;
         }
         let state = match &item.result {
             Completion::Released | Completion::Declined | Completion::Postponed(_) | Completion::Unhandled
@@ -527,9 +543,21 @@ impl Apply<'_> {
         self.leave_queue(run)?;
         run.details.starts.pop_if(|start| !start.released);
         run.attempt -= 1;
+        run.details.probes -= u32::from(std::mem::take(&mut run.details.is_probe));
         // Restore the previous attempt's token, if any. Tokens are never reused, so the undone token stays invalid.
         run.token = run.attempts.last().map_or(Token::default(), |last| last.token);
         self.set_live_state(run, RunState::Pending)
+    }
+}
+
+fn breaker_event(item: &CompleteItem) -> Option<BreakerEvent> {
+    match item.result {
+        Completion::Succeeded { .. } => Some(BreakerEvent::Success),
+        Completion::Failed { retry: RetryAsked::Auto | RetryAsked::After(_) | RetryAsked::TimedOut, .. } => {
+            Some(BreakerEvent::Failure(Millis(0)))
+        }
+        Completion::Postponed(delay) if item.is_throttled => Some(BreakerEvent::Throttle(delay)),
+        _ => None,
     }
 }
 
@@ -539,6 +567,7 @@ fn attempt_deadline(now: Timestamp, route: &QueueBinding, deadline: Option<Times
     deadline.map_or(timeout_at, |deadline| timeout_at.min(deadline))
 }
 
+mod ahead;
 #[cfg(test)]
 #[path = "lease_tests.rs"]
 mod lease_tests;

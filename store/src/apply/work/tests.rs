@@ -408,7 +408,7 @@ fn worker_of_another_namespace_cannot_touch_a_run() {
     m.run(Command::CreateNamespace { namespace: "other".into() });
     let (run, token) = lease_of(&m.claim(claim_of("w", None, 1))[0]);
     let foreign_worker = || WorkerName { namespace: "other".into(), name: "w".into() };
-    let lines = vec![HeartbeatItem { run, token, progress: None, checkpoint: None }];
+    let lines = vec![HeartbeatItem::new(run, token)];
     let reply = m.run(Command::Beat(Box::new(Beat { worker: foreign_worker(), lines })));
     assert_eq!(reply, Reply::Beaten { lines: vec![HeartbeatReply::Lost] });
     let lines = vec![CompleteItem::new(run, token, SUCCEEDED)];

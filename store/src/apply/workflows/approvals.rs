@@ -53,7 +53,7 @@ impl Driver<'_, '_> {
         (approval.since, approval.until) = (self.apply.time, row.until);
         approval.prompt = definition.signal().and_then(|signal| signal.prompt.clone());
         let data = schema::step_value(&self.apply.read(), id, StepKey::whole(step), schema::StepValue::Input)?;
-        approval.data = self.or_workflow_payload(data)?.filter(|data| data.len() <= limits::OUTPUT_BYTES);
+        approval.data = self.or_workflow_payload(data)?.filter(|data| data.len() <= limits::SIGNAL_BYTES);
         let about = self.step_id(self.run.context.task, StepKey::whole(step), 0, None)?;
         let (run, context) = (schema::live_run(&self.apply.read(), id)?, &self.run.context);
         self.apply.announce(

@@ -18,6 +18,7 @@ fn state_of(request: &SettleRequest) -> WorkState {
 impl Apply<'_> {
     pub(super) fn settle(&mut self, namespace: &str, id: RunId, request: &SettleRequest) -> ApplyResult {
         let (run, _) = self.existing_run(namespace, id)?;
+        Self::check_not_erased(&run)?;
         let (top, (newest, _)) = (Chains(&self.read()).top(&run)?, self.newest_retry(id)?);
         if newest != id {
             return reject(Code::AlreadyRetried, format!("run {id} was retried as run {newest}; settle that one"));

@@ -115,6 +115,11 @@ impl View {
                 Admission::Outside | Admission::Replaced { .. } => (None, None),
                 Admission::Behind { .. } => (None, fair_line.take()),
                 Admission::Backlogged { .. } => (concurrency_queue, burst_line.take()),
+                Admission::Held { .. } => {
+                    let key = run.breaker().map(|breaker| &breaker.key);
+                    let queue = key.map(|key| schema::breaker_wait_queue_key(self.partition(), &flow.namespace, key));
+                    (concurrency_queue.filter(|_| flow.holds_permit()), queue)
+                }
             };
             if let Some(key) = &combined_queue {
                 *is_represented.entry(key.clone()).or_default() |= blocked_in.is_some();
@@ -145,7 +150,7 @@ impl View {
             .collect::<StoreResult<_>>()?;
         for (key, queue) in &mut queues {
             let has_wakeup = queue.bell.take().is_some_and(|wakeup| {
-                let token = rows.live.get(&wakeup.run).filter(|run| run.waits_for_rate()).map(|run| run.token);
+                let token = rows.live.get(&wakeup.run).filter(|run| run.waits_for_wakeup()).map(|run| run.token);
                 let timers = rows.timers.get(&Timer::Retry(wakeup.run)).map_or(&[][..], Vec::as_slice);
                 token.is_some() && timers.iter().any(|row| (row.key.wake_at, row.token) == (wakeup.at, token))
             });

@@ -44,7 +44,7 @@ impl Etcd {
         let deadline = Instant::now() + ELECTION_TIMEOUT;
         for client in &clients {
             let write = || async { Method::connect(client, PUT).await?.call(grpc::message(&[(1, b"ready")])).await };
-            while !matches!(timeout(Duration::from_secs(1), write()).await, Ok(Ok(()))) {
+            while !matches!(timeout(Duration::from_secs(1), write()).await, Ok(Ok(_))) {
                 ensure!(Instant::now() < deadline, "etcd at {client} takes no writes");
                 sleep(Duration::from_millis(50)).await;
             }

@@ -12,6 +12,7 @@ mod failover;
 mod fire;
 mod fleet;
 mod growth;
+mod interfaces;
 mod jobs;
 mod neighbours;
 mod operations;
@@ -35,6 +36,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 pub use soak::SHORTEST as SHORTEST_SOAK;
 
+use self::interfaces::Interface;
 use crate::baselines::{self, beanstalkd};
 use crate::cluster::{ClusterOptions, ProcessCluster};
 use crate::report::{Floor, Report, Row, load_average, merge};
@@ -125,6 +127,7 @@ enum Scenario {
     Reads,
     WholeJobs,
     SingleJobs,
+    Through(Interface),
     TriggerBatch,
     DelayedJobs,
     TriggerWait,
@@ -164,7 +167,7 @@ enum Scenario {
 }
 
 /// All scenarios, in running order. `Pending` and those after it come last because they fill the page cache.
-const SCENARIOS: [Scenario; 59] = [
+const SCENARIOS: [Scenario; 64] = [
     Scenario::SubmitSingle { connections: 1 },
     Scenario::SubmitSingle { connections: 64 },
     Scenario::SubmitSingle { connections: 256 },
@@ -188,6 +191,11 @@ const SCENARIOS: [Scenario; 59] = [
     Scenario::Reads,
     Scenario::WholeJobs,
     Scenario::SingleJobs,
+    Scenario::Through(Interface::Rust),
+    Scenario::Through(Interface::Grpc),
+    Scenario::Through(Interface::GrpcSeparate),
+    Scenario::Through(Interface::Event),
+    Scenario::Through(Interface::Step),
     Scenario::TriggerBatch,
     Scenario::DelayedJobs,
     Scenario::TriggerWait,
@@ -263,6 +271,7 @@ impl Scenario {
             Self::Backlog => vec![backlog::PAGE.into(), backlog::DRAIN.into()],
             Self::JobGrowth => vec![backlog::GROWTH.into()],
             Self::SingleJobs => vec![jobs::SINGLE.into()],
+            Self::Through(interface) => interface.row_names(),
             Self::TriggerBatch => vec![jobs::BATCHES.into()],
             Self::DelayedJobs => vec![jobs::DELAYED_RSS.into()],
             Self::TriggerWait => vec![jobs::WAIT.into()],
@@ -358,6 +367,7 @@ impl Scenario {
             Self::Backlog => backlog::fill_and_drain(options).await,
             Self::JobGrowth => backlog::growth(options).await,
             Self::SingleJobs => jobs::single(options).await,
+            Self::Through(interface) => interface.measure(options).await,
             Self::TriggerBatch => jobs::batches(options).await,
             Self::DelayedJobs => jobs::delayed(options).await,
             Self::TriggerWait => jobs::wait(options).await,

@@ -81,7 +81,7 @@ impl BenchWorker {
 }
 
 fn heartbeat(&Held { run, token }: &Held) -> BeatRun {
-    BeatRun { run, token, progress: None, checkpoint: None }
+    BeatRun::new(run, token)
 }
 
 fn success(&Held { run, token }: &Held) -> RunReport {

@@ -55,13 +55,26 @@ pub struct OutcomeItem {
     pub output: Option<crate::Json>,
     /// Needs [`crate::Rule::TypedFailures`].
     pub failure: Option<crate::api::FailureKind>,
+    /// Set for a failure that the run's breaker counts: the receiver's `Retry-After`, or zero.
+    pub breaker_delay: Option<Millis>,
 }
 
-crate::internal::codec::extended_layout! { OutcomeItem, [run, token, result, status, error], [output], [failure] }
+crate::internal::codec::extended_layout! {
+    OutcomeItem, [run, token, result, status, error], [output], [failure], [breaker_delay]
+}
 
 impl OutcomeItem {
     pub fn new(run: RunId, token: Token, result: Outcome) -> Self {
-        Self { run, token, result, status: None, error: String::new(), output: None, failure: None }
+        Self {
+            run,
+            token,
+            result,
+            status: None,
+            error: String::new(),
+            output: None,
+            failure: None,
+            breaker_delay: None,
+        }
     }
 }
 

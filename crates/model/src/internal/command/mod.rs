@@ -364,6 +364,13 @@ pub enum Command {
     ContinueDeletion {
         task: TaskId,
     },
+    /// Cancels some runs, and erases the data of others in their order, as far as one step allows. Skips those whose data
+    /// is still needed. The reply is the number of runs in `erase` that it has passed.
+    EraseRuns {
+        namespace: String,
+        cancel: Vec<RunId>,
+        erase: Vec<RunId>,
+    },
 }
 
 impl Command {
@@ -378,6 +385,15 @@ impl Command {
         match self.inner() {
             Self::DeleteTask(delete) if delete.only_closes => crate::since!(ClosingComesFirst),
             Self::PutTask(put) if put.spec.has_secret_in_url() => crate::since!(SecretsInUrls),
+            Self::Claim(claim) if claim.ahead > 0 => crate::since!(ClaimsAhead),
+            Self::PutTask(put) if put.spec.breaker.is_some() => crate::since!(Breakers),
+            Self::PutTask(put) if !put.spec.run_labels.is_empty() => crate::since!(TaskRunLabels),
+            Self::PutTask(put)
+                if put.spec.payload.as_ref().is_some_and(|json| json.len() > Level::OLDEST_SERVED.payload_bytes()) =>
+            {
+                crate::since!(LargerValues)
+            }
+            Self::EraseRuns { .. } => crate::since!(Erasure),
             Self::PutTask(_)
             | Self::PauseTask(_)
             | Self::ResumeTask(_)
@@ -473,7 +489,7 @@ impl Command {
             | Self::DeleteNamespace { max_keys, .. }
             | Self::FinishNamespace { max_keys, .. } => 2 + *max_keys as usize,
             // A token and a timer for each run.
-            Self::Claim(claim) => 2 + 2 * claim.max as usize,
+            Self::Claim(claim) => 2 + 2 * (claim.max + claim.ahead) as usize,
             Self::StoreSteps(store) => 2 + 4 * store.steps.len(),
             Self::Beat(beat) => 2 + beat.lines.len(),
             Self::Complete(complete) => 2 + 2 * complete.lines.len(),
@@ -493,6 +509,7 @@ impl Command {
             Self::Audit { rows } => 2 + rows.len(),
             Self::TrimAudit { max_rows, .. } => 2 + *max_rows as usize,
             Self::RearmTasks { items, .. } => 2 + items.len(),
+            Self::EraseRuns { cancel, .. } => 2 * cancel.len() + crate::ERASURE_STEP,
             Self::ContinueDeletion { .. } => 4 * crate::DELETION_STEP,
             Self::AdvanceBackfill { .. } => 4 * crate::BACKFILL_STEP,
             Self::ClusterStep(step) if matches!(**step, crate::ClusterStep::SetNode { .. }) => 2,

@@ -59,9 +59,19 @@ pub struct Claim {
     pub about: AboutWorker,
     /// See [`crate::api::ClaimRequest::confirm`].
     pub confirm: bool,
+    /// See [`crate::api::ClaimRequest::ahead`]. It is 0 without `confirm`.
+    pub ahead: u32,
 }
 
-extended_layout! { Claim, [worker, id, queues, max, lease, about], [confirm] }
+impl Claim {
+    /// Returns a claim for one run of a queue, without an id.
+    pub fn new(worker: WorkerName, queue: &str, lease: Millis) -> Self {
+        let queues = vec![queue.to_owned()];
+        Self { worker, id: None, queues, max: 1, lease, about: AboutWorker::default(), confirm: false, ahead: 0 }
+    }
+}
+
+extended_layout! { Claim, [worker, id, queues, max, lease, about], [confirm], [ahead] }
 
 /// A worker's heartbeat, which renews its leases.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -70,13 +80,23 @@ pub struct Beat {
     pub lines: Vec<HeartbeatItem>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatItem {
     pub run: RunId,
     pub token: Token,
-    /// See [`crate::Lease::progress`].
+    /// See [`crate::RunDetails::progress`].
     pub progress: Option<u16>,
     pub checkpoint: Option<Json>,
+    pub progress_data: Option<Json>,
+}
+
+extended_layout! { HeartbeatItem, [run, token, progress, checkpoint], [progress_data] }
+
+impl HeartbeatItem {
+    /// Returns an item that only renews a lease.
+    pub fn new(run: RunId, token: Token) -> Self {
+        Self { run, token, progress: None, checkpoint: None, progress_data: None }
+    }
 }
 
 /// The results of runs that a worker held.
@@ -99,13 +119,31 @@ pub struct CompleteItem {
     pub outlasts: bool,
     /// See [`Self::with_failure`].
     pub failure: Option<FailureKind>,
+    /// See [`crate::api::RunReport::throttled`].
+    pub is_throttled: bool,
+    /// As in a [`HeartbeatItem`].
+    pub progress: Option<u16>,
+    pub progress_data: Option<Json>,
 }
 
-extended_layout! { CompleteItem, [run, token, result], [stack, output_tail], [outlasts], [failure] }
+extended_layout! {
+    CompleteItem, [run, token, result], [stack, output_tail], [outlasts], [failure], [is_throttled, progress, progress_data]
+}
 
 impl CompleteItem {
     pub fn new(run: RunId, token: Token, result: Completion) -> Self {
-        Self { run, token, result, stack: None, output_tail: None, outlasts: false, failure: None }
+        Self {
+            run,
+            token,
+            result,
+            stack: None,
+            output_tail: None,
+            outlasts: false,
+            failure: None,
+            is_throttled: false,
+            progress: None,
+            progress_data: None,
+        }
     }
 
     /// Adds the kind of a failure. Any other result has none.
@@ -122,6 +160,7 @@ impl CompleteItem {
         };
         self.outlasts
             && run.state.is_finished()
+            && !run.is_erased()
             && run.owner().is_none()
             && run.attempts.last().is_some_and(is_unanswered)
             && run.details.starts.last().is_some_and(|start| start.worker == worker)

@@ -283,7 +283,7 @@ pub struct Lease {
     pub times_out: Timestamp,
     /// Whether the worker has sent a heartbeat for the run. Until then, the claim's response may have been lost.
     pub confirmed: bool,
-    /// The last reported progress, in thousandths.
+    /// Below level 20: see [`crate::RunDetails::progress`].
     pub progress: Option<u16>,
     /// When the run started waiting in its queue.
     pub waited_since: Timestamp,

@@ -8,7 +8,8 @@ pub(super) fn is_unblocked(view: &View, run: &Run) -> StoreResult<bool> {
     if run.waits_for_rate() {
         return wakes_too_late(view, run);
     }
-    let flow = run.flow.as_deref().filter(|_| run.waits_for_limit() && !run.waits_in_line());
+    let flow =
+        run.flow.as_deref().filter(|_| run.waits_for_limit() && !run.waits_in_line() && !run.waits_for_breaker());
     let Some((flow, run_limit)) = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?))) else {
         return Ok(false);
     };

@@ -160,16 +160,7 @@ impl Order<'_> {
 
     fn attempt(&mut self) -> Verdict {
         let about = AboutWorker { labels: [(DURABLE_LABEL.to_owned(), String::new())].into(), ..Default::default() };
-        let (queues, lease) = (vec!["q".to_owned()], Millis::from_secs(60));
-        self.cluster.run(Command::Claim(Box::new(Claim {
-            worker: worker(),
-            id: None,
-            queues,
-            max: 1,
-            lease,
-            about,
-            confirm: false,
-        })));
+        self.cluster.run(Command::Claim(Box::new(Claim { about, ..Claim::new(worker(), "q", Millis::from_secs(60)) })));
         let Run { id, token, .. } = self.run();
         let result = match self.function() {
             Ok(_) => Completion::Succeeded { output: None },
@@ -208,6 +199,7 @@ impl Order<'_> {
             error: String::new(),
             output,
             failure: None,
+            breaker_delay: None,
         };
         self.cluster.run(Command::Outcomes { lines: vec![item] });
         Ok(())

@@ -135,7 +135,16 @@ impl<'o> Order<'o> {
         let output = receipt.map(|receipt| Json::from_value(&receipt.into()));
         let is_typed = result == Outcome::Failed && self.cluster.view().level().has(Rule::TypedFailures);
         let failure = is_typed.then(|| status.map_or(FailureKind::Unknown, FailureKind::of_status));
-        let item = OutcomeItem { run: run.id, token: run.token, result, status, error: error.into(), output, failure };
+        let item = OutcomeItem {
+            run: run.id,
+            token: run.token,
+            result,
+            status,
+            error: error.into(),
+            output,
+            failure,
+            breaker_delay: None,
+        };
         self.cluster.run(Command::Outcomes { lines: vec![item] });
         Ok(())
     }

@@ -190,6 +190,10 @@ impl Apply<'_> {
             Some(TtlKeyKind::Dedup) if self.dedup_end(&row, clock)? == Some(before) => return Ok(()),
             // The next slot, or the lateness of the holder.
             Some(TtlKeyKind::Rate | TtlKeyKind::Dedup) => row.fingerprint = 0,
+            Some(TtlKeyKind::Breaker) => {
+                let breaker = &mut row.breaker;
+                breaker.probe_at.iter_mut().chain(&mut breaker.throttled_until).for_each(|at| clock.clamp(at));
+            }
             // A key that has expired only by the wrong clock must still stop a repeat.
             None | Some(TtlKeyKind::Content) if before <= clock.wrong => return Ok(()),
             None | Some(TtlKeyKind::Content) => {

@@ -151,7 +151,7 @@ impl Apply<'_> {
         let attempts = run.attempts.iter_mut().map(|attempt| &mut attempt.ended_at);
         attempts.chain(&mut run.finished_at).chain([&mut run.fired_at]).for_each(|at| clock.clamp(at));
         self.correct_journal(run, clock)?;
-        if run.has_immediate_step() || run.waits_for_rate() {
+        if run.has_immediate_step() || run.waits_for_wakeup() {
             schema::put_retry_timer(self.overlay, clock.now, run.id, run.token);
         }
         Ok(())

@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::codec::Trailing;
 use campanile_model::{
-    Code, Labels, Millis, Queue, QueueBinding, QueueSettings, QueueStage, Reply, Rule, Run, RunId, Timestamp,
+    Claim, Code, Labels, Millis, Queue, QueueBinding, QueueSettings, QueueStage, Reply, Rule, Run, RunId, Timestamp,
     has_exclusions, labels_match, limits, parse_private_queue, private_queue,
 };
 use campanile_seam::sometimes;
 
+use super::ahead::{Definitions, Room};
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::effect::Effect;
 use crate::error::StoreResult;
@@ -23,6 +24,16 @@ use crate::schema::{self, QueuePosition, Subspace};
 use cache::WaitingRun;
 pub(crate) use cache::{CachedQueue, load};
 use picking::Picker;
+
+/// What a claim has taken from one queue.
+#[derive(Default)]
+pub(super) struct Dequeued {
+    pub runs: Vec<RunId>,
+    /// If the queue's rate limit holds back more runs: the delay until it allows the next.
+    pub retry_in: Option<Millis>,
+    /// Whether the queue had a run for a free slot of this worker.
+    pub had_claimable: bool,
+}
 
 impl Apply<'_> {
     pub fn queue_key(&self, namespace: &str, queue: &str) -> Vec<u8> {
@@ -339,28 +350,33 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Dequeues up to `max` runs for a worker with these labels. If the queue's rate limit holds back more runs, also
-    /// returns the delay until it allows the next.
-    pub fn dequeue_for_claim(
+    /// Dequeues as many runs as the claim has room for.
+    pub(super) fn dequeue_for_claim(
         &mut self,
-        namespace: &str,
+        claim: &Claim,
         queue: &str,
-        labels: &Labels,
-        max: u64,
-    ) -> StoreResult<(Vec<RunId>, Option<Millis>)> {
-        let (key, now) = (self.queue_key(namespace, queue), self.time);
-        let Some(cached) = self.cached.queues.get(&key) else { return Ok((Vec::new(), None)) };
+        mut room: Room,
+        definitions: &mut Definitions,
+    ) -> StoreResult<Dequeued> {
+        let namespace = &claim.worker.namespace;
+        let labels = &claim.about.labels;
+        let key = self.queue_key(namespace, queue);
+        let now = self.time;
+        let Some(cached) = self.cached.queues.get(&key) else { return Ok(Dequeued::default()) };
         let shared_key = self.queue_key(namespace, parse_private_queue(queue).map_or(queue, |(shared, _)| shared));
         let Some(limits) = self.cached.queues.get(&shared_key).map(|shared| &shared.row) else {
-            return Ok((Vec::new(), None));
+            return Ok(Dequeued::default());
         };
         let allowed = limits.allows(now);
-        let max = max.min(allowed);
         let waiting = cached.row.waiting_for(labels);
-        if max == 0 || waiting == 0 {
+        if allowed == 0 || waiting == 0 {
             let retry_in = limits.opens_in(now).filter(|_| waiting > 0);
             sometimes!(RateReached, retry_in.is_some());
-            return Ok((Vec::new(), retry_in));
+            return Ok(Dequeued { retry_in, ..Dequeued::default() });
+        }
+        room.free = room.free.min(allowed);
+        if limits.settings.rate.is_some() || limits.settings.concurrency.is_some() {
+            room.ahead = 0;
         }
         let (read, turns) = (self.read(), cached.row.turns.clone());
         let selectors = cached.row.selectors().iter().zip(1..);
@@ -376,7 +392,8 @@ impl Apply<'_> {
             changed_heads: BTreeMap::new(),
             last_served: turns,
         };
-        let picked = picker.pick(max)?;
+        let mut payload_bytes = 0;
+        let picked = picker.pick(room, |run| self.may_wait(run, &mut payload_bytes, definitions))?;
         for position in &picked.runs {
             self.overlay.delete(schema::NAMES, schema::queue_entry_key(&key, *position));
         }
@@ -400,7 +417,8 @@ impl Apply<'_> {
             shared.bucket = shared.bucket.filled(rate, now).take(count);
         }
         let retry_in = shared.opens_in(now).filter(|_| has_more);
-        Ok((picked.runs.into_iter().map(|position| position.run).collect(), retry_in))
+        let runs = picked.runs.into_iter().map(|position| position.run).collect();
+        Ok(Dequeued { runs, retry_in, had_claimable: true })
     }
 }
 

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use campanile_model::{FairnessBucket, Timestamp, effective_wait_start};
+use campanile_model::{FairnessBucket, RunId, Timestamp, effective_wait_start};
 
 use super::cache::{CachedQueue, RankHead, WaitingRun};
+use crate::apply::work::ahead::Room;
 use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::schema::{QueuePosition, Rank};
@@ -92,11 +93,22 @@ impl Picker<'_> {
         Ok(Some(position))
     }
 
-    pub fn pick(mut self, max: u64) -> StoreResult<PickResult> {
-        let mut runs = Vec::new();
-        while (runs.len() as u64) < max
+    /// Picks `room.free` runs, and then up to `room.ahead` for as long as all picked runs may wait.
+    pub fn pick(mut self, room: Room, mut may_wait: impl FnMut(RunId) -> StoreResult<bool>) -> StoreResult<PickResult> {
+        let mut runs: Vec<QueuePosition> = Vec::new();
+        let mut checked = 0;
+        'picking: while (runs.len() as u64) < room.total()
             && let Some(rank) = self.most_urgent()
+            && let Some(next) = self.peek(rank)
         {
+            if runs.len() as u64 >= room.free {
+                for run in runs[checked..].iter().map(|position| position.run).chain([next.run]) {
+                    if !may_wait(run)? {
+                        break 'picking;
+                    }
+                }
+                checked = runs.len() + 1;
+            }
             runs.extend(self.take(rank)?);
         }
         Ok(PickResult { runs, heads: self.changed_heads, last_served: self.last_served })
