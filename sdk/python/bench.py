@@ -116,6 +116,12 @@ LOADS = {
     "idle": Load(1000, producers=1, idle=True),
     "eight-processes": Load(4000, producers=1, processes=8),
 }
+BYTES_BESIDE_TEXT = len(json.dumps({**PAYLOAD, "text": ""}, separators=(",", ":")))
+MATRIX = {
+    f"{slots} slots, {size} bytes": Load(4000, concurrency=slots, text_bytes=size - BYTES_BESIDE_TEXT)
+    for slots in (4, 200)
+    for size in (100, 20_000)
+}
 
 Steps = Iterator[str | None]
 """What one producer does: it enqueues a job of each task that is named, and pauses at each None."""
@@ -422,13 +428,15 @@ def compare_load(name: str, variables: dict[str, str], options: argparse.Namespa
     load = sized_load(name, options)
 
     def row(kind: str, servers: tuple[str, list[int]], **changed: str) -> Callable[[], list[float]]:
-        command = [sys.executable, *sys.argv, "--loads", name, "--round", json.dumps([kind, *servers])]
+        command = [sys.executable, *sys.argv, "--round", json.dumps([name, kind, *servers])]
         return lambda: json.loads(subprocess.check_output(command, env={**variables, **changed}))
 
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         one = stack.enter_context(cluster(directory / "1", 1, load.queues))
-        if options.baseline:
+        if options.matrix and not options.baseline:
+            rows = {"Threads": row("threads", one), "asyncio": row("asyncio", one)}
+        elif options.baseline:
             rows = {
                 "Threads, baseline": row("threads", one, PYTHONPATH=options.baseline),
                 "Threads": row("threads", one),
@@ -455,17 +463,18 @@ def compare(directory: Path, options: argparse.Namespace) -> None:
     variables["PYTHONPATH"] = os.pathsep.join([str(directory / "peer"), *sys.path])
     if options.baseline:
         harness.expect(Path(options.baseline, "campanile").is_dir(), "--baseline has no package campanile")
-    else:
+    elif not options.matrix:
         install(directory, CELERY if options.celery else DRAMATIQ)
     if options.celery:
         compare_pools(directory, variables, options)
     else:
-        for name in options.loads:
+        for name in MATRIX if options.matrix else options.loads:
             compare_load(name, variables, options)
 
 
 def sized_load(name: str, options: argparse.Namespace) -> Load:
-    return replace(LOADS[name], jobs=options.jobs or LOADS[name].jobs)
+    load = (LOADS | MATRIX)[name]
+    return replace(load, jobs=options.jobs or load.jobs)
 
 
 def load_names(text: str) -> list[str]:
@@ -478,7 +487,9 @@ def load_names(text: str) -> list[str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--loads", type=load_names, default=",".join(LOADS), help="default: %(default)s")
+    loads = parser.add_mutually_exclusive_group()
+    loads.add_argument("--matrix", action="store_true", help="4 and 200 slots, 100 bytes and 20 kB, on one node")
+    loads.add_argument("--loads", type=load_names, default=",".join(LOADS), help="default: %(default)s")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--jobs", type=int, help="replaces each load's number of jobs, or the backlog with --celery")
     parser.add_argument("--seconds", type=float, help="enqueue for this long in a round, instead of a number of jobs")
@@ -490,8 +501,11 @@ def main() -> None:
     options = parser.parse_args()
     if not all(value is None or value > 0 for value in (options.rounds, options.jobs, options.seconds)):
         parser.error("--rounds, --jobs and --seconds must be positive")
+    if options.matrix and options.celery:
+        parser.error("--celery has a load of its own")
     if options.round:
-        round = Round(sized_load(options.loads[0], options), *options.round)
+        name, *where = options.round
+        round = Round(sized_load(name, options), *where)
         if options.producer:
             round.run_producer()
         else:

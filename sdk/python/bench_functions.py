@@ -6,8 +6,10 @@ the tables have the medians. A round lasts from the first enqueue to the last re
 
 import argparse
 import importlib
+import itertools
 import json
 import os
+import secrets
 import subprocess
 import sys
 import tempfile
@@ -19,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 # It also puts the SDK on the path.
-from bench import cluster, harness, in_turns
+from bench import cluster, harness, in_turns, processor_time
 
 from campanile import App, Job
 
@@ -65,9 +67,8 @@ def working(app: App, slots: int) -> Iterator[None]:
 
 
 @contextmanager
-def with_campanile(kind: str, endpoints: str, slots: int) -> Iterator[Start]:
+def with_campanile(function: Any, endpoints: str, slots: int) -> Iterator[Start]:
     app = App(endpoints, name="bench", queue="functions")
-    function: Any = chain if kind == "threads" else chain_async
     task = app.task("chain", durable=True)(function)
     with working(app, slots):
         yield lambda functions, steps: [run.result() for run in task.enqueue_many([steps] * functions)]
@@ -99,13 +100,53 @@ def with_dbos() -> Iterator[Start]:
 
 
 def one_round(kind: str, endpoints: str, functions: int, steps: int) -> list[float]:
-    with with_dbos() if kind == "dbos" else with_campanile(kind, endpoints, functions) as start:
+    function = chain if kind == "threads" else chain_async
+    with with_dbos() if kind == "dbos" else with_campanile(function, endpoints, functions) as start:
         start(functions, steps // 10 + 1)
         started_at = time.monotonic()
         results = start(functions, steps)
         elapsed = time.monotonic() - started_at
     harness.expect(results == [steps] * functions, "a function has a wrong result")
     return [elapsed * 1000 / steps if functions == 1 else functions * steps / elapsed]
+
+
+def matrix_round(kind: str, endpoints: str, node: int, slots: int, size: int, steps: int) -> list[float]:
+    """Works off `SLOTS` functions, whose steps each store a result of `size` bytes."""
+    # Random, so that compression does not make it small.
+    text = secrets.token_urlsafe(size)[: size - 2]
+
+    async def fetch_async(key: str) -> str:
+        return text
+
+    def fetch_all(steps: int, job: Job) -> int:
+        return sum(job.steps.run(f"fetch-{number}", lambda key: text) == text for number in range(steps))
+
+    async def fetch_all_async(steps: int, job: Job) -> int:
+        return sum([await job.steps.run_async(f"fetch-{number}", fetch_async) == text for number in range(steps)])
+
+    def clocks() -> tuple[float, float, float]:
+        return time.monotonic(), time.process_time(), processor_time([node])
+
+    with with_campanile(fetch_all if kind == "threads" else fetch_all_async, endpoints, slots) as start:
+        start(slots, 2)
+        started = clocks()
+        results = start(SLOTS, steps)
+        elapsed, own, servers = (now - then for now, then in zip(clocks(), started, strict=True))
+    harness.expect(results == [steps] * SLOTS, "a function has a wrong result")
+    return [SLOTS * steps / elapsed, own / (SLOTS * steps) * 1e6, servers / (SLOTS * steps) * 1e6]
+
+
+def measure_matrix(directory: Path, options: argparse.Namespace, slots: int, size: int) -> None:
+    with cluster(directory / f"{slots}-{size}", 1, {}) as (endpoint, [node]):
+
+        def row(kind: str) -> Callable[[], list[float]]:
+            arguments = json.dumps([kind, endpoint, node, slots, size, options.steps])
+            command = [sys.executable, __file__, "--matrix", "--round", arguments]
+            return lambda: json.loads(subprocess.check_output(command))
+
+        print(f"{slots} slots, {size} bytes: {SLOTS} functions with {options.steps} steps each")
+        columns = ["steps/s", "application µs/step", "node µs/step"]
+        in_turns(options.rounds, columns, {"Threads": row("threads"), "asyncio": row("asyncio")})
 
 
 def compare(directory: Path, options: argparse.Namespace, nodes: int, functions: int, steps: int) -> None:
@@ -171,17 +212,22 @@ def main() -> None:
     parser.add_argument("--functions", type=int, default=SLOTS, help="how many run at once; 0 skips them")
     parser.add_argument("--steps", type=int, default=20, help="the steps of each of those")
     parser.add_argument("--sleepers", type=int, default=100_000, help="0 skips them")
+    parser.add_argument("--matrix", action="store_true", help="only 4 and 200 slots, 100 bytes and 20 kB, on one node")
     parser.add_argument("--round", type=json.loads, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if min(options.rounds, options.steps) < 1 or min(options.chain, options.functions, options.sleepers) < 0:
         parser.error("--rounds and --steps must be positive, and no number may be negative")
     if options.round:
-        return print(json.dumps(one_round(*options.round)))
+        return print(json.dumps((matrix_round if options.matrix else one_round)(*options.round)))
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         variables = {**harness.environment(), "CAMPANILE_TOKEN": harness.create_keys(harness.BINARY, directory)}
         os.environ.clear()
         os.environ.update(variables)
+        if options.matrix:
+            for slots, size in itertools.product((4, SLOTS), (100, 20_000)):
+                measure_matrix(directory, options, slots, size)
+            return
         if options.chain:
             compare(directory, options, 1, 1, options.chain)
         if options.functions:

@@ -9,7 +9,18 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from campanile import CallStep, Job, PermanentError, Release, RetryLater, RunStep, StepFailed, WaitTimedOut, Worker
+from campanile import (
+    CallStep,
+    Job,
+    PermanentError,
+    Release,
+    RetryLater,
+    RunStep,
+    StepFailed,
+    Throttled,
+    WaitTimedOut,
+    Worker,
+)
 
 
 class Interpreter:
@@ -72,6 +83,10 @@ class Interpreter:
             case "ignore":
                 with suppress(BaseException):
                     await self.block(op["steps"])
+            case "progress":
+                self.job.set_progress(op["fraction"], op["data"])
+            case "log":
+                self.job.log(op["text"])
             case "throw":
                 raise PermanentError("asked to stop")
 
@@ -92,6 +107,8 @@ class Interpreter:
                     raise RetryLater("asked to wait", 3600)
                 case "release":
                     raise Release(3600)
+                case "throttle":
+                    raise Throttled(3600)
                 case "text":
                     return "x" * op["bytes"]
                 case "not_json":
@@ -121,4 +138,4 @@ def register_functions(worker: Worker) -> None:
 
     handler = on_loop if "CONFORMANCE_ASYNCIO" in os.environ else on_thread
     for task in filter(None, os.environ.get("CONFORMANCE_FUNCTIONS", "").split(",")):
-        worker.task(task, durable=True, changed=["changed", "changed-wait"])(handler)
+        worker.task(task, durable=True, changed=["changed", "changed-wait", "llm-*.ask"])(handler)

@@ -7,7 +7,7 @@ import sys
 import time
 from typing import Any
 
-from campanile import Job, PermanentError, Worker
+from campanile import Job, PermanentError, Throttled, Worker
 from conformance_app import run_script
 from conformance_function import register_functions
 
@@ -16,6 +16,12 @@ POLL_SECONDS = 0.02
 
 def report(event: str, job: Job) -> None:
     print(json.dumps({"event": event, "run": job.run_id, "attempt": job.attempt}), flush=True)
+
+
+def block_until(file: str) -> None:
+    """Blocks the event loop, which the heartbeats must survive."""
+    while not os.path.exists(file):
+        time.sleep(POLL_SECONDS)
 
 
 async def act(job: Job) -> dict[str, Any]:
@@ -31,9 +37,7 @@ async def act(job: Job) -> dict[str, Any]:
         case "block":
             for _ in range(32 if "pipe" in payload else 0):
                 asyncio.get_running_loop().run_in_executor(None, os.open, payload["pipe"], os.O_RDONLY)
-            # This blocks the event loop, which the heartbeats must survive.
-            while not os.path.exists(payload["file"]):
-                time.sleep(POLL_SECONDS)
+            block_until(payload["file"])
         case "wait":
             job.set_progress(0.5)
             try:
@@ -48,6 +52,16 @@ async def act(job: Job) -> dict[str, Any]:
                 return {"resumed": job.checkpoint}
             await job.save_checkpoint_async({"step": 1})
             raise RuntimeError("asked to fail after a checkpoint")
+        case "progress":
+            for one in payload["reports"]:
+                job.set_progress(one["fraction"], one.get("data"))
+                if "file" in one:
+                    block_until(one["file"])
+            if payload.get("fatal"):
+                raise PermanentError("asked to stop")
+        case "throttle":
+            if not os.path.exists(payload["file"]):
+                raise Throttled(payload["ms"] / 1000)
         case other:
             raise PermanentError(f"unknown action {other!r}")
     return {"attempt": job.attempt}

@@ -224,6 +224,21 @@ class Apps(Case):
         names["tenant"].set("c")
         self.assertEqual(who.enqueue().result(), "c")
 
+    def test_fair_key_is_short_for_that_of_the_queue(self):
+        key = "{{ payload.day }}"
+        app, _ = self.app(fair_key=key)
+        app.task("other", queue="other", fair_key=key)(lambda: None)
+        app.task("labelled", target={"queue": {"name": "q", "labels": {"gpu": "1"}}}, fair_key=key)(lambda: None)
+        app.sync()
+        queues = [self.client.get_task(name)["target"]["queue"] for name in ("move", "other", "labelled")]
+        self.assertEqual(
+            [(queue["name"], queue["fair_key"]) for queue in queues], [("q", key), ("other", key), ("q", key)]
+        )
+        self.assertEqual(queues[2]["labels"], {"gpu": "1"})
+        self.assertRaisesRegex(
+            ValueError, "needs a queue", self.client.put_task, "hook", url=self.endpoint, fair_key=key
+        )
+
     def test_a_prepared_job_is_checked_at_once_and_stored_once(self):
         app, move = self.app()
         app.sync()

@@ -66,7 +66,8 @@ class AroundHandlers(Case):
         self.assertEqual(self.ended(self.submit(payload=1))["output"], [1])
 
     def test_queues_take_turns_by_weight(self):
-        runs = [self.submit(queue, queue=queue) for queue in "aaaabbbb"]
+        # With so short a timeout no run is claimed ahead, so each claim gets one.
+        runs = [self.submit(queue, queue=queue, timeout="9s") for queue in "aaaabbbb"]
         worker, order = self.worker(queues=["a", "b"], weights={"b": 2}), []
         worker.default(lambda job: order.append(job.queue))
         self.start(worker)

@@ -307,7 +307,8 @@ class Credentials(Case):
         with Client(url, token_file=token_file) as untrusting:
             self.assertRaisesRegex(UnreachableError, "CERTIFICATE_VERIFY_FAILED", untrusting.list_tasks)
         url = f"https://other.test:{node.port}"
-        with mock.patch("socket.getaddrinfo", return_value=[(socket.AF_INET, 0, 0, "", (HOST, node.port))]):
+        found = socket.getaddrinfo(HOST, node.port, 0, socket.SOCK_STREAM)
+        with mock.patch("socket.getaddrinfo", return_value=found):
             self.assertRaisesRegex(UnreachableError, "other.test'", asyncio.run, list_tasks(ca=keys / "ca.pem"))
             self.assertRaisesRegex(UnreachableError, "other.test'", self.connect(url, ca=keys / "ca.pem").list_tasks)
 

@@ -13,8 +13,6 @@ import threading
 from pathlib import Path
 from unittest import mock
 
-import pytest
-
 from campanile.__main__ import main
 from command_app import exists
 from sdk_support import SDK, Case, problem, wait
@@ -246,61 +244,49 @@ class ClaimingAhead(CommandCase):
         super().setUp()
         self.assertEqual(self.command("sync jobs:app").wait(DEADLINE_SECONDS), 0)
 
-    def work_ahead(self, hold, endpoint=None):
-        """The claims take 1, 2, 4 and 8 runs, however slow the machine is."""
+    def work_ahead(self, longest_wait, endpoint):
+        """The second claim gets eight runs ahead, however slow the machine is."""
         program = (
-            "import campanile.__main__ as m, campanile._pool_protocol as p;"
-            f"p.SHORT_JOB = p.AHEAD_SECONDS = 60; p.HOLD_SECONDS = {hold}; m.main()"
+            "import campanile._ahead as a; a.Slots.target = lambda slots: 0 if slots._is_stuck else 8;"
+            f"a.LONGEST_WAIT = {longest_wait}; import campanile.__main__ as m; m.main()"
         )
         return self.work("--processes 1 --lease 60", endpoint=endpoint, program=("-c", program))
 
-    def test_held_runs_do_not_wait_for_a_long_job_and_a_last_attempt_is_not_confirmed(self):
-        runs = [self.enqueue("wait_once" if number in (9, 13) else "wait", number == 10) for number in range(15)]
+    def test_waiting_runs_do_not_wait_for_a_long_job(self):
+        runs = [self.enqueue("wait", number == 1) for number in range(12)]
         url, requests = self.proxy()
-        self.work_ahead(2, url)
+        self.work_ahead(0.1, url)
         self.started()
         other = self.worker(concurrency=8)
         other.default(lambda job: job.attempt)
         self.start(other)
-        self.assertEqual([self.ended(run)["output"] for run in runs[:10] + runs[11:]], [1] * 14)
-        beats = [[item["run"] for item in body["runs"]] for path, body in requests if path.endswith("/heartbeats")]
-        self.assertIn(runs[3:7], beats)
-        self.assertEqual({run for beat in beats for run in beat}, set(runs[:13]))
+        self.assertEqual([self.ended(run)["output"] for run in runs[2:]], [1] * 10)
+        self.assertEqual((self.directory / "starts").read_text().split(), runs[:2])
+        self.assertIn((1, 8), [(body["max"], body["ahead"]) for _, body in requests if body and "ahead" in body])
 
-    def test_only_a_claim_for_idle_processes_confirms_its_runs(self):
-        url, requests = self.proxy()
-        self.work_ahead(2, url)
-        for run in [self.enqueue("wait", False) for _ in range(3)]:
-            self.ended(run)
-        wait_for("a claim with confirm", lambda: any(body and "confirm" in body for _, body in requests))
-        self.assertEqual(self.result("wait", False), 1)
-        self.assertEqual({body["max"] for _, body in requests if body and "confirm" in body}, {1})
+    def test_a_waiting_run_starts_in_the_process_that_replaces_a_dead_one(self):
+        runs = [self.enqueue("wait", False)]
+        dying = self.enqueue("die", 1)
+        runs += [self.enqueue("wait", False) for _ in range(3)]
+        self.work_ahead(DEADLINE_SECONDS, self.endpoint)
+        self.ended(dying, "failed")
+        self.assertEqual([self.ended(run)["output"] for run in runs], [1] * 4)
+        self.assertEqual((self.directory / "starts").read_text().split(), runs)
 
     def test_an_outage_after_a_claim_repeats_no_job(self):
-        self.check_outage_after("/claims", done=7)
-
-    @pytest.mark.long
-    def test_an_outage_after_the_heartbeat_repeats_no_job(self):
-        self.check_outage_after("/heartbeats", done=15)
-
-    def check_outage_after(self, route, done):
         def rule(path, _, forward):
             if began.is_set() and not ended.is_set():
                 return problem(503, "unavailable")
             status, answer = forward()
-            if path.endswith(route) and runs[-1] in [run["run"] for run in answer["runs"]]:
+            if path.endswith("/claims") and runs[-1] in [run["run"] for run in answer["runs"]]:
                 began.set()
             return status, answer
 
         began, ended, starts = threading.Event(), threading.Event(), self.directory / "starts"
-        runs = [self.enqueue("wait", False) for _ in range(15)]
+        runs = [self.enqueue("wait", False) for _ in range(10)]
         self.work_ahead(60, self.proxy(rule)[0])
         wait(began)
-        # The outage lasts until the cluster takes back a later run that nobody has confirmed.
-        witness = self.submit(queue="witness")
-        self.client.claim({"worker": "silent", "queues": ["witness"]})
-        wait_for("the run's return", lambda: self.client.get_run(witness).get("returns"))
-        wait_for("the confirmed jobs", lambda: starts.read_text().split() == runs[:done])
+        wait_for("the waiting jobs", lambda: starts.read_text().split() == runs)
         ended.set()
-        self.assertEqual([self.ended(run)["output"] for run in runs], [1] * 15)
+        self.assertEqual([self.ended(run)["output"] for run in runs], [1] * 10)
         self.assertCountEqual(starts.read_text().split(), runs)

@@ -1,5 +1,6 @@
-"""`crash_test` passes a correct function, and names each kind of mistake."""
+"""`crash_test` passes a correct function, and names each kind of mistake. `call` runs a function once."""
 
+import asyncio
 import itertools
 from dataclasses import dataclass
 
@@ -7,7 +8,7 @@ import pytest
 from pydantic import BaseModel, SecretStr
 
 from campanile import App, CallStep, PermanentError, RunStep, StepFailed, WaitTimedOut
-from campanile.testing import crash_test
+from campanile.testing import FakeJob, call, call_async, crash_test
 
 
 @dataclass
@@ -145,6 +146,76 @@ def test_a_subscription_ends_at_its_cancel(bank):
 
     assert bank.test(subscribe, signals={"cancel": [WaitTimedOut, WaitTimedOut, None]}) == 3
     assert "an output for each wait" in bank.finding(subscribe, signals={"cancel": [WaitTimedOut]})
+
+
+def agent(turns, ask, finish):
+    def function(job):
+        for turn in range(turns):
+            job.steps.run(f"ask-{turn}", ask, turn)
+            if turn == 37:
+                job.steps.run("bill", finish, 1000)
+        return turns
+
+    return function
+
+
+def test_a_long_function_is_sampled_with_each_kind_of_step(bank):
+    resets = itertools.count()
+    assert crash_test(agent(60, lambda *_: None, lambda *_: None), reset=lambda: next(resets)) == 60
+    # Crashing each step of each path would take thousands of runs.
+    assert next(resets) < 200
+    assert "step 'bill' ignores its key" in bank.finding(agent(60, lambda *_: None, bank.pay_without_key))
+
+
+def test_a_long_function_is_crashed_in_what_follows_a_late_failure(bank):
+    def function(job):
+        for turn in range(14):
+            job.steps.sleep(f"rest-{turn}", 1)
+        return fulfil(bank.pay, bank.pay_without_key)(job)
+
+    assert "step 'refund' ignores its key" in bank.finding(function, **ANSWERS)
+
+
+def test_call_runs_a_function_once(bank):
+    task = App(queue="q").task("f", durable={"calls": ["ship"]})(fulfil(bank.pay, bank.pay))
+    assert (call(task, **ANSWERS), bank.sent) == ([0, "ann", 7], [5])
+    with pytest.raises(WaitTimedOut):
+        call(task, signals={"approve": WaitTimedOut})
+    assert bank.sent == [5, 5, -5]
+    with pytest.raises(PermanentError, match=r"calls=\{'parcel': …\}"):
+        call(task, signals={"approve": "ann"})
+
+
+def test_call_runs_a_workers_async_function_and_passes_on_the_error_of_a_body():
+    async def function(job):
+        job.set_progress(0.5, await job.steps.wait_async("ask", signal="inbox"))
+        return await job.steps.run_async("divide", lambda number, _key: 1 / number, job.payload)
+
+    job = FakeJob()
+    assert asyncio.run(call_async(function, 4, job=job, signals={"inbox": ["hello"]})) == 0.25
+    assert job.progress_data == "hello"
+    with pytest.raises(Exception, match="step 'divide'") as raised:
+        call(function, 0, signals={"inbox": ["hello"]})
+    assert isinstance(raised.value.__cause__, ZeroDivisionError)
+
+
+def test_call_refuses_options_that_would_do_nothing():
+    task = App(queue="q").task("f")(lambda: None)
+    with pytest.raises(TypeError, match="'f' is not durable"):
+        call(task, calls={})
+    with pytest.raises(TypeError, match="call has no option 'signal'"):
+        call(task, signal={})
+
+
+def test_an_all_may_fill_the_journal_and_no_more():
+    def function(job):
+        job.steps.sleep("rest", 1)
+        return len(job.steps.all(*(CallStep(name, "import") for name in names[: job.payload])))
+
+    names = [f"row-{number}" for number in range(10_000)]
+    assert call(function, 9999, calls=dict.fromkeys(names)) == 9999
+    with pytest.raises(PermanentError, match="would make 10001 steps, but a function may have at most 10000"):
+        call(function, 10_000)
 
 
 def test_a_key_that_fills_another_parameter_is_found(bank):

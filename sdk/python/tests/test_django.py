@@ -16,9 +16,11 @@ import pytest
 from campanile import Client
 from sdk_support import SDK, shared_node
 from support.harness import DEADLINE_SECONDS, HOST, ROOT, environment, unique, wait_for
-from support.postgres import Postgres
+from support.postgres import OUTBOX_COLUMNS, OUTBOX_COLUMNS_QUERY, Postgres
 
 pytestmark = pytest.mark.requires("postgres")
+
+ID_LABEL = "campanile/outbox-id"
 
 
 def example(page, text):
@@ -32,8 +34,6 @@ class Project:
         self.directory = shutil.copytree(SDK / "tests/django_project", directory / "project")
         with open(self.directory / "shop/tasks.py", "a") as file:
             file.write(example("django.md", "def send_receipt") + example("django.md", "def greet"))
-        with open(self.directory / "shop/models.py", "a") as file:
-            file.write(example("django.md", "class Outbox"))
         with open(self.directory / "shop/tests.py", "a") as file:
             file.write(example("django.md", "class Receipts"))
         self.database = Postgres()
@@ -55,7 +55,6 @@ class Project:
         }
         self.manage("migrate", "--run-syncdb")
         self.first_sync = self.manage("campanile", "sync")
-        stack.callback(self.client.pause_task, "relay")
         stack.enter_context(self.running("manage.py", "campanile", "worker", "--concurrency=2"))
         with socket.create_server((HOST, 0)) as listener:
             self.port, descriptor = listener.getsockname()[1], listener.fileno()
@@ -170,11 +169,10 @@ def test_child_processes_load_the_project_and_close_connections(project, tmp_pat
         Client(f"http://{HOST}:{node.port}", namespace=namespace, token=node.token) as client,
         project.running(*command, cwd=tmp_path) as worker,
     ):
-        client.pause_task("relay")
         for task in ("shop.urls.beside_views", "plain", "async"):
             assert client.wait_for_run(client.trigger(task)["run"], DEADLINE_SECONDS)["state"] == "succeeded"
         query = "SELECT 1 FROM pg_stat_activity WHERE application_name = 'child'"
-        wait_for("closed connections", lambda: not project.database.query(query))
+        wait_for("only the relay's connection", lambda: len(project.database.query(query)) == 1)
     assert worker.returncode == 0
 
 
@@ -182,7 +180,7 @@ def test_only_a_commit_enqueues(project):
     early, [payload, kind] = project.play("transactions")
     assert (early, project.log) == ([], [])
     assert payload.startswith("TypeError: the task 'echo': payload")
-    assert "transaction.on_commit(partial(" in kind
+    assert kind.endswith("For Django's @task, call its enqueue")
     runs = [project.ended(run["id"]) for run in project.client.list_runs("echo")["items"]]
     jobs = sorted((run["output"], run.get("priority", 0)) for run in runs)
     assert jobs == [(["committed"], 7), (["no transaction"], 0)]
@@ -193,49 +191,57 @@ def test_a_failure_after_the_commit_is_logged(project):
     assert project.log == ["a transaction has committed, but enqueuing its job of the task 'echo' failed"]
 
 
-def test_enqueue_in_a_transaction_stores_and_warns_once(project):
-    assert [project.ended(run)["state"] for run in project.play("at_once")] == ["succeeded"] * 2
-    [warning] = project.log
-    assert warning.startswith("the task 'plain' is enqueued inside atomic()")
+def test_a_job_in_a_transaction_runs_only_after_its_commit(project):
+    kept, dropped = project.play("commits_and_rollbacks")
+    wait_for("the relay", lambda: not project.database.query("SELECT 1 FROM campanile_outbox"))
+    runs = [run for run in project.client.paginate(project.client.find_runs) if ID_LABEL in run.get("labels", {})]
+    by_id = {run["labels"][ID_LABEL]: project.ended(run["id"]) for run in runs}
+    assert (len(by_id), by_id.keys() >= set(kept), by_id.keys().isdisjoint(dropped)) == (len(runs), True, True)
+    assert [by_id[id]["output"] for id in kept] == (["new"] * 2 + ["sent to new"] * 5) * 3
+
+    result = project.play("result", id=kept[0])
+    assert (result["status"], result["value"]) == ("SUCCESSFUL", "new")
+    assert project.signals(kept[0]) == ["READY", "RUNNING", "SUCCESSFUL"]
+    assert project.play("receipt", id=kept[2]) == "sent to new"
+    assert project.play("receipt", id=dropped[2]).startswith("ApiError: run_not_found")
 
 
-def test_a_django_task_becomes_due_when_all_transactions_have_committed(project):
-    runs, before, after = project.play("held")
-    assert (before, after) == ([True, True], [False, False])
-    [warning] = project.log
-    assert "is enqueued inside atomic(): its job runs even after a rollback" in warning
-    assert [project.ended(run)["output"] for run in runs] == ["new", "new"]
+def test_a_job_that_is_still_in_the_outbox(project):
+    early, with_tx = project.play("waiting_in_the_outbox")
+    assert re.match("TimeoutError: .* is still in the outbox: its transaction has not committed", early)
+    assert with_tx.startswith("TypeError: a Django app takes no tx")
+    wait_for("the relay", lambda: not project.database.query("SELECT 1 FROM campanile_outbox"))
 
 
-def test_the_commit_restores_the_requested_time(project):
-    assert project.play("held_for_a_time") == [[True, True, False], True, True]
+def test_the_migration_creates_the_table_of_all_sdks(project):
+    assert "No changes detected" in project.manage("makemigrations", "campanile", "--check", "--dry-run")
+    assert project.database.query(OUTBOX_COLUMNS_QUERY) == OUTBOX_COLUMNS
 
 
-def test_a_job_with_a_key_or_beyond_the_quota_is_not_held(project):
-    assert project.play("not_held") == [0, 0]
-    project.client.create_namespace(project.namespace, {"quota": {"delayed_runs": 0}})
-    try:
-        assert project.play("without_delayed_runs") == 0
-    finally:
-        project.client.create_namespace(project.namespace, {"quota": {}})
+ON_SQLITE = """
+from django.db import transaction
+from shop.models import Order
+from shop.tasks import send_receipt
+
+for email in ("rolled back", "ann"):
+    with transaction.atomic():
+        run = send_receipt.enqueue(Order.objects.create(email=email).pk)
+        transaction.set_rollback(email != "ann")
+print(run.result(90), len(send_receipt.app.client.list_runs("send_receipt")["items"]))
+"""
 
 
-@pytest.mark.parametrize(
-    ("fault", "warning"),
-    [("rollback", ""), ("savepoint", ""), ("outage", "up to 60 s late"), ("late", "may have started before")],
-)
-def test_a_held_job_is_never_lost(project, fault, warning):
-    assert project.play("held_on", fault=fault)
-    assert warning in "".join(project.log)
-
-
-def test_a_manual_transaction_holds_a_job_if_it_has_uncommitted_writes(project):
-    assert project.play("held_without_autocommit") == [True, False]
-    assert "in a manual transaction: its job is held for 60 s" in project.log[0]
-
-
-def test_each_commit_waits_for_an_outage_once(project):
-    assert project.play("releases_in_an_outage") == 2
+def test_the_outbox_on_sqlite_before_and_after_migrate(project, tmp_path):
+    namespace = unique()
+    project.client.create_namespace(namespace, {})
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "db"), "OPTIONS": {"timeout": 90}}
+    settings = project.settings(f"CAMPANILE['NAMESPACE'] = {namespace!r}\nDATABASES['default'] = {database!r}")
+    enqueue = "from shop.tasks import *; transaction.atomic(send_receipt.enqueue)(1)"
+    assert "run `manage.py migrate`" in project.manage("shell", f"--command={enqueue}", settings, succeeds=False)
+    project.manage("migrate", "--run-syncdb", settings)
+    project.manage("campanile", "sync", settings)
+    with project.running("manage.py", "campanile", "worker", settings):
+        assert project.manage("shell", "--no-imports", f"--command={ON_SQLITE}", settings) == "sent to ann 1\n"
 
 
 def test_a_results_times_come_from_the_node_and_a_late_success_is_signalled(project):
@@ -283,7 +289,6 @@ def test_times_without_a_zone_are_in_the_projects(project):
     project.manage("shell", "--command=import zones; zones.enqueue()", settings)
     node = shared_node()
     with Client(f"http://{HOST}:{node.port}", namespace=namespace, token=node.token) as client:
-        client.pause_task("relay")
         zones = {
             name: [schedule["time_zone"] for schedule in client.get_task(name)["schedules"] if "cron" in schedule]
             for name in ("shop.tasks.clean_up", "short", "listed", "prefixed")
@@ -302,14 +307,6 @@ def test_times_without_a_zone_are_in_the_projects(project):
 
 def test_a_projects_own_tests_keep_their_transaction(project):
     assert "Ran 7 tests" in project.manage("test", "shop.tests")
-
-
-def test_the_guides_outbox(project):
-    project.play("outbox")
-    query = "SELECT task, split_part(error, ':', 1) FROM shop_outbox"
-    wait_for("the relay", lambda: project.database.query(query) == [("unknown", "task_not_found")])
-    [run] = project.client.list_runs("send_receipt")["items"]
-    assert project.ended(run["id"])["output"] == "sent to ann@example.org"
 
 
 def test_each_django_task_is_a_task(project):
@@ -397,7 +394,7 @@ def test_what_cannot_work_is_refused(project):
         "InvalidTask.* no task 'shop.scenarios.late'.* campanile sync",
         "InvalidTask.* cannot name a task",
         "InvalidTask.* two tasks have the name",
-        *["TaskResultDoesNotExist"] * 6,
+        *["TaskResultDoesNotExist"] * 7,
     ]
     errors = project.play("refusals", other_run=project.client.trigger("plain")["run"])
     for pattern, error in zip(expected, errors, strict=True):
@@ -448,6 +445,6 @@ def test_the_backend_works_with_the_package_django_tasks(tmp_path):
 
 
 def test_the_package_loads_no_extra(project):
-    code = "import campanile, sys; sys.exit(bool({'django', 'opentelemetry'} & sys.modules.keys()))"
+    code = "import campanile, sys; sys.exit(bool({'django', 'opentelemetry', 'sqlalchemy'} & sys.modules.keys()))"
     with project.running("-c", code) as process:
         assert process.wait(DEADLINE_SECONDS) == 0

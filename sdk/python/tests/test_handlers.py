@@ -218,10 +218,10 @@ class Handlers(Case):
             "object": (object(), "the output is not JSON"),
             "nan": (float("nan"), "the output is not JSON"),
             "surrogate": ("\udcff", "the output is not JSON"),
-            "large": ("x" * 65535, "65537 bytes as JSON, the limit is 65536"),
+            "large": ("x" * 524287, "524289 bytes as JSON, the limit is 524288"),
             "deep": (nested(125), "deeper than 124 levels"),
             "duplicate": ({1: 1, "1": 2}, "the output was rejected"),
-            "largest": ("x" * 65534, None),
+            "largest": ("x" * 524286, None),
             "deepest": ([nested(123), []], None),
         }
         runs = {task: self.submit(task) for task in outputs}
@@ -258,6 +258,8 @@ class Handlers(Case):
                 self.assertRaisesRegex(ValueError, "the checkpoint", job.save_checkpoint, value)
             for fraction in (-0.1, 50, float("nan")):
                 self.assertRaisesRegex(ValueError, "from 0 to 1", job.set_progress, fraction)
+            for data, message in ((object(), "is not JSON"), ("é" * 511 + "x", "is too large: 1025 bytes")):
+                self.assertRaisesRegex(ValueError, f"the progress data {message}", job.set_progress, 0.5, data)
 
         self.serve(handle)
         self.ended(self.submit())
@@ -336,6 +338,6 @@ class Handlers(Case):
         for name in ("lone", "job"):
             self.client.put_task(name, queue=name)
         for kind in ("threads", "asyncio"):
-            row = json.dumps([kind, self.endpoint, []])
+            row = json.dumps(["busy", kind, self.endpoint, []])
             printed = self.output(self.spawn(SDK / "bench.py", "--seconds", "0.05", "--round", row))
             self.assertGreater(json.loads(printed)[0], 0)

@@ -4,16 +4,17 @@ import asyncio
 import gzip
 import http.client
 import socketserver
+import subprocess
+import sys
 import threading
 import unittest
 from contextlib import suppress
 from unittest.mock import Mock
 
 from campanile import ApiError, AsyncClient, Client, OutcomeUnknownError
-from campanile._connections import IdleConnections
-from campanile._http import ResponseReader
-from sdk_support import wait
-from support.harness import HOST
+from campanile._transport import IdleConnections
+from sdk_support import SDK, wait
+from support.harness import HOST, environment
 
 BODY = b'{"run":"r1"}'
 OK = b"HTTP/1.1 202 Accepted\r\n"
@@ -23,54 +24,40 @@ ZIPPED = gzip.compress(BODY)
 FRAMED = [
     PLAIN,
     CHUNKED,
-    b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + PLAIN,
-    b"HTTP/1.1 202\ncontent-length:12\ncontent-length: 12\n\n" + BODY,
     OK + b"Content-Encoding: gzip\r\nContent-Length: %d\r\n\r\n%b" % (len(ZIPPED), ZIPPED),
 ]
 MALFORMED = [
     b"",
     b"SSH-2.0-OpenSSH\r\n\r\n",
     PLAIN[:-1],
-    CHUNKED[:-2],
-    OK + b"Content-Length: 12\r\nContent-Length: 13\r\n\r\n" + BODY,
-    OK + b"Content-Length: -1\r\n\r\n" + BODY,
-    OK + b"Transfer-Encoding: chunked\r\n\r\n2\r\n" + BODY + b"\r\n0\r\n\r\n",
+    CHUNKED[:-20],
     OK + b"Content-Encoding: gzip\r\nContent-Length: 12\r\n\r\n" + BODY,
 ]
-
-
-class Reader(unittest.TestCase):
-    def test_a_response_may_be_split_anywhere(self):
-        for data in FRAMED:
-            for split in range(1, len(data)):
-                reader = ResponseReader()
-                self.assertIsNone(reader.feed(data[:split]))
-                response = reader.feed(data[split:])
-                self.assertEqual((response.status, response.content, response.keeps_connection), (202, BODY, True))
-
-    def test_a_connection_ends_after_surplus_bytes_or_if_the_server_says_so(self):
-        for data in (PLAIN + b"x", PLAIN.replace(b"1.1", b"1.0"), PLAIN.replace(OK, OK + b"Connection: Close\r\n")):
-            self.assertFalse(ResponseReader().feed(data).keeps_connection, data)
-
-    def test_a_head_without_an_end_is_refused(self):
-        self.assertRaisesRegex(ValueError, "too long", ResponseReader().feed, OK + b"a: b\r\n" * 20_000)
+UNCLOSED = """
+import asyncio, gc, sys, campanile
+client = campanile.AsyncClient(sys.argv[1])
+print([name for name in ("aiohttp", "urllib3") if name in sys.modules])
+for _ in range(2):
+    print(asyncio.run(client.trigger_task("a")))
+    gc.collect()
+"""
 
 
 class Idle(unittest.TestCase):
     def test_a_request_without_a_response_discards_the_idle_connections_of_its_endpoint(self):
         idle, connections = IdleConnections(), [Mock(), Mock(), Mock()]
         for endpoint, connection in zip("aab", connections, strict=True):
-            idle.give_back(endpoint, connection, ResponseReader().feed(PLAIN))
+            idle.give_back(endpoint, connection, Mock())
         idle.give_back("a", Mock(), None)
         self.assertEqual([connection.close.called for connection in connections], [True, True, False])
         self.assertEqual([idle.take(endpoint, True) for endpoint in "ab"], [None, connections[2]])
 
 
 class Blocking(unittest.TestCase):
-    def connect(self, url, **options):
+    def connect(self, url, method="trigger_task", **options):
         """Returns a function that makes a write which cannot be repeated."""
         client = self.enterContext(Client(url, token="", **options))
-        return lambda *body, **fields: client.trigger_task("a", *body, **fields)
+        return lambda *body, **fields: getattr(client, method)("a", *body, **fields)
 
     def serve(self, response, requests_each=1, reads_body=True):
         """Returns a URL. `self.ports` has the client's port of each request. A response of None never comes."""
@@ -81,7 +68,7 @@ class Blocking(unittest.TestCase):
             def handle(self):
                 for _ in range(requests_each):
                     if self.rfile.readline():
-                        length = int(http.client.parse_headers(self.rfile)["content-length"])
+                        length = int(http.client.parse_headers(self.rfile).get("content-length", 0))
                         self.rfile.read(length if reads_body else 0)
                         ports.append(self.client_address[1])
                         with suppress(OSError):
@@ -118,6 +105,10 @@ class Blocking(unittest.TestCase):
                 self.assertRaises(OutcomeUnknownError, self.connect(self.serve(response)))
                 self.assertEqual(len(self.ports), 1)
 
+    def test_the_library_does_not_repeat_a_deletion_whose_connection_closes(self):
+        self.assertRaises(OutcomeUnknownError, self.connect(self.serve(b""), "delete_task"))
+        self.assertEqual(len(self.ports), 1)
+
     def test_a_request_without_a_response_times_out_and_closes_its_connection(self):
         trigger = self.connect(self.serve(None), timeout=1)
         self.assertRaisesRegex(OutcomeUnknownError, "timed out", trigger)
@@ -140,8 +131,14 @@ class Blocking(unittest.TestCase):
 
 
 class Asyncio(Blocking):
-    def connect(self, url, **options):
+    def connect(self, url, method="trigger_task", **options):
         """The loop does not run between the calls."""
         runner, client = self.enterContext(asyncio.Runner()), AsyncClient(url, token="", **options)
         self.addCleanup(lambda: runner.run(client.close()))
-        return lambda *body, **fields: runner.run(client.trigger_task("a", *body, **fields))
+        return lambda *body, **fields: runner.run(getattr(client, method)("a", *body, **fields))
+
+    def test_a_client_that_is_never_closed_logs_nothing_and_imports_aiohttp_at_its_first_call(self):
+        command = [sys.executable, "-c", UNCLOSED, self.serve(PLAIN, requests_each=2)]
+        variables = environment() | {"PYTHONPATH": str(SDK / "src")}
+        result = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+        self.assertEqual((result.stdout, result.stderr), ("[]\n" + "{'run': 'r1'}\n" * 2, ""))

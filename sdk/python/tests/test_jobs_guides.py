@@ -42,7 +42,7 @@ class Guides(Case):
         """Runs a page's commands, and returns their output. A run's id stands for that of the last trigger."""
         printed, run = "", None
         for block in re.findall(r"```sh\n(.*?)```", (ROOT / "docs/guide" / page).read_text(), re.DOTALL):
-            for command in [block] if "<<" in block else block.splitlines():
+            for command in [block] if "<<" in block else block.replace("\\\n", "").splitlines():
                 if re.search(skip, command):
                     continue
                 if "queue dead" in command:

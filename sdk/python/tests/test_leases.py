@@ -320,8 +320,8 @@ class Leases(Case):
         self.assertIn("the output was rejected", self.ended(runs[1], "failed")["attempts"][0]["error"])
 
     def work_off_a_backlog(self, on_carrying_claim, jobs=6, concurrency=1):
-        """Checks that each job runs once, and returns the worker's requests."""
-        self.client.put_task("job", queue="q")
+        """Checks that each job runs once, and returns the worker's requests. The limit keeps runs from waiting."""
+        self.client.put_task("job", queue="q", concurrency={"key": "all", "limit": 100})
         runs, handled = self.client.trigger_many("job", [{"payload": n} for n in range(jobs)]), []
         url, requests = self.proxy(
             lambda _, body, forward: on_carrying_claim(forward) if "completions" in body else forward()

@@ -6,7 +6,7 @@ import time
 from unittest import mock
 
 from campanile import AsyncClient, UnreachableError
-from campanile._connections import IdleConnections
+from campanile._transport import IdleConnections
 from sdk_support import Case, wait
 from support.harness import HOST, wait_for
 
@@ -70,7 +70,8 @@ class Lookups(Case):
             self.assertEqual([read(), read()], [["moved"]] * 2)
             self.assertLessEqual(self.ports.call_count, 1)
 
-    @mock.patch("campanile._connections.CONNECT_TIMEOUT", 0.3)
+    @mock.patch("campanile._aiohttp.CONNECT_TIMEOUT", 0.3)
+    @mock.patch("campanile._urllib3.CONNECT_TIMEOUT", 0.3)
     def test_a_lookup_may_take_longer_than_a_connect(self):
         self.ports = lambda: time.sleep(0.4) or [self.node.port]
         self.assertEqual([read() for read in self.readers()], [[], []])
@@ -78,7 +79,7 @@ class Lookups(Case):
     def test_a_connection_lasts_from_one_heartbeat_to_the_next(self):
         for is_repeatable in (True, False):
             idle, connection = IdleConnections(), mock.Mock()
-            with mock.patch("campanile._connections.time", monotonic=mock.Mock(side_effect=[0, 21])):
+            with mock.patch("campanile._transport.time", monotonic=mock.Mock(side_effect=[0, 21])):
                 idle.give_back(URL, connection, mock.Mock())
                 self.assertIs(idle.take(URL, is_repeatable), connection if is_repeatable else None)
 

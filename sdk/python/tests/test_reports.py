@@ -32,7 +32,7 @@ app.task("raises", retry=TWICE)(lambda: 1 / 0)
 app.task("times_out", retry=ONCE, timeout=2)(lambda: time.sleep(600))
 app.task("times_out_async", retry=ONCE, timeout=2)(wait_async)
 app.task("killed", retry=ONCE)(lambda: os.kill(os.getpid(), signal.SIGKILL))
-app.task("too_large")(lambda: "x" * 70_000)
+app.task("too_large")(lambda: "x" * 600_000)
 app.task("not_json")(lambda: object())
 app.task("raises_near_deadline", deadline="1h", retry={"initial": "2h", "max": "2h"})(lambda: {}["key"])
 app.task("passes_deadline", deadline=5)(wait_async)
@@ -168,7 +168,7 @@ class Reports(Case):
                 raise ValueError from error
 
         worker.task("plain")(lambda job: object())
-        worker.task("async")(mock.AsyncMock(return_value="x" * 70_000))
+        worker.task("async")(mock.AsyncMock(return_value="x" * 600_000))
         self.start(worker)
         for task in ("plain", "async"):
             self.assertEqual(self.ended(self.submit(task), "failed")["attempt"], 1)

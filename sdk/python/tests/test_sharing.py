@@ -123,7 +123,7 @@ class Sharing(Case):
         self.assertEqual(len(self.stored()), 12)
 
     def test_a_bad_or_huge_job_fails_alone(self):
-        bad = [{"priority": 101, "idempotency_key": "k"}, "x" * 300_000, "x" * 2_000_000, {"idempotency_key": "a\nb"}]
+        bad = [{"priority": 101, "idempotency_key": "k"}, "x" * 600_000, "x" * 2_000_000, {"idempotency_key": "a\nb"}]
         answers = self.gather(self.endpoint, 0, 1, *bad, 2)
         self.assertEqual(list(map(type, answers[2:-1])), [ApiError, ApiError, ApiError, ValueError])
         self.assertEqual((answers[2].idempotency_key, self.stored()), ("k", [0, 1, 2]))

@@ -200,6 +200,7 @@ def test_a_fake_job_records_what_a_handler_reports():
         tenant.set("a")
         await job.save_checkpoint_async({"at": job.scheduled_time})
         job.save_checkpoint(job.checkpoint + 1)
+        job.set_progress(0.25, {"pages": (1, 2)})
         job.set_progress(0.5)
         job.raise_if_cancelled()
         return job.payload
@@ -209,11 +210,12 @@ def test_a_fake_job_records_what_a_handler_reports():
         call(handler, (1, 2), job=job) == asyncio.run(call_async(handler, (1, 2), job=FakeJob(checkpoint=1))) == [1, 2]
     )
     assert (job.checkpoints, job.progress, tenant.get()) == ([{"at": "2030-01-02T12:00:00.123000+00:00"}, 2], 0.5, None)
+    assert job.progress_data == {"pages": [1, 2]}
     job.cancel()
     with pytest.raises(Cancelled):
         call(handler, job=job)
     with pytest.raises(PermanentError, match="the output is too large"):
-        call(lambda job: "x" * 70_000)
+        call(lambda job: "x" * 600_000)
 
 
 TYPED_USE = """
@@ -272,6 +274,18 @@ async def function(order: Order, job: Job) -> None:
     steps.call("a", mail, 1)  # wrong
     steps.call("a", mail)  # wrong
     steps.sleep_async("a", 1)  # wrong
+
+class Session:
+    def commit(self) -> None: ...
+
+def in_transactions_and_schedules(order: Order) -> None:
+    assert_type(mail.enqueue(order, tx=Session()), None)
+    assert_type(mail.schedules()[0].payload, Order)
+    mail.schedule("ann", order, cron="@daily", time_zone="UTC")
+    sweep.schedule("ann", cron="@daily")
+    mail.enqueue(1, tx=Session())  # wrong
+    mail.enqueue(order, tx=True)  # wrong
+    mail.schedule("ann", 1, cron="@daily")  # wrong
 """
 
 

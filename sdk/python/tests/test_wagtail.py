@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from importlib.metadata import version
 
 import pytest
 
@@ -11,7 +12,7 @@ from support import programs
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
 
-WAGTAIL = "wagtail==8.1.1"
+REQUIREMENTS = ["wagtail==8.1.1", *(f"{name}=={version(name)}" for name in ("aiohttp", "urllib3"))]
 PAGES = 50
 SETTINGS = """
 INSTALLED_APPS += ["campanile.django", "django_tasks"]
@@ -21,13 +22,16 @@ TASKS = {"default": {"BACKEND": "campanile.django.backend.CampanileBackend"}}
 DATABASES["default"].update(ATOMIC_REQUESTS=True, OPTIONS={"transaction_mode": "IMMEDIATE", "timeout": 60})
 """
 EDITOR = """
-import json
+import json, time
 from django.contrib.auth.models import User
 from django.test import Client
 from campanile.django import app
+from campanile.django.models import OutboxRow
 from home.models import HomePage
 
 def wait_for_jobs():
+    while OutboxRow.objects.exists():
+        time.sleep(0.1)
     for run in list(app.client.paginate(app.client.find_runs)):
         assert app.client.wait_for_run(run["id"], 120)["state"] == "succeeded", run
 
@@ -46,7 +50,8 @@ print(json.dumps([page.slug for page, hits in zip(pages, found) if hits != [page
 
 def install_wagtail(directory):
     programs.call(sys.executable, "-m", "venv", "--without-pip", directory)
-    programs.call(sys.executable, "-m", "pip", "--python", directory / "bin/python", "install", "--quiet", WAGTAIL)
+    pip = [sys.executable, "-m", "pip", "--python", directory / "bin/python"]
+    programs.call(*pip, "install", "--quiet", *REQUIREMENTS)
 
 
 class Wagtail(Case):
@@ -69,6 +74,6 @@ class Wagtail(Case):
     @classmethod
     def setUpClass(cls):
         try:
-            cls.wagtail = programs.install(WAGTAIL.replace("==", "-"), install_wagtail)
+            cls.wagtail = programs.install("-".join(REQUIREMENTS).replace("==", "-"), install_wagtail)
         except programs.InstallError as error:
             programs.missing(f"Wagtail could not be installed: {error}")

@@ -3,6 +3,7 @@
 import asyncio
 import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Protocol, TypedDict, Unpack, overload
 
@@ -13,6 +14,8 @@ from ._function import check_changed
 from ._job import Job
 from ._log import log
 from ._middleware import Middleware, checked_middleware
+from ._outbox import BaseOutbox
+from ._relay import Relay
 from ._settings import ClientOptions, Endpoints
 from ._sync import NAME_LABEL, Change, Removed, Sync
 from ._task import Task
@@ -80,6 +83,7 @@ class App:
         self._taken_names: set[str] = set()
         self._job_middleware: list[Middleware[Job]] = []
         self._enqueue_middleware: list[Middleware[EnqueueCall]] = []
+        self._outbox: BaseOutbox | None = None
 
     @property
     def name(self) -> str | None:
@@ -146,6 +150,13 @@ class App:
     def _definition(self, options: Mapping[str, Any]) -> Any:
         return definition({"target": {"queue": {"name": self._queue}}}, options)
 
+    def _use_outbox(self, outbox: BaseOutbox) -> None:
+        if not self._name:
+            raise ValueError("an outbox needs a named app, whose workers know their own rows: App(name=…)")
+        if self._outbox:
+            raise ValueError(f"the app {self._name!r} already has an outbox")
+        self._outbox = outbox
+
     def around_job[M: Middleware[Job]](self, middleware: M) -> M:
         """Adds middleware to the workers that `worker` makes from now on, as `Worker.around_job` does."""
         self._job_middleware.append(checked_middleware(middleware))
@@ -167,7 +178,8 @@ class App:
 
         It skips a task that another app or something else has written. `force` takes it over, unless it is in a set of
         `apply`. `move` brings live runs to their task's new queue. With `removed`, a named app pauses or prunes its
-        tasks that are no longer in the code. `dry_run` writes nothing.
+        tasks that are no longer in the code, but prunes none that has schedules of `Task.schedule`. `dry_run` writes
+        nothing.
 
         It also warns of a recurring task whose function needs a payload that the task does not have. While the cluster
         answers `overloaded`, as it does until the deletion of a task of the same name ends, it waits up to 10 minutes.
@@ -181,7 +193,10 @@ class App:
         return await asyncio.to_thread(self.sync, force=force, dry_run=dry_run, move=move, removed=removed)
 
     def worker(self, *, queues: Sequence[str] | None = None, **options: Unpack[WorkerOptions]) -> Worker:
-        """Returns a worker with a handler for each task. By default it claims from all of their queues."""
+        """Returns a worker with a handler for each task. By default it claims from all of their queues.
+
+        While it runs, it also relays the app's outbox, if there is one.
+        """
         if queues is None:
             queues = self.queues
             if len(queues) > 1 and options.get("weights") is None:
@@ -190,7 +205,7 @@ class App:
                     "%s. Pass queues=[…] to choose the order, or weights={} for equal turns",
                     ", ".join(queues),
                 )
-        worker = Worker(self._endpoints, queues=queues, **options, **self._options)
+        worker = _AppWorker(self, queues, options)
         worker._handlers.app = self._name
         for task in self._tasks.values():
             for name in (task.name, *task.former_names):
@@ -200,6 +215,33 @@ class App:
         for middleware in self._job_middleware:
             worker.around_job(middleware)
         return worker
+
+
+class _AppWorker(Worker):
+    def __init__(self, app: App, queues: Sequence[str], options: WorkerOptions) -> None:
+        super().__init__(app._endpoints, queues=queues, **options, **app._options)
+        self._app = app
+        self._new_client = partial(Client, app._endpoints, **app._options)
+
+    def run(self) -> None:
+        relay = self._start_relay()
+        try:
+            super().run()
+        finally:
+            if relay:
+                relay.stop()
+
+    async def run_async(self) -> None:
+        relay = self._start_relay()
+        try:
+            await super().run_async()
+        finally:
+            if relay:
+                await asyncio.to_thread(relay.stop)
+
+    def _start_relay(self) -> Relay | None:
+        app = self._app
+        return Relay(app.name, app._outbox, self._new_client) if app.name and app._outbox else None
 
 
 def _durable_field(durable: object) -> dict[str, list[str]]:

@@ -62,7 +62,7 @@ class Completion(NamedTuple):
 
 
 class Attempt:
-    """Occupies one of the worker's slots until its completion has been sent, or dropped."""
+    """The worker holds it from its claim until its completion has been sent, or dropped."""
 
     log: LogBuffer | None = None
     """Made for the first line."""
@@ -92,6 +92,14 @@ class Attempt:
     is_reported_dead = False
     on_accepted: Callable[[str | None], None] | None = None
     """Gets the run's state if a node accepts the completion. A pool's process never calls it."""
+    is_replaying = False
+    """A durable function runs the code before a stored step, whose lines and progress an earlier claim has reported."""
+    progress: float | None = None
+    progress_data: bytes | None = None
+    _progress_fields = b""
+    """Both, as JSON members after a comma."""
+    settled_progress = b""
+    """The members that a node has stored or rejected. It is empty while the outcome of a heartbeat is unknown."""
 
     def __init__(
         self,
@@ -105,7 +113,6 @@ class Attempt:
         self.process = os.getpid()
         self.started_at = sent_at
         self.renew(sent_at, lease)
-        self.progress: float | None = None
         self.completion: Completion | None = None
         """What to report, from the handler's end until a node has answered."""
         self.ended_at = math.inf
@@ -197,8 +204,25 @@ class Attempt:
         self.cancel(reason)
         self.refuse_checkpoints()
 
-    def set_progress(self, fraction: float) -> None:
+    @property
+    def new_progress(self) -> bytes:
+        """The members for the next heartbeat or the completion, if the cluster may not have them."""
+        fields = self._progress_fields
+        return b"" if fields == self.settled_progress else fields
+
+    def set_progress(self, fraction: float, data: bytes | None) -> None:
         self.progress = fraction
+        fields = b',"progress":%.3f' % fraction
+        if data:
+            self.progress_data = data
+        if self.progress_data:
+            fields += b',"progress_data":' + self.progress_data
+        if fields != self._progress_fields:
+            self._progress_fields = fields
+            self._on_progress(data)
+
+    def _on_progress(self, data: bytes | None) -> None:
+        """The protocol's tick finds the change."""
 
     def write_log(self, text: str, is_error: bool) -> None:
         """Adds a line, unless the handler has ended or this is a forked process."""

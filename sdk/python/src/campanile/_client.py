@@ -52,8 +52,9 @@ class Client(Operations):
       second, the client uses the addresses of the last one that succeeded.
     - Each process makes its own TLS context at first use, so a client may be created before a fork or gevent's
       patching.
-    - It speaks HTTP/1.1 over plain sockets, so tools that mock or instrument an HTTP library see nothing. It follows no
-      redirects. A success that is not a node's answer, such as a maintenance page, counts as a lost response.
+    - It speaks HTTP/1.1 through urllib3. `AsyncClient` and workers use aiohttp. Each is imported at its first use.
+    - It follows no redirects. A success that is not a node's answer, such as a maintenance page, counts as a lost
+      response.
     """
 
     _stores_jobs = True
@@ -76,9 +77,9 @@ class Client(Operations):
     ) -> types.TaskWritten:
         """Creates or replaces a task. Keyword arguments replace the fields of `body`.
 
-        The keywords are the fields of a definition, and short forms: `queue` or `url` for the target, and `cron` with
-        `time_zone`, `every`, `at` or `delay` for a schedule. `queue` and `url` keep the other fields of such a target
-        in `body`. If `body` has schedules, a short form of one needs `schedules=[…]` with those that stay.
+        The keywords are the fields of a definition, and short forms: `queue` with `fair_key`, or `url`, for the target,
+        and `cron` with `time_zone`, `every`, `at` or `delay` for a schedule. They keep the other fields of such a
+        target in `body`. If `body` has schedules, a short form of one needs `schedules=[…]` with those that stay.
 
         This adds no job: writing a one-time task again replaces it, with a warning.
         """
@@ -152,6 +153,14 @@ class Client(Operations):
     def retry_matching(self, **selection: Unpack[RunFilter]) -> list[types.SelectedRun]:
         """Retries all ended runs that match. Each has `retried_as`, or a `code`."""
         return self._sender.run(self._jobs.change_matching("retry", selection))
+
+    def erase(self, run_labels: Mapping[str, str], timeout: Duration = 60) -> types.ErasedRuns:
+        """Blanks the data of all runs that have these labels. It cancels live ones, and waits for their end.
+
+        `erased` also counts the runs that were erased before. `remaining` lists those that still have their data:
+        `live` ones after `timeout`, and `unsettled` ones, whose work is in doubt or must be undone.
+        """
+        return self._sender.run(self._jobs.erase(run_labels, timeout))
 
     def paginate[**P](self, call: Callable[P, Mapping[str, Any]], *args: P.args, **kwargs: P.kwargs) -> Iterator[Any]:
         """Yields the items of all pages of a list: `client.paginate(client.list_runs, "welcome")`."""
@@ -250,6 +259,10 @@ class AsyncClient(AsyncOperations):
     async def retry_matching(self, **selection: Unpack[RunFilter]) -> list[types.SelectedRun]:
         """Retries all ended runs that match. Each has `retried_as`, or a `code`."""
         return await self._sender.run(self._jobs.change_matching("retry", selection))
+
+    async def erase(self, run_labels: Mapping[str, str], timeout: Duration = 60) -> types.ErasedRuns:
+        """Blanks the data of all runs that have these labels. It cancels live ones, and waits for their end."""
+        return await self._sender.run(self._jobs.erase(run_labels, timeout))
 
     async def paginate[**P](
         self, call: Callable[P, Awaitable[Mapping[str, Any]]], *args: P.args, **kwargs: P.kwargs

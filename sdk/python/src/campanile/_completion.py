@@ -4,7 +4,7 @@ import traceback
 from pathlib import Path
 
 from ._attempt import Attempt, Completion, Failure, timeout_reason
-from ._job import PermanentError, Release, RetryLater, UnreadablePayload, encode_value
+from ._job import PermanentError, Release, RetryLater, Throttled, UnreadablePayload, encode_value
 from ._times import duration
 
 ERROR_CHARACTERS = 1000
@@ -39,7 +39,7 @@ def error_completion(error: BaseException, failure: Failure) -> Completion:
     errors = leaves(error)
     failures = [one for one in errors if not isinstance(one, Release)]
     if not failures:
-        return release(max(one.delay for one in errors if isinstance(one, Release)))
+        return _longest_release([one for one in errors if isinstance(one, Release)])
     delays = [one.delay for one in failures if isinstance(one, RetryLater)]
     retry = duration(max(delays)) if delays else "auto"
     if any(isinstance(one, PermanentError) for one in failures):
@@ -50,6 +50,12 @@ def error_completion(error: BaseException, failure: Failure) -> Completion:
         stack = stack[: STACK_BYTES // 2] + "\n…\n".encode() + stack[-STACK_BYTES // 2 :]
     completion = completion.adding(stack=stack.decode(errors="ignore"))
     return completion.adding(unreadable=True) if isinstance(error, UnreadablePayload) else completion
+
+
+def _longest_release(releases: list[Release]) -> Completion:
+    longest = max(releases, key=lambda one: (one.delay, isinstance(one, Throttled)))
+    completion = release(longest.delay)
+    return completion.adding(throttled=True) if isinstance(longest, Throttled) else completion
 
 
 def failure_completion(failure: Failure, message: str, retry: str) -> Completion:

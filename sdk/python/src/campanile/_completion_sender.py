@@ -28,7 +28,7 @@ from .types import CompletedRun
 
 COMPLETION_BATCH = 1000
 ATTACHED_BYTES = 512 * 1024
-"""Of checkpoints or results in one request. The other half of the body limit is for the remaining fields."""
+"""Of checkpoints, progress or results in one request, unless one result is larger. The body limit is twice that."""
 REQUEST_TIMEOUT = 10.0
 """A draining worker soon gives up on an unreachable cluster."""
 OVERTAKE_AFTER = 0.5
@@ -45,6 +45,8 @@ class Host(Protocol):
 
     @property
     def is_draining(self) -> bool: ...
+    @property
+    def will_carry(self) -> bool: ...
     def post_items(self, operation: str, path: str, items: list[bytes], timeout: float) -> Awaitable[list[Any]]: ...
     def note_call(self, kind: str, error: Exception | None) -> None: ...
     def on_answer(self, attempt: Attempt, answer: CompletedRun) -> None: ...
@@ -97,12 +99,15 @@ class CompletionSender:
 
     def next_batch(self) -> list[Attempt]:
         """Returns as many of the attempts that can be reported as one request takes."""
-        batch, budget, awaited = [], ATTACHED_BYTES, self._logs.awaited
+        batch: list[Attempt] = []
+        budget = ATTACHED_BYTES
+        awaited = self._logs.awaited
         for attempt in self._attempts.values():
             # The cluster rejects a checkpoint that arrives after the completion.
             if attempt.completion is None or attempt.checkpoints or attempt.is_reporting or attempt in awaited:
                 continue
-            if (size := sum(map(len, attempt.completion.fields.values()))) <= budget:
+            size = sum(map(len, attempt.completion.fields.values())) + len(attempt.new_progress)
+            if size <= budget or not batch:
                 budget -= size
                 batch.append(attempt)
                 if len(batch) == self._batch_limit:
@@ -118,6 +123,10 @@ class CompletionSender:
             attempt.may_be_carried = False
             return
         is_rejected = answer["status"] in REJECTED_BODY
+        if is_rejected and attempt.new_progress:
+            # Losing the progress is better than losing the result.
+            attempt.settled_progress = attempt.new_progress
+            return
         if is_rejected and (replacement := replace_rejected(attempt.completion, answer.get("detail"))):
             if attempt.completion.result == "succeed":
                 attempt.failed_with = replacement
@@ -128,7 +137,8 @@ class CompletionSender:
     async def _send_batches(self) -> None:
         task = asyncio.current_task()
         while self._current is task:
-            if not (batch := self.next_batch()):
+            batch = [one for one in self.next_batch() if not (one.may_be_carried and self._host.will_carry)]
+            if not batch:
                 self.ready.clear()
                 await self.ready.wait()
                 continue
@@ -163,9 +173,12 @@ class CompletionSender:
             raise CampanileError(f"run {refused['run']}: {api_error(refused, refused['status'])}")
 
     async def _post(self, task: object, batch: list[Attempt]) -> list[Any]:
-        items, now = completion_items(batch), time.monotonic()
-        repeat_at = now + patience(sum(map(len, items)))
-        self._requests[task] = _Request(batch, self._settings.preferred, now + OVERTAKE_AFTER, repeat_at)
+        items = completion_items(batch)
+        now = time.monotonic()
+        size = sum(map(len, items))
+        # Large requests side by side would fill a slow link, until they and the heartbeats all time out.
+        overtake_at = now + OVERTAKE_AFTER + size / SLOW_LINK
+        self._requests[task] = _Request(batch, self._settings.preferred, overtake_at, now + patience(size))
         mark_reporting(batch, True)
         try:
             timeout = min(self._settings.timeout, REQUEST_TIMEOUT)
@@ -201,7 +214,7 @@ def patience(size: int) -> float:
 
 
 def completion_items(attempts: list[Attempt]) -> list[bytes]:
-    return [run_item(attempt.run, attempt.completion.encode()) for attempt in attempts if attempt.completion]
+    return [run_item(one.run, one.completion.encode() + one.new_progress) for one in attempts if one.completion]
 
 
 def mark_reporting(attempts: list[Attempt], is_reporting: bool) -> None:

@@ -1,7 +1,8 @@
 """Crashes a durable function at each of its steps, on a journal in memory, and compares it with a clean run."""
 
 import json
-from collections.abc import Callable, Collection, Mapping
+import re
+from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -11,8 +12,8 @@ from typing import Any, NoReturn
 from ._completion import describe
 from ._encode import encode_json
 from ._fake_job import FakeJob
-from ._function import StepStore
-from ._job import Parked, PermanentError, WaitTimedOut
+from ._fake_journal import Answers, FakeJournal, failed_row
+from ._job import Parked, PermanentError
 from ._journal import OtherCode, Send, StepMisuse
 
 BEFORE = "before the body of step {!r}"
@@ -23,25 +24,28 @@ END = "after the function's end"
 Point = tuple[str, str]
 """One of the above, and the step."""
 
-_KINDS = {"sleep": "sleep", "signal": "wait", "task": "call"}
+CRASHED_STEPS = 24
+"""How many steps of the clean run are crashed at most."""
+FAILED_STEPS = 12
+"""How many of its steps are failed at most. The path after a failure is crashed at each step if it has no more."""
+CRASHED_AFTER_FAILURE = 4
+"""How many steps of a longer path are crashed, from the failed one on."""
+
 _UNSTABLE = "Read the clock, random values and changing data inside a step"
 
 
 @dataclass
 class CrashTest:
-    attempt: Callable[[FakeJob, StepStore], Any]
+    attempt: Callable[[FakeJob, FakeJournal], Any]
     reset: Callable[[], object]
     effects: Callable[[], object]
-    answers: Mapping[str, Mapping[str, Any]]
-    """The arguments `signals` and `calls`."""
-    callable_tasks: Collection[str] | None
+    answers: Answers
     scheduled_at: datetime = field(default_factory=lambda: datetime.now(UTC))
 
     def run(self) -> Any:
         clean = self._test_path(None)
-        for name, row in clean.rows.items():
-            if row["kind"] != "sleep":
-                self._test_path(name)
+        for name in _sample([name for name, row in clean.rows.items() if row["kind"] != "sleep"], FAILED_STEPS):
+            self._test_path(name)
         if clean.error:
             raise clean.error
         return clean.result
@@ -53,30 +57,58 @@ class CrashTest:
             isinstance(clean.error, StepMisuse | OtherCode) or not isinstance(clean.error, PermanentError)
         ):
             clean.report(f"the function fails with {describe(clean.error)}")
+        crashed = _crashed_steps(list(clean.rows), failing)
+        points = [(place, step) for place, step in clean.points if step in crashed or step not in clean.rows]
         # Only these repeat a body. They come last, so that a body is not blamed for the code around it.
-        for point in sorted(clean.points, key=lambda point: point[0] == BETWEEN):
+        for point in sorted(points, key=lambda point: point[0] == BETWEEN):
             trial = _Trial(self, failing, point, clean)
             trial.run()
             trial.compare(clean, point)
         return clean
 
 
-class _Trial:
-    """One run, and its journal, which has each body announced, and ends each sleep, wait and call at once."""
+def _crashed_steps(names: list[str], failing: str | None) -> list[str]:
+    """Each crash runs the whole function, so crashing all steps of all paths would take cubic time."""
+    if failing not in names or len(names) <= FAILED_STEPS:
+        return _sample(names, CRASHED_STEPS)
+    return _sample(names[names.index(failing) :], CRASHED_AFTER_FAILURE)
+
+
+def _sample(names: list[str], count: int) -> list[str]:
+    """Names that differ only in numbers come from one loop. The first of each kind is chosen before any other."""
+    firsts: dict[str, str] = {}
+    for name in names:
+        firsts.setdefault(re.sub(r"\d+", "", name), name)
+    chosen = set(_spread(list(firsts.values()), count))
+    chosen.update(_spread([name for name in names if name not in chosen], count - len(chosen)))
+    return [name for name in names if name in chosen]
+
+
+def _spread(names: list[str], count: int) -> list[str]:
+    """Returns at most this many, at equal distances, with the first and the last."""
+    if len(names) <= count:
+        return names
+    if count == 1:
+        return names[-1:]
+    return [names[index * (len(names) - 1) // (count - 1)] for index in range(count)]
+
+
+class _Trial(FakeJournal):
+    """One run, and its journal."""
+
+    announces = True
 
     def __init__(
         self, test: CrashTest, failing: str | None, crash: Point | None = None, clean: _Trial | None = None
     ) -> None:
+        super().__init__(test.answers)
         self._test = test
         self._failing = failing
         self._crash = crash
         self._clean_rows: dict[str, Any] = clean.rows if clean else {}
         self._is_down = False
         self._first_outputs: dict[str, Any] = {}
-        self._taken: dict[str, list[str]] = {}
-        """The waits that have used each queue's answers."""
         self._traps: list[str] = []
-        self.rows: dict[str, Any] = {}
         self.keys: dict[tuple[str, str], None] = {}
         self.points: dict[Point, None] = {}
         self.result: Any = None
@@ -86,7 +118,6 @@ class _Trial:
         self._test.reset()
         for number in (1, 2):
             job = FakeJob(attempt=number, scheduled_at=self._test.scheduled_at)
-            job._attempt.run["journal"] = {"seed": "test", "rows": len(self.rows), "attempts_left": 1, "announce": True}
             self._is_down = False
             try:
                 self.result, self.error = self._test.attempt(job, self), None
@@ -125,21 +156,12 @@ class _Trial:
         crash = f"with a crash {self._crash[0].format(self._crash[1])}" if self._crash else "without a crash"
         raise AssertionError(f"{path}{crash}, {difference}") from self.error
 
-    def is_draining(self) -> bool:
-        return False
-
     def warn(self, step: str, trap: str) -> None:
         self._traps.append(f"step {step!r}: {trap}")
 
-    async def send_async(self, request: Send) -> Any:
-        return self.send(request)
-
     def send(self, request: Send) -> Any:
-        items = json.loads(request.item).get("steps")
-        rows = [self._store(item) for item in items if not self._is_down] if items else list(self.rows.values())
-        if self._is_down:
-            return {"status": 409, "code": "lease_lost", "steps": []}
-        return {"status": 200, "steps": deepcopy(rows), "attempts_left": 1, "announce": True}
+        answer = super().send(request)
+        return {"status": 409, "code": "lease_lost", "steps": []} if self._is_down else answer
 
     def _survives(self, place: str, step: str) -> bool:
         """Crashes the first time that the run is at the chosen point."""
@@ -149,51 +171,28 @@ class _Trial:
         return not self._is_down
 
     def _store(self, item: Any) -> Any:
+        if self._is_down:
+            return None
         name = item["step"]
         self.keys[name, item["key"]] = None
-        kind = next((kind for member, kind in _KINDS.items() if member in item), "run")
-        row = {"step": name, "key": item["key"], "kind": kind, "state": "failed"}
-        if "error" in item:
-            if name not in self.rows and not self._survives(BETWEEN, name):
-                return None
-            row = {**self.rows.get(name, row), "why": item["error"], "handled": True}
-        elif name == self._failing:
-            row.update(why="the crash test has failed it", handled=kind == "run")
-        elif "doubt" in item:
-            self._survives(BEFORE, name)
-            return row
-        elif (output := self._output(name, kind, item)) is WaitTimedOut:
-            row.update(why="no signal came before its timeout", timed_out=True)
+        if name == self._failing and "error" not in item:
+            row = failed_row(item)
+            row.update(why="the crash test has failed it", handled=row["kind"] == "run")
         else:
-            row.update(state="succeeded", output=output)
-            if kind == "run" and not self._survives(BETWEEN, name):
+            row = self._row(item)
+            if "doubt" in item:
+                self._survives(BEFORE, name)
+                return row
+            if row["kind"] == "run" and name not in self.rows and not self._survives(BETWEEN, name):
                 return None
         self.rows[name] = row
         self._survives(HANDLED if "error" in item else AFTER, name)
         return row
 
     def _output(self, name: str, kind: str, item: Any) -> Any:
-        if kind in ("run", "sleep"):
-            output = item.get("output")
-            clean = self._clean_rows.get(name, item).get("output")
-            # A body may read the clock. If its first result already differs, the code goes on as in the clean run.
-            return output if self._first_outputs.setdefault(name, output) == clean else clean
-        if kind == "call" and self._test.callable_tasks is not None and item["task"] not in self._test.callable_tasks:
-            raise StepMisuse(f"the task {item['task']!r} is not in the function's `calls`")
-        answer = self._answer(name, kind, item.get("signal", {}).get("name"))
-        return answer if answer is WaitTimedOut else json.loads(encode_json(answer))
-
-    def _answer(self, name: str, kind: str, queue: str | None) -> Any:
-        argument = "signals" if kind == "wait" else "calls"
-        answers = self._test.answers[argument]
-        if queue is None:
-            if name not in answers:
-                raise StepMisuse(f"crash_test needs its output: {argument}={{{name!r}: …}}")
-            return answers[name]
-        waits = self._taken.setdefault(queue, [])
-        if name not in waits:
-            waits.append(name)
-        messages = answers.get(queue)
-        if not isinstance(messages, list) or len(messages) <= waits.index(name):
-            raise StepMisuse(f"crash_test needs a list with an output for each wait: signals={{{queue!r}: […]}}")
-        return messages[waits.index(name)]
+        output = super()._output(name, kind, item)
+        if kind != "run":
+            return output
+        clean = self._clean_rows.get(name, item).get("output")
+        # A body may read the clock. If its first result already differs, the code goes on as in the clean run.
+        return output if self._first_outputs.setdefault(name, output) == clean else clean

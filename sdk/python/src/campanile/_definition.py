@@ -15,6 +15,7 @@ class HandlerOptions(types.TaskFields, total=False):
     """The fields of a task's definition, and short forms of a queue as its target and of recurring schedules."""
 
     queue: str
+    fair_key: str
     cron: str
     time_zone: str
     every: Duration
@@ -39,6 +40,11 @@ def definition(body: Mapping[str, Any] | None, options: Mapping[str, Any]) -> An
         fields["target"] = _target(body, "queue", name=fields.pop("queue"))
     if "url" in fields:
         fields["target"] = _target(body, "http", url=fields.pop("url"))
+    if "fair_key" in fields:
+        target = fields.get("target") or body.get("target") or {}
+        if "queue" not in target:
+            raise ValueError("fair_key needs a queue as the target")
+        fields["target"] = {**target, "queue": {**target["queue"], "fair_key": fields.pop("fair_key")}}
     kinds = [kind for kind in ("cron", "every", "at", "delay") if kind in fields]
     schedules: list[dict[str, str]] = [{kind: fields.pop(kind)} for kind in kinds]
     if "time_zone" in fields:

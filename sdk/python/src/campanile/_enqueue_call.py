@@ -12,7 +12,7 @@ from ._middleware import Middleware, enter_middleware
 
 @dataclass
 class EnqueueCall:
-    """One call of `enqueue` or `enqueue_many`. Middleware may change its jobs and its trace context."""
+    """One call of `enqueue`, `enqueue_many` or `schedule`. Middleware may change its jobs and its trace context."""
 
     task: str
     jobs: list[BatchJob]
@@ -20,7 +20,7 @@ class EnqueueCall:
     traceparent: str | None = None
     tracestate: str | None = None
     runs: list[str] = field(default_factory=list)
-    """After the send, the ids of the jobs that are stored."""
+    """After the send, the ids of the jobs that the cluster has stored. None of an outbox are among them."""
 
 
 @contextmanager

@@ -15,6 +15,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Protocol
 
+from ._ahead import Work
 from ._attempt import Attempt, Completion
 from ._call import adopt_trace
 from ._completion import DECLINE, RELEASE, error_completion, leaves, output_completion, release
@@ -22,12 +23,16 @@ from ._handlers import Handler, Handlers
 from ._job import Cancelled, Job, Parked, PermanentError, Release, UnreadablePayload
 from ._log_handler import current_job
 from ._middleware import Middleware, enter_middleware
+from ._threads import PoolCall
+
+type OnExit = Callable[[Attempt, Completion], Work]
+"""Reports the end of a handler, and returns the runs that take its slot."""
 
 
 class Runner(Protocol):
     """An `Executor`, or a pool of processes that each have one."""
 
-    def start(self, work: list[tuple[Attempt, Handler]]) -> None: ...
+    def start(self, work: Work) -> None: ...
     def interrupt(self, attempt: Attempt) -> None: ...
 
 
@@ -35,18 +40,26 @@ class Executor:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        submit: Callable[[Callable[[], None]], None],
+        submit: Callable[[PoolCall], None],
         handlers: Handlers,
-        on_exit: Callable[[Attempt, Completion], None],
+        on_exit: OnExit,
     ) -> None:
         self._loop = loop
         self._submit = submit
         self._handlers = handlers
         self._on_exit = on_exit
 
-    def start(self, work: list[tuple[Attempt, Handler]]) -> None:
-        """Each handler gets a context of its own, so that no job sees the context variables of another."""
+    def start(self, work: Work) -> None:
+        for call in self._prepare(work, self._loop.call_soon_threadsafe):
+            self._submit(call)
+
+    def _prepare(self, work: Work, call_soon: Callable[..., object]) -> list[PoolCall]:
+        """Schedules the async handlers, and returns the calls of the plain ones.
+
+        Each handler gets a context of its own, so that no job sees the context variables of another.
+        """
         on_loop = []
+        calls: list[PoolCall] = []
         last, is_async = None, False
         for attempt, handler in work:
             if handler is not last:
@@ -54,10 +67,11 @@ class Executor:
             if is_async:
                 on_loop.append((attempt, Job(attempt), handler))
             else:
-                self._submit(partial(Context().run, self._run_plain, attempt, Job(attempt), handler))
+                calls.append(partial(Context().run, self._run_plain, attempt, Job(attempt), handler))
         if on_loop:
             # Each task copies the context.
-            self._loop.call_soon_threadsafe(self._create_tasks, on_loop, context=Context())
+            call_soon(self._create_tasks, on_loop, context=Context())
+        return calls
 
     def interrupt(self, attempt: Attempt) -> None:
         """Raises `CancelledError` in an async handler. A thread cannot be interrupted."""
@@ -71,9 +85,9 @@ class Executor:
             with suppress(RuntimeError):
                 task.get_loop().call_soon_threadsafe(cancel, task)
 
-    def _run_plain(self, attempt: Attempt, job: Job, handler: Handler) -> None:
+    def _run_plain(self, attempt: Attempt, job: Job, handler: Handler) -> PoolCall | None:
         if attempt.is_cancelled():
-            return self._on_exit(attempt, DECLINE)
+            return self._end_plain(attempt, DECLINE)
         attempt.thread = threading.get_ident()
         try:
             adopt(job)
@@ -86,11 +100,18 @@ class Executor:
                     # A plain decorator has wrapped an async function.
                     attempt.thread = None
                     self._loop.call_soon_threadsafe(self._create_tasks, [(attempt, job, lambda _: output)])
-                    return
+                    return None
                 completion = _succeeded(attempt, output)
         except BaseException as error:
             completion = _failed(attempt, error)
-        self._on_exit(attempt, completion)
+        return self._end_plain(attempt, completion)
+
+    def _end_plain(self, attempt: Attempt, completion: Completion) -> PoolCall | None:
+        """Returns the call that this thread makes next."""
+        calls = self._prepare(self._on_exit(attempt, completion), self._loop.call_soon_threadsafe)
+        for call in calls[1:]:
+            self._submit(call)
+        return calls[0] if calls else None
 
     def _wait_for(self, attempt: Attempt, awaitable: Awaitable[Any]) -> Any:
         ended: Future[Any] = Future()
@@ -114,10 +135,10 @@ class Executor:
 
     def _on_task_done(self, attempt: Attempt, task: asyncio.Task[Completion]) -> None:
         # A task that is cancelled before its first step never enters its coroutine.
-        if task.cancelled():
-            self._on_exit(attempt, DECLINE)
-        elif task.exception() is None:
-            self._on_exit(attempt, task.result())
+        if task.cancelled() or task.exception() is None:
+            following = self._on_exit(attempt, DECLINE if task.cancelled() else task.result())
+            for call in self._prepare(following, self._loop.call_soon):
+                self._submit(call)
 
     async def _run_async(self, attempt: Attempt, job: Job, handler: Handler) -> Completion:
         # Another handler may have blocked the loop since the claim.

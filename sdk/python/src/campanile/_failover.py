@@ -14,12 +14,10 @@ from enum import Enum, auto
 from typing import Any
 
 from ._call import Call
-from ._connections import CONNECT_TIMEOUT
 from ._errors import ApiError, CampanileError, OutcomeUnknownError, UnreachableError, api_error
-from ._http import Request, Response, TransportError, encode_request
-from ._proxy import refusal
 from ._response import read_body, report_refused_items
 from ._settings import Settings
+from ._transport import CONNECT_TIMEOUT, Request, Response, TransportError, checked_headers, proxy_refusal
 
 REQUEST_TIMEOUT = 10.0
 BACK_OFFS = 6
@@ -110,12 +108,7 @@ class Failover:
             limit = min(max(limit, call.wait and call.wait + CONNECT_TIMEOUT), REQUEST_TIMEOUT + call.wait)
         if settings.proxy and not endpoint.is_tls:
             headers.update(settings.proxy.headers)
-            data = encode_request(call.method, endpoint.url + call.target, headers, call.content)
-            # Some proxies close the connection after each response without saying so.
-            return Request(endpoint, data, limit, keeps_connection=False)
-        return Request(
-            endpoint, encode_request(call.method, endpoint.prefix + call.target, headers, call.content), limit
-        )
+        return Request(endpoint, call.method, call.target, checked_headers(headers), call.content, limit)
 
     def parse(self, response: Response) -> Any:
         """Returns the body of a successful response, or raises `Failure`."""
@@ -135,7 +128,8 @@ class Failover:
             raise Failure(kind, api_error(problem, status), min(seconds, LONGEST_BACK_OFF))
         # A proxy or another program has responded.
         if status == 407 and self._settings.proxy:
-            raise Failure(Kind.NODE_UNAVAILABLE, UnreachableError(f"{self._route()}: {refusal(status)}", status=status))
+            message = f"{self._route()}: {proxy_refusal(status)}"
+            raise Failure(Kind.NODE_UNAVAILABLE, UnreachableError(message, status=status))
         message = f"{self._route()} returned {status} without a Campanile error body"
         if status >= 500:
             raise Failure(Kind.INDETERMINATE, UnreachableError(message, status=status), seconds)

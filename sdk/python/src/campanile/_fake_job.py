@@ -17,7 +17,7 @@ from .types import StepContext
 class FakeJob(Job):
     """A job that records what its handler reports.
 
-    `checkpoints` has the saved checkpoints, and `progress` the last progress.
+    `checkpoints` has the saved checkpoints, and `progress` and `progress_data` the last progress.
     """
 
     def __init__(
@@ -53,6 +53,11 @@ class FakeJob(Job):
     def progress(self) -> float | None:
         """What the handler has reported last."""
         return self._attempt.progress
+
+    @property
+    def progress_data(self) -> Any:
+        """The last data that the handler has reported, as parsed JSON."""
+        return json.loads(self._attempt.progress_data or b"null")
 
     def cancel(self) -> None:
         """Makes `cancelled` true."""

@@ -11,14 +11,14 @@ from typing import Any, Protocol
 
 from ._handlers import Handler
 from ._job import Job
-from ._journal import Host, Invoke, Journal, Send, StepMisuse, Together, Work
+from ._journal import Host, Invoke, Journal, Send, StepMisuse, StepNames, Together, Work
 from ._steps import Pending, Step, Steps
 
 PARALLEL_BODIES = 16
 
 
 class StepStore(Host, Protocol):
-    """The cluster, or the memory of a crash test."""
+    """The cluster, or the memory of a test."""
 
     def send(self, request: Send) -> Any: ...
     def send_async(self, request: Send) -> Awaitable[Any]: ...
@@ -34,7 +34,7 @@ def check_changed(is_durable: bool, changed: Sequence[str]) -> None:
 def durable_handler(
     handler: Handler, store: StepStore, changed: Sequence[str], parallel: int = PARALLEL_BODIES
 ) -> Handler:
-    exempt = frozenset(changed)
+    exempt = StepNames(changed)
 
     def driver(job: Job) -> _Driver:
         made = _Driver(Journal(job._attempt, exempt, store), store, parallel)

@@ -15,7 +15,9 @@ from ._steps import Steps
 from ._times import Seconds, seconds
 from .types import CloudEvent, Part, StepContext
 
-OUTPUT_BYTES = 65536
+OUTPUT_BYTES = 512 * 1024
+CHECKPOINT_BYTES = 64 * 1024
+PROGRESS_BYTES = 1024
 OUTPUT_LEVELS = 124
 LONGEST_DELAY = 7 * 24 * 3600
 
@@ -72,6 +74,13 @@ class Release(Exception):
         self.delay = _checked_delay(delay)
 
 
+class Throttled(Release):
+    """A `Release` for a service's rate limit. With a `breaker`, the other runs of its key also wait for `delay`."""
+
+    def __init__(self, delay: Seconds) -> None:
+        super().__init__(delay)
+
+
 class Cancelled(Exception):
     """The handler must stop: its run was cancelled, its lease has ended, or the drain's deadline has passed."""
 
@@ -111,7 +120,7 @@ class Job:
     def steps(self) -> Steps:
         """The steps of a durable function."""
         if not self._steps:
-            raise RuntimeError("job.steps needs a handler with durable=True, which a worker or crash_test runs")
+            raise RuntimeError("job.steps needs a handler with durable=True, which a worker or campanile.testing runs")
         return self._steps
 
     @property
@@ -196,19 +205,26 @@ class Job:
             self._attempt.on_cancel.discard(wake)
         return self.cancelled
 
-    def set_progress(self, fraction: float) -> None:
-        """Reports progress from 0 to 1 with the next heartbeat."""
+    def set_progress(self, fraction: float, data: Any = None) -> None:
+        """Reports progress from 0 to 1, which the run shows within two seconds. It never waits.
+
+        `data` is a JSON value of at most 1 KiB. Without it, the run keeps its last. Raises `ValueError` for a value
+        that cannot be stored. A durable function reports nothing while it replays stored steps.
+        """
         self._check_process()
         if not 0 <= fraction <= 1:
             raise ValueError(f"progress must be from 0 to 1, got {fraction}")
-        self._attempt.set_progress(float(fraction))
+        encoded = None if data is None else encode_value("the progress data", data, PROGRESS_BYTES)
+        if not self._attempt.is_replaying:
+            self._attempt.set_progress(float(fraction), encoded)
 
     def log(self, *values: object, error: bool = False) -> None:
         """Adds a line to the run's log, with spaces between the values. It never waits, and never raises.
 
-        `error` marks the line as an error.
+        `error` marks the line as an error. A durable function's lines are dropped while it replays stored steps.
         """
-        self._attempt.write_log(" ".join(map(_text, values)), error)
+        if not self._attempt.is_replaying:
+            self._attempt.write_log(" ".join(map(_text, values)), error)
 
     def save_checkpoint(self, value: Any) -> None:
         """Stores a JSON value for the next attempt, and waits until the cluster has it.
@@ -226,7 +242,7 @@ class Job:
         self._check_process()
         if value is None:
             raise ValueError("the checkpoint is None, which the cluster does not store")
-        return self._attempt.save_checkpoint(encode_value("the checkpoint", value))
+        return self._attempt.save_checkpoint(encode_value("the checkpoint", value, CHECKPOINT_BYTES))
 
     def _check_stored(self, is_stored: bool) -> None:
         if not is_stored:
@@ -245,14 +261,14 @@ def _text(value: object) -> str:
         return f"<unprintable {type(value).__name__}>"
 
 
-def encode_value(what: str, value: object) -> bytes:
-    """Serializes an output or a checkpoint, and checks its size and depth."""
+def encode_value(what: str, value: object, limit: int = OUTPUT_BYTES) -> bytes:
+    """Serializes an output, a checkpoint or progress data, and checks its size and depth."""
     try:
         encoded = encode_json(value)
     except (TypeError, ValueError, RecursionError) as error:
         raise ValueError(f"{what} is not JSON: {error}") from None
-    if len(encoded) > OUTPUT_BYTES:
-        raise ValueError(f"{what} is too large: {len(encoded)} bytes as JSON, the limit is {OUTPUT_BYTES}")
+    if len(encoded) > limit:
+        raise ValueError(f"{what} is too large: {len(encoded)} bytes as JSON, the limit is {limit}")
     if encoded.count(b"[") + encoded.count(b"{") > OUTPUT_LEVELS and _is_too_deep(json.loads(encoded)):
         raise ValueError(f"{what} is nested deeper than {OUTPUT_LEVELS} levels")
     return encoded

@@ -18,13 +18,15 @@ from ._failover import BACK_OFFS, KINDS, Kind, back_off
 from ._log import log
 from ._sender import Calls
 from ._settings import Settings
-from ._times import Duration, Time, convert_times
+from ._times import Duration, Time, convert_times, seconds
 
 type Key = str | int | UUID
 """An idempotency key."""
 
 CHUNK_LINES = 1000
 CHUNK_BYTES = 4 * 1024 * 1024
+ERASE_PAUSE = 0.5
+"""The seconds that cancelled runs get to end, before the next pass of an erasure."""
 
 _UNSUCCESSFUL = ("failed", "timed_out", "cancelled", "missed")
 _NAMESPACE = "/v1/namespaces/{}/"
@@ -78,17 +80,16 @@ class Jobs:
         self, name: str, jobs: Iterable[BatchJob], given_key: Key | None, ttl: Duration | None, app: str | None
     ) -> Calls[list[types.Triggered]]:
         key = key_or_random(given_key)
-        prefix = hashlib.sha256(key.encode()).hexdigest()[:32]
+        has_own_key: list[bool] = []
+
+        def noting_keys() -> Iterator[BatchJob]:
+            """A generator may yield one dictionary again and again, so each job is read in its turn."""
+            for job in jobs:
+                yield job
+                has_own_key.append(given_key is not None or job.get("key") is not None)
+
         # An invalid job raises before any is sent.
-        lines = []
-        digests = []
-        has_own_key = []
-        for index, job in enumerate(jobs):
-            lines.append(_line(index, job, f"{prefix}-{index}"))
-            digests.append(job.digest if isinstance(job, JobWithDigest) else None)
-            has_own_key.append(given_key is not None or job.get("key") is not None)
-        if given_key is not None:
-            lines = list(_with_content_keys(lines, digests, prefix))
+        lines = batch_lines(noting_keys(), key, has_content_keys=given_key is not None)
         batch = _Batch(len(lines))
         for chunk in _chunks(lines):
             try:
@@ -165,6 +166,28 @@ class Jobs:
                 return runs
             body["page_token"] = page["next_page_token"]
 
+    def erase(self, run_labels: Mapping[str, str], timeout: Duration) -> Calls[types.ErasedRuns]:
+        if not isinstance(run_labels, Mapping) or not run_labels:
+            raise ValueError(f"erase needs at least one run label, such as {{'customer': 'acme'}}, got {run_labels!r}")
+        deadline = time.monotonic() + seconds(timeout)
+        while True:
+            erasure = yield from self._erase_pages(run_labels)
+            if time.monotonic() >= deadline or not any(run["reason"] == "live" for run in erasure["remaining"]):
+                return erasure
+            yield ERASE_PAUSE
+
+    def _erase_pages(self, run_labels: Mapping[str, str]) -> Calls[types.ErasedRuns]:
+        body: dict[str, Any] = {"run_labels": run_labels}
+        total: types.ErasedRuns = {"erased": 0, "remaining": []}
+        while True:
+            path = f"{_NAMESPACE}runs:erase"
+            page = yield build_call("erase_runs", "POST", path, self._namespace, body=body, expects=("erased",))
+            total["erased"] += page["erased"]
+            total["remaining"] += page["remaining"]
+            if not page.get("next_page_token"):
+                return total
+            body["page_token"] = page["next_page_token"]
+
 
 class _Batch:
     """What has become of each job so far."""
@@ -213,6 +236,17 @@ def _given(job: Mapping[str, Any], known: Iterable[str]) -> dict[str, Any]:
     if unknown := job.keys() - known:
         raise TypeError(f"a job has no option {min(unknown)!r}")
     return {name: value for name, value in job.items() if value is not None}
+
+
+def batch_lines(jobs: Iterable[BatchJob], key: str, *, has_content_keys: bool) -> list[bytes]:
+    """A job without a key gets one from the batch's `key`."""
+    prefix = hashlib.sha256(key.encode()).hexdigest()[:32]
+    lines = []
+    digests = []
+    for index, job in enumerate(jobs):
+        lines.append(_line(index, job, f"{prefix}-{index}"))
+        digests.append(job.digest if isinstance(job, JobWithDigest) else None)
+    return list(_with_content_keys(lines, digests, prefix)) if has_content_keys else lines
 
 
 def _line(index: int, job: BatchJob, default_key: str) -> bytes:

@@ -6,9 +6,10 @@ are stored. The rules have their numbers from docs/reference/functions.md.
 
 import asyncio
 import os
+import re
 import threading
 import time
-from collections.abc import Callable, Collection, Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 from ._attempt import Attempt, run_item
@@ -33,9 +34,12 @@ from .types import StepView
 
 RETRY_DELAY = 0.25
 OVERLOADED_DELAY = 1.0
+JOURNAL_STEPS = 10_000
 _ANNOUNCEMENT = b'"doubt":"an attempt was lost, and may have sent it"'
 _UNSTORED = "a step's result was not stored"
 _FOR_GOOD = "the function cannot go on"
+_TOO_MANY = f"a function may have at most {JOURNAL_STEPS} steps. Do the work in chunks, with a step or a call for each"
+_TOO_LARGE = "a function's steps may have at most 16 MiB. Return references to large results, and not the results"
 
 
 class Send(NamedTuple):
@@ -77,14 +81,25 @@ class OtherCode(UnreadablePayload):
 
 
 class Host(Protocol):
-    """The worker, or a crash test."""
+    """The worker, or a test."""
 
     def is_draining(self) -> bool: ...
     def warn(self, step: str, trap: str) -> None: ...
 
 
+class StepNames:
+    """The names in `changed`, in which `*` stands for any text."""
+
+    def __init__(self, patterns: Sequence[str]) -> None:
+        expressions = (".*".join(map(re.escape, pattern.split("*"))) for pattern in patterns)
+        self._expression = re.compile("|".join(expressions))
+
+    def __contains__(self, name: str) -> bool:
+        return self._expression.fullmatch(name) is not None
+
+
 class Journal:
-    def __init__(self, attempt: Attempt, changed: Collection[str], host: Host) -> None:
+    def __init__(self, attempt: Attempt, changed: StepNames, host: Host) -> None:
         # The function's code starts only after `load`.
         attempt.failure = "refused"
         if not (claimed := attempt.run.get("journal")):
@@ -97,13 +112,22 @@ class Journal:
         self._changed = changed
         self._host = host
         self._seed = claimed["seed"]
-        self._has_rows = claimed["rows"] > 0
+        self._claimed_rows = claimed["rows"]
+        self._stored_names: set[str] = set()
+        self._message_rows = 0
+        """The rows that are no step and no early signal. They also count against the limit."""
         self._announces = claimed.get("announce", False)
         self._is_full = self._is_cancelled = False
         self._rows: dict[str, StepView] = {}
         self._reached: set[str] = set()
         self._unreached: dict[str, StepView] = {}
-        """The stored steps that the code has yet to reach (rule 5)."""
+        """The steps that have succeeded, are handled or are in doubt, and that the code has not reached."""
+        self._required: dict[str, StepView] = {}
+        """Those of them that `changed` does not exempt (rule 5)."""
+        self._approvals: dict[str, StepView] = {}
+        """Those of them again that are waits with a signal (rule 6)."""
+        self._unreplayed: set[str] = set()
+        """The steps of earlier claims, in any state, that the code has not reached."""
         self._raised: list[tuple[CheckedStep, bytes]] = []
         """The failures that the code has seen, and that are not stored as handled (rule 3)."""
         self._unstored: set[str] = set()
@@ -113,12 +137,17 @@ class Journal:
         """Names the operation that has begun and not ended."""
 
     def load(self) -> Work[None]:
-        after = 0 if self._has_rows else None
+        after = 0 if self._claimed_rows else None
         while after is not None:
             after = (yield from self._request(b',"after":%d' % after, ())).get("next")
+        self._message_rows = max(self._claimed_rows - len(self._stored_names), 0)
         self._unreached = {
             name: row for name, row in self._rows.items() if _is_final(row) or row.get("outcome_unknown")
         }
+        self._required = {name: row for name, row in self._unreached.items() if name not in self._changed}
+        self._approvals = {name: row for name, row in self._required.items() if _is_approval(row)}
+        self._unreplayed = set(self._rows)
+        self._attempt.is_replaying = bool(self._unreplayed)
         self._attempt.failure = "error"
 
     def begin(self, asked: Step[Any] | Sequence[Step[Any]], misuse: str = "") -> Work[Any]:
@@ -146,6 +175,7 @@ class Journal:
 
     def close(self) -> None:
         """Raises why the function has stopped, if it has. No thread or task that it has left can start a step."""
+        self._attempt.is_replaying = False
         stop, self.stop = self.stop, Parked()
         if stop is None:
             return
@@ -184,6 +214,11 @@ class Journal:
         if step.name in self._reached:
             self._halt(StepMisuse(f"{_label(step.name)}: the name is used twice"))
         self._reached.add(step.name)
+        self._unreplayed.discard(step.name)
+        if not self._unreplayed:
+            self._attempt.is_replaying = False
+        self._required.pop(step.name, None)
+        self._approvals.pop(step.name, None)
         row = self._unreached.pop(step.name, None)
         if row and row["key"] != step.key:
             self._check_change(step, row)
@@ -193,12 +228,11 @@ class Journal:
 
     def _check_change(self, step: CheckedStep, row: StepView) -> None:
         """Rule 6."""
-        answered = (name for name, later in self._unreached.items() if _is_approval(later))
         if row["kind"] != step.kind:
             problem = f"is stored as a {row['kind']}, and is a {step.kind} now"
         elif _is_approval(row):
             problem = "has another prompt or other data now, for which its signal does not hold. Restore the code"
-        elif wait := next((name for name in answered if name not in self._changed), None):
+        elif wait := next(iter(self._approvals), None):
             problem = f"has another input now, for which the signal of {_label(wait)} may not hold. "
             problem += "Restore the code, or name both steps in `changed` if it does"
         elif step.name not in self._changed:
@@ -209,11 +243,10 @@ class Journal:
 
     def _check_reached(self, action: str) -> None:
         """Rule 5."""
-        for name in self._unreached:
-            if name not in self._changed:
-                advice = "Restore the code. `changed` is only for a step that was inserted or removed on purpose: "
-                advice += "going on after a refund would ship an order unpaid, and a renamed step would run again"
-                self._halt(OtherCode(f"the code {action} without reaching the stored {_label(name)}. {advice}"))
+        if name := next(iter(self._required), None):
+            advice = "Restore the code. `changed` is only for a step that was inserted or removed on purpose: "
+            advice += "going on after a refund would ship an order unpaid, and a renamed step would run again"
+            self._halt(OtherCode(f"the code {action} without reaching the stored {_label(name)}. {advice}"))
 
     def _check_may_start(self, step: CheckedStep) -> None:
         if self._attempt.is_cancelled():
@@ -222,13 +255,31 @@ class Journal:
         if self._is_cancelled or isinstance(self.stop, Cancelled) or self._host.is_draining():
             self._halt(Parked())
         if self._is_full and step.name not in self._rows:
-            self._halt(StepMisuse(f"{_label(step.name)}: the journal is full. Split the function with calls"))
+            limit = _TOO_MANY if self._rows_with(()) >= JOURNAL_STEPS else _TOO_LARGE
+            self._halt(StepMisuse(f"{_label(step.name)}: the journal is full: {limit}"))
+
+    def _check_room(self, new: list[CheckedStep]) -> None:
+        """An `all` that ended at the limit would have done only a part of its work."""
+        added = [step for step in new if step.name not in self._stored_names]
+        if len(added) < 2:
+            return
+        needed = self._rows_with([*added, *(step for step, _ in self._raised)])
+        if needed > JOURNAL_STEPS:
+            self._halt(StepMisuse(f"{_label(added[0].name)}: steps.all would make {needed} steps, but {_TOO_MANY}"))
+
+    def _rows_with(self, steps: Sequence[CheckedStep]) -> int:
+        """Returns how many rows the journal has once it also has these steps."""
+        added = sum(step.name not in self._stored_names for step in steps)
+        return self._message_rows + len(self._stored_names) + added
 
     def _act(self, new: list[CheckedStep]) -> Work[None]:
+        # Steps that the code has lost in a deploy are never reached.
+        self._attempt.is_replaying = False
         for step in new:
-            if self._unreached and step.name not in self._changed:
+            if self._required and step.name not in self._changed:
                 self._check_reached(f"asked for {_label(step.name)}")
             self._check_may_start(step)
+        self._check_room(new)
         yield from self._store_failures()
         # Any other write ends the node's doubt about the lost attempt, so the announcements come first.
         announced = [(step, _ANNOUNCEMENT) for step in new if step.body and self._announces]
@@ -337,6 +388,7 @@ class Journal:
         if answer["status"] != 200:
             self._halt(self._refusal(answer, names[len(answer["steps"]) :]))
         self._rows.update((row["step"], row) for row in answer["steps"] if row["state"] != "waiting")
+        self._stored_names.update(row["step"] for row in answer["steps"])
         self._announces = answer.get("announce", False)
         if answer.get("full"):
             self._is_full = True

@@ -1239,6 +1239,19 @@ class Operations:
         )
         return cast("types.SelectedRuns", self._sender.send(call))
 
+    def erase_runs(self, body: types.EraseRequest, *, headers: Mapping[str, str] | None = None) -> types.ErasedRuns:
+        """Erases the data of the runs that have the given labels, and cancels the live ones, a page at a time."""
+        call = build_call(
+            "erase_runs",
+            "POST",
+            "/v1/namespaces/{}/runs:erase",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("erased", "remaining"),
+        )
+        return cast("types.ErasedRuns", self._sender.send(call))
+
     def move_runs(self, body: types.RunSelection, *, headers: Mapping[str, str] | None = None) -> types.SelectedRuns:
         """Moves the live runs that match a filter to the queue that their task has now, a page at a time."""
         call = build_call(
@@ -3438,6 +3451,21 @@ class AsyncOperations:
             expects=("runs",),
         )
         return cast("types.SelectedRuns", await self._sender.send(call))
+
+    async def erase_runs(
+        self, body: types.EraseRequest, *, headers: Mapping[str, str] | None = None
+    ) -> types.ErasedRuns:
+        """Erases the data of the runs that have the given labels, and cancels the live ones, a page at a time."""
+        call = build_call(
+            "erase_runs",
+            "POST",
+            "/v1/namespaces/{}/runs:erase",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("erased", "remaining"),
+        )
+        return cast("types.ErasedRuns", await self._sender.send(call))
 
     async def move_runs(
         self, body: types.RunSelection, *, headers: Mapping[str, str] | None = None

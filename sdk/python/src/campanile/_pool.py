@@ -21,9 +21,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from ._ahead import Work
 from ._attempt import Attempt, Completion
 from ._completion import DECLINE, RELEASE, failure_completion
-from ._handlers import Handler
+from ._executor import OnExit
 from ._log import log
 from ._program import python_command
 from ._threads import start_system_thread
@@ -151,7 +152,7 @@ class ProcessPool:
         size: int,
         worker: str,
         queues: list[str],
-        on_exit: Callable[[Attempt, Completion], None],
+        on_exit: OnExit,
         on_ready: Callable[[], None],
     ) -> None:
         self.idle: list[_Process] = []
@@ -177,10 +178,10 @@ class ProcessPool:
                 self._processes.add(process)
                 process.ended.add_done_callback(partial(self._on_end, process))
 
-    def start(self, work: list[tuple[Attempt, Handler]]) -> None:
+    def start(self, work: Work) -> None:
         for attempt, _ in work:
-            if not self.idle or attempt.is_cancelled():
-                self._on_exit(attempt, DECLINE)
+            if attempt.is_cancelled():
+                self.start(self._on_exit(attempt, DECLINE))
                 continue
             process = self.busy[attempt] = self.idle.pop()
             process.attempt = attempt
@@ -210,11 +211,6 @@ class ProcessPool:
             process.completion = RELEASE
             attempt.has_noticed = True
             log.info("the worker kills process %d with %s: %s", process.pid, attempt, reason)
-
-    async def wait_for_kills(self) -> None:
-        if dying := [process.ended for process in self.busy.values() if process.is_ending]:
-            # A process can be stuck in the kernel, where it runs no more code.
-            await asyncio.wait(dying, timeout=1)
 
     async def close(self) -> None:
         for process in self._processes:
@@ -252,7 +248,8 @@ class ProcessPool:
         elif kind == "log":
             attempt.write_log(*values)
         elif kind == "progress":
-            attempt.set_progress(*values)
+            fraction, data = values
+            attempt.set_progress(fraction, data and data.encode())
         elif kind == "checkpoint":
             attempt.save_checkpoint(values[0].encode()).add_done_callback(partial(self._on_stored, attempt))
 
@@ -282,7 +279,7 @@ class ProcessPool:
     def _finish(self, attempt: Attempt, completion: Completion) -> None:
         self.busy.pop(attempt).attempt = None
         attempt.on_cancel.clear()
-        self._on_exit(attempt, completion)
+        self.start(self._on_exit(attempt, completion))
 
     def _on_end(self, process: _Process, _: object) -> None:
         if process.attempt:

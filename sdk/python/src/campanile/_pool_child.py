@@ -18,12 +18,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from ._ahead import Work
 from ._attempt import Attempt, Completion
 from ._completion import UNHANDLED
 from ._executor import Executor
 from ._program import configure_logging, load_app
 from ._signals import handling_signals
 from ._subtasks import guard_subtasks
+from ._threads import PoolCall
 from ._worker import Worker
 from .types import ClaimedRun
 
@@ -35,10 +37,8 @@ class _RelayedAttempt(Attempt):
         super().__init__(run, 0, math.inf, lambda: None)
         self._send = send
 
-    def set_progress(self, fraction: float) -> None:
-        if self.progress != round(fraction, 3):
-            self.progress = round(fraction, 3)
-            self._send("progress", self.run["token"], self.progress)
+    def _on_progress(self, data: bytes | None) -> None:
+        self._send("progress", self.run["token"], self.progress, data and data.decode())
 
     def write_log(self, text: str, is_error: bool) -> None:
         if os.getpid() == self.process:
@@ -55,7 +55,7 @@ class _Child:
         self._step_sender = worker._step_sender
         self._reports_memory = reports_memory
         self._send_lock = threading.RLock()
-        self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._calls: queue.SimpleQueue[PoolCall | None] = queue.SimpleQueue()
         self._loop = asyncio.new_event_loop()
         guard_subtasks(self._loop)
         self._executor = Executor(self._loop, self._calls.put, self._handlers, self._on_exit)
@@ -97,12 +97,13 @@ class _Child:
         elif kind == "stored":
             self._attempt.settle_checkpoints(1, ValueError(value) if isinstance(value, str) else value)
 
-    def _on_exit(self, attempt: Attempt, completion: Completion) -> None:
+    def _on_exit(self, attempt: Attempt, completion: Completion) -> Work:
         attempt.refuse_checkpoints()
         # The worker logs the failure. The error's frames must not stay in memory until the next job.
         attempt.error = attempt.context = None
         memory = _resident_bytes() if self._reports_memory else 0
         self._send("exit", attempt.run["token"], completion.to_json(), attempt.has_noticed, memory)
+        return []
 
 
 def _exit_on_error(function: Callable[[], None]) -> None:

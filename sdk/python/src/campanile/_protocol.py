@@ -10,19 +10,21 @@ import logging
 import math
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Sequence, Sized
+from collections.abc import Awaitable, Callable, Sized
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from ._ahead import LONGEST_WAIT, Slots, Work
 from ._attempt import INTERRUPT_DELAY, SHORTEST_LEASE, Attempt, Completion, run_item
 from ._call import Call, build_call, random_key
 from ._completion import DECLINE, RELEASE, UNHANDLED, release, timeout_completion
-from ._completion_sender import ATTACHED_BYTES, CompletionSender, completion_items, mark_reporting
+from ._completion_sender import CompletionSender, completion_items, mark_reporting
 from ._encode import encode_json
 from ._errors import REJECTED_BODY, CampanileError
 from ._executor import Executor, Runner
 from ._handlers import Handler, Handlers, keys_of
+from ._heartbeat import HeartbeatItem, heartbeat_items
 from ._hung import HungHandlers
 from ._log import log
 from ._log_sender import LogSender
@@ -30,14 +32,18 @@ from ._reports import Reports
 from ._sender import AsyncSender
 from ._threads import GreenletPool, ThreadPool
 from ._times import duration, seconds
+from ._turns import Turns
 from .types import BeatenRun, Claimed, ClaimedRun, ClaimRequest, CompletedRun
 
+CLAIM_RUNS = 1000
+"""The cluster's limit for `max` and `ahead` together."""
 CLAIM_WAIT = 20.0
 SHORT_CLAIM_WAIT = 1.0
 """While a queue may be missing: a waiting claim does not notice its creation."""
 RETRY_DELAY = 1.0
 HEARTBEAT_RETRY_DELAY = 0.25
 MIN_HEARTBEAT_TIMEOUT = 0.5
+PROGRESS_INTERVAL = 1.0
 BUSY_TICK, IDLE_TICK = 0.05, 0.2
 BACKLOG_CLAIMS = 2
 """After this many claims in a row that filled every slot, the next claim carries the completions that free slots."""
@@ -83,12 +89,12 @@ class Protocol:
         pool: ThreadPool | GreenletPool,
         handlers: Handlers,
         hung: HungHandlers,
-        turns: Iterator[list[str]],
+        turns: Turns,
     ) -> None:
         self._sender = sender
         self._claim = claim
         self._turns = turns
-        claim["queues"] = next(turns)
+        claim["queues"] = turns.order()
         self._concurrency = claim["max"]
         self._control = control
         self._loop = asyncio.get_running_loop()
@@ -98,15 +104,18 @@ class Protocol:
         self._hung = hung
         self._logs = LogSender(sender.settings, claim["worker"], self._announce_completions)
         self._attempts: dict[tuple[str, int], Attempt] = {}
-        """Those that occupy a slot."""
+        """All that the worker holds."""
         self._completions = CompletionSender(self, self._attempts, self._logs, sender.settings)
         self._executing: dict[str, Attempt] = {}
-        """Those whose handler has not ended, by run."""
-        control.running = self._executing
+        """Those that wait for a slot, or whose handler has not ended, by run."""
+        self._slots = Slots(self._size, lambda: not (self.is_draining or control.is_aborted or hung.stall))
+        control.running = self._slots.taken
         self._exits: deque[tuple[Attempt, Completion]] = deque()
         self._has_posted_exits = False
         self._slot_freed = asyncio.Event()
         self._heartbeat_due = asyncio.Event()
+        self._progress_at = -math.inf
+        """When a heartbeat may carry progress again."""
         self._reports = Reports(pool.submit, self._slot_freed.set)
         self._gathered = asyncio.Event()
         self._claim_id = random_key()
@@ -116,7 +125,8 @@ class Protocol:
         """The first claim with the current id, once it is sent."""
         self._is_confirming = False
         self._full_claims = 0
-        self._will_carry = False
+        self._got_runs_ahead = False
+        self.will_carry = False
         """The next claim waits for completions to carry."""
         self._refused: set[str] | None = None
         self._last_errors: dict[str, str] = {}
@@ -126,6 +136,10 @@ class Protocol:
     @property
     def is_draining(self) -> bool:
         return self._control.drain_until is not None
+
+    def _size(self) -> int:
+        """The number of slots."""
+        return self._concurrency
 
     async def run(self) -> None:
         """Returns when the drain is complete, or at once after an abort. Raises if hung handlers stall it."""
@@ -150,6 +164,7 @@ class Protocol:
                         break
                 self._check_deadlines()
                 self._check_hung_handlers()
+                self._check_waiting()
                 await asyncio.sleep(BUSY_TICK if self._attempts or self._draining_since < math.inf else IDLE_TICK)
         finally:
             for attempt in self._attempts.values():
@@ -157,6 +172,7 @@ class Protocol:
                 self._executor.interrupt(attempt)
                 if attempt.failed_with:
                     self._reports.dropped(attempt, "the worker has stopped")
+            self._check_waiting()
             tasks += self._completions.tasks
             for task in tasks:
                 task.cancel()
@@ -192,7 +208,8 @@ class Protocol:
         now, drain_until = time.monotonic(), self._control.drain_until
         self._completions.check_silence(now)
         for attempt in list(self._attempts.values()):
-            if now >= attempt.heartbeat_at and attempt.is_confirmed and not attempt.is_lost:
+            has_progress = now >= self._progress_at and attempt.new_progress and not attempt.completion
+            if (now >= attempt.heartbeat_at or has_progress) and attempt.is_confirmed and not attempt.is_lost:
                 self._heartbeat_due.set()
             if drain_until is not None and now >= drain_until and not attempt.is_overdue:
                 attempt.is_overdue = True
@@ -208,15 +225,17 @@ class Protocol:
                     self.drop(attempt, attempt.cancel_reason)
 
     def _check_hung_handlers(self) -> None:
+        was_stalled = self._hung.stall
         for attempt in list(self._attempts.values()):
             if self._executing.get(attempt.run["run"]) is attempt and self._hung.check(attempt, self._draining_since):
                 self._executor.interrupt(attempt)
+                self._hung.update_stall()
+                self._executor.start(self._slots.release(attempt))
                 if attempt.is_lost:
                     self._remove(attempt)
                 else:
                     attempt.completion = _note_failure(attempt, timeout_completion(attempt))
                     self._announce_completions()
-        was_stalled = self._hung.stall
         self._hung.update_stall()
         if was_stalled and not self._hung.stall:
             self._slot_freed.set()
@@ -238,14 +257,18 @@ class Protocol:
 
     async def post_items(self, operation: str, path: str, items: list[bytes], timeout: float) -> list[Any]:
         body = b'{"worker":%b,"runs":[%b]}' % (encode_json(self._claim["worker"]), b",".join(items))
+        sent_at = time.monotonic()
         results: list[Any] = (await self._sender.send(self._call(operation, path, body, timeout=timeout)))["runs"]
+        if operation == "complete":
+            # It takes as long as a claim that does not wait, which the worker may not have sent yet.
+            self._slots.note_claim(time.monotonic() - sent_at)
         self._control.connected_until = time.monotonic() + CONTACT_SECONDS
         return results
 
-    async def _wait_for_slots(self) -> list[Attempt]:
-        """Returns when the worker may claim, with the attempts whose completions the claim is to carry."""
+    async def _wait_for_slots(self) -> tuple[list[Attempt], int, int]:
+        """Returns when the worker may claim, with the attempts whose completions the claim carries, and its room."""
         has_backlog = self._full_claims >= BACKLOG_CLAIMS
-        if (has_backlog or self._may_confirm()) and self._executing:
+        if (has_backlog or self._may_confirm()) and not self._has_gathered():
             # Otherwise the slots split into groups that take turns, each with requests of its own.
             timer = self._loop.call_later(GATHER_DELAY, self._gathered.set)
             await self._wait(self._gathered, will_carry=True)
@@ -254,22 +277,24 @@ class Protocol:
             may_claim = not self._hung.stall and self._control.drain_until is None and not self._reports.is_full
             carries = may_claim and (has_backlog or self._may_confirm())
             carried = [one for one in self._completions.next_batch() if one.may_be_carried] if carries else []
-            if may_claim and self._free_slots(len(carried)) > 0:
-                return carried
+            free, ahead = self._room(carried)
+            # An unanswered claim may have got runs, which must not wait for a slot without the worker knowing.
+            if may_claim and (free or (ahead and carried) or "ahead" in self._unanswered):
+                return carried, free, ahead
             await self._wait(self._slot_freed, will_carry=carries and not carried)
 
     def _may_confirm(self) -> bool:
         return self._completions.is_healthy and not self._unanswered
 
-    def _can_start(self, runs: int) -> bool:
-        """Whether a claim for this many runs would start them all at once."""
-        return True
+    def _has_gathered(self) -> bool:
+        return not self._executing or self._slots.is_running_low()
 
-    def _free_slots(self, carried: int) -> int:
-        return self._concurrency - len(self._attempts) + carried
+    def _room(self, carried: list[Attempt]) -> tuple[int, int]:
+        free, ahead = self._slots.room(len(self._attempts) - len(carried))
+        return free, min(ahead, CLAIM_RUNS - free) if self._may_confirm() else 0
 
     async def _wait(self, event: asyncio.Event, will_carry: bool) -> None:
-        self._will_carry = will_carry
+        self.will_carry = will_carry
         if not will_carry:
             self._completions.ready.set()
         event.clear()
@@ -279,15 +304,16 @@ class Protocol:
             self._completions.ready.set()
             raise
         finally:
-            self._will_carry = False
+            self.will_carry = False
 
     async def _claim_runs(self) -> None:
-        carried = await self._wait_for_slots()
+        carried, free, ahead = await self._wait_for_slots()
         started_at = self._claimed_at = time.monotonic()
-        free = self._free_slots(len(carried))
-        confirms = self._may_confirm() and self._can_start(free)
-        if carried:
-            wait = CARRY_WAIT if confirms else 0
+        confirms = self._may_confirm()
+        # While runs wait in the worker, claims follow each other without a pause, and carry all completions.
+        is_streaming = confirms and bool(carried) and (not free or self._got_runs_ahead)
+        if carried or not free:
+            wait = CARRY_WAIT if confirms and not is_streaming else 0
         else:
             wait = CLAIM_WAIT if self._refused == set() else SHORT_CLAIM_WAIT
         request = {**self._claim, **self._handlers.claim_fields()}
@@ -295,27 +321,40 @@ class Protocol:
         self._handlers.gets_journals = "durable" in request
         if confirms:
             request["confirm"] = True
+        if ahead or not free:
+            # Without `confirm` and `max`, a repeat gets only the runs of its first request.
+            request["ahead"] = ahead or 1
         self._unanswered = self._unanswered or request
         # Completions that the claim does not carry need not wait.
         self._completions.ready.set()
         full_claims, self._full_claims = self._full_claims, 0
         # A drain does not abandon a claim that carries completions.
         self._is_confirming = bool(carried)
+        self._got_runs_ahead = False
         try:
-            claimed = await (self._claim_with(carried, request) if carried else self._claim_alone(request, wait))
+            if carried:
+                claimed = await self._claim_with(carried, request, is_streaming)
+            else:
+                claimed = await self._claim_alone(request, wait)
             if not claimed:
                 self._completions.is_healthy = False
                 return
             self._control.connected_until = time.monotonic() + CONTACT_SECONDS
             self._is_confirming = True
+            if not wait:
+                self._slots.note_claim(time.monotonic() - started_at)
+            self._cancel_waiting(claimed)
             if claimed["runs"]:
                 await self._accept(claimed)
         finally:
             self._is_confirming = False
-        if len(claimed["runs"]) >= free:
+        self._got_runs_ahead = len(claimed["runs"]) > free
+        if len(claimed["runs"]) >= max(free, 1):
             self._full_claims = full_claims + 1
         # After an error the id stays, so that the repeated claim gets the same runs.
-        self._claim_id, self._claim["queues"] = random_key(), next(self._turns)
+        self._claim_id = random_key()
+        self._turns.charge(len(claimed["runs"]))
+        self._claim["queues"] = self._turns.order()
         self._unanswered = {}
 
         for refused in claimed.get("refused", ()):
@@ -327,13 +366,14 @@ class Protocol:
         if claimed.get("cancelled"):
             # The heartbeat's response says whether the runs have a grace period.
             self._heartbeat_due.set()
-        elif not claimed["runs"] and not carried:
+        elif not claimed["runs"] and not carried and free:
             await asyncio.sleep(started_at + RETRY_DELAY - time.monotonic())
 
     async def _decline_unanswered(self) -> None:
         """Repeats the claim that a drain has ended. It may have got runs, or a proxy may keep it open."""
         request = {**self._unanswered, "max": 1, "wait": duration(0)}
         has_confirmed = request.pop("confirm", False)
+        request.pop("ahead", None)
         try:
             if self._unanswered:
                 call = self._call("claim", "claims", encode_json(request), timeout=CARRY_TIMEOUT)
@@ -357,11 +397,15 @@ class Protocol:
             self._refused = self._refused or None
             raise
 
-    async def _claim_with(self, carried: list[Attempt], request: dict[str, object]) -> Claimed | None:
-        """Claims, and reports completions. After a failure, separate calls repeat both parts."""
+    async def _claim_with(self, carried: list[Attempt], request: dict[str, object], holds: bool) -> Claimed | None:
+        """Claims, and reports completions. After a failure, separate calls repeat both parts.
+
+        If it `holds`, the completions that follow wait for the next claim.
+        """
         timeout = min(self._sender.settings.timeout, CARRY_TIMEOUT)
         body = b'%b,"completions":[%b]}' % (encode_json(request)[:-1], b",".join(completion_items(carried)))
         mark_reporting(carried, True)
+        self.will_carry = holds
         try:
             claimed: Claimed = await self._sender.send_once(self._call("claim", "claims", body, timeout=timeout))
             for attempt, result in zip(carried, claimed.get("completions", ()), strict=False):
@@ -371,6 +415,7 @@ class Protocol:
             return None
         finally:
             mark_reporting(carried, False)
+            self.will_carry = False
             self._completions.ready.set()
 
     async def _accept(self, claimed: Claimed) -> None:
@@ -395,10 +440,7 @@ class Protocol:
                     log.warning("the worker has no handler for %s, and leaves its runs to other workers", what)
                 self._give_back(run, claimed, UNHANDLED)
         if work:
-            await self._begin(work, claimed)
-
-    async def _begin(self, work: list[tuple[ClaimedRun, Handler]], claimed: Claimed) -> None:
-        self._start(await self._confirm(work, seconds(claimed["beat_within"])), timeouts_of(claimed))
+            self._admit(await self._confirm(work, seconds(claimed["beat_within"])), _timeouts_of(claimed))
 
     def _give_back(self, run: ClaimedRun, claimed: Claimed, completion: Completion) -> None:
         # The cluster does not take back a confirmed run, and a repeated claim does not say which those are.
@@ -408,11 +450,9 @@ class Protocol:
         self._attempts[run["run"], run["token"]] = attempt
         self._announce_completions()
 
-    async def _confirm(
-        self, work: list[tuple[ClaimedRun, Handler]], beat_within: float, running: Sequence[Attempt] = ()
-    ) -> list[tuple[Attempt, Handler]]:
-        """Returns the runs that may start. Sends a heartbeat if the claim does not suffice, or to check `running`."""
-        if not running and all(run.get("confirmed") for run, _ in work):
+    async def _confirm(self, work: list[tuple[ClaimedRun, Handler]], beat_within: float) -> Work:
+        """Returns the runs that may start. Sends a heartbeat if the claim does not suffice."""
+        if all(run.get("confirmed") for run, _ in work):
             now = time.monotonic()
             left = self._claimed_at + min(seconds(run["expires_in"]) for run, _ in work) - now
             if left >= max(seconds(self._claim["lease"]) / 2, SHORTEST_LEASE):
@@ -420,7 +460,7 @@ class Protocol:
                     (Attempt(run, now, left, self._request_heartbeat, self._logs.post), handler)
                     for run, handler in work
                 ]
-        items = [run_item(run) for run, _ in work] + [run_item(attempt.run) for attempt in running]
+        items = [run_item(run) for run, _ in work]
         give_up_at = time.monotonic() + seconds(self._claim["lease"])
         while True:
             sent_at = time.monotonic()
@@ -434,23 +474,39 @@ class Protocol:
                 # The heartbeat may have confirmed the runs although its response was lost.
                 self.note_call("claim", error)
                 await asyncio.sleep(HEARTBEAT_RETRY_DELAY)
-        for attempt in reversed(running):
-            self._on_heartbeat(attempt, 0, results.pop(), sent_at)
         return [
             (Attempt(run, sent_at, seconds(result["expires_in"]), self._request_heartbeat, self._logs.post), handler)
             for (run, handler), result in zip(work, results, strict=True)
             if result["state"] == "ok"
         ]
 
-    def _start(self, confirmed: list[tuple[Attempt, Handler]], timeouts: dict[str, float]) -> None:
+    def _admit(self, confirmed: Work, timeouts: dict[str, float]) -> None:
         for attempt, _ in confirmed:
             attempt.start_timeout(timeouts.get(attempt.run["run"]) or math.inf)
             self._attempts[attempt.run["run"], attempt.run["token"]] = self._executing[attempt.run["run"]] = attempt
-        if self._control.drain_until is None and not self._hung.stall:
-            self._executor.start(confirmed)
-        else:
-            for attempt, _ in confirmed:
-                self._post_exit(attempt, DECLINE)
+        self._executor.start(self._slots.add(confirmed))
+        if self._slots.waiting:
+            self._loop.call_later(LONGEST_WAIT, self._check_waiting)
+
+    def _check_waiting(self) -> None:
+        """Declines the waiting runs that must no longer start, and starts those that have a slot."""
+        declined = self._slots.remove_declined()
+        self._executor.start(self._slots.add([]))
+        for attempt in declined:
+            del self._executing[attempt.run["run"]]
+            attempt.ended_at = time.monotonic()
+            if attempt.is_lost:
+                self._remove(attempt)
+            else:
+                attempt.completion = DECLINE
+        if declined:
+            self._on_ended()
+
+    def _cancel_waiting(self, claimed: Claimed) -> None:
+        """A running handler hears of its cancellation from a heartbeat, but a waiting run need not wait for that."""
+        if cancelled := {(held["run"], held["token"]) for held in claimed.get("cancelled", ())}:
+            self._slots.cancel(cancelled)
+            self._check_waiting()
 
     def _request_heartbeat(self) -> None:
         self._loop.call_soon_threadsafe(self._heartbeat_due.set)
@@ -461,35 +517,29 @@ class Protocol:
         if not attempts:
             self._heartbeat_due.clear()
             return
-        items, checkpoint_counts, budget = [], [], ATTACHED_BYTES
-        for attempt in attempts:
-            fields = b"" if attempt.progress is None else b',"progress":%.3f' % attempt.progress
-            count = len(attempt.checkpoints)
-            checkpoint = attempt.checkpoints[count - 1][0] if count else b""
-            if count and len(checkpoint) <= budget:
-                fields += b',"checkpoint":' + checkpoint
-                budget -= len(checkpoint)
-            else:
-                count = 0
-            items.append(run_item(attempt.run, fields))
-            checkpoint_counts.append(count)
+        items, has_more = heartbeat_items(attempts, time.monotonic() >= self._progress_at)
         # Leave time for three unresponsive nodes in the remaining two thirds of the lease.
         timeout = max(min(attempt.lease for attempt in attempts) / 6, MIN_HEARTBEAT_TIMEOUT)
         sent_at = time.monotonic()
         self._heartbeat_due.clear()
         for attempt in attempts:
             attempt.heartbeat_at = sent_at + timeout
+        has_all_progress = any(item.progress for item in items) and not has_more
+        progress_at = sent_at + PROGRESS_INTERVAL if has_all_progress else self._progress_at
+        self._progress_at = math.inf
         try:
-            results = await self.post_items("beat", "heartbeats", items, timeout)
+            results = await self.post_items("beat", "heartbeats", [item.encoded for item in items], timeout)
         except CampanileError as error:
             if error.status in REJECTED_BODY:
-                # Losing a checkpoint is better than losing the lease.
-                for attempt, count in zip(attempts, checkpoint_counts, strict=True):
-                    attempt.settle_checkpoints(count, ValueError(f"the checkpoint was rejected: {error}"))
+                for item in items:
+                    item.settle(error)
             self._heartbeat_due.set()
             raise
-        for attempt, count, result in zip(attempts, checkpoint_counts, results, strict=True):
-            self._on_heartbeat(attempt, count, result, sent_at)
+        finally:
+            self._progress_at = progress_at
+        for item, result in zip(items, results, strict=True):
+            self._on_heartbeat(item, result, sent_at)
+        self._check_waiting()
         self._announce_completions()
         if refusals := [result for result in results if result["state"] == "refused"]:
             self._heartbeat_due.set()
@@ -497,7 +547,8 @@ class Protocol:
         if any(attempt.checkpoints for attempt in attempts):
             self._heartbeat_due.set()
 
-    def _on_heartbeat(self, attempt: Attempt, checkpoint_count: int, result: BeatenRun, sent_at: float) -> None:
+    def _on_heartbeat(self, item: HeartbeatItem, result: BeatenRun, sent_at: float) -> None:
+        attempt = item.attempt
         state, reason, expires_in = result["state"], result.get("reason"), result.get("expires_in")
         if state == "refused":
             return
@@ -513,9 +564,7 @@ class Protocol:
             if result.get("stop_now"):
                 interrupt_in = min(interrupt_in, INTERRUPT_DELAY)
             attempt.cancel(reason or "the run was cancelled", interrupt_in)
-        if checkpoint_count:
-            rejection = ValueError(f"the checkpoint was rejected: {reason}") if result.get("code") else None
-            attempt.settle_checkpoints(checkpoint_count, rejection or True)
+        item.settle(str(reason) if result.get("code") else None)
 
     def _on_lost(self, attempt: Attempt, reason: str, has_ended_run: bool) -> None:
         if attempt.is_lost:
@@ -531,14 +580,16 @@ class Protocol:
         elif attempt.ended_at == math.inf and attempt not in self._hung.attempts:
             self._reports.lost(attempt)
 
-    def _post_exit(self, attempt: Attempt, completion: Completion) -> None:
+    def _post_exit(self, attempt: Attempt, completion: Completion) -> Work:
         """Called on a handler's thread. Exits that follow each other closely share one wake-up."""
+        following = self._slots.release(attempt)
         self._exits.append((attempt, completion))
         if not self._has_posted_exits:
             self._has_posted_exits = True
             # After an abort, the loop is closed.
             with suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._collect_exits)
+        return following
 
     def _collect_exits(self) -> None:
         self._has_posted_exits = False
@@ -575,12 +626,15 @@ class Protocol:
                     attempt.failed_with = None
             else:
                 attempt.completion = completion
-        if not self._executing:
+        self._on_ended()
+
+    def _on_ended(self) -> None:
+        if self._has_gathered():
             self._gathered.set()
         self._announce_completions()
 
     def _announce_completions(self) -> None:
-        (self._slot_freed if self._will_carry else self._completions.ready).set()
+        (self._slot_freed if self.will_carry else self._completions.ready).set()
 
     def on_answer(self, attempt: Attempt, answer: CompletedRun) -> None:
         """Ends an attempt whose completion a node has accepted or refused."""
@@ -615,7 +669,7 @@ class Protocol:
         self._slot_freed.set()
 
 
-def timeouts_of(claimed: Claimed) -> dict[str, float]:
+def _timeouts_of(claimed: Claimed) -> dict[str, float]:
     """In seconds, by run."""
     granted = zip(claimed["runs"], claimed.get("timeouts", ()), strict=False)
     return {run["run"]: seconds(timeout) for run, timeout in granted}

@@ -35,6 +35,7 @@ RESEND: dict[str, Literal["read", "always", "with_key", "by_id", "never"]] = {
     "delete_task": "by_id",
     "delete_tasks": "never",
     "drain_worker": "always",
+    "erase_runs": "always",
     "find_runs": "read",
     "finish_sign_in": "never",
     "forecast": "read",

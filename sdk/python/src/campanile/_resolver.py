@@ -1,4 +1,7 @@
-"""Finds the addresses of endpoints. A slow or failing lookup must never keep a client from a node that it knows."""
+"""Finds the addresses of endpoints. A slow or failing lookup must never keep a client from a node that it knows.
+
+The HTTP libraries wait for each lookup, and forget its addresses when the next one fails.
+"""
 
 import asyncio
 import ipaddress
@@ -8,11 +11,10 @@ import threading
 import time
 from concurrent import futures
 from contextlib import suppress
-from typing import Any
 
-from ._http import Endpoint, Request
+from ._transport import Endpoint
 
-type Address = tuple[socket.AddressFamily, Any]
+type Address = tuple[str, int]
 
 PATIENCE = 0.5
 """How long a lookup may take before the last one's addresses are used."""
@@ -34,10 +36,10 @@ class _Lookup:
             # The interpreter is exiting, or has too many threads.
             self._run(endpoint)
 
-    def time_to_wait(self, request: Request) -> float:
+    def time_to_wait(self, timeout: float) -> float:
         if not self.known:
-            return request.timeout
-        return max(self._started_at + min(PATIENCE, request.timeout / 4) - time.monotonic(), 0)
+            return timeout
+        return max(self._started_at + min(PATIENCE, timeout / 4) - time.monotonic(), 0)
 
     def addresses(self) -> list[Address]:
         if not self.known:
@@ -47,7 +49,7 @@ class _Lookup:
     def _run(self, endpoint: Endpoint) -> None:
         try:
             found = socket.getaddrinfo(endpoint.host, endpoint.port, 0, socket.SOCK_STREAM)
-            self.known = [(family, address) for family, _, _, _, address in found] or self.known
+            self.known = [(str(address[0]), int(address[1])) for *_, address in found] or self.known
         except OSError as error:
             self._error = error
         finally:
@@ -60,22 +62,22 @@ class Resolver:
     def __init__(self) -> None:
         self._lookups: dict[Endpoint, _Lookup] = {}
 
-    def resolve(self, request: Request) -> list[Address]:
-        if literal := _literal(request.endpoint):
+    def resolve(self, endpoint: Endpoint, timeout: float) -> list[Address]:
+        if literal := _literal(endpoint):
             return literal
-        lookup = self._lookup(request.endpoint)
+        lookup = self._lookup(endpoint)
         with suppress(TimeoutError):
-            lookup.ended.result(lookup.time_to_wait(request))
+            lookup.ended.result(lookup.time_to_wait(timeout))
         return lookup.addresses()
 
-    async def resolve_async(self, request: Request) -> list[Address]:
-        if literal := _literal(request.endpoint):
+    async def resolve_async(self, endpoint: Endpoint, timeout: float) -> list[Address]:
+        if literal := _literal(endpoint):
             return literal
-        lookup = self._lookup(request.endpoint)
-        if timeout := lookup.time_to_wait(request):
+        lookup = self._lookup(endpoint)
+        if patience := lookup.time_to_wait(timeout):
             ended = asyncio.wrap_future(lookup.ended)
             try:
-                await asyncio.wait([ended], timeout=timeout)
+                await asyncio.wait([ended], timeout=patience)
             finally:
                 # The lookup may outlast the event loop.
                 ended.cancel()
@@ -90,7 +92,7 @@ class Resolver:
 
 def _literal(endpoint: Endpoint) -> list[Address]:
     try:
-        version = ipaddress.ip_address(endpoint.host).version
+        ipaddress.ip_address(endpoint.host)
     except ValueError:
         return []
-    return [(socket.AF_INET if version == 4 else socket.AF_INET6, (endpoint.host, endpoint.port))]
+    return [(endpoint.host, endpoint.port)]

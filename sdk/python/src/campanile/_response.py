@@ -5,8 +5,8 @@ from typing import Any
 
 from ._call import NDJSON, Call
 from ._errors import CampanileError, api_error, batch_error
-from ._http import Response
 from ._log import log
+from ._transport import Response
 
 
 def read_body(call: Call, response: Response) -> Any:

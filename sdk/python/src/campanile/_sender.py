@@ -9,12 +9,15 @@ from contextlib import closing
 from typing import Any
 
 from ._call import Call
-from ._connections import AsyncConnection, Connection, IdleConnections
 from ._errors import CampanileError
 from ._failover import Failover, Failure
-from ._http import TransportError
 from ._settings import Settings
 from ._sharing import PATIENCE, Group, Groups, Member
+from ._transport import IdleConnections, Reusable, TransportError
+
+# Each library takes longer to import than the SDK, and many programs need only one.
+lazy from ._aiohttp import AsyncConnection
+lazy from ._urllib3 import Connection
 
 type Calls[T] = Generator[Call | float, Any, T]
 """An operation of several calls, for both senders. It yields a call to get its result, or seconds to pause."""
@@ -57,8 +60,10 @@ class _Semaphore:
             return False
 
 
-class _Pool[Slots: (_Semaphore, asyncio.Semaphore), C: (Connection, AsyncConnection)]:
-    def __init__(self, slots: type[Slots]) -> None:
+class _Pool[Slots: (_Semaphore, asyncio.Semaphore), C: Reusable]:
+    def __init__(self, slots: type[Slots], connection: type[C]) -> None:
+        """Naming `connection` imports its library, before the timeout of a call begins."""
+        self.connection = connection
         self._requests: Slots = slots(REQUESTS)
         self._long_polls: Slots = slots(LONG_POLLS)
         self.idle: IdleConnections[C] = IdleConnections()
@@ -80,7 +85,7 @@ class Sender:
         """By process id."""
 
     def send(self, call: Call) -> Any:
-        pool = self._pools.get(os.getpid()) or self._pools.setdefault(os.getpid(), _Pool(_Semaphore))
+        pool = self._pools.get(os.getpid()) or self._pools.setdefault(os.getpid(), _Pool(_Semaphore, Connection))
         if not pool.groups.admits(call):
             return self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
         key = pool.groups.key_of(call)
@@ -144,7 +149,7 @@ class Sender:
             with pool.slots(failover.call):
                 request, response = failover.request(pool.answered_at - queued_at), None
                 idle = pool.idle.take(request.endpoint, failover.call.is_repeatable)
-                connection = idle or Connection(request, self.settings)
+                connection = idle or pool.connection(request, self.settings)
                 try:
                     response = connection.exchange(group.request(failover) if group else request)
                 finally:
@@ -250,7 +255,7 @@ class AsyncSender:
             async with pool.slots(failover.call):
                 request, response = failover.request(pool.answered_at - queued_at), None
                 idle = pool.idle.take(request.endpoint, failover.call.is_repeatable)
-                connection = idle or await AsyncConnection.open(request, self.settings)
+                connection = idle or await pool.connection.open(request, self.settings)
                 try:
                     response = await connection.exchange(group.request(failover) if group else request)
                 finally:
@@ -287,5 +292,5 @@ class AsyncSender:
             for process, loop in list(self._pools):
                 if loop.is_closed():
                     self._pools.pop((process, loop), None)
-            self._pools[key] = _Pool(asyncio.Semaphore)
+            self._pools[key] = _Pool(asyncio.Semaphore, AsyncConnection)
         return self._pools[key]

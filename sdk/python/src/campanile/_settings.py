@@ -4,22 +4,23 @@ import inspect
 import os
 import re
 import ssl
+from base64 import b64encode
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TypedDict
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 from ._errors import CampanileError
-from ._http import Endpoint
-from ._proxy import Proxy
 from ._resolver import Resolver
 from ._times import Seconds, seconds
+from ._transport import Endpoint
 
 type Endpoints = str | Sequence[str] | None
 
 DEFAULT_ENDPOINTS = "http://127.0.0.1:7701,7702,7703"
 _ENDPOINT = re.compile(r"(https?://)?(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(?::([0-9]{1,5}))?(/[^?#\s]*)?")
+_PROXY = re.compile(r"(?:http://|(?!.*://))(?:(.*)@)?(\[[0-9a-f:.]+\]|[\w.-]+)(?::([0-9]{1,5}))?/?", re.IGNORECASE)
 
 
 class ClientOptions(TypedDict, total=False):
@@ -65,6 +66,35 @@ class Settings:
         if self.preferred == failed:
             self.preferred = following
         return following
+
+    def first_hop(self, endpoint: Endpoint) -> Endpoint:
+        """Behind a proxy, the node's name may not resolve at all."""
+        return self.proxy.endpoint if self.proxy else endpoint
+
+    def is_forwarded(self, endpoint: Endpoint) -> bool:
+        """Whether a proxy reads the requests. Some then close the connection after each response without saying so."""
+        return self.proxy is not None and not endpoint.is_tls
+
+
+class Proxy:
+    """A forward proxy. The credentials must never reach a node, an error or a log."""
+
+    def __init__(self, url: str) -> None:
+        match = _PROXY.fullmatch(url.strip())
+        if not match or not 1 <= (port := int(match[3] or 80)) <= 65535:
+            raise ValueError("the proxy must be http://[user:password@]host[:port], also for https nodes")
+        host = match[2].encode("idna").decode()
+        self.endpoint = Endpoint(f"http://{host}:{port}", False, host.strip("[]"), port, f"{host}:{port}", "")
+        self.authorization: dict[str, str] = {}
+        if match[1]:
+            user, _, password = match[1].partition(":")
+            encoded = b64encode(unquote_to_bytes(f"{user}:{password}")).decode()
+            self.authorization["proxy-authorization"] = f"Basic {encoded}"
+        self.headers = {"cache-control": "no-cache, no-store", "connection": "close", **self.authorization}
+        """For a plain HTTP request, which the proxy itself reads. By default, proxies allow tunnels only for TLS."""
+
+    def __str__(self) -> str:
+        return self.endpoint.authority
 
 
 class Token:

@@ -16,8 +16,8 @@ from ._call import NDJSON, Call
 from ._encode import encode_json
 from ._errors import api_error
 from ._failover import KINDS, Failover, Failure, Kind
-from ._http import Request
 from ._settings import Settings
+from ._transport import Request
 
 IN_FLIGHT = 2
 """While this many requests for a namespace are in flight, further triggers in it gather."""

@@ -5,6 +5,7 @@ may fail another run.
 """
 
 import asyncio
+import queue
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -32,10 +33,10 @@ from ._settings import Settings
 from ._step_input import REQUEST_BYTES, REQUEST_STEPS
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Entry:
     request: Send
-    woken: asyncio.Event | None = None
+    wake: Callable[[], object]
     answer: Any = None
     """The run's item of the response, or an error."""
 
@@ -66,9 +67,10 @@ class StepSender:
         self._has_failed = False
         """A silent request is soon repeated, but the repeat has all the time that a slow cluster needs."""
         self._worker = encode_json(worker)
-        self._answered = threading.Condition()
+        self._lock = threading.Lock()
         self._waiting: deque[_Entry] = deque()
-        self._is_sending = False
+        self._leader: _Entry | None = None
+        """The entry whose thread sends the request in flight, or is about to send the next one."""
         self._loops: dict[asyncio.AbstractEventLoop, tuple[deque[_Entry], asyncio.Task[None]]] = {}
         """The entries that wait on each loop, and the task that sends them."""
 
@@ -77,28 +79,39 @@ class StepSender:
         await self._async_sender.close()
 
     def send(self, request: Send) -> Any:
-        entry = _Entry(request)
-        self._waiting.append(entry)
-        while True:
-            with self._answered:
-                while self._is_sending and entry.answer is None:
-                    self._answered.wait()
-                if entry.answer is not None:
-                    return entry.result()
-                self._is_sending = True
-            try:
-                self._sender.run(self._exchange(_take(self._waiting)))
-            finally:
-                with self._answered:
-                    self._is_sending = False
-                    self._answered.notify_all()
+        """A thread wakes only for its answer, or to send the next request."""
+        woken: queue.SimpleQueue[None] = queue.SimpleQueue()
+        entry = _Entry(request, lambda: woken.put(None))
+        try:
+            with self._lock:
+                self._waiting.append(entry)
+                self._leader = self._leader or entry
+            if self._leader is not entry:
+                woken.get()
+            if entry.answer is None:
+                with self._lock:
+                    batch = _take(self._waiting)
+                self._sender.run(self._exchange(batch))
+        finally:
+            self._leave(entry)
+        return entry.result()
+
+    def _leave(self, entry: _Entry) -> None:
+        with self._lock:
+            # A signal's handler or gevent's timeout may have interrupted the wait.
+            if entry.answer is None and entry in self._waiting:
+                self._waiting.remove(entry)
+            if self._leader is entry:
+                self._leader = next(iter(self._waiting), None)
+                if self._leader:
+                    self._leader.wake()
 
     async def send_async(self, request: Send) -> Any:
         loop, woken = asyncio.get_running_loop(), asyncio.Event()
         if loop not in self._loops:
             # The task belongs to no job, so that no job's cancellation reaches it.
             self._loops[loop] = deque(), Context().run(loop.create_task, self._send_waiting(loop))
-        entry = _Entry(request, woken)
+        entry = _Entry(request, woken.set)
         self._loops[loop][0].append(entry)
         await woken.wait()
         return entry.result()
@@ -170,5 +183,4 @@ def _settle(batch: list[_Entry]) -> None:
     for entry in batch:
         if entry.answer is None:
             entry.answer = UnreachableError("the request was interrupted")
-        if entry.woken:
-            entry.woken.set()
+        entry.wake()

@@ -15,6 +15,7 @@ from ._client import Client
 from ._definition import APP_LABEL, calls_of, queue_of, warn_of_lost_work
 from ._errors import ApiError, CampanileError, OutcomeUnknownError, api_error
 from ._log import log
+from ._schedules import is_schedule, schedules_prefix
 from ._task import Task
 
 type Change = types.Change | Literal["skipped"]
@@ -268,12 +269,19 @@ class Sync:
         self._pause(task)
         if self.removed == "pause":
             self._warn_of_removed(task, _left_as(task))
+        elif self._has_schedules(name):
+            prefix = schedules_prefix(name)
+            self._warn_of_removed(task, f"{_left_as(task)}, and prunes it once no schedule {prefix}… triggers it")
         elif self._count_runs(name, *_LIVE, *_LIVE):
             self._warn_of_removed(task, f"{_left_as(task)}, and prunes it once it has no live run")
         elif self.dry_run:
             self._warn(f"{_DELETES}, unless it has dead letters or other unfinished work", name)
         else:
             self._delete(task)
+
+    def _has_schedules(self, name: str) -> bool:
+        """Those of `Task.schedule`."""
+        return any(map(is_schedule, self.client.paginate(self.client.list_tasks, prefix=schedules_prefix(name))))
 
     def _delete(self, task: types.TaskView) -> None:
         name = task["name"]

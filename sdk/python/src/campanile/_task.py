@@ -3,14 +3,15 @@
 import functools
 import inspect
 import json
+import time
 from annotationlib import Format, ForwardRef
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from copy import deepcopy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
-from typing import Any, Protocol, Unpack, get_type_hints, overload
+from typing import Any, Protocol, TypedDict, Unpack, get_type_hints, overload
 
 from . import types
 from ._call import random_key
@@ -24,10 +25,15 @@ from ._job import Job, UnreadablePayload
 from ._jobs import BatchJob, JobOptions, JobWithDigest, Key, key_or_random, payload_digest, trigger_body
 from ._log import log
 from ._middleware import Middleware
+from ._outbox import BaseOutbox, Row, outbox_rows
 from ._output_check import OutputCheck
 from ._round_trip import RoundTrip
+from ._schedules import Schedule, Schedules
+from ._sender import Calls
 from ._steps import NO_PAYLOAD
-from ._times import Duration, Time, convert_times
+from ._times import Duration, Time, convert_times, seconds
+
+type KeyOf[P] = Callable[[P], Key] | None
 
 
 class AppClients(Protocol):
@@ -37,11 +43,24 @@ class AppClients(Protocol):
     async_client: AsyncClient
     _name: str | None
     _enqueue_middleware: list[Middleware[EnqueueCall]]
+    _outbox: BaseOutbox | None
+
+
+class Transaction(Protocol):
+    """A session or a connection of the database that has the app's outbox."""
+
+    def commit(self) -> Any: ...
 
 
 class EnqueueOptions(JobOptions, total=False):
     idempotency_key: Key | None
     idempotency_ttl: Duration | None
+
+
+class ScheduleOptions(TypedDict, total=False):
+    time_zone: str
+    """By default UTC."""
+    labels: Mapping[str, str] | None
 
 
 class RunFailedError(Exception):
@@ -58,9 +77,13 @@ class RunFailedError(Exception):
         return f"run {self.run['id']} ended as {self.state}" + (f": {self.error}" if self.error else "")
 
 
+class RunErasedError(Exception):
+    """A run has succeeded, but its result is erased."""
+
+
 @dataclass(frozen=True)
 class Run[R]:
-    """A job that the cluster has stored."""
+    """A job that the cluster has stored, or one in Django's outbox, whose `id` is a UUID."""
 
     task: Task[Any, R]
     id: str
@@ -72,28 +95,43 @@ class Run[R]:
     """With `deduplicated` or `repeated`: the run's state at the enqueue, unless retention has removed the run."""
 
     def result(self, timeout: Duration | None = None) -> R:
-        """Waits for the run's end. Raises `RunFailedError`, or `TimeoutError`, after which the run continues."""
-        return self._output(self.task._clients.client.wait_for_run(self.id, timeout))
+        """Waits for the run's end. Raises `RunFailedError`, `RunErasedError`, or `TimeoutError` while it continues."""
+        started_at = time.monotonic()
+        id = self._run_id(timeout)
+        return self._output(self.task._clients.client.wait_for_run(id, _time_left(timeout, started_at)))
 
     async def result_async(self, timeout: Duration | None = None) -> R:
-        return self._output(await self.task._clients.async_client.wait_for_run(self.id, timeout))
+        started_at = time.monotonic()
+        id = await self._run_id_async(timeout)
+        return self._output(await self.task._clients.async_client.wait_for_run(id, _time_left(timeout, started_at)))
 
     def cancel(self) -> types.RunView:
-        return self.task._clients.client.cancel_run(self.id)
+        return self.task._clients.client.cancel_run(self._run_id())
 
     async def cancel_async(self) -> types.RunView:
-        return await self.task._clients.async_client.cancel_run(self.id)
+        return await self.task._clients.async_client.cancel_run(await self._run_id_async())
 
     def reschedule(self, *, delay: Duration | None = None, at: Time | None = None) -> types.RunView:
         """Moves a job that is still delayed."""
-        return self.task._clients.client.reschedule_run(self.id, {"delay": delay, "at": at})
+        return self.task._clients.client.reschedule_run(self._run_id(), {"delay": delay, "at": at})
 
     async def reschedule_async(self, *, delay: Duration | None = None, at: Time | None = None) -> types.RunView:
-        return await self.task._clients.async_client.reschedule_run(self.id, {"delay": delay, "at": at})
+        id = await self._run_id_async()
+        return await self.task._clients.async_client.reschedule_run(id, {"delay": delay, "at": at})
+
+    def _run_id(self, timeout: Duration | None = None) -> str:
+        outbox = self.task._clients._outbox
+        return outbox.find_run(self.task.name, self.id, timeout) if outbox else self.id
+
+    async def _run_id_async(self, timeout: Duration | None = None) -> str:
+        outbox = self.task._clients._outbox
+        return await outbox.find_run_async(self.task.name, self.id, timeout) if outbox else self.id
 
     def _output(self, run: types.RunView) -> R:
         if run["state"] != "succeeded":
             raise RunFailedError(run)
+        if run.get("erased"):
+            raise RunErasedError(f"run {run['id']} succeeded, but its data was erased, so it has no result")
         return self.task.read_output(run.get("output"))
 
 
@@ -164,8 +202,17 @@ class Task[P, R]:
     def enqueue(self: Task[None, R], /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     @overload
     def enqueue(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
-    def enqueue(self, payload: Any = NO_PAYLOAD, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
+    @overload
+    def enqueue(self: Task[None, R], /, *, tx: Transaction, **options: Unpack[EnqueueOptions]) -> None: ...
+    @overload
+    def enqueue(self, payload: P, /, *, tx: Transaction, **options: Unpack[EnqueueOptions]) -> None: ...
+    def enqueue(
+        self, payload: Any = NO_PAYLOAD, /, *, tx: Transaction | None = None, **options: Unpack[EnqueueOptions]
+    ) -> Run[R] | None:
         """Stores one job. The options are those of `Client.trigger`.
+
+        With `tx`, it writes the job to the app's outbox in that transaction, and returns no run: see
+        `campanile.sqlalchemy.Outbox`. A `delay` counts from now, and an idempotency key lasts for seven days.
 
         If the run's `deduplicated` or `repeated` is true, nothing new was stored: it is the run that holds the task's
         `dedup` key, or the idempotency key. A warning is logged if it has ended without success.
@@ -191,11 +238,16 @@ class Task[P, R]:
         - A date, `UUID`, `Path` or `Decimal` in a union with `str` that arrives as text, and a tuple in a union with
           `list` that arrives as a list.
         """
-        app, encoded = self._clients, self._checked(payload)
-        if not app._enqueue_middleware:
+        app = self._clients
+        encoded = self._checked(payload)
+        if not app._enqueue_middleware and not app._outbox and tx is None:
             return self._run(app.client.trigger(self.name, encoded, app=app._name, **options))
         with self._around_one(encoded, options) as (call, arguments):
-            return self._runs(call, [app.client.trigger(self.name, **arguments)])[0]
+            if outbox := self._outbox_for(tx):
+                [run] = self._write(outbox, tx, as_batch(arguments))
+            else:
+                [run] = self._runs(call, [app.client.trigger(self.name, **arguments)])
+        return run if tx is None else None
 
     @overload
     def prepare(self: Task[None, R], /, **options: Unpack[EnqueueOptions]) -> Callable[[], Run[R]]: ...
@@ -219,6 +271,8 @@ class Task[P, R]:
             with self._around_one(deepcopy(encoded), fields) as (call, arguments):
                 # The key fits only the job as the middleware first left it.
                 first.update(first or arguments)
+                if client._stores_jobs and (outbox := self._outbox_for(None)):
+                    return self._write(outbox, None, as_batch(first))[0]
                 return self._runs(call, [client.trigger(self.name, **first)])[0]
 
         return lambda: context.copy().run(send)
@@ -227,28 +281,120 @@ class Task[P, R]:
     async def enqueue_async(self: Task[None, R], /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     @overload
     async def enqueue_async(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
-    async def enqueue_async(self, payload: Any = NO_PAYLOAD, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
-        app, encoded = self._clients, self._checked(payload)
-        if not app._enqueue_middleware:
+    @overload
+    async def enqueue_async(self: Task[None, R], /, *, tx: Transaction, **options: Unpack[EnqueueOptions]) -> None: ...
+    @overload
+    async def enqueue_async(self, payload: P, /, *, tx: Transaction, **options: Unpack[EnqueueOptions]) -> None: ...
+    async def enqueue_async(
+        self, payload: Any = NO_PAYLOAD, /, *, tx: Transaction | None = None, **options: Unpack[EnqueueOptions]
+    ) -> Run[R] | None:
+        app = self._clients
+        encoded = self._checked(payload)
+        if not app._enqueue_middleware and not app._outbox and tx is None:
             return self._run(await app.async_client.trigger(self.name, encoded, app=app._name, **options))
         with self._around_one(encoded, options) as (call, arguments):
-            return self._runs(call, [await app.async_client.trigger(self.name, **arguments)])[0]
+            if outbox := await self._outbox_for_async(tx):
+                [run] = await self._write_async(outbox, tx, as_batch(arguments))
+            else:
+                [run] = self._runs(call, [await app.async_client.trigger(self.name, **arguments)])
+        return run if tx is None else None
 
+    @overload
     def enqueue_many(
-        self, payloads: Iterable[P], /, *, key: Callable[[P], Key] | None = None, **options: Unpack[EnqueueOptions]
-    ) -> list[Run[R]]:
+        self, payloads: Iterable[P], /, *, key: KeyOf[P] = None, **options: Unpack[EnqueueOptions]
+    ) -> list[Run[R]]: ...
+    @overload
+    def enqueue_many(
+        self, payloads: Iterable[P], /, *, key: KeyOf[P] = None, tx: Transaction, **options: Unpack[EnqueueOptions]
+    ) -> None: ...
+    def enqueue_many(
+        self,
+        payloads: Iterable[P],
+        /,
+        *,
+        key: KeyOf[P] = None,
+        tx: Transaction | None = None,
+        **options: Unpack[EnqueueOptions],
+    ) -> list[Run[R]] | None:
         """Stores a job for each payload, as `Client.trigger_many` does. `key` returns a payload's idempotency key.
 
-        A key may be text, an integer or a `UUID`. The other options apply to every job.
+        A key may be text, an integer or a `UUID`. The other options apply to every job, and `tx` is as in `enqueue`.
         """
         with self._around_batch(payloads, key, options) as (call, arguments):
-            return self._runs(call, self._clients.client.trigger_many(self.name, **arguments))
+            if outbox := self._outbox_for(tx):
+                runs = self._write(outbox, tx, arguments)
+            else:
+                runs = self._runs(call, self._clients.client.trigger_many(self.name, **arguments))
+        return runs if tx is None else None
 
+    @overload
     async def enqueue_many_async(
-        self, payloads: Iterable[P], /, *, key: Callable[[P], Key] | None = None, **options: Unpack[EnqueueOptions]
-    ) -> list[Run[R]]:
+        self, payloads: Iterable[P], /, *, key: KeyOf[P] = None, **options: Unpack[EnqueueOptions]
+    ) -> list[Run[R]]: ...
+    @overload
+    async def enqueue_many_async(
+        self, payloads: Iterable[P], /, *, key: KeyOf[P] = None, tx: Transaction, **options: Unpack[EnqueueOptions]
+    ) -> None: ...
+    async def enqueue_many_async(
+        self,
+        payloads: Iterable[P],
+        /,
+        *,
+        key: KeyOf[P] = None,
+        tx: Transaction | None = None,
+        **options: Unpack[EnqueueOptions],
+    ) -> list[Run[R]] | None:
         with self._around_batch(payloads, key, options) as (call, arguments):
-            return self._runs(call, await self._clients.async_client.trigger_many(self.name, **arguments))
+            if outbox := await self._outbox_for_async(tx):
+                runs = await self._write_async(outbox, tx, arguments)
+            else:
+                runs = self._runs(call, await self._clients.async_client.trigger_many(self.name, **arguments))
+        return runs if tx is None else None
+
+    @overload
+    def schedule(self: Task[None, R], id: Key, /, *, cron: str, **options: Unpack[ScheduleOptions]) -> None: ...
+    @overload
+    def schedule(self, id: Key, payload: P, /, *, cron: str, **options: Unpack[ScheduleOptions]) -> None: ...
+    def schedule(self, id: Key, payload: Any = NO_PAYLOAD, /, *, cron: str, **options: Unpack[ScheduleOptions]) -> None:
+        """Runs the task with this payload at each occurrence of `cron`. It replaces the schedule that has this `id`.
+
+        The schedule is the task `NAME/schedules/ID`, so the caller needs the permission `write`. An id has letters,
+        digits and `. _ : -`. The payload is checked as in `enqueue`. Middleware runs now, and the runs get the payload
+        and the labels that it leaves. The schedule keeps the `catch_up` that the task has now.
+        """
+        with self._around_schedule(id, payload, cron, options) as calls:
+            self._clients.client._sender.run(calls)
+
+    @overload
+    async def schedule_async(
+        self: Task[None, R], id: Key, /, *, cron: str, **options: Unpack[ScheduleOptions]
+    ) -> None: ...
+    @overload
+    async def schedule_async(
+        self, id: Key, payload: P, /, *, cron: str, **options: Unpack[ScheduleOptions]
+    ) -> None: ...
+    async def schedule_async(
+        self, id: Key, payload: Any = NO_PAYLOAD, /, *, cron: str, **options: Unpack[ScheduleOptions]
+    ) -> None:
+        with self._around_schedule(id, payload, cron, options) as calls:
+            await self._clients.async_client._sender.run(calls)
+
+    def schedules(self) -> list[Schedule[P]]:
+        """Returns all that `schedule` has stored."""
+        return list(map(self._read_schedule, self._clients.client._sender.run(self._schedules.all())))
+
+    async def schedules_async(self) -> list[Schedule[P]]:
+        return list(map(self._read_schedule, await self._clients.async_client._sender.run(self._schedules.all())))
+
+    def unschedule(self, id: Key) -> bool:
+        """Removes a schedule, and returns whether it existed. Its runs that have begun still finish.
+
+        Raises `ValueError` if the schedule is another app's.
+        """
+        return self._clients.client._sender.run(self._schedules.remove(id))
+
+    async def unschedule_async(self, id: Key) -> bool:
+        return await self._clients.async_client._sender.run(self._schedules.remove(id))
 
     def run(self, id: str) -> Run[R]:
         """Returns the job with this id, which another process may have enqueued."""
@@ -358,7 +504,7 @@ class Task[P, R]:
 
     @contextmanager
     def _around_batch(
-        self, payloads: Iterable[P], key: Callable[[P], Key] | None, options: EnqueueOptions
+        self, payloads: Iterable[P], key: KeyOf[P], options: EnqueueOptions
     ) -> Iterator[tuple[EnqueueCall, dict[str, Any]]]:
         """Enters the middleware, and yields the arguments of `trigger_many`."""
         if isinstance(payloads, str | bytes | Mapping) or hasattr(payloads, "model_dump"):
@@ -386,6 +532,63 @@ class Task[P, R]:
                 error.results = self._runs(call, error.results)
                 raise
 
+    @contextmanager
+    def _around_schedule(self, id: Key, payload: Any, cron: str, options: ScheduleOptions) -> Iterator[Calls[None]]:
+        """Enters the middleware, and yields the calls that store the schedule."""
+        if unknown := options.keys() - ScheduleOptions.__annotations__.keys():
+            raise TypeError(f"a schedule has no option {min(unknown)!r}")
+        with self._around_one(self._checked(payload), {"labels": options.get("labels")}) as (call, _):
+            yield self._schedules.put(id, call.jobs[0], cron, options.get("time_zone", "UTC"))
+
+    @property
+    def _schedules(self) -> Schedules:
+        namespace = self._clients.client._sender.settings.namespace
+        return Schedules(namespace, self._clients._name, self.name, self.former_names, self.definition)
+
+    def _read_schedule(self, stored: Schedule[Any]) -> Schedule[P]:
+        try:
+            return replace(stored, payload=self._read_payload(stored.payload))
+        except Mismatch as error:
+            raise TypeError(f"the schedule {stored.id!r} of the task {self.name!r}: {error}") from None
+
+    def _usable_outbox(self, tx: Transaction | None) -> BaseOutbox | None:
+        """`capture_jobs` gets the jobs that are meant for an outbox too."""
+        app = self._clients
+        if tx is not None and not app._outbox:
+            raise ValueError("tx needs an outbox: call campanile.sqlalchemy.Outbox(app, engine) first")
+        return app._outbox if app.client._stores_jobs else None
+
+    def _outbox_for(self, tx: Transaction | None) -> BaseOutbox | None:
+        """Returns None if a job goes straight to the cluster."""
+        outbox = self._usable_outbox(tx)
+        return outbox if outbox and (tx is not None or outbox.is_in_transaction()) else None
+
+    async def _outbox_for_async(self, tx: Transaction | None) -> BaseOutbox | None:
+        outbox = self._usable_outbox(tx)
+        return outbox if outbox and (tx is not None or await outbox.is_in_transaction_async()) else None
+
+    def _write(self, outbox: BaseOutbox, tx: Transaction | None, batch: Mapping[str, Any]) -> list[Run[R]]:
+        rows = self._rows(outbox, batch)
+        outbox.write(tx, rows)
+        return [Run(self, row["job_key"]) for row in rows]
+
+    async def _write_async(self, outbox: BaseOutbox, tx: Transaction | None, batch: Mapping[str, Any]) -> list[Run[R]]:
+        rows = self._rows(outbox, batch)
+        await outbox.write_async(tx, rows)
+        return [Run(self, row["job_key"]) for row in rows]
+
+    def _rows(self, outbox: BaseOutbox, batch: Mapping[str, Any]) -> list[Row]:
+        """`batch` has the arguments of `trigger_many`."""
+        return outbox_rows(
+            batch["app"],
+            self.name,
+            self.definition,
+            batch["jobs"],
+            batch_key=batch["idempotency_key"],
+            ttl=batch["idempotency_ttl"],
+            id_label=outbox.id_label,
+        )
+
     @property
     def _clients(self) -> AppClients:
         clients: AppClients = self.app
@@ -398,6 +601,22 @@ class Task[P, R]:
         """A job that a batch has refused is None, and stays so."""
         call.runs = [job["run"] for job in jobs if job]
         return [job and self._run(job) for job in jobs]
+
+
+def as_batch(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Turns the arguments of `trigger` into those of `trigger_many`."""
+    job = dict(arguments)
+    job["key"] = job.pop("idempotency_key")
+    return {
+        "app": job.pop("app"),
+        "idempotency_ttl": job.pop("idempotency_ttl"),
+        "idempotency_key": None,
+        "jobs": [job],
+    }
+
+
+def _time_left(timeout: Duration | None, started_at: float) -> float | None:
+    return None if timeout is None else max(seconds(timeout) - (time.monotonic() - started_at), 0)
 
 
 def _with_digests(jobs: list[BatchJob], digests: dict[int, str]) -> Iterator[JobWithDigest]:

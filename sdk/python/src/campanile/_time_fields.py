@@ -21,6 +21,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
     },
     "AlertReceiver": {"group": "duration"},
     "BackupTarget": {"keep_for": "duration"},
+    "Breaker": {"probe": "duration"},
     "CatchUp": {"grace": "duration", "window": "duration"},
     "CompleteRun": {"retry": "duration", "delay": "duration"},
     "Debounce": {"max_wait": "duration", "wait": "duration"},
@@ -62,6 +63,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
     "complete.body": {"runs": "CompleteRun"},
     "count_runs.query": {"since": "time"},
     "create_batch.body": {
+        "breaker": "Breaker",
         "catch_up": "CatchUp",
         "deadline": "duration",
         "dedup": "Dedup",
@@ -78,6 +80,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
     },
     "create_namespace.body": {"quota": "Quota"},
     "create_task.body": {
+        "breaker": "Breaker",
         "catch_up": "CatchUp",
         "deadline": "duration",
         "dedup": "Dedup",
@@ -102,6 +105,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
     "list_tasks.query": {"due_after": "time", "due_before": "time"},
     "move_runs.body": {"since": "time", "until": "time"},
     "preview.body": {
+        "breaker": "Breaker",
         "catch_up": "CatchUp",
         "deadline": "duration",
         "dedup": "Dedup",
@@ -126,6 +130,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
     "put_queue.body": {"lost_after": "duration", "retention": "duration", "weak_after": "duration"},
     "put_secret.body": {"keep_old": "duration"},
     "put_task.body": {
+        "breaker": "Breaker",
         "catch_up": "CatchUp",
         "deadline": "duration",
         "dedup": "Dedup",

@@ -1,6 +1,6 @@
 """The order of the queues in each claim. The cluster serves the first queue that has runs."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 
 
 def check_weights(queues: list[str], weights: Mapping[str, int]) -> None:
@@ -13,14 +13,20 @@ def check_weights(queues: list[str], weights: Mapping[str, int]) -> None:
             raise ValueError(f"the weight of {queue!r} must be an integer from 1 to 100, got {weight!r}")
 
 
-def turns(queues: list[str], weights: Mapping[str, int] | None) -> Iterator[list[str]]:
+class Turns:
     """Smooth weighted round-robin. Without weights, the order stays."""
-    while weights is None:
-        yield queues
-    credits = dict.fromkeys(queues, 0)
-    while True:
-        for queue in queues:
-            credits[queue] += weights.get(queue, 1)
-        order = sorted(queues, key=credits.__getitem__, reverse=True)
-        credits[order[0]] -= sum(credits.values())
-        yield order
+
+    def __init__(self, queues: list[str], weights: Mapping[str, int] | None) -> None:
+        self._queues = queues
+        self._weights = {} if weights is None else {queue: weights.get(queue, 1) for queue in queues}
+        self._credits = dict.fromkeys(queues, 0)
+
+    def order(self) -> list[str]:
+        return sorted(self._queues, key=lambda queue: self._credits[queue] + self._weights.get(queue, 0), reverse=True)
+
+    def charge(self, runs: int) -> None:
+        """Counts one turn of the first queue for each run of a claim, because claims differ in size."""
+        first = self.order()[0]
+        for queue, weight in self._weights.items():
+            self._credits[queue] += weight * runs
+            self._credits[first] -= weight * runs

@@ -29,7 +29,7 @@ from ._step_sender import StepSender
 from ._subtasks import guard_subtasks
 from ._threads import GreenletPool, ThreadPool, handler_pool, start_system_thread, uses_gevent
 from ._times import Seconds, duration, seconds
-from ._turns import check_weights, turns
+from ._turns import Turns, check_weights
 from .types import ClaimRequest
 
 REPORT_MARGIN = 5.0
@@ -42,7 +42,9 @@ _QUEUE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/-]*")
 class Worker:
     """Claims runs from `queues`, and passes up to `concurrency` of them at a time to its handlers.
 
-    It prefers earlier queues. With `weights`, the queues take turns; one that is not named has the weight 1.
+    It prefers earlier queues. With `weights`, each queue comes first for its share of the claimed runs; one that is not
+    named has the weight 1.
+
     `lease` is how many seconds the worker keeps a run without a successful heartbeat. `drain_timeout` is how many
     seconds handlers have after SIGTERM before they are cancelled; by default they finish. `name` must be unique among
     running workers; by default each `run()` makes one. The other options are those of `Client`.
@@ -54,6 +56,9 @@ class Worker:
 
     There may be 1 to 16 queues, which need not exist yet. A weight is from 1 to 100, `concurrency` at most 1,000, and
     `lease` from 1 to 60. With `labels`, the worker also gets the runs of tasks that require them.
+
+    While jobs take under 50 ms, the worker claims up to 128 more runs than it has slots. One that finds no slot in
+    0.1 s returns to its queue, and loses no attempt. If the worker is killed, each loses its first attempt.
 
     Each plain handler has a thread to itself, and all async handlers share one event loop. Every job starts with empty
     context variables. What a handler returns is the run's output, and `None` means no output. Its exceptions go to the
@@ -275,8 +280,9 @@ class Worker:
         hung = HungHandlers(claim["max"], self._hung_after)
 
         async def serve() -> None:
-            sender, order = AsyncSender(self._settings), turns(claim["queues"], self._weights)
-            await self._protocol(sender, claim, control, handler_loop, pool, self._handlers, hung, order).run()
+            sender = AsyncSender(self._settings)
+            turns = Turns(claim["queues"], self._weights)
+            await self._protocol(sender, claim, control, handler_loop, pool, self._handlers, hung, turns).run()
 
         def main() -> None:
             try:

@@ -454,6 +454,7 @@ class BeatRequest(TypedDict):
 class BeatRun(TypedDict):
     checkpoint: NotRequired[Json | None]
     progress: NotRequired[Ratio | None]
+    progress_data: NotRequired[Json | None]
     run: RunId
     token: Token
 
@@ -476,6 +477,18 @@ class BeatenRun(TypedDict):
     stop_now: NotRequired[bool]
     """With `cancel` and `expires_in`: the handler must stop at once. The run ends as cancelled with the worker's
     report, whatever that says, and holds its permits until then."""
+
+
+class Breaker(TypedDict):
+    """Holds back the runs with a key while their attempts keep failing, and lets one through at intervals."""
+
+    after: int
+    """The breaker opens after this many retryable failures in a row."""
+    key: NotRequired[str]
+    """A template: `customer-{{ payload.customer }}`. Tasks with the same key share the breaker. Default: `{{ task
+    }}`."""
+    probe: NotRequired[Millis]
+    """While it is open, one attempt starts in each such interval. A success closes it. Default: 30 s."""
 
 
 class Broadcast(TypedDict):
@@ -709,6 +722,9 @@ class CatchUpOptions(TypedDict):
 class ClaimRequest(TypedDict):
     """The body of `POST …/claims`: a worker's request for runs."""
 
+    ahead: NotRequired[int]
+    """With `confirm`: the maximum number of further runs, which wait in the worker for a slot. The node adds only
+    runs that lose no more than their first attempt if the worker is killed."""
     busy: NotRequired[str | None]
     """Why the worker has no room for runs. The claim then gets none, and the reason is shown with the worker."""
     capacity: NotRequired[int | None]
@@ -734,7 +750,8 @@ class ClaimRequest(TypedDict):
     lease: NotRequired[Millis | float | timedelta]
     """How long the lease lasts after each heartbeat."""
     max: NotRequired[int]
-    """The maximum number of runs to return."""
+    """The maximum number of runs to return for free slots. It may be 0 with `ahead`, and the claim then never
+    waits."""
     queues: list[str]
     """The queues to claim from, in order."""
     version: NotRequired[str | None]
@@ -935,11 +952,15 @@ class CompleteRun(TypedDict):
     output: NotRequired[Json | None]
     output_tail: NotRequired[str | None]
     """With `fail`: the end of the attempt's log. The last 4 KiB are kept."""
+    progress: NotRequired[Ratio | None]
+    progress_data: NotRequired[Json | None]
     result: WorkResult
     retry: NotRequired[RetryAsked | float | timedelta | None]
     run: RunId
     stack: NotRequired[str | None]
     """With `fail`: the stack trace. The first 16 KiB are kept."""
+    throttled: NotRequired[bool]
+    """With `release` and a delay: the run's `breaker` also holds the other runs with its key for that long."""
     token: Token
     unhandled: NotRequired[bool]
     """With `decline`: the worker has no handler for the run. See `handlers` in the claim."""
@@ -1115,6 +1136,28 @@ class EndedRun(TypedDict):
     attempt."""
     task: str
     """The task's name."""
+
+
+class EraseRequest(TypedDict):
+    """The body of `POST …/runs:erase`."""
+
+    dry_run: NotRequired[bool]
+    """Reports the selection without changing anything."""
+    page_token: NotRequired[str | None]
+    """`next_page_token` of the previous response."""
+    run_labels: BTreeMap
+    """Selects the runs that have all these labels. There must be at least one."""
+
+
+class ErasedRuns(TypedDict):
+    """The result of erasing one page of runs."""
+
+    erased: int
+    """How many of the runs are erased, by this request or an earlier one."""
+    next_page_token: NotRequired[str | None]
+    """More runs may match, even if this page is empty."""
+    remaining: list[RemainingRun]
+    """The runs that still have their data."""
 
 
 EventFilter = TypedDict(
@@ -2337,6 +2380,11 @@ class RejectedMessage(TypedDict):
     """The message's id, or its position in the broker."""
 
 
+class RemainingRun(TypedDict):
+    reason: RemainingReason
+    run: RunId
+
+
 class Repeat(TypedDict):
     """Runs a step's `target` again and again, until its output meets a condition."""
 
@@ -2629,6 +2677,8 @@ class RunView(TypedDict):
     durable: NotRequired[bool]
     """The run is a durable function's, and has steps to list."""
     ending: NotRequired[RunState | None]
+    erased: NotRequired[bool]
+    """The run's data has been erased."""
     error: NotRequired[str | None]
     """Why the run ended without an attempt, or why a live workflow run is going to fail. The errors of attempts are
     in `attempts`."""
@@ -2645,7 +2695,7 @@ class RunView(TypedDict):
     in_doubt: NotRequired[int]
     """For a finished run that has no retry: how many pieces of its work may have had their effect."""
     labels: NotRequired[BTreeMap]
-    """The run's own labels, which its trigger gave."""
+    """The run's own labels, which its trigger or its task gave."""
     left_out: NotRequired[LeftOut | None]
     node: NodeId
     """The node that makes or made the attempt; 0 if a worker does."""
@@ -2662,6 +2712,7 @@ class RunView(TypedDict):
     priority: NotRequired[int | None]
     """The run's priority in its queue, or among the runs that wait for its `concurrency` or `rate_limit` key."""
     progress: NotRequired[Ratio | None]
+    progress_data: NotRequired[Json | None]
     queue: NotRequired[str | None]
     """The queue in which the run waits or waited for a worker."""
     replaced_by: NotRequired[RunId | None]
@@ -3243,6 +3294,7 @@ class TaskFields(TypedDict):
     """The fields of a task, all optional."""
 
     absent_workers: NotRequired[AbsentWorkers]
+    breaker: NotRequired[Breaker | None]
     broadcast: NotRequired[Broadcast | None]
     callback: NotRequired[HttpTarget | None]
     catch_up: NotRequired[CatchUp | CatchUpOptions]
@@ -3278,6 +3330,8 @@ class TaskFields(TypedDict):
     """Fires left before the task is finished; counted from the version that sets it."""
     retention: NotRequired[Retention | RetentionOptions]
     retry: NotRequired[Retry | RetryOptions]
+    run_labels: NotRequired[Mapping[str, str]]
+    """Labels that every run of the task has. A job's own label with the same key wins."""
     schedules: NotRequired[list[Schedule]]
     """Without schedules and triggers, the task fires only when it is triggered by hand."""
     shards: NotRequired[int | None]
@@ -3297,6 +3351,7 @@ class TaskSpec(TypedDict):
     """One version of a task: immutable once written, kept while a run refers to it."""
 
     absent_workers: NotRequired[AbsentWorkers]
+    breaker: NotRequired[Breaker | None]
     broadcast: NotRequired[Broadcast | None]
     callback: NotRequired[HttpTarget | None]
     catch_up: NotRequired[CatchUp]
@@ -3333,6 +3388,8 @@ class TaskSpec(TypedDict):
     """Fires left before the task is finished; counted from the version that sets it."""
     retention: NotRequired[Retention]
     retry: NotRequired[Retry]
+    run_labels: NotRequired[Mapping[str, str]]
+    """Labels that every run of the task has. A job's own label with the same key wins."""
     schedules: NotRequired[list[Schedule]]
     """Without schedules and triggers, the task fires only when it is triggered by hand."""
     shards: NotRequired[int | None]
@@ -3352,6 +3409,7 @@ class TaskSpecSentBack(TypedDict):
     """One version of a task: immutable once written, kept while a run refers to it."""
 
     absent_workers: NotRequired[AbsentWorkers]
+    breaker: NotRequired[Breaker | None]
     broadcast: NotRequired[Broadcast | None]
     callback: NotRequired[HttpTarget | None]
     catch_up: NotRequired[CatchUp]
@@ -3388,6 +3446,8 @@ class TaskSpecSentBack(TypedDict):
     """Fires left before the task is finished; counted from the version that sets it."""
     retention: NotRequired[Retention]
     retry: NotRequired[Retry]
+    run_labels: NotRequired[Mapping[str, str]]
+    """Labels that every run of the task has. A job's own label with the same key wins."""
     schedules: NotRequired[list[Schedule]]
     """Without schedules and triggers, the task fires only when it is triggered by hand."""
     shards: NotRequired[int | None]
@@ -3441,6 +3501,7 @@ class TaskView(TypedDict):
     """A task's definition and its current state."""
 
     absent_workers: NotRequired[AbsentWorkers]
+    breaker: NotRequired[Breaker | None]
     broadcast: NotRequired[Broadcast | None]
     callback: NotRequired[HttpTarget | None]
     catch_up: NotRequired[CatchUp]
@@ -3477,6 +3538,8 @@ class TaskView(TypedDict):
     """Fires left before the task is finished; counted from the version that sets it."""
     retention: NotRequired[Retention]
     retry: NotRequired[Retry]
+    run_labels: NotRequired[Mapping[str, str]]
+    """Labels that every run of the task has. A job's own label with the same key wins."""
     schedules: NotRequired[list[Schedule]]
     """Without schedules and triggers, the task fires only when it is triggered by hand."""
     shards: NotRequired[int | None]
@@ -3665,6 +3728,7 @@ VersionView = TypedDict(
         "rollback_of": "NotRequired[int | None]",
         "version": "int",
         "absent_workers": "NotRequired[AbsentWorkers]",
+        "breaker": "NotRequired[Breaker | None]",
         "broadcast": "NotRequired[Broadcast | None]",
         "callback": "NotRequired[HttpTarget | None]",
         "catch_up": "NotRequired[CatchUp]",
@@ -3691,6 +3755,7 @@ VersionView = TypedDict(
         "remaining": "NotRequired[int | None]",
         "retention": "NotRequired[Retention]",
         "retry": "NotRequired[Retry]",
+        "run_labels": "NotRequired[Mapping[str, str]]",
         "schedules": "NotRequired[list[Schedule]]",
         "shards": "NotRequired[int | None]",
         "start_at": "NotRequired[Timestamp | None]",
@@ -3890,6 +3955,9 @@ type RunState = (
     Literal["pending", "running", "retrying", "succeeded", "failed", "cancelled", "timed_out", "missed"] | str
 )
 
+type RemainingReason = Literal["live", "unsettled"] | str
+"""Why the data of a run is still needed."""
+
 type EventFormat = Literal["payload", "cloudevents"] | str
 """How a webhook or a published message carries a run's payload."""
 
@@ -4009,6 +4077,7 @@ type Why = (
         "in_line",
         "paused",
         "awaiting_signal",
+        "breaker_open",
     ]
     | str
 )

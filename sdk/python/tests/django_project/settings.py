@@ -29,8 +29,6 @@ TASKS = {
             "DEFAULTS": {"retry": {"max_attempts": 2, "initial": "10ms"}},
             "TASKS": {
                 "shop.tasks.clean_up": {"cron": "0 3 * * *"},
-                "shop.tasks.deduplicated": {"dedup": {"key": "one", "ttl": "1h"}},
-                "shop.tasks.ordered": {"concurrency": {"key": "one", "limit": 1, "ordered": True}},
                 "shop.tasks.overrun": {"timeout": 2, "retry": {"max_attempts": 1}},
             },
         },

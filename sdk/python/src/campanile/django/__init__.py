@@ -1,4 +1,4 @@
-"""Campanile for Django: the project's app, jobs on commit, and a backend for Django's tasks API.
+"""Campanile for Django: the project's app, an outbox for its transactions, and a backend for Django's tasks API.
 
 The setting `CAMPANILE` is read once, at start-up. Its keys are:
 
@@ -14,9 +14,14 @@ Add middleware to `app` in a `tasks` module. `manage.py campanile` runs Django's
 `python -m campanile`. With DJANGO_SETTINGS_MODULE set, `python -m campanile worker campanile.django:setup` does the
 same. `--reload` watches the current directory.
 
-The first `enqueue` of a task inside `atomic()` logs a warning. If a job leaves an `atomic()` block open, the block is
-rolled back and the attempt fails. Each async job makes its ORM calls on a thread of its own, whose connections are
-closed like those of a request. A thread that you start yourself, also with `asyncio.to_thread`, must close its own.
+Inside a transaction, each enqueue writes a row of `campanile.django.models.OutboxRow` in the database "default", and
+the workers relay it. Such a job's id is a UUID. `result`, `cancel` and `reschedule` wait until it is relayed, which is
+after the commit, and for at most `TIMEOUT` unless they have their own. If only another database has a transaction, the
+row is written after its commit. In a `TestCase`, which never commits, jobs go straight to the cluster.
+
+If a job leaves an `atomic()` block open, the block is rolled back and the attempt fails. Each async job makes its ORM
+calls on a thread of its own, whose connections are closed like those of a request. A thread that you start yourself,
+also with `asyncio.to_thread`, must close its own.
 """
 
 from ._app import app, setup

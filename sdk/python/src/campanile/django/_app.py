@@ -16,9 +16,10 @@ from .. import _times
 from .._app import App
 from .._settings import ClientOptions
 from ._connections import close_connections
-from ._transactions import warn_in_transaction
+from ._outbox import DjangoOutbox
 
 _KEYS = ["NAME", "QUEUE", "IMPORTS", "ENDPOINTS", *map(str.upper, ClientOptions.__annotations__)]
+_NO_DATABASE = "django.db.backends.dummy"
 
 
 class _DjangoApp(App):
@@ -56,11 +57,14 @@ def _create_app() -> App:
     except (TypeError, ValueError) as error:
         raise ImproperlyConfigured(f"CAMPANILE: {error}") from error
     created.around_job(close_connections)
-    created.around_enqueue(warn_in_transaction)
     return created
 
 
 app = _create_app()
+outbox = DjangoOutbox(app)
+# A project without a database has no transactions.
+if any(database.get("ENGINE", _NO_DATABASE) != _NO_DATABASE for database in settings.DATABASES.values()):
+    app._use_outbox(outbox)
 _times.naive_zone = _naive_zone
 
 

@@ -16,6 +16,7 @@ from .._job import Cancelled, Job, PermanentError, Release, encode_value
 from .._task import read_signature
 from ._api import Task, TaskContext, TaskResultStatus, normalize_json, signals
 from ._connections import close_old
+from ._outbox import ID_LABEL
 from ._results import UNKNOWN_WORKER, RunError, class_path, enqueue_time, new_result, read_time, update
 from ._transactions import left_open, open_blocks, roll_back, without_autocommit
 
@@ -76,7 +77,7 @@ class _Attempt:
         now = timezone.now()
         self._result = new_result(
             task,
-            job.run_id,
+            job.labels.get(ID_LABEL, job.run_id),
             args,
             kwargs,
             status=TaskResultStatus.RUNNING,

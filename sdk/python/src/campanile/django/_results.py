@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
+from uuid import UUID
 
 from django.conf import settings
 from django.utils import timezone
@@ -76,7 +77,20 @@ def _local(time: datetime) -> datetime:
     return time if settings.USE_TZ else timezone.make_naive(time, timezone.get_default_timezone())
 
 
-def read_result(task: Task, run: RunView) -> TaskResult:
+def write_time(id: str) -> datetime | None:
+    """When a job was written to the outbox. The id of one with an idempotency key does not say."""
+    uuid = UUID(id)
+    return _local(_EPOCH + timedelta(milliseconds=uuid.time)) if uuid.version == 7 else None
+
+
+def read_waiting(task: Task, id: str, job: Mapping[str, Any]) -> TaskResult:
+    """`job` is that of a row in the outbox."""
+    payload = given if isinstance(given := job.get("payload"), dict) else {}
+    task = replace(task, priority=job.get("priority", task.priority), run_after=read_time(job.get("at")))
+    return new_result(task, id, payload.get("args", []), payload.get("kwargs", {}), enqueued_at=write_time(id))
+
+
+def read_result(task: Task, id: str, run: RunView) -> TaskResult:
     status = _STATUSES.get(run["state"], TaskResultStatus.READY)
     run_after = read_time(run["due_at"]) if run.get("delayed") else None
     # Any client may have enqueued any payload.
@@ -85,7 +99,7 @@ def read_result(task: Task, run: RunView) -> TaskResult:
     names = {run["attempt"]: run.get("worker"), **{start["attempt"]: start["worker"] for start in starts}}
     result = new_result(
         replace(task, priority=run.get("priority") or 0, run_after=run_after),
-        run["id"],
+        id,
         payload.get("args", []),
         payload.get("kwargs", {}),
         status=status,

@@ -1,18 +1,15 @@
-"""Enqueuing inside a database transaction, and the transactions that a job leaves open."""
+"""Enqueuing after a commit, and the transactions that a job leaves open."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Any, Unpack, overload
 
 from django.db import Error, connections, transaction
 
-from .. import EnqueueCall
 from .._log import log
 from .._steps import NO_PAYLOAD
 from .._task import EnqueueOptions, Task
 
-_DJANGO_FORM = "transaction.on_commit(partial(task.enqueue, …))"
-_warned: set[tuple[str, bool]] = set()
 _IDLE = 0
 """The transaction status of libpq."""
 
@@ -39,6 +36,8 @@ def enqueue_on_commit(
 ) -> None:
     """Checks and copies the payload now, and enqueues it once the transaction has committed, or at once without one.
 
+    Unlike `Task.enqueue`, it uses no outbox, so a crash or an outage at the commit loses the job.
+
     Middleware sees the context variables that are set now.
 
     It takes the options of `Task.enqueue`, and `using` and `robust` of Django's `on_commit`. If the enqueue fails,
@@ -46,7 +45,7 @@ def enqueue_on_commit(
     """
     # A test may pass a mock.
     if not hasattr(task, "prepare"):
-        raise TypeError(f"enqueue_on_commit takes a task of @app.task(). For Django's @task, use {_DJANGO_FORM}")
+        raise TypeError("enqueue_on_commit takes a task of @app.task(). For Django's @task, call its enqueue")
     send = task.prepare(payload, **options)
 
     def enqueue() -> None:
@@ -57,26 +56,6 @@ def enqueue_on_commit(
             raise
 
     transaction.on_commit(enqueue, using=using, robust=robust)
-
-
-def warn_in_transaction(call: EnqueueCall) -> Iterator[None]:
-    if (blocks := open_blocks()) or manual_transactions():
-        warn_once(call.task, "its job may start before the commit, and runs after a rollback", is_manual=not blocks)
-    yield
-
-
-def warn_once(task: str, effect: str, is_manual: bool) -> None:
-    if (task, is_manual) in _warned:
-        return
-    _warned.add((task, is_manual))
-    if is_manual:
-        log.warning("the task %r is enqueued in a manual transaction: %s. Enqueue it after commit()", task, effect)
-    else:
-        log.warning(
-            "the task %r is enqueued inside atomic(): %s. "
-            "Use campanile.django.enqueue_on_commit(task, payload) or, for Django's @task, %s",
-            *(task, effect, _DJANGO_FORM),
-        )
 
 
 def open_blocks() -> list[Any]:

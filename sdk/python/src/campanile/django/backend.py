@@ -4,8 +4,10 @@ Each function becomes a task of the project's app when it is decorated. A payloa
 never decides which code runs.
 """
 
+import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
 from typing import Any
 
 from django.core import checks
@@ -13,11 +15,13 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
 from .._errors import ApiError
-from . import _hold
+from .._task import Task as AppTask
+from .._task import as_batch
 from ._api import BaseTaskBackend, InvalidTask, Task, TaskResult, TaskResultDoesNotExist, normalize_json, signals
-from ._app import app, import_views
+from ._app import app, import_views, outbox
 from ._handler import handler
-from ._results import enqueue_time, new_result, read_result
+from ._outbox import UUID_TEXT
+from ._results import enqueue_time, new_result, read_result, read_waiting, write_time
 
 __all__ = ["CampanileBackend"]
 
@@ -29,9 +33,8 @@ class CampanileBackend(BaseTaskBackend):
     """Runs Django's tasks on Campanile. A payload is `{"args": […], "kwargs": {…}}`, and nothing is ever unpickled.
 
     - `enqueue` and `aenqueue` store the job at once. Arguments that the function does not take raise `TypeError`.
-    - Inside `atomic()`, the job becomes due when all open transactions have committed, or after 60 seconds, even after
-      a rollback. The job of a task with `dedup` or an ordered key does not wait, nor does one that is enqueued in a
-      `TestCase`, or beyond the namespace's quota of delayed runs.
+    - Inside a transaction they write it to the outbox instead, so it runs only after a commit. Its result's id is then
+      a UUID, which the run has as the label `campanile/outbox-id`. A job that is deduplicated then has no result.
     - If a decorator under `@task` has a wrapper that takes only `*args, **kwargs`, the arguments must fit the function
       that it wraps. The wrapper may add arguments. One that it keeps for itself must be in its own signature.
     - `priority`, `run_after` and async functions are supported. `run_after` is at most 366 days ahead.
@@ -39,8 +42,8 @@ class CampanileBackend(BaseTaskBackend):
       refuses another.
     - With `takes_context`, `context.attempt` counts from 1. The context's result has only this attempt's start, and no
       earlier errors.
-    - A result's id is the run's. `get_result` and `refresh` need the `read` permission, and work within the task's
-      retention.
+    - Otherwise a result's id is the run's. `get_result` and `refresh` need the `read` permission, and work within the
+      task's retention.
     - `status` is READY between attempts. A cancelled or missed run is FAILED.
     - In `errors`, only the latest failure has a full traceback and class path. `exception_class` is `Exception` unless
       the process has loaded that class.
@@ -85,7 +88,7 @@ class CampanileBackend(BaseTaskBackend):
         priority = None if task.priority == _declared[name].priority else int(task.priority)
         payload = normalize_json({"args": args, "kwargs": kwargs})
         try:
-            job = _hold.enqueue(app.tasks[name], payload, at=task.run_after, priority=priority)
+            id, enqueued_at = _store(app.tasks[name], payload, at=task.run_after, priority=priority)
         except ApiError as error:
             if error.code != "task_not_found":
                 raise
@@ -93,25 +96,33 @@ class CampanileBackend(BaseTaskBackend):
                 f"the cluster has no task {name!r}. Declare it for the backend {self.alias!r} in an installed app's "
                 'tasks.py or a module of CAMPANILE["IMPORTS"], and run `manage.py campanile sync`'
             ) from error
-        enqueued_at = enqueue_time(job["occurrence_id"]) or timezone.now()
-        result = new_result(task, job["run"], args, kwargs, enqueued_at=enqueued_at)
+        result = new_result(task, id, args, kwargs, enqueued_at=enqueued_at or timezone.now())
         # The job is stored, so a receiver's error must not look like a failed enqueue. Django logs it.
         signals.task_enqueued.send_robust(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
-        if not re.fullmatch(r"r[0-9]{1,19}", str(result_id)):
-            raise TaskResultDoesNotExist(f"{result_id!r} is not the id of a run")
+        result_id = str(result_id)
+        run_id = result_id
+        if UUID_TEXT.fullmatch(result_id):
+            row = outbox.find_row(result_id)
+            # A transaction may still see a row that has been relayed.
+            if labelled := outbox.find_labelled(result_id):
+                run_id = labelled["id"]
+            elif row:
+                job = json.loads(row.job)
+                return read_waiting(_task_of(result_id, job["task"]), result_id, job)
+            else:
+                raise TaskResultDoesNotExist(f"neither the outbox nor the cluster has the job {result_id}")
+        elif not re.fullmatch(r"r[0-9]{1,19}", result_id):
+            raise TaskResultDoesNotExist(f"{result_id!r} is not the id of a result")
         try:
-            run = app.client.get_run(result_id)
+            run = app.client.get_run(run_id)
         except ApiError as error:
             if error.code != "run_not_found":
                 raise
             raise TaskResultDoesNotExist(error.detail) from error
-        task = _declared.get(run.get("task") or "")
-        if task is None:
-            raise TaskResultDoesNotExist(f"the run {result_id} is not of one of this project's Django tasks")
-        return read_result(task, run)
+        return read_result(_task_of(result_id, run.get("task")), result_id, run)
 
     def check(self, **kwargs: Any) -> Iterator[checks.CheckMessage]:
         import_views()
@@ -142,3 +153,20 @@ class CampanileBackend(BaseTaskBackend):
         except (TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"{self._setting}, for the task {name!r}: {error}") from error
         _declared.update(dict.fromkeys([name, *options.get("former_names", ())], task))
+
+
+def _store(task: AppTask[Any, Any], payload: Any, **options: Any) -> tuple[str, datetime | None]:
+    """Like `Task.enqueue`, but returns the job's id and the time of its enqueue."""
+    with task._around_one(task._checked(payload), options) as (call, arguments):
+        if task._outbox_for(None):
+            [run] = task._write(outbox, None, as_batch(arguments))
+            return run.id, write_time(run.id)
+        job = app.client.trigger(task.name, **arguments)
+        call.runs = [job["run"]]
+        return job["run"], enqueue_time(job["occurrence_id"])
+
+
+def _task_of(result_id: str, name: str | None) -> Task:
+    if name not in _declared:
+        raise TaskResultDoesNotExist(f"the job {result_id} is not of one of this project's Django tasks")
+    return _declared[name]

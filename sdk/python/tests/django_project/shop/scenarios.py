@@ -1,20 +1,18 @@
 """What the tests do inside the web server."""
 
 import sys
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from datetime import datetime, timedelta
-from time import monotonic
-from unittest import mock
+from uuid import uuid4
 
 from asgiref.sync import async_to_sync
-from django.db import transaction
+from django.db import connection, transaction
 from django.test import override_settings
 from django.utils import timezone
 
-from campanile import UnreachableError
 from campanile.django import enqueue_on_commit
 
-from . import models, tasks
+from . import tasks
 from .models import Order
 
 
@@ -47,95 +45,69 @@ def refused_at_commit():
     enqueue_on_commit(tasks.echo, [], priority=1000, robust=True)
 
 
-@transaction.atomic
-def at_once():
-    runs = [tasks.app.tasks["plain"].enqueue().id for _ in range(2)]
-    transaction.set_rollback(True)
-    return runs
+def enqueue_both(email):
+    """Enqueues in both APIs and in each form, and returns the ids."""
+    order = Order.objects.create(email=email)
+    return [
+        tasks.read_email.enqueue(order.pk).id,
+        async_to_sync(tasks.read_email.aenqueue)(order.pk).id,
+        tasks.send_receipt.enqueue(order.pk).id,
+        async_to_sync(tasks.send_receipt.enqueue_async)(order.pk).id,
+        tasks.send_receipt.enqueue_many([order.pk])[0].id,
+        async_to_sync(tasks.send_receipt.enqueue_many_async)([order.pk])[0].id,
+        tasks.send_receipt.prepare(order.pk)().id,
+    ]
 
 
-def due_in(result):
-    """The seconds from when a job was stored to when it is due."""
-    due_at = datetime.fromisoformat(tasks.app.client.get_run(result.id)["due_at"])
-    return (due_at - result.enqueued_at).total_seconds()
-
-
-def is_held(result):
-    return due_in(result) == 60
-
-
-def held():
-    order = Order.objects.create(email="old")
+def commits_and_rollbacks():
+    """Returns the ids of the jobs that must run, and of those that must not."""
     with transaction.atomic():
-        with transaction.atomic(using="other"), transaction.atomic():
-            results = [tasks.read_email.enqueue(order.pk), async_to_sync(tasks.read_email.aenqueue)(order.pk)]
-        Order.objects.filter(pk=order.pk).update(email="new")
-        before = list(map(is_held, results))
-    return [result.id for result in results], before, list(map(is_held, results))
-
-
-def held_for_a_time():
-    times = [timezone.now().replace(microsecond=0) + timedelta(seconds=seconds) for seconds in (-5, 50, 3600)]
+        dropped = enqueue_both("rolled back")
+        transaction.set_rollback(True)
     with transaction.atomic():
-        results = [tasks.clean_up.using(run_after=time).enqueue() for time in times]
-        before = list(map(is_held, results))
-    due = [datetime.fromisoformat(tasks.app.client.get_run(result.id)["due_at"]) for result in results]
-    for result in results[1:]:
-        tasks.app.client.cancel_run(result.id)
-    return before, due[0] <= timezone.now(), due[1:] == times[1:]
-
-
-@transaction.atomic
-def not_held():
-    return [due_in(task.enqueue()) for task in (tasks.deduplicated, tasks.ordered)]
-
-
-@transaction.atomic
-def without_delayed_runs():
-    return due_in(tasks.clean_up.enqueue())
-
-
-def held_on(fault):
-    now = monotonic()
-    faults = {
-        "outage": mock.patch.object(tasks.app.client, "reschedule_run", side_effect=UnreachableError("no node")),
-        "late": mock.patch("campanile.django._hold.time", **{"monotonic.side_effect": [now, now + 61]}),
-    }
-    with faults.get(fault, nullcontext()), transaction.atomic():
         with transaction.atomic():
-            result = tasks.clean_up.enqueue()
-            transaction.set_rollback(fault == "savepoint")
-        transaction.set_rollback(fault == "rollback")
-    is_stored = is_held(result)
-    tasks.app.client.cancel_run(result.id)
-    return is_stored
-
-
-def held_without_autocommit():
+            dropped += enqueue_both("savepoint")
+            transaction.set_rollback(True)
+        kept = enqueue_both("old")
+        Order.objects.filter(email="old").update(email="new")
+    with transaction.atomic(using="other"):
+        dropped += enqueue_both("other database")
+        transaction.set_rollback(True, using="other")
+    with transaction.atomic(using="other"):
+        kept += enqueue_both("new")
     transaction.set_autocommit(False)
-    Order.objects.create()
-    results = [tasks.clean_up.enqueue()]
-    transaction.commit()
-    results.append(tasks.clean_up.enqueue())
+    dropped += enqueue_both("manual")
+    transaction.rollback()
+    kept += enqueue_both("new")
     transaction.commit()
     transaction.set_autocommit(True)
-    tasks.app.client.cancel_run(results[0].id)
-    return list(map(is_held, results))
+    return kept, dropped
 
 
-def releases_in_an_outage():
-    with mock.patch.object(tasks.app.client, "reschedule_run", side_effect=UnreachableError("no node")) as release:
-        for _ in range(2):
-            with transaction.atomic():
-                results = [tasks.clean_up.enqueue() for _ in range(3)]
-            for result in results:
-                tasks.app.client.cancel_run(result.id)
-    return release.call_count
+def receipt(id):
+    run = tasks.send_receipt.run(id)
+    return error_of(run.result, 60) or async_to_sync(run.result_async)(60)
+
+
+def waiting_in_the_outbox():
+    at = timezone.now().replace(microsecond=0) + timedelta(hours=1)
+    with transaction.atomic():
+        result = tasks.greet.using(run_after=at, priority=3).enqueue("Ann", greeting="Hi")
+        waiting = tasks.greet.get_result(result.id)
+        assert (waiting.id, waiting.enqueued_at, waiting.status) == (result.id, result.enqueued_at, "READY")
+        assert (waiting.args, waiting.kwargs) == (["Ann"], {"greeting": "Hi"})
+        assert (waiting.task.run_after, waiting.task.priority) == (at, 3)
+        runs = [tasks.send_receipt.enqueue(1, delay="1h", idempotency_key="remind-1") for _ in range(2)]
+        early = error_of(runs[0].result, 0)
+        with_tx = error_of(tasks.send_receipt.enqueue, 1, tx=connection)
+    assert runs[0] == runs[1]
+    assert runs[0].reschedule(delay="2h")["delayed"]
+    assert async_to_sync(runs[1].cancel_async)()["state"] == "cancelled"
+    return early, with_tx
 
 
 def times():
-    with transaction.atomic():
-        result = tasks.outlast_lease.enqueue()
+    result = tasks.outlast_lease.enqueue()
     first = result.enqueued_at
     run = tasks.app.client.wait_for_run(result.id, 60)
     result.refresh()
@@ -143,13 +115,6 @@ def times():
     assert first <= result.started_at == result.last_attempted_at <= result.finished_at
     assert result.worker_ids == [run["worker"]]
     return result.id
-
-
-@transaction.atomic
-def outbox():
-    order = Order.objects.create(email="ann@example.org")
-    models.Outbox.objects.create(task="unknown")
-    models.Outbox.objects.create(task=tasks.send_receipt.name, payload=order.pk)
 
 
 def greet(name):
@@ -202,5 +167,5 @@ def refusals(other_run):
         error_of(tasks.task(late).enqueue),
         error_of(tasks.task, tasks.app.tasks["wrapped"].function),
         error_of(tasks.task, tasks.flaky.func),
-        *(error_of(tasks.greet.get_result, id) for id in ("r999999999", "r0", "r007", "", "a/b", other_run)),
+        *(error_of(tasks.greet.get_result, id) for id in ("r999999999", "r0", "r007", "", "a/b", other_run, uuid4())),
     ]

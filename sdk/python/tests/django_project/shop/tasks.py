@@ -63,16 +63,6 @@ def read_email(order):
 
 
 @task
-def deduplicated():
-    pass
-
-
-@task
-def ordered():
-    pass
-
-
-@task
 def overrun():
     current_job.get().wait_cancelled()
 

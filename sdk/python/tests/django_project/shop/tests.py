@@ -19,7 +19,7 @@ class Tasks(TestCase):
         await call_async(app.tasks["async"])
         self.assertEqual(await Order.objects.acount(), 1)
 
-    def test_its_own_transaction_causes_no_warning(self):
+    def test_enqueue_on_commit_waits_for_the_callbacks(self):
         with self.assertNoLogs("campanile"), self.captureOnCommitCallbacks(execute=True) as callbacks:
             enqueue_on_commit(app.tasks["plain"])
         self.assertEqual(len(callbacks), 1)
@@ -37,4 +37,4 @@ class Tasks(TestCase):
 
     def test_no_job_waits_for_a_commit_that_never_comes(self):
         with transaction.atomic():
-            self.assertNotIn("delayed", app.client.get_run(tasks.clean_up.enqueue().id))
+            self.assertEqual(app.client.get_run(tasks.clean_up.enqueue().id)["task"], "shop.tasks.clean_up")
