@@ -1,10 +1,10 @@
 // Measures whole jobs under several loads, beside BullMQ on a Redis that syncs every write:
 //
 //     CAMPANILE_BINARY=... node bench.mjs [--loads=busy,idle] [--nodes=1,3] [--rounds=3] [--jobs=N] [--concurrency=N]
-//                                         [--baseline=DIR] [--without-peer]
+//                                         [--baseline=DIR] [--baseline-binary=PATH] [--without-peer]
 //
-// All of LOADS run by default, and --jobs and --concurrency replace their sizes. --baseline also measures another built
-// copy of this package.
+// All of LOADS run by default, and --jobs and --concurrency replace their sizes. A baseline takes turns with this build. It
+// has another built copy of this package with --baseline, and other nodes with --baseline-binary.
 //
 // It needs Linux and `redis-server`, and installs BullMQ in a temporary directory. The systems take turns, each time
 // with new servers and a new application process. The tables have the medians.
@@ -25,12 +25,18 @@ const PEER = ['bullmq@6.9.0', 'ioredis@6.2.0'];
 const TICK_MICROSECONDS = 10_000;
 const IDLE_MILLISECONDS = 100;
 
-/** A producer awaits each enqueue. The producers are in the worker's process, or in each of `processes` others. */
-const DEFAULT_LOAD = { producers: 64, processes: 0, concurrency: 200, tasks: 1, textBytes: 0 };
+/**
+ * A producer awaits each enqueue. The producers are in the worker's process, or in each of `processes` others. A handler
+ * awaits a timer of `workMs`, if that is above 0.
+ */
+const DEFAULT_LOAD = { producers: 64, processes: 0, concurrency: 200, tasks: 1, textBytes: 0, workMs: 0 };
 const LOADS = {
   busy: { jobs: 20_000, lone: true },
   'one-producer': { jobs: 1000, producers: 1 },
-  'four-slots': { jobs: 2000, concurrency: 4 },
+  'four-slots': { jobs: 8000, concurrency: 4 },
+  'four-slots-1ms': { jobs: 4000, concurrency: 4, workMs: 1 },
+  'twenty-slots-10ms': { jobs: 4000, concurrency: 20, workMs: 10 },
+  'four-slots-large': { jobs: 2000, concurrency: 4, textBytes: 20_000 },
   'many-tasks': { jobs: 8000, tasks: 50 },
   'large-payloads': { jobs: 4000, textBytes: 20_000 },
   idle: { jobs: 1000, producers: 1, idle: true },
@@ -158,11 +164,12 @@ function produceIn(children, count) {
 
 /** The worker's process. A quarter as many jobs come first, to warm it up. */
 async function runApplication(settings) {
-  const { jobs, processes, pid } = settings;
+  const { jobs, processes, pid, workMs } = settings;
   let onJob;
-  const { produce, work, countSucceeded } = await connect(settings, () => void onJob());
+  const handler = workMs ? () => setTimeout(workMs).then(() => void onJob()) : () => void onJob();
+  const { produce, work, countSucceeded } = await connect(settings, handler);
   const children = await Promise.all(Array.from({ length: processes }, () => startProducer(settings)));
-  /** Returns the time at which the last job reached its handler. */
+  /** Returns the time at which the last handler ended. */
   const doJobs = async (count) => {
     const handled = new Promise((resolve) => (onJob = () => --count === 0 && resolve(performance.now())));
     await (processes ? produceIn(children, count) : produce(count));
@@ -253,13 +260,20 @@ function chooseLoads(values) {
 function chooseClusters(values) {
   const baselineSdk = values.baseline && pathToFileURL(join(values.baseline, 'dist/index.js'));
   if (baselineSdk && !existsSync(baselineSdk)) throw new Error(`--baseline: ${values.baseline} has no dist/index.js`);
+  const binary = values['baseline-binary'];
+  if (binary && !existsSync(binary)) throw new Error(`--baseline-binary: ${binary} does not exist`);
   return values.nodes.split(',').flatMap((text) => {
     const nodes = positive('nodes', text);
     const size = { 1: 'one node', 3: 'three nodes' }[nodes] ?? `${nodes} nodes`;
     const start = () => startNode({ nodes });
     const system = { name: `Campanile, ${size}`, application: 'campanile', sdk: 'campanile', start };
-    if (!baselineSdk) return [system];
-    const baseline = { ...system, name: `Baseline, ${size}`, sdk: baselineSdk.href };
+    if (!baselineSdk && !binary) return [system];
+    const baseline = {
+      ...system,
+      name: `Baseline, ${size}`,
+      sdk: baselineSdk?.href ?? system.sdk,
+      start: () => startNode({ nodes, binary }),
+    };
     return [{ ...system, baseline }, baseline];
   });
 }
@@ -273,6 +287,7 @@ async function compare() {
       jobs: { type: 'string' },
       concurrency: { type: 'string' },
       baseline: { type: 'string' },
+      'baseline-binary': { type: 'string' },
       'without-peer': { type: 'boolean' },
     },
   });

@@ -8,8 +8,9 @@ import type { BatchLine, RunView, SelectedRun, TaskWritten, Triggered } from './
 import type { CallOptions } from './http/call.js';
 import { Sender } from './http/sender.js';
 import { resolveSettings, type ClientOptions, type Endpoints } from './http/settings.js';
+import { fetchTransport, type Transport } from './http/transport.js';
 import { Batch } from './jobs/batch.js';
-import { changeMatching, type RunFilter } from './jobs/matching.js';
+import { changeMatching, eraseMatching, type EraseOptions, type Erasure, type RunFilter } from './jobs/matching.js';
 import { warnOfNoRun, willNotRun } from './jobs/standing.js';
 import { RunWaiter, type WaitOptions } from './jobs/wait.js';
 import { randomKey } from './keys.js';
@@ -54,26 +55,20 @@ function warnOfNoJob({ name, change }: TaskWritten): void {
  * At most 256 calls and 1,000 long polls are in flight. Others wait in order, which does not count toward `timeout`
  * while the cluster answers. A response may have 512 MiB, and by default 16 KiB of headers.
  *
- * On Node.js, the client speaks HTTP/1.1 on connections of its own, which costs the least processor time. Mocks,
- * proxies and tracing still see its calls, because it uses:
+ * The client of `campanile` uses `node:http` and `node:https` with their global agents, so it follows
+ * `NODE_USE_ENV_PROXY`. That of `campanile/client` uses `fetch`. With `ca`, both use `node:https` and no proxy.
  *
- * - `fetch` in other runtimes, inside an OpenTelemetry span unless the call has a `traceparent`, and if the program has
- *   replaced `fetch` or set its global dispatcher, as proxy agents and `NODE_USE_ENV_PROXY` do. It never uses `fetch`
- *   for HTTPS with `ca`.
- * - `node:http` and `node:https` if the program has replaced their `request`, `addRequest` or `onSocket`, subscribes to
- *   their diagnostics channels, or sets `--max-http-header-size`.
- *
- * Such tools also see a worker's long polls, whose runs then need a heartbeat before they start. They do not see its
- * heartbeats, logs and results, or the claims that carry results.
+ * A worker makes most of its calls in another thread, where the program's mocks, agents and tracing do not see them.
  */
 export class Client extends Operations {
+  protected static readonly transport: Transport = fetchTransport;
   readonly #waiter: RunWaiter;
   readonly #timeout: number | undefined;
 
   /** `endpoints` defaults to `CAMPANILE_ENDPOINT`, or else to the nodes of `campanile dev`. */
   constructor(endpoints?: Endpoints, options: ClientOptions = {}) {
     const settings = resolveSettings(endpoints, options);
-    const sender = new Sender(settings);
+    const sender = new Sender(settings, new.target.transport);
     super(sender.forOperations());
     this.#waiter = new RunWaiter(new Operations(sender.forOperations(() => ({ maxBackOffs: 0 }))));
     this.#timeout = settings.timeout;
@@ -173,6 +168,15 @@ export class Client extends Operations {
   /** Retries all failed runs that match. Each has `retried_as`, or else a `code`. */
   retryMatching(filter: RunFilter, options?: CallOptions): Promise<SelectedRun[]> {
     return changeMatching(filter, (selection) => this.retryRuns(selection, options));
+  }
+
+  /**
+   * Blanks the data of all runs that have these labels, such as one customer's. It cancels the live ones, and waits for
+   * them to end. The erasure is complete only if `remaining` is empty: it has the runs that are `unsettled`, or still
+   * `live` at the timeout.
+   */
+  erase(runLabels: Record<string, string>, options: EraseOptions = {}): Promise<Erasure> {
+    return eraseMatching(this, runLabels, options);
   }
 
   /** Yields the items of all pages of a list: `client.paginate((page) => client.listRuns('welcome', page))`. */

@@ -8,6 +8,8 @@ export interface TaskInput extends Omit<I.TaskSpecSentBack, 'target'> {
   target?: I.Target;
   /** Makes this queue the target. */
   queue?: string;
+  /** Makes the jobs of a queue take turns by this key, such as `{{ payload.tenant }}`. */
+  fairKey?: string;
   /** Makes a webhook to this URL the target. */
   url?: string;
   /** Adds a cron schedule. */
@@ -24,7 +26,7 @@ export interface TaskInput extends Omit<I.TaskSpecSentBack, 'target'> {
 
 /** A `TaskInput` whose durations are text. */
 export interface TaskOptions
-  extends Omit<T.TaskSpecSentBack, 'target'>, Pick<TaskInput, 'queue' | 'url' | 'cron' | 'timeZone'> {
+  extends Omit<T.TaskSpecSentBack, 'target'>, Pick<TaskInput, 'queue' | 'fairKey' | 'url' | 'cron' | 'timeZone'> {
   target?: T.Target;
   every?: string;
   at?: string | Date;
@@ -32,9 +34,12 @@ export interface TaskOptions
 }
 
 export function expand(task: TaskInput): I.TaskSpecSentBack {
-  const { target, queue, url, cron, timeZone, every, at, delay, ...fields } = task;
-  const targets = [target, queue && { queue: { name: queue } }, url && { http: { url } }].filter(Boolean);
+  const { target, queue, fairKey, url, cron, timeZone, every, at, delay, ...fields } = task;
+  const targets = [target, queue && { queue: { name: queue, fair_key: fairKey } }, url && { http: { url } }].filter(
+    Boolean,
+  );
   if (targets.length !== 1) throw new TypeError('a task needs exactly one of queue, url and target');
+  if (fairKey !== undefined && !queue) throw new TypeError('fairKey needs queue. A target has its own fair_key');
   if (timeZone !== undefined && cron === undefined) throw new TypeError('timeZone needs cron');
   const schedules = [...(fields.schedules ?? [])];
   if (cron !== undefined) schedules.push({ cron, time_zone: timeZone });

@@ -19,6 +19,7 @@ export class CampanileError extends Error {
    * - `outcome_unknown`: the write may have been applied. Repeat it with `idempotencyKey`. Any other last error is the
    *   `cause`.
    * - `invalid_response`: something other than a node answered, such as a proxy.
+   * - `run_erased`: the run has succeeded, but its result is erased.
    * - `token_unavailable`: the token's function or file failed.
    * - `wait_timeout`: the run outlasted the `timeout` of a wait, and continues. In an outage, the last error is the
    *   `cause`.
@@ -72,6 +73,11 @@ export class BatchError<Result = unknown> extends CampanileError {
     super(first.code, detail, { status: first.status, problem: first.problem, cause: first, idempotencyKey });
     this.results = results;
   }
+}
+
+/** The outbox has jobs that will not run unless somebody acts. A worker logs it as an error. */
+export class OutboxError extends Error {
+  override name = 'OutboxError';
 }
 
 export function hasCode(error: unknown, ...codes: string[]): boolean {

@@ -1,10 +1,20 @@
 // Serializes values as JSON. It must never lose their contents silently, as `JSON.stringify` does.
 import { isError, kindOf } from './values.js';
 
-const MAX_STORED_BYTES = 65_536;
+/** Of a payload, a result or a step's result. */
+export const MAX_VALUE_BYTES = 512 << 10;
 const MAX_DEPTH = 124;
 /** Data in another form, or work that has not been done. */
 const NEVER_JSON = new Set(['Map', 'Set', 'Promise', 'Generator', 'AsyncGenerator']);
+
+/** A line of a batch that is JSON text already. */
+export class EncodedLine {
+  readonly text: string;
+
+  constructor(text: string) {
+    this.text = text;
+  }
+}
 
 function refuse(problem: string): never {
   throw new TypeError(problem);
@@ -70,14 +80,14 @@ export function toJson(value: unknown, onOpaque: (problem: string) => void = ref
   return json ?? refuse('undefined is not JSON');
 }
 
-/** Like `toJson`, for an output or a checkpoint. It also throws for one that the cluster would reject. */
-export function toStoredJson(value: unknown, onOpaque?: (problem: string) => void): string {
+/** Like `toJson`, for a value that the cluster stores. It also throws for one that the cluster would reject. */
+export function toStoredJson(value: unknown, maxBytes = MAX_VALUE_BYTES, onOpaque?: (problem: string) => void): string {
   const json = toJson(value, onOpaque);
   // Each level takes two characters, so this is within both limits.
   if (json.length <= 2 * MAX_DEPTH) return json;
   const bytes = byteLength(json);
-  if (bytes > MAX_STORED_BYTES) {
-    throw new RangeError(`too large: ${bytes} bytes as JSON, the limit is ${MAX_STORED_BYTES}`);
+  if (bytes > maxBytes) {
+    throw new RangeError(`too large: ${bytes} bytes as JSON, the limit is ${maxBytes}`);
   }
   checkDepth(JSON.parse(json), 1);
   return json;

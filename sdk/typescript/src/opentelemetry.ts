@@ -36,8 +36,9 @@ const traceEnqueue: EnqueueMiddleware = (call, next) => {
       call.tracestate = traceState?.serialize() || undefined;
     }
     const runs = await next();
+    const count = call.jobs.length;
     span.setAttributes(
-      runs.length === 1 ? { 'messaging.message.id': runs[0]?.id } : { 'messaging.batch.message_count': runs.length },
+      count === 1 ? { 'messaging.message.id': runs[0]?.id } : { 'messaging.batch.message_count': count },
     );
   });
 };

@@ -6,7 +6,7 @@ export { BatchError, CampanileError } from './errors.js';
 export type * as Schemas from './generated/types.js';
 export type { CallOptions } from './http/call.js';
 export type { ClientOptions, Endpoints } from './http/settings.js';
-export type { RunFilter } from './jobs/matching.js';
+export type { EraseOptions, Erasure, RunFilter } from './jobs/matching.js';
 export type { WaitOptions } from './jobs/wait.js';
 export * from './receiver.js';
 export type { Duration, Instant } from './time.js';

@@ -155,7 +155,7 @@ test('enqueueMany gives each job its own options, and returns the accepted runs 
   assert.deepEqual([second.due_at, second.labels], [at.toISOString(), { order: '2', shop: 'eu' }]);
 
   const error = await ship
-    .enqueueMany([1, 'x'.repeat(300_000)], { ...options, each: (id) => each(id.length ?? id) })
+    .enqueueMany([1, 'x'.repeat(600_000)], { ...options, each: (id) => each(id.length ?? id) })
     .catch((error) => error);
   assert.ok(error instanceof BatchError);
   assert.deepEqual([(await error.results[0].cancel()).id, error.results[1].code], [runs[0].id, 'limit_exceeded']);
@@ -221,6 +221,15 @@ test("an app's task does not take a workflow's step of the same name", async (t)
   assert.match(await waitFor('the report', () => errors[0]), /no handler for step "notify" of workflow "signup"/);
 });
 
+test("fairKey is the short form of the queue's fair key", async () => {
+  const app = createApp();
+  const fairKey = '{{ payload.tenant }}';
+  app.task('fair', { fairKey }, String);
+  await app.sync();
+  assert.equal((await app.client.getTask('fair')).target.queue.fair_key, fairKey);
+  assert.throws(() => app.task('a', { fairKey, target: { queue: { name: 'a' } } }, String), /fairKey needs queue/);
+});
+
 test('bad definitions are rejected', async () => {
   assert.throws(() => new App(node.endpoint), /needs a queue/);
   const app = createApp();
@@ -259,7 +268,9 @@ test('queues take turns by weight, and without weights the worker logs the order
   const warnings = collectWarnings(t);
   const app = createApp();
   const order = [];
-  const tasks = ['bulk', 'urgent'].map((queue) => app.task(queue, { queue }, () => order.push(queue)));
+  // A last attempt is not claimed ahead, so each turn has one run.
+  const retry = { max_attempts: 1 };
+  const tasks = ['bulk', 'urgent'].map((queue) => app.task(queue, { queue, retry }, () => order.push(queue)));
   await app.sync();
   for (const task of tasks) await task.enqueueMany(Array(12).fill(1));
   work(t, app, { weights: { urgent: 3 } });

@@ -9,8 +9,10 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 
 import { Operations } from '../dist/generated/operations.js';
+import { nodeTransport } from '../dist/http/node-transport.js';
 import { Sender } from '../dist/http/sender.js';
 import { resolveSettings } from '../dist/http/settings.js';
+import { fetchTransport } from '../dist/http/transport.js';
 import { BINARY } from './support/node.mjs';
 
 test('a client follows its CA file', async (t) => {
@@ -25,18 +27,19 @@ test('a client follows its CA file', async (t) => {
   await once(server.listen(0, '127.0.0.1'), 'listening');
   t.after(() => server.close());
   const file = join(directory, 'ca.pem');
-  const connect = (headers) => {
-    const sender = new Sender(resolveSettings(`https://127.0.0.1:${server.address().port}`, { ca: 'ca.pem' }));
+  const connect = (transport) => {
+    const settings = resolveSettings(`https://127.0.0.1:${server.address().port}`, { ca: 'ca.pem' });
+    const sender = new Sender(settings, transport);
     const client = new Operations(sender.forOperations(() => ({ mayRetry: false })));
-    return () => client.listTasks({ headers });
+    return () => client.listTasks();
   };
 
-  for (const headers of [{}, { 'user-agent': 'through node:https' }]) {
+  for (const transport of [nodeTransport, fetchTransport]) {
     writeFileSync(file, old.ca);
     server.setSecureContext(old.node);
-    const madeElsewhere = connect(headers);
+    const madeElsewhere = connect(transport);
     process.chdir(directory);
-    const call = connect(headers);
+    const call = connect(transport);
     await madeElsewhere();
     process.chdir(start);
     await call();

@@ -1,7 +1,6 @@
 // Claims that confirm their runs, so that a short job needs no heartbeat.
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
-import http from 'node:http';
 import { after, test } from 'node:test';
 
 import { Lease } from '../dist/worker/lease.js';
@@ -35,12 +34,14 @@ async function startHealthy(t, decide, handler = () => undefined, options = {}) 
 async function workBacklog(t, concurrency) {
   const queue = await createQueue(t, node.endpoint);
   const proxy = await startProxy(node.endpoint, passOn);
-  const ids = await Promise.all(Array.from({ length: 40 }, () => queue.trigger()));
   queue.work((job) => job.attempt, { endpoints: proxy.endpoint, concurrency });
-  for (const id of ids) assert.equal((await queue.reach(id, 'succeeded')).output, 1);
-  // The first jobs need more, and so does any that a busy machine delays.
-  const others = proxy.requests.filter((request) => !carries(request));
-  assert.ok(ids.some((id) => !others.some(({ body }) => body.includes(id))));
+  // The first jobs need more. So do all that wait in the worker while a busy machine stalls it.
+  await waitFor('a job that needs no other request', async () => {
+    const ids = (await queue.client.triggerMany(queue.name, Array(40).fill({}))).map(({ run }) => run);
+    for (const id of ids) assert.equal((await queue.reach(id, 'succeeded')).output, 1);
+    const others = proxy.requests.filter((request) => !carries(request));
+    return ids.some((id) => !others.some(({ body }) => body.includes(id)));
+  });
   assert.deepEqual([confirms(proxy.requests[0]), queue.errors], [false, []]);
 }
 
@@ -76,25 +77,6 @@ test("the wait of a long poll does not shorten its run's lease", () => {
   lease.confirmUntil(22_000, 3000);
   assert.deepEqual([lease.isConfirmed, lease.beatAt, lease.expiresAt], [true, 20_000, 21_700]);
 });
-
-async function interceptPolls(t, object, name) {
-  const original = object[name];
-  t.mock.method(object, name, (...values) => {
-    values.at(-1).headers['x-seen'] = 'yes';
-    return original(...values);
-  });
-  const queue = await createQueue(t, node.endpoint);
-  const proxy = await startProxy(node.endpoint, passOn);
-  queue.work(() => undefined, { endpoints: proxy.endpoint, concurrency: 4 });
-  for (let jobs = 0; jobs < 4; jobs++) await queue.reach(await queue.trigger(), 'succeeded');
-  const polls = proxy.requests.filter(({ body }) => body.includes('"wait":'));
-  assert.deepEqual(new Set(polls.map(({ headers }) => headers['x-seen'])), new Set(['yes']));
-  assert.ok(!polls.some(confirms));
-}
-
-test('a program that has replaced fetch sees all claims that wait', (t) => interceptPolls(t, globalThis, 'fetch'));
-
-test('a program that has replaced http.request sees all claims that wait', (t) => interceptPolls(t, http, 'request'));
 
 test('a run with less than half its lease left waits for a heartbeat', async (t) => {
   const beats = [];

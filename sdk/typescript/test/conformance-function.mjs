@@ -2,13 +2,14 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { setTimeout } from 'node:timers/promises';
 
-import { PermanentError, Release, RetryLater, StepFailed, WaitTimedOut } from 'campanile';
+import { PermanentError, Release, RetryLater, StepFailed, Throttled, WaitTimedOut } from 'campanile';
 
 const ERRORS = {
   fail: () => new Error('asked to fail'),
   fatal: () => new PermanentError('asked to stop'),
   later: () => new RetryLater('asked to wait', '1h'),
   release: () => new Release('1h'),
+  throttle: () => new Throttled('1h'),
 };
 
 export async function runFunction(job, print) {
@@ -51,6 +52,8 @@ export async function runFunction(job, print) {
       }
     },
     ignore: (op) => block(op.steps).catch(() => undefined),
+    progress: ({ fraction, data }) => job.setProgress(fraction, data),
+    log: ({ text }) => job.log(text),
     throw: () => Promise.reject(ERRORS.fatal()),
   };
 

@@ -5,7 +5,7 @@
 import { existsSync, readFile, writeSync } from 'node:fs';
 import { setTimeout } from 'node:timers/promises';
 
-import { PermanentError, Worker } from 'campanile';
+import { PermanentError, Throttled, Worker } from 'campanile';
 
 import { runScript } from './conformance-app.mjs';
 import { runFunction } from './conformance-function.mjs';
@@ -15,6 +15,11 @@ const POLL_MS = 20;
 /** Writes synchronously, so that the line appears before the handler blocks the event loop. */
 function print(event, job, fields) {
   writeSync(1, `${JSON.stringify({ event, run: job.runId, attempt: job.attempt, ...fields })}\n`);
+}
+
+function blockUntil(file) {
+  const cell = new Int32Array(new SharedArrayBuffer(4));
+  while (!existsSync(file)) Atomics.wait(cell, 0, 0, POLL_MS);
 }
 
 const actions = {
@@ -28,8 +33,7 @@ const actions = {
   },
   block({ payload, attempt }) {
     for (let thread = 0; payload.pipe && thread < 32; thread++) readFile(payload.pipe, () => undefined);
-    const cell = new Int32Array(new SharedArrayBuffer(4));
-    while (!existsSync(payload.file)) Atomics.wait(cell, 0, 0, POLL_MS);
+    blockUntil(payload.file);
     return { attempt };
   },
   async wait(job) {
@@ -40,6 +44,17 @@ const actions = {
     }
     print('cancelled', job);
     throw job.signal.reason;
+  },
+  progress({ payload, attempt, setProgress }) {
+    for (const { fraction, data, file } of payload.reports) {
+      setProgress(fraction, data);
+      if (file) blockUntil(file);
+    }
+    return payload.fatal ? actions.fatal() : { attempt };
+  },
+  throttle({ payload, attempt }) {
+    if (!existsSync(payload.file)) throw new Throttled(payload.ms / 1000);
+    return { attempt };
   },
   async checkpoint(job) {
     if (job.checkpoint !== undefined) return { resumed: job.checkpoint };
@@ -59,7 +74,10 @@ function work(endpoints, queue, lease, concurrency, tokenFile) {
     }
   });
   for (const task of (process.env.CONFORMANCE_FUNCTIONS ?? '').split(',').filter(Boolean)) {
-    worker.task(task, (job) => runFunction(job, print), { durable: true, changed: ['changed', 'changed-wait'] });
+    worker.task(task, (job) => runFunction(job, print), {
+      durable: true,
+      changed: ['changed', 'changed-wait', 'llm-*.ask'],
+    });
   }
   return worker.run();
 }

@@ -47,7 +47,7 @@ describe('endings', { concurrency: true }, () => {
     assert.equal((await checkDead(t, ONCE, throwing(broken), /for good: broken$/)).cause, broken);
     await checkDead(t, {}, throwing(new PermanentError('no customer')), /no customer/);
     await checkDead(t, ONCE, throwing(new RetryLater('busy', 1)), /busy/);
-    await checkDead(t, {}, () => 'x'.repeat(70_000), /invalid output: too large/);
+    await checkDead(t, {}, () => 'x'.repeat(600_000), /invalid output: too large/);
     await checkDead(t, {}, () => 1n, /invalid output/);
     await checkDead(t, { delivery: 'at_most_once', ...ONCE }, throwing(new Release()), /released/);
   });

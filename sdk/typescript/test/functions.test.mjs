@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 
-import { App, callHandler, PermanentError, Release } from 'campanile';
+import { App, callHandler, PermanentError, Release, Throttled, WaitTimedOut } from 'campanile';
 import { z } from 'zod';
 
 import { aborted, createQueue, gate, ONCE, work } from './support/jobs.mjs';
@@ -69,6 +69,98 @@ test('wrong options are refused, and a plain handler has no steps', async () => 
     callHandler((job) => job.steps.sleep('a', 1)),
     /the option durable/,
   );
+});
+
+test('callHandler runs a function once, with the given signals and calls', async () => {
+  const app = new App(node.endpoint, { queue: 'agents' });
+  const ask = app.task('ask', { resultSchema: z.coerce.date() }, assert.fail);
+  let starts = 0;
+  const agent = app.task('agent', { durable: { calls: [ask, 'search', 'book'] } }, async (first, { steps }) => {
+    starts++;
+    const seen = [await steps.run('double', (number) => number * 2, first)];
+    await steps.sleep('rest', '30d');
+    for (let turn = 0; ; turn++) {
+      const ms = await steps.wait(`message-${turn}`, { signal: 'inbox', timeout: '1h' }).catch((error) => error);
+      if (ms instanceof WaitTimedOut) break;
+      seen.push((await steps.call(`ask-${turn}`, ask, ms)).getTime());
+    }
+    seen.push(await steps.all([steps.call('find', 'search'), steps.run('count', () => seen.length)]));
+    seen.push(await steps.call('room', 'book').catch(({ why }) => why));
+    seen.push(await steps.wait('approve'), await steps.wait('publish').catch(({ why }) => why));
+    return seen;
+  });
+  const signals = { inbox: Object.freeze([7, 8]), approve: ['ann'], publish: new Error('too long') };
+  const calls = { ask: (ms) => new Date(ms), search: 'found', book: () => Promise.reject(new PermanentError('full')) };
+  assert.deepEqual(await callHandler(agent, 3, { signals, calls }), [
+    6,
+    7,
+    8,
+    ['found', 3],
+    'full',
+    ['ann'],
+    'too long',
+  ]);
+  assert.equal(starts, 1);
+});
+
+test('callHandler throws for a step without an answer, and the function cannot catch that', async () => {
+  const run = (step, fields) =>
+    callHandler(({ steps }) => step(steps).catch(String), null, { durable: true, ...fields });
+  const broken = new Error('broken');
+  const fail = () => Promise.reject(broken);
+  for (const [step, fields, cause] of [
+    [(steps) => steps.wait('a'), {}, /needs a signal for "a"/],
+    [(steps) => steps.wait('a', { signal: 'inbox' }), { signals: { inbox: 1 } }, /must be a list/],
+    [(steps) => steps.call('a', 'ship'), {}, /needs a result for "ship"/],
+    [(steps) => steps.call('a', 'ship'), { calls: { ship: fail } }, /^broken$/],
+    [(steps) => steps.run('a', fail), {}, /^broken$/],
+  ]) {
+    const error = await run(step, fields).then(assert.fail, (error) => error);
+    assert.equal(error.message, 'step "a"');
+    assert.match(error.cause.message, cause);
+  }
+  const app = new App(node.endpoint, { queue: 'agents' });
+  const undeclared = app.task('undeclared', { durable: true }, (_, { steps }) => steps.call('a', 'ship'));
+  await assert.rejects(callHandler(undeclared, null, { calls: { ship: 1 } }), ({ cause }) =>
+    cause.message.includes('not in durable.calls'),
+  );
+});
+
+test('Throttled wins over a plain release, among the members of all and in an AggregateError', async () => {
+  const errors = [new Release(5), new Throttled(60)];
+  const fail = (index) => Promise.reject(errors[index]);
+  for (const handler of [
+    ({ steps }) => steps.all([steps.run('a', fail, 0), steps.run('b', fail, 1)]),
+    ({ steps }) => steps.run('a', () => Promise.any([fail(0), fail(1)])),
+  ]) {
+    await assert.rejects(callHandler(handler, null, { durable: true }), { name: 'Throttled', delay: 60 });
+  }
+  assert.throws(() => new Throttled(), /the delay of Throttled/);
+});
+
+test('a step that has left the code, or is new, hides no line of the log', async (t) => {
+  const queue = await createQueue(t, node.endpoint, { durable: {} });
+  let isOld = true;
+  const handler = async ({ steps, log }) => {
+    log('start');
+    await steps.run('first', () => 1);
+    if (!isOld) await steps.run('edit-new', () => log('new body'));
+    log('middle');
+    await steps.run('second', () => 2);
+    if (isOld) {
+      await steps.run('edit-old', () => 3);
+      isOld = false;
+      throw new Release();
+    }
+    log('end');
+  };
+  queue.work(undefined, { register: (worker) => worker.default(handler, { durable: true, changed: ['edit-*'] }) });
+  const { id } = await queue.reach(await queue.trigger(), 'succeeded');
+  const text = await waitFor('the log', async () => {
+    const found = (await queue.client.runLogs(id)).items.map((line) => line.text).join('');
+    return found.endsWith('end\n') && found;
+  });
+  assert.equal(text, 'start\nmiddle\nnew body\nend\n');
 });
 
 test('steps that overlap or are not awaited fail only their run, and no body starts', async (t) => {

@@ -231,7 +231,7 @@ test('an invalid output fails only its own run, without a retry', async (t) => {
   const cycle = {};
   cycle.self = cycle;
   const cases = [
-    ['x'.repeat(65_535), /invalid output: too large: 65537 bytes/],
+    ['x'.repeat(524_287), /invalid output: too large: 524289 bytes/],
     [nested(125), /nested deeper than 124/],
     [{ n: NaN }, /NaN is not JSON/],
     [[new Map()], /a Map is not JSON/],
@@ -242,7 +242,7 @@ test('an invalid output fails only its own run, without a retry', async (t) => {
     [cycle, /circular/],
     ['\ud800', /unpaired surrogate/],
     [{ '$serde_json::private::RawValue': 1 }, /RawValue/],
-    ['x'.repeat(65_534)],
+    ['x'.repeat(524_286)],
     [nested(124)],
     [false],
   ];

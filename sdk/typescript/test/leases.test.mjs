@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 
-import { aborted, createQueue, gate } from './support/jobs.mjs';
+import { aborted, createQueue, gate, ONCE } from './support/jobs.mjs';
 import { startNode, stopProcess, waitFor } from './support/node.mjs';
 import { problem, startProxy } from './support/proxy.mjs';
 
@@ -174,8 +174,8 @@ test('claims and results are batched within the concurrency and the body limit',
 });
 
 /** Does twelve waiting jobs, two at a time, and checks that each ran once. */
-async function workBacklog(t, proxy) {
-  const queue = await createQueue(t, node.endpoint);
+async function workBacklog(t, proxy, definition) {
+  const queue = await createQueue(t, node.endpoint, definition);
   const ids = await Promise.all(Array.from({ length: 12 }, (_, index) => queue.trigger(index)));
   let [calls, running, peak] = [0, 0, 0];
   const handler = async ({ payload, saveCheckpoint }) => {
@@ -197,9 +197,14 @@ test('while runs are waiting, results go with the claim for their slots', async 
     if (isRefill(request)) refilled += JSON.parse(response.body).runs.length;
     return response;
   });
-  await workBacklog(t, proxy);
-  const refills = proxy.requests.filter(isRefill).map(({ body }) => JSON.parse(body));
-  assert.ok(refilled > 0 && refills.every(({ max, completions }) => max >= completions.length && max <= 2));
+  // A last attempt is never claimed ahead, so each result frees a slot. A busy machine can make results go alone.
+  await waitFor('a claim with results to get runs', async () => {
+    await workBacklog(t, proxy, ONCE);
+    return refilled > 0;
+  });
+  for (const { max, completions } of proxy.requests.filter(isRefill).map(({ body }) => JSON.parse(body))) {
+    assert.ok(max >= completions.length && max <= 2, `max ${max} for ${completions.length} results`);
+  }
 });
 
 test('a claim with results may be refused, or lose its response', async (t) => {

@@ -100,8 +100,7 @@ test('OpenTelemetry gets a producer span, and in its trace a consumer span for e
   const spans = exporter.getFinishedSpans();
   const [send, request, released, failed, query, succeeded] = spans;
   const { traceId, spanId } = send.spanContext();
-  // A traced `fetch` would add a second header.
-  assert.deepEqual([headers.traceparent, headers['sec-fetch-mode']], [`00-${traceId}-${spanId}-01`, undefined]);
+  assert.equal(headers.traceparent, `00-${traceId}-${spanId}-01`);
   assert.deepEqual(
     spans.map((span) => span.spanContext().traceId),
     Array(6).fill(traceId),

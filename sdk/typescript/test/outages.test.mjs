@@ -7,7 +7,7 @@ import { promisify } from 'node:util';
 
 import { Client } from 'campanile';
 
-import { lookup } from '../dist/worker/addresses.js';
+import { lookup } from '../dist/http/addresses.js';
 import { collectWarnings, createQueue, gate } from './support/jobs.mjs';
 import { startNode } from './support/node.mjs';
 import { problem, startProxy } from './support/proxy.mjs';

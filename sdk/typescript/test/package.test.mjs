@@ -18,7 +18,9 @@ const SDK = fileURLToPath(new URL('..', import.meta.url));
 const pages = ['guide/typescript.md', 'reference/sdks.md'];
 const guide = pages.map((page) => readFileSync(join(SDK, '../../docs', page), 'utf8')).join('');
 const examples = [...guide.matchAll(/^```[jt]s\n(.*?)^```/gms)].map(([, code]) => code);
-assert.equal(examples.length, 8, 'every example of the guide needs a test');
+assert.equal(examples.length, 13, 'every example of the guide needs a test');
+
+const example = (text) => examples.find((code) => code.includes(text));
 
 const node = await startNode();
 after(node.stop);
@@ -32,7 +34,7 @@ writeFileSync(join(project, 'package.json'), '{"type": "module"}');
 const tarball = (await run(join(SDK, 'scripts/package.sh'), '.')).trim();
 await run('npm', 'install', '--offline', '--no-audit', '--no-fund', `./${tarball}`);
 const installed = readdirSync(join(project, 'node_modules')).filter((name) => !name.startsWith('.'));
-for (const name of ['express', 'zod', '@types', '@opentelemetry'])
+for (const name of ['express', 'pg', 'zod', '@types', '@opentelemetry'])
   symlinkSync(join(SDK, 'node_modules', name), join(project, 'node_modules', name));
 
 function start(t, code, variables = {}) {
@@ -86,12 +88,17 @@ test("the guide's typed examples compile and work", async (t) => {
     (await new Client().getRun('r1')).stat;
     await new Client().putTask('a', await new Client().getTask('a'));`;
   const files = {
-    'app.ts': examples[1],
-    'errors.ts': examples[2],
-    'worker.ts': examples[3],
-    'middleware.ts': examples[4],
-    'function.ts': examples[5],
-    'client.ts': examples[6],
+    'app.ts': example('enqueueMany'),
+    'breaker.ts': example('Throttled'),
+    'errors.ts': example('DeadRunError'),
+    'worker.ts': example('saveCheckpoint'),
+    'middleware.ts': example('aroundEnqueue'),
+    'outbox.ts': example('OUTBOX_TABLE'),
+    'schedules.ts': example('unschedule'),
+    'erase.ts': example('.erase('),
+    'function.ts': example('StepFailed'),
+    'unit.ts': example('signals:'),
+    'client.ts': example('paginate'),
     'mistakes.ts': mistakes,
   };
   for (const [name, code] of Object.entries(files)) writeFileSync(join(project, name), code);
@@ -101,7 +108,10 @@ test("the guide's typed examples compile and work", async (t) => {
   );
   assert.equal(await run(process.execPath, 'app.js'), 'ann@example.org\nbob@example.org\n3\n');
   assert.equal(await run(process.execPath, 'client.js'), 'cancelled\nreport\n');
-  assert.equal(await run(process.execPath, 'middleware.js'), '');
+  for (const name of ['breaker.js', 'middleware.js']) assert.equal(await run(process.execPath, name), '');
+  assert.equal(await run(process.execPath, 'unit.js'), 'On bells, approved by Ann\n');
+  assert.equal(await run(process.execPath, 'schedules.js'), 'acme 0 9 * * mon\n');
+  assert.equal(await run(process.execPath, 'erase.js'), 'erased 0 runs\n');
   await client.putTask('export', { queue: 'exports' });
   await client.trigger('export', { pages: 3 });
   start(t, readFileSync(join(project, 'worker.js')));
@@ -115,7 +125,7 @@ test("the guide's typed examples compile and work", async (t) => {
 test("the guide's Express example accepts a node's webhook, and rejects stale and unsigned ones", async (t) => {
   const [key, port] = [seededKey('invoices'), await freePort()];
   const [secret, url] = [`whsec_${key.toString('base64')}`, `http://127.0.0.1:${port}/invoices`];
-  start(t, examples[7], { WEBHOOK_SECRET: secret, PORT: port });
+  start(t, example('verifyWebhook'), { WEBHOOK_SECRET: secret, PORT: port });
   const unsigned = await waitFor('the receiver', () => fetch(url, { method: 'POST', body: '{}' }).catch(() => false));
   assert.equal(unsigned.status, 401);
 

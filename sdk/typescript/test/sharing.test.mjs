@@ -4,6 +4,7 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { after, test } from 'node:test';
 
 import { Client } from 'campanile';
+import { Client as PortableClient } from 'campanile/client';
 
 import { createQueue, gate } from './support/jobs.mjs';
 import { startNode, waitFor } from './support/node.mjs';
@@ -82,7 +83,7 @@ test('a bad or huge job fails alone, with the error of a single trigger', async 
   const bad = [
     () => trigger(2, { priority: 101 }),
     () => trigger(2, { idempotencyKey: 'taken' }),
-    () => trigger('x'.repeat(300_000)),
+    () => trigger('x'.repeat(600_000)),
     () => trigger('\ud800'),
   ];
   const together = await Promise.allSettled([trigger(3), ...bad.map((call) => call()), trigger(4)]);
@@ -106,8 +107,9 @@ test('triggers with other headers, a wait or an active span do not share a reque
   assert.deepEqual([batches, requests.length], [[[2, traced('1').headers.traceparent]], 10]);
 });
 
-test("a program's own fetch gets each trigger by itself, in its caller's context", async (t) => {
-  const { trigger } = await proxiedQueue(t, passOn);
+test("campanile/client gives fetch each trigger by itself, in its caller's context", async (t) => {
+  const client = new PortableClient(node.endpoint);
+  const trigger = (payload) => client.trigger('a', payload);
   const callers = new AsyncLocalStorage();
   const seen = [];
   t.mock.method(globalThis, 'fetch', async (url, { body }) => {

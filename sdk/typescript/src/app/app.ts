@@ -1,16 +1,18 @@
 // An application's tasks as typed functions: a thin layer over `Client` and `Worker`.
 import { checkHandler, rejectUnknown } from '../checks.js';
-import { Client } from '../client.js';
 import { expand, type TaskInput } from '../definition.js';
 import { warn } from '../errors.js';
 import { checkDurable, type DurableOptions } from '../functions/steps.js';
 import type { Durable } from '../generated/types.js';
 import type { ClientOptions, Endpoints } from '../http/settings.js';
-import { appNames } from '../worker/handlers.js';
+import { Client } from '../node-client.js';
+import { Relay } from '../outbox/relay.js';
+import type { OutboxPool } from '../outbox/table.js';
 import type { JobMiddleware } from '../worker/job.js';
-import type { WorkerOptions } from '../worker/options.js';
+import { appParts, type AppParts, type WorkerOptions } from '../worker/options.js';
 import { Worker } from '../worker/worker.js';
 import { syncRemoved } from './removed.js';
+import { Schedules } from './schedules.js';
 import {
   parse,
   throughJson,
@@ -29,6 +31,14 @@ export interface AppOptions extends ClientOptions {
   name?: string;
   /** The queue of the tasks that name no other. */
   queue: string;
+  /**
+   * A `Pool` of `pg`, whose database has the table `OUTBOX_TABLE`. With it, `enqueue` takes `tx`, and the app's workers
+   * relay the committed jobs. It needs `name`.
+   *
+   * A worker borrows one connection five times a second, and relays on its event loop. So a handler that blocks delays
+   * the jobs, unless the app has another worker.
+   */
+  outbox?: OutboxPool;
 }
 
 /** The fields of a task's definition. Its target is a queue, and a job's own time is an option of `enqueue`. */
@@ -48,7 +58,7 @@ export interface AppTaskOptions<Input = unknown, ResultSchema = StandardSchema> 
   formerNames?: readonly string[];
   /** Gives the handler `job.steps`. `calls` are the tasks that it may call, or their names. */
   durable?: boolean | null | { calls?: readonly (Pick<Task, 'name' | 'handler'> | string)[] };
-  /** The steps that were inserted, removed or given another input since the function's live runs began. */
+  /** The steps that were inserted, removed or given another input since live runs began. `*` stands for any text. */
   changed?: readonly string[];
 }
 
@@ -88,7 +98,8 @@ export class App {
   readonly #clientOptions: ClientOptions;
   readonly #queue: string;
   readonly #name: string | undefined;
-  readonly #producer: Omit<Producer, 'queue'>;
+  readonly #relay: AppParts['relay'];
+  readonly #producer: Omit<Producer, 'queue' | 'orderedKey' | 'schedules'>;
   readonly #entries: Entry[] = [];
   /** The tasks' names and former names. */
   readonly #names = new Set<string>();
@@ -97,14 +108,24 @@ export class App {
 
   /** If `endpoints` is `undefined`, they are those of `CAMPANILE_ENDPOINT` or else of `campanile dev`. */
   constructor(endpoints: Endpoints | undefined, options: AppOptions) {
-    const { name, queue, ...clientOptions } = { ...options };
+    const { name, queue, outbox, ...clientOptions } = { ...options };
     if (typeof queue !== 'string') throw new TypeError("an app needs a queue: new App(endpoints, { queue: 'shop' })");
     if (name !== undefined && !(typeof name === 'string' && APP_NAME.test(name))) {
       throw new TypeError(`an app's name must have 1 to 63 of A-Za-z0-9._-, got ${JSON.stringify(name)}`);
     }
-    this.client = new Client(endpoints, clientOptions);
+    if (outbox !== undefined && typeof outbox?.totalCount !== 'number')
+      throw new TypeError('outbox must be a Pool of pg');
+    if (outbox && !name) throw new TypeError('an app with an outbox needs a name, which marks its rows');
+    const client = new Client(endpoints, clientOptions);
+    this.client = client;
     this.#name = name;
-    this.#producer = { client: this.client, headers: name ? { 'campanile-app': name } : undefined, middleware: [] };
+    if (outbox && name) this.#relay = (signal, report) => new Relay(outbox, client, name, signal, report).run();
+    this.#producer = {
+      client,
+      headers: name ? { 'campanile-app': name } : undefined,
+      outboxApp: outbox && name,
+      middleware: [],
+    };
     this.#endpoints = endpoints;
     this.#clientOptions = clientOptions;
     this.#queue = queue;
@@ -164,16 +185,19 @@ export class App {
     if (!('queue' in definition.target)) throw new TypeError(`the target of task "${name}" must be a queue`);
     if (durable) definition.durable = durableField(durable);
     const handling = checkDurable({ durable: Boolean(durable), changed });
-    const values = { schema, resultSchema, payload: fields.payload };
+    const values = { schema, resultSchema, payload: fields.payload, durable: definition.durable ?? undefined };
     const queue = definition.target.queue.name;
-    const task = new Task<never>({ ...this.#producer, queue }, name, values, handler as TaskHandler<never, unknown>);
+    const orderedKey = definition.concurrency?.ordered ? definition.concurrency.key : undefined;
+    const schedules = new Schedules(this.client, this.#name, name, formerNames, definition);
+    const producer = { ...this.#producer, queue, orderedKey, schedules };
+    const task = new Task<never>(producer, name, values, handler as TaskHandler<never, unknown>);
     const needsPayload = !schema && (handler as () => unknown).length > 0 && !IGNORES_PAYLOAD.test(String(handler));
     this.#entries.push({ name, task, definition, queue, formerNames, needsPayload, handling });
     for (const one of names) this.#names.add(one);
     return task;
   }
 
-  /** Adds middleware around each call of `enqueue` and `enqueueMany`. The first one added is outermost. */
+  /** Adds middleware around each call of `enqueue`, `enqueueMany` and `schedule`. The first one added is outermost. */
   aroundEnqueue(middleware: EnqueueMiddleware): this {
     checkHandler('aroundEnqueue', middleware);
     this.#producer.middleware.push(middleware);
@@ -231,7 +255,7 @@ export class App {
   worker(options: Partial<WorkerOptions> = {}): Worker {
     const queues = options.queues ?? (this.#entries.length > 0 ? this.#taskQueues : [this.#queue]);
     const workerOptions = { ...this.#clientOptions, ...options, queues };
-    appNames.set(workerOptions, this.#name);
+    appParts.set(workerOptions, { name: this.#name, relay: this.#relay });
     const worker = new Worker(this.#endpoints, workerOptions);
     if (queues.length > 1 && !options.queues && !options.weights) {
       warn(

@@ -4,6 +4,7 @@ import { APP_LABEL } from '../definition.js';
 import { describe, hasCode, warn, type CampanileError } from '../errors.js';
 import type { TaskView, Warning } from '../generated/types.js';
 import { ifUnchanged, NAME_LABEL, PAUSE_REASON, queueOf, reasonToSkip, RENAMED_LABEL, withTask } from './ownership.js';
+import { listSchedules } from './schedules.js';
 import type { Sync } from './sync-state.js';
 
 const LIVE_STATES = ['pending', 'running', 'retrying'] as const;
@@ -103,6 +104,7 @@ async function findWork(client: Client, task: string): Promise<string | undefine
   for (const state of LIVE_STATES) {
     if (await count(client, 1, (page) => client.listRuns(task, { state, ...page }))) return HAS_LIVE_RUNS;
   }
+  if (!(await listSchedules(client, task).next()).done) return `the schedules ${task}/schedules/… trigger it`;
   // A dead letter stays in the queue that the task had then.
   for (const { name } of (await client.listQueues()).items) {
     if (await count(client, 1, (page) => client.listDead(name, { task, ...page }))) return 'it has dead letters';

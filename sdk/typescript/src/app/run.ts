@@ -1,6 +1,7 @@
 // The handle of an enqueued job.
 import type { Client } from '../client.js';
 import { shareClass } from '../copies.js';
+import { CampanileError } from '../errors.js';
 import type { RescheduleRequest } from '../generated/inputs.js';
 import type { RunState, RunView, Triggered } from '../generated/types.js';
 import type { CallOptions } from '../http/call.js';
@@ -46,10 +47,16 @@ export class Run<Result = unknown> {
     this.#resultSchema = resultSchema;
   }
 
-  /** Waits for the run to end, and returns its output. Throws `RunFailedError` unless it has succeeded. */
+  /**
+   * Waits for the run to end, and returns its output. Throws `RunFailedError` unless it has succeeded, and `run_erased`
+   * if its data was erased.
+   */
   async result(options?: WaitOptions): Promise<Result> {
     const run = await this.#client.waitForRun(this.id, options);
     if (run.state !== 'succeeded') throw new RunFailedError(run);
+    if (run.erased) {
+      throw new CampanileError('run_erased', `run ${run.id} succeeded, but its data was erased, so it has no result`);
+    }
     return (await parse(this.#resultSchema, run.output ?? null, `the result of run ${this.id}`)) as Result;
   }
 

@@ -1,14 +1,18 @@
 // A task of an `App`: it enqueues typed jobs, and has the handler that checks and does them.
+import { rejectUnknown } from '../checks.js';
 import { keyOf, type Client, type JobOptions, type KeyOptions } from '../client.js';
 import { BatchError, CampanileError, describe, warn } from '../errors.js';
-import type { Triggered } from '../generated/types.js';
+import type { Durable, Triggered } from '../generated/types.js';
 import { traces } from '../http/trace.js';
 import { setContent } from '../jobs/batch.js';
 import { runThrough, type Middleware } from '../middleware.js';
+import type { Transaction } from '../outbox/table.js';
+import { checkTransaction, writeJobs } from '../outbox/write.js';
 import { kindOf } from '../values.js';
 import { PermanentError, taskHandlers, type JobHandler, type RunningJob } from '../worker/job.js';
 import { findLosses, lossOfNull, LossReporter } from './losses.js';
 import { Run } from './run.js';
+import type { ScheduleOptions, Schedules, TaskSchedule } from './schedules.js';
 import { parse, throughJson, type StandardSchema } from './schema.js';
 
 export type TaskHandler<Payload, Returned> = (payload: Payload, job: RunningJob) => Returned | Promise<Returned>;
@@ -22,6 +26,12 @@ export interface EnqueueManyOptions<Input> extends JobOptions, KeyOptions {
   each?: (payload: Input, index: number) => JobOptions & { idempotencyKey?: string };
 }
 
+/** The options of a job that goes through the outbox. */
+export interface TransactionOptions extends JobOptions {
+  /** The job exists if, and only if, this transaction commits. Await the call before you end it. */
+  tx: Transaction;
+}
+
 /** A job on its way to the cluster. Its payload has been checked, and is a JSON value. */
 interface OutgoingJob extends JobOptions {
   readonly payload: unknown;
@@ -30,7 +40,7 @@ interface OutgoingJob extends JobOptions {
   key?: string;
 }
 
-/** One call of `enqueue` or `enqueueMany`. Middleware may change the jobs' options and the trace context. */
+/** One call of `enqueue`, `enqueueMany` or `schedule`. Middleware may change the jobs' options and the trace context. */
 export interface EnqueueCall {
   readonly task: string;
   readonly queue: string;
@@ -39,7 +49,7 @@ export interface EnqueueCall {
   tracestate: string | undefined;
 }
 
-/** Surrounds each call of `enqueue` or `enqueueMany`. `next` gives the runs. */
+/** Surrounds each `EnqueueCall`. `next` gives the runs, of which a schedule and a job with `tx` have none yet. */
 export type EnqueueMiddleware = Middleware<EnqueueCall, Run[]>;
 
 /** What a task needs of its app to enqueue. */
@@ -48,6 +58,11 @@ export interface Producer {
   queue: string;
   /** They have the app's name, if it has one. */
   headers: KeyOptions['headers'];
+  /** The app's name, if it has an outbox. */
+  outboxApp: string | undefined;
+  /** The template of the task's ordered key. */
+  orderedKey: string | undefined;
+  schedules: Schedules;
   middleware: EnqueueMiddleware[];
 }
 
@@ -57,6 +72,7 @@ export interface TaskValues {
   resultSchema?: StandardSchema;
   /** The cluster gives it to a job that has none. */
   payload?: unknown;
+  durable?: Durable;
 }
 
 export class Task<Input = unknown, Result = unknown> {
@@ -107,23 +123,44 @@ export class Task<Input = unknown, Result = unknown> {
    * - A `Date` or the like that the schema admits, but leaves as text.
    * - A `Buffer`. It arrives as `{ type, data }`, which `Buffer.from` reads.
    */
-  async enqueue(input: Input, options?: JobOptions & KeyOptions): Promise<Run<Result>> {
+  enqueue(input: Input, options?: JobOptions & KeyOptions & { tx?: undefined }): Promise<Run<Result>>;
+  /**
+   * Writes one job to the app's outbox, without a call to the cluster. It has no run until a worker has relayed it.
+   *
+   * The cluster remembers `idempotencyKey` for seven days, and knows a repeat by its payload.
+   */
+  enqueue(input: Input, options: TransactionOptions & Pick<KeyOptions, 'idempotencyKey'>): Promise<void>;
+  async enqueue(input: Input, given?: JobOptions & KeyOptions & { tx?: Transaction }): Promise<unknown> {
     const payload = await this.checkPayload(input);
-    if (this.#producer.middleware.length === 0) {
+    const { tx, ...options } = given ?? {};
+    if (tx === undefined && this.#producer.middleware.length === 0) {
       return this.#runOf(await this.#client.trigger(this.name, payload, this.#withAppName(options)));
     }
-    const { delay, at, priority, labels, idempotencyKey: key, ...rest } = options ?? {};
+    const { delay, at, priority, labels, idempotencyKey: key, ...rest } = options;
     const job = { payload, delay, at, priority, labels: { ...labels }, key };
+    if (tx !== undefined) return this.#writeToOutbox(tx, [job], rest);
     const [run] = await this.#throughMiddleware([job], rest, async (callOptions) => {
       const { payload, key, ...own } = job;
       const all = { ...callOptions, ...own, idempotencyKey: key };
       return [this.#runOf(await this.#client.trigger(this.name, payload, all))];
     });
-    return run as Run<Result>;
+    return run;
   }
 
   /** Submits any number of jobs. If some are not accepted, a `BatchError` has the `Run` or the error of each. */
-  async enqueueMany(payloads: Iterable<Input>, options: EnqueueManyOptions<Input> = {}): Promise<Run<Result>[]> {
+  enqueueMany(
+    payloads: Iterable<Input>,
+    options?: EnqueueManyOptions<Input> & { tx?: undefined },
+  ): Promise<Run<Result>[]>;
+  /** Writes the jobs to the app's outbox, in their order. Only `each` can give them idempotency keys. */
+  enqueueMany(
+    payloads: Iterable<Input>,
+    options: TransactionOptions & Pick<EnqueueManyOptions<Input>, 'each'>,
+  ): Promise<void>;
+  async enqueueMany(
+    payloads: Iterable<Input>,
+    options: EnqueueManyOptions<Input> & { tx?: Transaction } = {},
+  ): Promise<unknown> {
     const kind = kindOf(payloads);
     if (typeof payloads === 'string') throw new TypeError('payloads must be a list, not a string');
     if (!(Symbol.iterator in Object(payloads)))
@@ -133,7 +170,7 @@ export class Task<Input = unknown, Result = unknown> {
         `enqueueMany of task "${this.name}" makes a job of each ${kind === 'Map' ? 'entry of a Map' : 'byte'}. If that is meant, pass a list`,
       );
     }
-    const { each, delay, at, priority, labels, ...batchOptions } = options;
+    const { tx, each, delay, at, priority, labels, ...batchOptions } = options;
     const jobs: OutgoingJob[] = [];
     const hasKey = keyOf(batchOptions) !== undefined;
     for (const input of payloads) {
@@ -153,7 +190,22 @@ export class Task<Input = unknown, Result = unknown> {
         refuse(cause);
       }
     }
+    if (tx !== undefined) return this.#writeToOutbox(tx, jobs, batchOptions);
     return this.#throughMiddleware(jobs, batchOptions, (callOptions) => this.#sendMany(jobs, callOptions));
+  }
+
+  /** A row has no place for `requestOptions`. */
+  async #writeToOutbox(tx: Transaction, jobs: OutgoingJob[], requestOptions: object): Promise<void> {
+    const { outboxApp: app, orderedKey } = this.#producer;
+    if (!app) throw new TypeError('tx needs an app with an outbox: new App(endpoints, { name, queue, outbox: pool })');
+    checkTransaction(tx);
+    const [option] = Object.keys(requestOptions);
+    if (option) throw new TypeError(`the option "${option}" does not go with tx`);
+    const task = { app, name: this.name, orderedKey, payload: throughJson(this.values.payload) };
+    await this.#throughMiddleware(jobs, {}, async (options) => {
+      await writeJobs(tx, task, jobs, options?.headers?.traceparent);
+      return [];
+    });
   }
 
   #withAppName<Options extends KeyOptions>(options: Options | undefined): Options | undefined {
@@ -196,6 +248,34 @@ export class Task<Input = unknown, Result = unknown> {
       }
       throw error;
     }
+  }
+
+  /**
+   * Creates or replaces a recurring job, such as one customer's weekly report. `id` has letters, digits and `._:-`.
+   *
+   * The payload is checked as in `enqueue`. Middleware runs now, and the labels that it gives go to each run. The
+   * schedule gets the `catch_up` that the task has now. The caller needs the permissions `read` and `write`.
+   */
+  async schedule(id: string, input: Input, options: ScheduleOptions): Promise<void> {
+    const { schedules } = this.#producer;
+    const { cron, timeZone, labels, ...rest } = { ...options };
+    rejectUnknown(rest);
+    if (typeof cron !== 'string') throw new TypeError("a schedule needs the option cron, such as '0 9 * * mon'");
+    const job = { payload: await this.checkPayload(input), labels: { ...labels } };
+    await this.#throughMiddleware([job], {}, async () => {
+      await schedules.put(id, job.payload, { cron, timeZone, labels: job.labels });
+      return [];
+    });
+  }
+
+  /** Returns all that `schedule` has made, also under the task's former names. */
+  schedules(): Promise<TaskSchedule[]> {
+    return this.#producer.schedules.list();
+  }
+
+  /** Removes a schedule, and returns whether it existed. Its runs in progress finish. Throws for another app's. */
+  unschedule(id: string): Promise<boolean> {
+    return this.#producer.schedules.remove(id);
   }
 
   /** Returns the handle of a job that was enqueued earlier, perhaps by another process. */

@@ -1,20 +1,21 @@
 // Calls a handler in a test, without a cluster.
-import { checkRange } from '../checks.js';
 import { warn } from '../errors.js';
 import { NO_STEPS } from '../functions/steps.js';
-import { encodeCheckpoint } from '../worker/attempt.js';
+import { encodeCheckpoint, encodeProgress } from '../worker/attempt.js';
 import type { JobHandler, RunningJob } from '../worker/job.js';
 import { encodeOutput } from '../worker/results.js';
 import { parse, throughJson, type Output } from './schema.js';
 import type { Task } from './task.js';
+import { TestSteps, type StepAnswers } from './test-steps.js';
 
-type JobFields = Partial<Omit<RunningJob, 'payload' | 'cancelled'>>;
+type JobFields = Partial<Omit<RunningJob, 'payload' | 'cancelled'>> & StepAnswers;
 
 /**
  * Calls the handler of a task or of a worker, and returns its result or throws its error. The payload and the result
  * pass through JSON and the task's schemas, as in a cluster. `fields` replace those of a first attempt's job.
  *
- * The call passes no middleware. Steps need a cluster, so test a durable function with `campanile chaos`.
+ * The call passes no middleware. A durable function runs once from top to end: its bodies run, its sleeps end at once,
+ * and its waits and calls get `signals` and `calls`. The handler of a worker is a function if `durable` is true.
  */
 export function callHandler<Input, Result>(
   task: Task<Input, Result>,
@@ -24,12 +25,12 @@ export function callHandler<Input, Result>(
 export function callHandler<Payload, Returned>(
   handler: (job: RunningJob<Payload, never>) => Returned,
   payload: NoInfer<Payload>,
-  fields?: JobFields,
+  fields?: JobFields & { durable?: boolean },
 ): Promise<Output<Awaited<Returned>>>;
 export async function callHandler(
   target: Task | ((job: never) => unknown),
   payload: unknown,
-  fields: JobFields = {},
+  { durable, signals, calls, ...fields }: JobFields & { durable?: boolean } = {},
 ): Promise<unknown> {
   const task: Pick<Task, 'name' | 'handler' | 'values'> =
     typeof target === 'function' ? { name: 'test', handler: target as JobHandler, values: {} } : target;
@@ -52,7 +53,7 @@ export async function callHandler(
     traceparent: undefined,
     tracestate: undefined,
     checkpoint: undefined,
-    setProgress: (fraction) => checkRange('progress', fraction, 0, 1),
+    setProgress: (fraction, data) => void encodeProgress(fraction, data),
     log: () => undefined,
     steps: NO_STEPS,
     ...fields,
@@ -66,6 +67,13 @@ export async function callHandler(
       return Promise.resolve(fields.saveCheckpoint?.(stored));
     },
   };
-  const output = encodeOutput(await task.handler(job), warn);
+  const declared = task.values.durable;
+  const returned =
+    (durable || declared) && !fields.steps
+      ? new TestSteps(job.occurrence, { signals, calls }, declared && (declared.calls ?? [])).run((steps) =>
+          task.handler(Object.assign(job, { steps })),
+        )
+      : task.handler(job);
+  const output = encodeOutput(await returned, warn);
   return parse(task.values.resultSchema, JSON.parse(output ?? 'null'), 'the result');
 }

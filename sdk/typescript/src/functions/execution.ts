@@ -90,6 +90,7 @@ export class Execution {
       await this.#current;
       throw journal.explainStop() ?? error;
     } finally {
+      journal.replay.suspend();
       this.#stopIgnoring?.();
     }
   }

@@ -5,14 +5,16 @@
 import { describe } from '../errors.js';
 import type { ClaimedJournal, RunStepsResult, StepReport, StepView } from '../generated/types.js';
 import { toStoredJson } from '../json.js';
-import { PermanentError, Release, RetryLater } from '../worker/job.js';
+import { PermanentError, Release, RetryLater, Throttled } from '../worker/job.js';
 import type { Failure, StepsAnswer, StepsItem } from '../worker/messages.js';
 import { requestedResult, shorten } from '../worker/results.js';
 import { takeBatch } from '../worker/step-sender.js';
 import { checkStep, type AskedStep, type CheckedStep, type StepFields } from './input.js';
+import { Replay } from './replay.js';
 import { StepFailed, WaitTimedOut } from './step-failed.js';
-import { labelOf } from './steps.js';
+import { labelOf, patternOf } from './steps.js';
 
+const MAX_STEPS = 10_000;
 const PARALLEL_BODIES = 16;
 const OVERLOADED_DELAY = 1;
 /** Any text of this length fits in 4 KiB. The cluster would shorten a longer one, and a replay would see another reason. */
@@ -20,6 +22,9 @@ const MAX_WHY_LENGTH = 1360;
 const ANNOUNCEMENT = { doubt: 'an attempt was lost, and may have sent it' };
 const UNSTORED = "a step's result was not stored";
 const FOR_GOOD = 'the function cannot go on';
+const TOO_MANY_STEPS = `a function may have at most ${MAX_STEPS} steps. Split the items into chunks, with one step or one called function for each`;
+const TOO_MANY_BYTES =
+  "the function's steps have reached the limit of 16 MiB. Store large values elsewhere, and return references to them";
 
 /** What a journal needs of its attempt. */
 export interface JournalHost {
@@ -45,8 +50,9 @@ class OtherCode extends PermanentError {}
 export class Journal {
   /** How the attempt ends, whatever the handler does (rule 4). */
   stop: Error | undefined;
+  readonly replay = new Replay();
   readonly #claimed: ClaimedJournal;
-  readonly #changed: readonly string[];
+  readonly #changed: readonly RegExp[];
   readonly #host: JournalHost;
   readonly #rows = new Map<string, StepView>();
   readonly #reached = new Set<string>();
@@ -64,7 +70,7 @@ export class Journal {
 
   constructor(claimed: ClaimedJournal, changed: readonly string[], host: JournalHost) {
     this.#claimed = claimed;
-    this.#changed = changed;
+    this.#changed = changed.map(patternOf);
     this.#host = host;
     this.#announces = claimed.announce ?? false;
   }
@@ -73,6 +79,7 @@ export class Journal {
     let after = this.#claimed.rows > 0 ? 0 : undefined;
     while (after !== undefined) after = (await this.#request({ after })).next ?? undefined;
     for (const [name, row] of this.#rows) if (isFinal(row) || row.outcome_unknown) this.#unreached.set(name, row);
+    this.replay.begin(this.#rows.keys());
     this.#host.setFailure('error');
   }
 
@@ -84,7 +91,10 @@ export class Journal {
       steps.push(this.#reach(await checkStep(this.#claimed.seed, one).catch((error) => this.#refuse(one, error))));
     }
     const fresh = steps.filter((step) => !this.#isStored(step));
-    if (fresh.length > 0) await this.#act(fresh);
+    if (fresh.length > 0) {
+      this.replay.suspend();
+      await this.#act(fresh).finally(() => this.replay.resume());
+    }
     this.#checkStop();
     this.#checkSucceeded(steps);
     return Promise.all(steps.map((step) => this.#output(step)));
@@ -123,6 +133,7 @@ export class Journal {
   #reach(step: CheckedStep): CheckedStep {
     if (this.#reached.has(step.name)) this.#refuse(step, 'the name is used twice');
     this.#reached.add(step.name);
+    this.replay.reach(step.name);
     const row = this.#unreached.get(step.name);
     this.#unreached.delete(step.name);
     if (!row || row.key === step.key) return step;
@@ -136,19 +147,23 @@ export class Journal {
     if (row.kind !== kind) return `is stored as a ${row.kind}, and is a ${kind} now`;
     if (isApproval(row))
       return 'has another prompt or other data now, for which its signal does not hold. Restore the code';
-    const wait = [...this.#unreached.values()].find((one) => isApproval(one) && !this.#changed.includes(one.step));
+    const wait = [...this.#unreached.values()].find((one) => isApproval(one) && !this.#isChanged(one.step));
     if (wait) {
       const advice = 'Restore the code, or name both steps in `changed` if it does';
       return `has another input now, for which the signal of ${labelOf(wait.step)} may not hold. ${advice}`;
     }
-    if (this.#changed.includes(name)) return undefined;
+    if (this.#isChanged(name)) return undefined;
     return 'has another input now. Restore the code, or name the step in `changed`';
+  }
+
+  #isChanged(name: string): boolean {
+    return this.#changed.some((pattern) => pattern.test(name));
   }
 
   /** Rule 5. */
   #checkReached(action: string): void {
     for (const name of this.#unreached.keys()) {
-      if (this.#changed.includes(name)) continue;
+      if (this.#isChanged(name)) continue;
       const advice =
         'Restore the code. `changed` is only for a step that was inserted or removed on purpose: ' +
         'going on after a refund would ship an order unpaid, and a renamed step would run again';
@@ -160,15 +175,23 @@ export class Journal {
     const obstacle = this.#mayStart ? this.#host.obstacle() : new Release();
     if (obstacle) this.#halt(named(step, obstacle));
     if (this.#isFull && !this.#rows.has(step.name)) {
-      this.#refuse(step, 'the journal is full. Split the function with calls');
+      this.#refuse(step, this.#rows.size >= MAX_STEPS ? TOO_MANY_STEPS : TOO_MANY_BYTES);
     }
+  }
+
+  /** No member of `all` may start unless the journal has a row for each. */
+  #checkFit(steps: CheckedStep[]): void {
+    const added = steps.filter(({ name }) => !this.#rows.has(name));
+    const excess = added[Math.max(MAX_STEPS - this.#rows.size, 0)];
+    if (excess) this.#refuse(excess, TOO_MANY_STEPS);
   }
 
   async #act(steps: CheckedStep[]): Promise<void> {
     for (const step of steps) {
-      if (!this.#changed.includes(step.name)) this.#checkReached(`asked for ${labelOf(step.name)}`);
+      if (!this.#isChanged(step.name)) this.#checkReached(`asked for ${labelOf(step.name)}`);
       this.#checkMayStart(step);
     }
+    this.#checkFit(steps);
     const openings = steps.flatMap((step) => this.#opening(step));
     await this.#store(this.#thrown.splice(0));
     this.#checkStop();
@@ -328,7 +351,8 @@ function reasonOf(error: unknown): string {
 }
 
 function severityOf(stop: Error): number {
-  return stop instanceof PermanentError ? 2 : stop instanceof Release ? 0 : 1;
+  if (stop instanceof Release) return stop instanceof Throttled ? 1 : 0;
+  return stop instanceof PermanentError ? 3 : 2;
 }
 
 function named({ name }: CheckedStep, cause: unknown): Error {
@@ -338,7 +362,7 @@ function named({ name }: CheckedStep, cause: unknown): Error {
 /** Returns an error that begins with the context, and has the meaning and the stack of this one. */
 function within(context: string, cause: unknown): Error {
   const requested = requestedResult(cause);
-  if (requested?.result === 'release') return new Release(requested.retry);
+  if (requested?.result === 'release') return new (requested.throttled ? Throttled : Release)(requested.retry ?? 0);
   if (requested?.result !== 'fail') return new Error(context, { cause });
   if (requested.retry === 'never') return new PermanentError(context, { cause });
   return new RetryLater(context, requested.retry, { cause });

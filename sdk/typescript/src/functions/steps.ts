@@ -75,7 +75,10 @@ export function labelOf(name: unknown): string {
 export interface DurableOptions {
   /** Gives the handler `job.steps`. Its task must be durable too. */
   durable?: boolean;
-  /** The steps that were inserted, removed or given another input since the function's live runs began. */
+  /**
+   * The steps that were inserted, removed or given another input since the function's live runs began. A `*` stands for
+   * any text, as in `llm-*`.
+   */
   changed?: readonly string[];
 }
 
@@ -87,6 +90,11 @@ export function checkDurable({ durable = false, changed = [], ...rest }: Durable
   }
   if (changed.length > 0 && !durable) throw new TypeError('changed needs durable');
   return { durable, changed };
+}
+
+/** Returns what matches the steps that an entry of `changed` names. */
+export function patternOf(name: string): RegExp {
+  return new RegExp(`^${name.split('*').map(RegExp.escape).join('.*')}$`, 's');
 }
 
 function refuse(): never {

@@ -53,6 +53,7 @@ export type BackfillRequest = {
   to?: Timestamp | null;
 };
 export type BackupTarget = { keep?: number; keep_for?: Millis | null; labels?: T.BTreeMap; to: string };
+export type Breaker = { after: number; key?: string; probe?: Millis };
 export type CalendarSpecSentBack = {
   dates?: string[];
   except_dates?: string[];
@@ -68,6 +69,7 @@ export type CalendarSpecSentBack = {
 };
 export type CatchUp = { grace?: Millis; policy?: T.CatchUpPolicy; window?: Millis };
 export type ClaimRequest = {
+  ahead?: number;
   busy?: string | null;
   capacity?: number | null;
   claim_id?: string | null;
@@ -93,10 +95,13 @@ export type CompleteRun = {
   outlasts?: boolean;
   output?: T.Json | null;
   output_tail?: string | null;
+  progress?: T.Ratio | null;
+  progress_data?: T.Json | null;
   result: T.WorkResult;
   retry?: RetryAsked | null;
   run: T.RunId;
   stack?: string | null;
+  throttled?: boolean;
   token: T.Token;
   unhandled?: boolean;
   unreadable?: boolean;
@@ -282,6 +287,7 @@ export type Target =
   | { plugin: T.PluginTarget };
 export type TaskSpecSentBack = {
   absent_workers?: T.AbsentWorkers;
+  breaker?: Breaker | null;
   broadcast?: T.Broadcast | null;
   callback?: T.HttpTarget | null;
   catch_up?: CatchUp;
@@ -308,6 +314,7 @@ export type TaskSpecSentBack = {
   remaining?: number | null;
   retention?: Retention;
   retry?: Retry;
+  run_labels?: Record<string, string>;
   schedules?: Schedule[];
   shards?: number | null;
   start_at?: Timestamp | null;
@@ -384,6 +391,7 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   AlertSpecSentBack: { for: 'duration', notify: 'AlertReceiver', when: 'AlertCondition' },
   BackfillRequest: { from: 'instant', to: 'instant' },
   BackupTarget: { keep_for: 'duration' },
+  Breaker: { probe: 'duration' },
   CalendarSpecSentBack: { windows: 'TimeWindow' },
   CatchUp: { grace: 'duration', window: 'duration' },
   ClaimRequest: { completions: 'CompleteRun', grace: 'duration', lease: 'duration', wait: 'duration' },
@@ -416,6 +424,7 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   StepsRequest: { runs: 'RunSteps' },
   Target: { exec: 'ExecTarget', workflow: 'Workflow', backup: 'BackupTarget' },
   TaskSpecSentBack: {
+    breaker: 'Breaker',
     catch_up: 'CatchUp',
     deadline: 'duration',
     dedup: 'Dedup',

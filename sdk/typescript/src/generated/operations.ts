@@ -1226,6 +1226,18 @@ export class Operations {
     return this.#send(operation, {}, body, options);
   }
 
+  /** `POST /v1/namespaces/{ns}/runs:erase` */
+  eraseRuns(body: T.EraseRequest, options?: CallOptions): Promise<T.ErasedRuns> {
+    const operation: Operation = {
+      id: 'erase_runs',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs:erase',
+      resend: 'always',
+      fields: ['erased', 'remaining'],
+    };
+    return this.#send(operation, {}, body, options);
+  }
+
   /** `POST /v1/namespaces/{ns}/runs:move` */
   moveRuns(body: I.RunSelection, options?: CallOptions): Promise<T.SelectedRuns> {
     const operation: Operation = {

@@ -149,7 +149,13 @@ export type BackupTarget = { keep?: number; keep_for?: Millis | null; labels?: B
 export type BatchLine =
   { line: number; status: number; task: TaskWritten } | { error: Problem; line: number; status: number };
 export type BeatRequest = { runs: BeatRun[]; worker: string };
-export type BeatRun = { checkpoint?: Json | null; progress?: Ratio | null; run: RunId; token: Token };
+export type BeatRun = {
+  checkpoint?: Json | null;
+  progress?: Ratio | null;
+  progress_data?: Json | null;
+  run: RunId;
+  token: Token;
+};
 export type Beaten = { runs: BeatenRun[] };
 export type BeatenRun = {
   code?: string | null;
@@ -160,6 +166,7 @@ export type BeatenRun = {
   stop_now?: boolean;
 };
 export type BodyFormat = 'json' | 'form' | 'text' | (string & {});
+export type Breaker = { after: number; key?: string; probe?: Millis };
 export type Broadcast = { labels?: BTreeMap };
 export type BrokerKind = 'nats' | 'kafka' | 'amqp' | 'mqtt' | (string & {});
 export type BrokerSpec = {
@@ -217,6 +224,7 @@ export type CatchUp = { grace?: Millis; policy?: CatchUpPolicy; window?: Millis 
 export type CatchUpPolicy = 'fire_once' | 'fire_all' | 'skip' | (string & {});
 export type Change = 'created' | 'updated' | 'unchanged' | 'paused' | 'resumed' | 'deleted' | (string & {});
 export type ClaimRequest = {
+  ahead?: number;
   busy?: string | null;
   capacity?: number | null;
   claim_id?: string | null;
@@ -327,10 +335,13 @@ export type CompleteRun = {
   outlasts?: boolean;
   output?: Json | null;
   output_tail?: string | null;
+  progress?: Ratio | null;
+  progress_data?: Json | null;
   result: WorkResult;
   retry?: RetryAsked | null;
   run: RunId;
   stack?: string | null;
+  throttled?: boolean;
   token: Token;
   unhandled?: boolean;
   unreadable?: boolean;
@@ -387,6 +398,8 @@ export type EndedRun = {
   status?: number | null;
   task: string;
 };
+export type EraseRequest = { dry_run?: boolean; page_token?: string | null; run_labels: BTreeMap };
+export type ErasedRuns = { erased: number; next_page_token?: string | null; remaining: RemainingRun[] };
 export type EventFilter = { if?: string | null; source?: string | null; type: string };
 export type EventFormat = 'payload' | 'cloudevents' | (string & {});
 export type EventId = string;
@@ -766,6 +779,8 @@ export type RecentRun = { id: RunId; scheduled_at: Timestamp; state: RunState };
 export type RefusedQueue = { code: string; detail: string; queue: string };
 export type RejectRequest = { reason?: string };
 export type RejectedMessage = { at: Timestamp; code: string; detail: string; id: string };
+export type RemainingReason = 'live' | 'unsettled' | (string & {});
+export type RemainingRun = { reason: RemainingReason; run: RunId };
 export type Repeat = {
   every: Millis;
   fail_unless?: string | null;
@@ -910,6 +925,7 @@ export type RunView = {
   due_at: Timestamp;
   durable?: boolean;
   ending?: RunState | null;
+  erased?: boolean;
   error?: string | null;
   event?: CloudEvent | null;
   failed_undos?: number;
@@ -932,6 +948,7 @@ export type RunView = {
   payload?: Json | null;
   priority?: number | null;
   progress?: Ratio | null;
+  progress_data?: Json | null;
   queue?: string | null;
   replaced_by?: RunId | null;
   retried_as?: RunId | null;
@@ -1172,6 +1189,7 @@ export type Target =
 export type TaskId = string;
 export type TaskSpec = {
   absent_workers?: AbsentWorkers;
+  breaker?: Breaker | null;
   broadcast?: Broadcast | null;
   callback?: HttpTarget | null;
   catch_up?: CatchUp;
@@ -1198,6 +1216,7 @@ export type TaskSpec = {
   remaining?: number | null;
   retention?: Retention;
   retry?: Retry;
+  run_labels?: Record<string, string>;
   schedules?: Schedule[];
   shards?: number | null;
   start_at?: Timestamp | null;
@@ -1211,6 +1230,7 @@ export type TaskStatus = 'active' | 'paused' | 'finished' | 'deleted' | (string 
 export type TaskStorage = { bytes: number; namespace: string; task?: string | null };
 export type TaskView = {
   absent_workers?: AbsentWorkers;
+  breaker?: Breaker | null;
   broadcast?: Broadcast | null;
   callback?: HttpTarget | null;
   catch_up?: CatchUp;
@@ -1237,6 +1257,7 @@ export type TaskView = {
   remaining?: number | null;
   retention?: Retention;
   retry?: Retry;
+  run_labels?: Record<string, string>;
   schedules?: Schedule[];
   shards?: number | null;
   start_at?: Timestamp | null;
@@ -1353,6 +1374,7 @@ export type VersionView = {
   rollback_of?: number | null;
   version: number;
   absent_workers?: AbsentWorkers;
+  breaker?: Breaker | null;
   broadcast?: Broadcast | null;
   callback?: HttpTarget | null;
   catch_up?: CatchUp;
@@ -1379,6 +1401,7 @@ export type VersionView = {
   remaining?: number | null;
   retention?: Retention;
   retry?: Retry;
+  run_labels?: Record<string, string>;
   schedules?: Schedule[];
   shards?: number | null;
   start_at?: Timestamp | null;
@@ -1402,6 +1425,7 @@ export type Why =
   | 'in_line'
   | 'paused'
   | 'awaiting_signal'
+  | 'breaker_open'
   | (string & {});
 export type WhyView = { detail: string; state: RunState; until?: Timestamp | null; why: Why };
 export type WorkResult = 'succeed' | 'fail' | 'release' | 'decline' | (string & {});
@@ -1512,6 +1536,7 @@ export type SourceSpecSentBack = {
 };
 export type TaskSpecSentBack = {
   absent_workers?: AbsentWorkers;
+  breaker?: Breaker | null;
   broadcast?: Broadcast | null;
   callback?: HttpTarget | null;
   catch_up?: CatchUp;
@@ -1538,6 +1563,7 @@ export type TaskSpecSentBack = {
   remaining?: number | null;
   retention?: Retention;
   retry?: Retry;
+  run_labels?: Record<string, string>;
   schedules?: Schedule[];
   shards?: number | null;
   start_at?: Timestamp | null;

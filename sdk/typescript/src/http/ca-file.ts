@@ -1,12 +1,10 @@
 // Follows the changes of a file with CA certificates. Loading this module must load no Node.js module.
 
 /** Returns a function that reads the file again, and returns its last valid content. A pipe is read only once. */
-export async function openCaFile(name: string, directory: string): Promise<() => string> {
-  const [{ X509Certificate }, { existsSync, readFileSync, statSync }, { resolve }] = await Promise.all([
-    import('node:crypto'),
-    import('node:fs'),
-    import('node:path'),
-  ]);
+export function openCaFile(name: string, directory: string): () => string {
+  const { X509Certificate } = process.getBuiltinModule('node:crypto');
+  const { existsSync, readFileSync, statSync } = process.getBuiltinModule('node:fs');
+  const { resolve } = process.getBuiltinModule('node:path');
   // A program may enter the file's directory after making its client. Plain JavaScript may pass a file URL.
   const path = typeof name === 'string' ? ([resolve(directory, name), resolve(name)].find(existsSync) ?? name) : name;
   let ca = readFileSync(path, 'utf8');

@@ -1,6 +1,6 @@
 // Builds the request of an operation, and decides whether it may be sent twice. This module does no I/O.
 import { checkRange } from '../checks.js';
-import { toJson } from '../json.js';
+import { EncodedLine, toJson } from '../json.js';
 import { randomKey } from '../keys.js';
 import { parseDuration } from '../time.js';
 import { formatTimes } from './format-times.js';
@@ -140,7 +140,7 @@ export function buildCall(
 
 function encodeLines(items: unknown): string {
   if (!Array.isArray(items)) throw new TypeError('the body must be a list');
-  return items.map((item) => `${toJson(item)}\n`).join('');
+  return items.map((item) => `${item instanceof EncodedLine ? item.text : toJson(item)}\n`).join('');
 }
 
 function setHeaders(headers: Call['headers'], values: Record<string, string | undefined>): void {

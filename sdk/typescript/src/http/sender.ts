@@ -3,12 +3,11 @@
 import { CampanileError, describe } from '../errors.js';
 import { pause } from '../time.js';
 import { buildCall, type Call, type Operation, type Send } from './call.js';
-import { defaultNodeTransport, privateCaTransport } from './node-transport.js';
+import { privateCaTransport } from './node-transport.js';
 import { classify, type Outcome } from './response.js';
 import type { Settings } from './settings.js';
 import { TriggerSharing, type Exchange } from './sharing.js';
 import { TokenCache } from './token.js';
-import { hasActiveSpan } from './trace.js';
 import {
   Cancellation,
   failedToConnect,
@@ -36,7 +35,8 @@ export function backOffMs(earlier: number): number {
 export class Sender {
   readonly #settings: Settings;
   readonly #tokens: TokenCache;
-  #privateCa: Promise<Transport> | undefined;
+  readonly #transport: Transport;
+  #privateCa: Transport | undefined;
   /** The index of the endpoint that the next call tries first. */
   #preferred = 0;
   readonly #calls = new Turns(MAX_CALLS);
@@ -45,8 +45,9 @@ export class Sender {
   /** When a node last gave a final answer. */
   #answeredAt = 0;
 
-  constructor(settings: Settings) {
+  constructor(settings: Settings, transport: Transport) {
     this.#settings = settings;
+    this.#transport = transport;
     this.#tokens = new TokenCache(settings);
   }
 
@@ -123,21 +124,17 @@ export class Sender {
 
   /** Sends the call to one endpoint, and once more if the node rejects the token and there is a new one. */
   async #attempt(endpoint: string, call: Call, limitMs: number, isFirst: boolean): Promise<Outcome> {
-    const { ca } = this.#settings;
-    const privateCa =
-      ca !== undefined && endpoint.startsWith('https:') ? await this.#privateCaTransport(ca) : undefined;
+    const transport = this.#transportTo(endpoint);
     call.signal?.throwIfAborted();
     const cancellation = new Cancellation();
     const cancel = (): void => cancellation.cancel(new Error(`no response within ${limitMs} ms`));
     const timer = setTimeout(cancel, Math.max(limitMs, 0));
     call.signal?.addEventListener('abort', cancel);
     const sendWith = (token: string): Promise<Outcome> => {
-      // A traced `fetch` appends its `traceparent`, and a node ignores that header if it comes twice.
-      const needsFetch = !('traceparent' in call.headers) && hasActiveSpan();
-      const transport = privateCa ?? (needsFetch ? undefined : defaultNodeTransport(endpoint));
-      const exchange = exchangeWith(endpoint, token, transport ?? fetchTransport);
-      // `fetch` may be the program's own, which must see each call, and in its caller's async context.
-      if (!transport || !isFirst || !call.mayShare || cancellation.reason) return exchange(call, cancellation);
+      const exchange = exchangeWith(endpoint, token, transport);
+      // A runtime may tie each `fetch` to its caller's async context, as Next.js and Cloudflare Workers do.
+      const mayShare = transport !== fetchTransport && isFirst && call.mayShare && !cancellation.reason;
+      if (!mayShare) return exchange(call, cancellation);
       return this.#sharing.send(endpoint, token, call, cancellation, exchange);
     };
     try {
@@ -174,11 +171,13 @@ export class Sender {
     }
   }
 
-  async #privateCaTransport(ca: string): Promise<Transport> {
+  #transportTo(endpoint: string): Transport {
+    const { ca, directory } = this.#settings;
+    if (ca === undefined || !endpoint.startsWith('https:')) return this.#transport;
     try {
-      return await (this.#privateCa ??= privateCaTransport(ca, this.#settings.directory));
+      // `fetch` has no option for a CA.
+      return (this.#privateCa ??= privateCaTransport(ca, directory));
     } catch (cause) {
-      this.#privateCa = undefined;
       throw new Error(`cannot use the CA file: ${describe(cause)}`, { cause });
     }
   }

@@ -17,7 +17,7 @@ export const traces = sharedValue<{ storage?: TraceStorage }>('traces', () => ({
 const OPENTELEMETRY = Symbol.for('opentelemetry.js.api.1');
 const OPENTELEMETRY_SPAN = Symbol.for('OpenTelemetry Context Key SPAN');
 
-/** Returns whether the caller is in a span of OpenTelemetry, which may add a trace context of its own to `fetch`. */
+/** Returns whether the caller is in a span of OpenTelemetry, which may add a trace context of its own to a request. */
 export function hasActiveSpan(): boolean {
   return Reflect.get(globalThis, OPENTELEMETRY)?.context?.active().getValue(OPENTELEMETRY_SPAN) !== undefined;
 }

@@ -143,7 +143,7 @@ export class Batch {
 }
 
 /** Returns the first 32 hexadecimal digits of SHA-256. Web Crypto takes a trip to another thread for each hash. */
-async function shortHash(text: string): Promise<string> {
+export async function shortHash(text: string): Promise<string> {
   const native = globalThis.process?.getBuiltinModule?.('node:crypto');
   if (native) return native.createHash('sha256').update(text).digest('hex').slice(0, 32);
   const hash = await crypto.subtle.digest('SHA-256', new TextEncoder().encode(text));

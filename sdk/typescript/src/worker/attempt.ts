@@ -6,6 +6,7 @@ import { checkRange } from '../checks.js';
 import { describe } from '../errors.js';
 import { Execution } from '../functions/execution.js';
 import { Journal, type JournalHost } from '../functions/journal.js';
+import type { Replay } from '../functions/replay.js';
 import { NO_STEPS } from '../functions/steps.js';
 import type { ClaimedRun } from '../generated/types.js';
 import { traces, type TraceContext } from '../http/trace.js';
@@ -28,6 +29,7 @@ import {
   now,
   TIMED_OUT,
   type Failure,
+  type Progress,
   type Result,
   type StepsAnswer,
   type StepsItem,
@@ -39,10 +41,13 @@ import { encodeOutput, failure, requestedResult } from './results.js';
 
 const traceStorage = (traces.storage ??= new AsyncLocalStorage<TraceContext | undefined>());
 
+const MAX_CHECKPOINT_BYTES = 64 << 10;
+const MAX_PROGRESS_BYTES = 1024;
+
 /** Returns a checkpoint as JSON text, and throws if the cluster could not store it. */
 export function encodeCheckpoint(checkpoint: unknown): string {
   try {
-    const json = toStoredJson(checkpoint);
+    const json = toStoredJson(checkpoint, MAX_CHECKPOINT_BYTES);
     if (json === 'null') throw new TypeError('null means that there is none');
     return json;
   } catch (cause) {
@@ -50,10 +55,37 @@ export function encodeCheckpoint(checkpoint: unknown): string {
   }
 }
 
+/** Throws if the cluster could not store the progress. */
+export function encodeProgress(fraction: number, data: unknown): Progress {
+  checkRange('progress', fraction, 0, 1);
+  try {
+    const json = toStoredJson(data ?? null, MAX_PROGRESS_BYTES);
+    return { fraction: Math.round(fraction * 1000) / 1000, json: json === 'null' ? undefined : json };
+  } catch (cause) {
+    throw new TypeError('invalid progress data', { cause });
+  }
+}
+
 /** Returns whether a task's handler has refused the job's payload with this error. */
 function isRefusal(error: unknown, handler: JobHandler, job: RunningJob): boolean {
   return error !== undefined && error === taskHandlers.get(handler)?.get(job);
 }
+
+const ATTEMPT = Symbol('attempt');
+
+/** All jobs share their getters. With getters of its own, each job would be a slow dictionary object. */
+function sharedGetter(read: (attempt: Attempt) => unknown): PropertyDescriptor {
+  return {
+    configurable: true,
+    enumerable: true,
+    get(this: { [ATTEMPT]: Attempt }) {
+      return read(this[ATTEMPT]);
+    },
+  };
+}
+
+const SIGNAL = sharedGetter((attempt) => attempt.signal);
+const CANCELLED = sharedGetter((attempt) => attempt.askIfCancelled());
 
 /** What a durable function needs of its worker. */
 export interface StepChannel {
@@ -68,9 +100,11 @@ export class Attempt {
   readonly #post: (message: ToThread) => void;
   readonly #logBacklog: Int32Array;
   readonly #report: (error: Error) => void;
-  readonly #claimedAt = performance.now();
+  readonly #gotSlotAt = performance.now();
   /** Created for the first line. */
   #log: LogWriter | undefined;
+  /** Only a function has one. */
+  #replay: Replay | undefined;
   /** Created on first use: most handlers never look at the signal. */
   #controller: AbortController | undefined;
   /** Whether the worker has stopped waiting for the handler. */
@@ -94,7 +128,8 @@ export class Attempt {
   #failure: Failure = 'refused';
   #isReleasing = false;
   #hasEnded = false;
-  #progress: number | undefined;
+  /** The last fraction and the last data that the lease thread has got. */
+  #progress: Progress | undefined;
   #checkpoints = 0;
   /** The checkpoints that the cluster has not acknowledged, by number. */
   readonly #saving = new Map<number, { resolve: () => void; reject: (error: Error) => void }>();
@@ -127,6 +162,11 @@ export class Attempt {
     return this.#stopReason !== undefined;
   }
 
+  /** Returns `cancelled` to the handler, which has then seen the stop. */
+  askIfCancelled(): boolean {
+    return (this.#hasSeenStop = this.cancelled);
+  }
+
   /** Tells the handler to stop. If the attempt has reached its timeout, that is the reason. */
   stop(reason: string): void {
     if (this.#hasEnded || this.#stopReason) return;
@@ -134,7 +174,7 @@ export class Attempt {
     this.#hasExpired = stopAt !== 0n && now() >= Math.abs(Number(stopAt));
     this.hasTimedOut = stopAt < 0 && this.#hasExpired;
     if (this.hasTimedOut) {
-      const elapsedMs = performance.now() - this.#claimedAt - (now() + Number(stopAt));
+      const elapsedMs = performance.now() - this.#gotSlotAt - (now() + Number(stopAt));
       reason = `${TIMED_OUT}, after about ${Math.round(elapsedMs / 1000)} s`;
     }
     this.#stopReason = new DOMException(reason, 'AbortError');
@@ -233,9 +273,11 @@ export class Attempt {
   }
 
   #runFunction({ handler, changed }: Registered, job: RunningJob, channel: StepChannel): Promise<unknown> {
-    const { journal, task } = this.claimed;
-    if (!journal) throw new Error(`the handler is durable, but the task "${task}" is not durable: sync the app`);
-    const execution = new Execution(new Journal(journal, changed, this.#journalHost(job, channel)));
+    const { journal: claimed, task } = this.claimed;
+    if (!claimed) throw new Error(`the handler is durable, but the task "${task}" is not durable: sync the app`);
+    const journal = new Journal(claimed, changed, this.#journalHost(job, channel));
+    const execution = new Execution(journal);
+    this.#replay = journal.replay;
     return execution.run(() => handler(Object.assign(job, { steps: execution.steps })));
   }
 
@@ -265,6 +307,7 @@ export class Attempt {
       type: 'finish',
       key: this.#key,
       result: result.result === 'fail' ? { ...result, failure: this.#failure, output_tail: tail || undefined } : result,
+      slotMs: performance.now() - this.#gotSlotAt,
     });
   }
 
@@ -291,24 +334,34 @@ export class Attempt {
     return saved;
   }
 
-  #setProgress(fraction: number): void {
-    checkRange('progress', fraction, 0, 1);
-    const progress = Math.round(fraction * 1000) / 1000;
-    if (progress !== this.#progress) this.#post({ type: 'progress', key: this.#key, progress });
-    this.#progress = progress;
+  #setProgress(fraction: number, data: unknown): void {
+    const progress = encodeProgress(fraction, data);
+    if (!this.#hasEnded) this.#unlessRepeated(() => this.#postProgress(progress));
+  }
+
+  #postProgress({ fraction, json: given }: Progress): void {
+    const last = this.#progress;
+    const json = given === last?.json ? undefined : given;
+    if (fraction === last?.fraction && json === undefined) return;
+    this.#progress = { fraction, json: json ?? last?.json };
+    this.#post({ type: 'progress', key: this.#key, progress: { fraction, json } });
   }
 
   #write(text: string, isError: boolean): void {
     if (this.#hasEnded) return;
     const { run, token } = this.claimed;
-    (this.#log ??= new LogWriter({ key: this.#key, run, token }, this.#logBacklog, this.#post)).write(text, isError);
+    const log = (this.#log ??= new LogWriter({ key: this.#key, run, token }, this.#logBacklog, this.#post));
+    this.#unlessRepeated(() => log.write(text, isError));
+  }
+
+  #unlessRepeated(effect: () => void): void {
+    if (this.#replay) this.#replay.unlessRepeated(effect);
+    else effect();
   }
 
   #job(): RunningJob {
     const { claimed } = this;
-    const signal = (): AbortSignal => this.signal;
-    const cancelled = (): boolean => (this.#hasSeenStop = this.cancelled);
-    return {
+    const job: Omit<RunningJob, 'signal' | 'cancelled'> = {
       payload: claimed.payload ?? null,
       task: claimed.task,
       step: claimed.workflow?.step,
@@ -328,15 +381,12 @@ export class Attempt {
       tracestate: claimed.tracestate ?? undefined,
       checkpoint: claimed.checkpoint ?? undefined,
       steps: NO_STEPS,
-      get signal() {
-        return signal();
-      },
-      get cancelled() {
-        return cancelled();
-      },
       saveCheckpoint: (checkpoint) => this.#saveCheckpoint(checkpoint),
-      setProgress: (fraction) => this.#setProgress(fraction),
+      setProgress: (fraction, data) => this.#setProgress(fraction, data),
       log: (...values) => this.#write(formatLine(values), false),
     };
+    Object.defineProperty(job, ATTEMPT, { value: this });
+    Object.defineProperty(job, 'signal', SIGNAL);
+    return Object.defineProperty(job, 'cancelled', CANCELLED) as RunningJob;
   }
 }

@@ -10,8 +10,9 @@ import type { ClaimRequest } from '../generated/inputs.js';
 import type { Operations } from '../generated/operations.js';
 import type { Claimed, CompleteRun } from '../generated/types.js';
 import { formatSeconds } from '../time.js';
+import { ClaimSizer, type ClaimSize } from './ahead.js';
 import { now, type FromThread, type HandlerFields, type Polled, type ThreadData } from './messages.js';
-import { rotation } from './rotation.js';
+import { Rotation } from './rotation.js';
 
 const POLL_WAIT = '20s';
 /** The wait of the first claim, and of claims while a queue is missing: only a new claim notices that it exists. */
@@ -42,21 +43,24 @@ export interface Answer {
   claimed: Claimed;
 }
 
+function mostRuns({ max, ahead }: ClaimRequest): number {
+  return (max as number) + (ahead ?? 0);
+}
+
 export class Claimer {
   /** Those of the main thread's handlers. */
   fields: HandlerFields = {};
-  /** Whether the main thread must send all polls. */
-  isIntercepted = false;
   /** Whether a result has been accepted, and nothing has failed since. */
   isHealthy = false;
-  /** The slots that the claims in flight may fill. */
+  /** The most runs that the claims in flight may return. */
   reserved = 0;
   pollNotBefore = 0;
+  readonly sizer: ClaimSizer;
   readonly #clients: Clients;
   readonly #post: (message: FromThread) => void;
   readonly #onPolled: (answer: Answer | undefined) => void;
   readonly #fixed: Omit<ClaimRequest, 'queues'>;
-  readonly #nextQueues: () => string[];
+  readonly #rotation: Rotation;
   readonly #draining = new AbortController();
   /** The claims that the main thread is sending, by id. */
   readonly #delegated = new Map<string, (polled: Polled) => void>();
@@ -70,12 +74,13 @@ export class Claimer {
     post: (message: FromThread) => void,
     onPolled: (answer: Answer | undefined) => void,
   ) {
+    this.sizer = new ClaimSizer(concurrency);
     this.#clients = clients;
     this.#post = post;
     this.#onPolled = onPolled;
     const grace = formatSeconds(Math.min(hungAfterMs + REPORT_MARGIN_MS, MAX_GRACE_MS) / 1000);
     this.#fixed = { worker, labels, lease: formatSeconds(leaseMs / 1000), grace, capacity: concurrency };
-    this.#nextQueues = rotation(queues, weights);
+    this.#rotation = new Rotation(queues, weights);
   }
 
   get isDraining(): boolean {
@@ -91,10 +96,9 @@ export class Claimer {
     this.#delegated.delete(id);
   }
 
-  /** Waits for up to `max` runs. */
-  async poll(max: number): Promise<void> {
-    const request = this.#reserve(max, this.#pollWait);
-    if (this.isIntercepted) request.confirm = undefined;
+  /** Waits for runs, while the worker has `held` runs and a free slot. */
+  async poll(held: number): Promise<void> {
+    const request = this.#reserve(held, this.#pollWait);
     const sentAt = now();
     let claimed: Claimed | undefined;
     try {
@@ -112,24 +116,33 @@ export class Claimer {
     this.#onPolled(this.#settle(request, sentAt, claimed));
   }
 
-  /** Returns whether results should go with a claim. `areLast`: the worker holds no other runs. */
-  shouldCarry(areLast: boolean): boolean {
-    if (this.isDraining) return false;
-    return this.#fullClaims >= BACKLOG_CLAIMS || this.#mayWait(areLast);
+  /** Returns whether results should go with a claim. The worker has `held` other runs. */
+  shouldCarry(held: number): boolean {
+    const { max, ahead } = this.#size(held);
+    if (this.isDraining || max + ahead === 0) return false;
+    return ahead > 0 || this.#hasBacklog || this.#mayWait(held);
+  }
+
+  get #hasBacklog(): boolean {
+    return this.#fullClaims >= BACKLOG_CLAIMS;
   }
 
   /** Later results would have to wait for the claim, so it waits only if there can be none. */
-  #mayWait(areLast: boolean): boolean {
-    return areLast && this.reserved === 0 && this.isHealthy && !this.isIntercepted;
+  #mayWait(held: number): boolean {
+    return held === 0 && this.reserved === 0 && this.isHealthy;
   }
 
   /** Returns nothing if the results must go in a call of their own. A claim's error must not hold them back. */
-  async carry(completions: CompleteRun[], max: number, areLast: boolean, timeout: number): Promise<Answer | undefined> {
-    const request = this.#reserve(max, this.#mayWait(areLast) ? RESULTS_WAIT : undefined);
+  async carry(completions: CompleteRun[], held: number, timeout: number): Promise<Answer | undefined> {
+    // In a backlog a claim needs no wait, and its time can then be measured.
+    const request = this.#reserve(held, this.#mayWait(held) && !this.#hasBacklog ? RESULTS_WAIT : undefined);
     const options = { timeout: request.confirm ? CONFIRM_TIMEOUT : timeout };
     const sentAt = now();
+    const startedAt = performance.now();
     try {
-      return this.#settle(request, sentAt, await this.#clients.once.claim({ ...request, completions }, options));
+      const claimed = await this.#clients.once.claim({ ...request, completions }, options);
+      if (!request.wait) this.sizer.noteClaim(performance.now() - startedAt);
+      return this.#settle(request, sentAt, claimed);
     } catch {
       if (request.confirm) return void this.#recover(request);
       this.isHealthy = false;
@@ -138,24 +151,32 @@ export class Claimer {
     }
   }
 
-  #reserve(max: number, wait: string | undefined): ClaimRequest {
-    this.reserved += max;
+  /** Runs that are claimed ahead must not take the slots of a claim in flight, whose runs perhaps may not wait. */
+  #size(held: number): ClaimSize {
+    return this.sizer.size(held + this.reserved, this.isHealthy && this.reserved === 0);
+  }
+
+  #reserve(held: number, wait: string | undefined): ClaimRequest {
+    const { max, ahead } = this.#size(held);
+    this.reserved += max + ahead;
     return {
       ...this.#fixed,
-      queues: this.#nextQueues(),
+      queues: this.#rotation.order,
       handlers: this.fields.handlers,
       durable: this.fields.durable,
       claim_id: randomUUID(),
       confirm: this.isHealthy || undefined,
       max,
+      ahead: ahead || undefined,
       wait,
     };
   }
 
   #settle(request: ClaimRequest, sentAt: number, claimed: Claimed | undefined): Answer | undefined {
-    this.reserved -= request.max as number;
-    this.#fullClaims = claimed?.runs.length === request.max ? this.#fullClaims + 1 : 0;
+    this.reserved -= mostRuns(request);
+    this.#fullClaims = claimed?.runs.length === mostRuns(request) ? this.#fullClaims + 1 : 0;
     if (!claimed) return undefined;
+    this.#rotation.charge(request.queues[0], claimed.runs.length);
     const refusals = (claimed.refused ?? []).map(({ queue, detail }) => `cannot claim from "${queue}": ${detail}`);
     if (refusals.length > 0) this.#post({ type: 'error', message: refusals.join('; ') });
     this.#pollWait = refusals.length > 0 ? SHORT_POLL_WAIT : POLL_WAIT;

@@ -1,7 +1,7 @@
-// The worker's main thread: it accepts the runs that the lease thread claims, and starts their handlers.
+// The worker's main thread: it gives slots to the runs that the lease thread claims, and starts their handlers.
 //
 // A blocked event loop must take no runs: the lease thread claims only with a permit or a result from here, and keeps
-// only the runs that are accepted here. A handler must never start before a claim or a heartbeat has confirmed its run,
+// only the runs that get a slot here. A handler must never start before a claim or a heartbeat has confirmed its run,
 // or while an earlier attempt of that run still executes here.
 import { setImmediate } from 'node:timers/promises';
 import { Worker as Thread } from 'node:worker_threads';
@@ -9,7 +9,6 @@ import { Worker as Thread } from 'node:worker_threads';
 import { describe } from '../errors.js';
 import type { ClaimRequest } from '../generated/inputs.js';
 import type { ClaimedRun } from '../generated/types.js';
-import { isIntercepted } from '../http/node-transport.js';
 import { Attempt, type StepChannel } from './attempt.js';
 import { subjectOf, type Handlers, type Registered } from './handlers.js';
 import {
@@ -36,12 +35,22 @@ const STOPPING_DELAY = '1s';
 const ABANDONED_DELAY = '5s';
 const WORKER_STOPPED: StepsAnswer = { error: 'the worker has stopped' };
 
+/** One run of an offer. */
+interface Waiting {
+  offer: Offer;
+  index: number;
+}
+
 export class Dispatcher {
   readonly #settings: WorkerSettings;
   readonly #handlers: Handlers;
   readonly #poller: Poller;
-  /** The attempts that occupy a slot, from the claim until the lease thread frees them. */
+  /** The runs that have no slot yet, in the order of their arrival. The lease thread may have declined some. */
+  readonly #waiting: Waiting[] = [];
+  /** The attempts that have left `#waiting`, until the lease thread frees them. */
   readonly #attempts = new Map<number, Attempt>();
+  /** The keys of the attempts that occupy a slot, until their handlers end or are abandoned. */
+  readonly #slots = new Set<number>();
   /** The attempts whose handlers have started and not ended, by run. Abandoned ones occupy no slot. */
   readonly #executing = new Map<string, Attempt>();
   /** The keys of confirmed attempts whose handlers have not started. */
@@ -64,7 +73,7 @@ export class Dispatcher {
   constructor(settings: WorkerSettings, handlers: Handlers) {
     this.#settings = settings;
     this.#handlers = handlers;
-    this.#poller = new Poller(settings.client, handlers, this.#report);
+    this.#poller = new Poller(settings.client, handlers, this.report);
   }
 
   async run(): Promise<void> {
@@ -74,6 +83,7 @@ export class Dispatcher {
       await this.#until(() => this.#isDraining);
       this.#post({ type: 'drain' });
       this.#poller.drain();
+      this.#fillSlots();
       timer = setTimeout(() => {
         this.#attempts.forEach((attempt) => attempt.release());
         timer = setTimeout(() => this.#reportSlowDrain(), this.#settings.hungAfter * 1000);
@@ -149,21 +159,28 @@ export class Dispatcher {
   };
 
   #permit(): void {
-    if (this.#isDraining) return;
-    const { endpoints } = this.#settings.client;
-    this.#post({ type: 'permit', fields: this.#poller.fields, isIntercepted: endpoints.some(isIntercepted) });
+    if (!this.#isDraining) this.#post({ type: 'permit', fields: this.#poller.fields });
   }
 
   async #poll(request: ClaimRequest): Promise<void> {
     this.#post({ type: 'polled', id: request.claim_id as string, ...(await this.#poller.poll(request)) });
   }
 
-  #accept({ runs, cells, fields, freed }: Offer): void {
-    freed.forEach((key) => this.#free(key));
+  #accept(offer: Offer): void {
+    this.#free(offer.freed);
     // A handler may have been added since the last permit.
-    if (fields.handlers !== this.#poller.fields.handlers) this.#permit();
+    if (offer.fields.handlers !== this.#poller.fields.handlers) this.#permit();
+    for (const index of offer.runs.keys()) this.#waiting.push({ offer, index });
+    this.#fillSlots();
+  }
+
+  /** Gives the free slots to waiting runs. In a drain, it declines them all. */
+  #fillSlots(): void {
     const unconfirmed: number[] = [];
-    for (const [index, { key, claimed, mayStart }] of runs.entries()) {
+    while (this.#waiting.length > 0 && (this.#slots.size < this.#settings.concurrency || this.#isDraining)) {
+      const { offer, index } = this.#waiting.shift() as Waiting;
+      const { runs, cells, fields } = offer;
+      const { key, claimed, mayStart } = runs[index] as Offer['runs'][number];
       if (!take(cells, index)) continue;
       const attempt = new Attempt(
         key,
@@ -171,12 +188,16 @@ export class Dispatcher {
         () => Atomics.load(cells, index),
         this.#post,
         this.#logBacklog,
-        this.#report,
+        this.report,
       );
       this.#attempts.set(key, attempt);
       const refusal = this.#refusal(claimed, fields);
-      if (refusal) attempt.finish(refusal);
-      else if (mayStart) this.#start(key);
+      if (refusal) {
+        attempt.finish(refusal);
+        continue;
+      }
+      this.#slots.add(key);
+      if (mayStart) this.#start(key);
       else unconfirmed.push(key);
     }
     if (unconfirmed.length > 0) this.#post({ type: 'confirm', keys: unconfirmed });
@@ -187,7 +208,7 @@ export class Dispatcher {
     if (this.#isDraining) return { result: 'decline' };
     const earlier = this.#executing.get(claimed.run);
     if (earlier) {
-      this.#report(
+      this.report(
         new Error(`run ${claimed.run} returns to its queue: attempt ${earlier.claimed.attempt} still executes here`),
       );
       return { result: 'release', retry: earlier.isAbandoned ? ABANDONED_DELAY : STOPPING_DELAY };
@@ -196,7 +217,7 @@ export class Dispatcher {
     // A plain handler would do the steps again, under other keys. A durable one may be newer than the claim.
     if (found && (found.durable ? fields.durable : !claimed.journal)) return undefined;
     const lack = !found ? 'has no handler' : found.durable ? 'gets no journal from its node' : 'has no durable handler';
-    this.#report(
+    this.report(
       new Error(
         `worker "${this.#settings.name}" ${lack} for ${subjectOf(claimed)}, and leaves its runs to other workers`,
       ),
@@ -221,7 +242,7 @@ export class Dispatcher {
       case 'start':
         return message.keys.forEach((key) => this.#start(key));
       case 'free':
-        return message.keys.forEach((key) => this.#free(key));
+        return this.#free(message.keys);
       case 'abandon':
         return this.#abandon(message.key);
       case 'verdict':
@@ -238,31 +259,35 @@ export class Dispatcher {
       case 'poll':
         return void this.#poll(message.request);
       case 'error':
-        return this.#report(new Error(message.message));
+        return this.report(new Error(message.message));
     }
   }
 
-  #free(key: number): void {
-    const attempt = this.#attempts.get(key);
-    this.#attempts.delete(key);
-    attempt?.settleCheckpoints(Infinity, 'the attempt has ended');
-    attempt?.reportEnd();
+  #free(keys: number[]): void {
+    for (const key of keys) {
+      const attempt = this.#attempts.get(key);
+      this.#attempts.delete(key);
+      this.#slots.delete(key);
+      attempt?.settleCheckpoints(Infinity, 'the attempt has ended');
+      attempt?.reportEnd();
+    }
+    this.#fillSlots();
   }
 
   #abandon(key: number): void {
     this.#post({ type: 'abandoned' });
     const attempt = this.#attempts.get(key) as Attempt;
-    this.#free(key);
+    this.#free([key]);
     const { run, task } = attempt.claimed;
     if (this.#executing.get(run) !== attempt) return;
     attempt.isAbandoned = true;
     const late = `has not ended ${this.#settings.hungAfter} s after its ${attempt.hasTimedOut ? 'timeout' : 'lease'}`;
-    this.#report(new Error(`the handler of run ${run} (task "${task}") ${late}: the worker continues without it`));
+    this.report(new Error(`the handler of run ${run} (task "${task}") ${late}: the worker continues without it`));
   }
 
   #reportSlowDrain(): void {
     for (const [run, { isAbandoned }] of this.#executing) {
-      if (!isAbandoned) this.#report(new Error(`the drain waits for run ${run}, whose handler ignores its signal`));
+      if (!isAbandoned) this.report(new Error(`the drain waits for run ${run}, whose handler ignores its signal`));
     }
   }
 
@@ -278,7 +303,7 @@ export class Dispatcher {
       if (this.#confirmed.length > 0) Atomics.store(this.#isStarting, 0, 1);
       // An attempt can be abandoned before its start, if the event loop was blocked.
       const attempt = this.#attempts.get(key);
-      if (attempt) void this.#runHandler(attempt).then((result) => attempt.finish(result));
+      if (attempt) void this.#runHandler(attempt).then((result) => this.#finish(key, attempt, result));
     }
     if (Atomics.load(this.#isStarting, 0) === 0) return;
     // The last handler's result comes first, if it is ready at once.
@@ -303,6 +328,12 @@ export class Dispatcher {
     }
   }
 
+  #finish(key: number, attempt: Attempt, result: Result): void {
+    attempt.finish(result);
+    this.#slots.delete(key);
+    this.#fillSlots();
+  }
+
   async #supplyToken(): Promise<void> {
     const { token } = this.#settings.client;
     try {
@@ -312,7 +343,8 @@ export class Dispatcher {
     }
   }
 
-  readonly #report = (error: Error): void => {
+  /** Passes an error to `onError`, unless it has had the same one recently. */
+  readonly report = (error: Error): void => {
     const recent = this.#recentErrors;
     for (const [message, at] of recent) {
       if (now() < at + REPEAT_ERROR_MS && recent.size < MAX_RECENT_ERRORS) break;

@@ -41,9 +41,6 @@ export function subjectOf(run: ClaimedRun): string {
   return keyOf(selectorsOf(run)[0]) + (run.app ? ` of the app "${run.app}"` : '');
 }
 
-/** The name of the app that has made these options of a worker. */
-export const appNames = new WeakMap<object, string | undefined>();
-
 export class Handlers {
   readonly #handlers = new Map<string, Registered>();
   /** The first is outermost. */

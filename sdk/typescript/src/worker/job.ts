@@ -48,8 +48,13 @@ export interface Job<Payload = unknown, Checkpoint = unknown> {
    * It rejects if the lease ends first. A checkpoint cannot be `null`.
    */
   saveCheckpoint(checkpoint: Checkpoint): Promise<void>;
-  /** Reports a fraction from 0 to 1 with the next heartbeat. */
-  setProgress(fraction: number): void;
+  /**
+   * Reports a fraction from 0 to 1, and `data` of up to 1 KiB of JSON. Without `data`, or with `null`, the last stays.
+   *
+   * The run shows a change within two seconds, and keeps it through waits and further attempts. A function does not
+   * report while it replays its stored steps.
+   */
+  setProgress(fraction: number, data?: unknown): void;
 }
 
 /** What a handler receives. Programs write `Job` objects in their tests, so new members are added here. */
@@ -60,7 +65,11 @@ export interface RunningJob<Payload = unknown, Checkpoint = unknown> extends Job
   readonly isLastAttempt: boolean;
   /** The steps of a durable function. In any other handler, its methods throw. */
   readonly steps: Steps;
-  /** Adds a line to the run's log, formatted as by `console.log`. It never waits, and never throws. */
+  /**
+   * Adds a line to the run's log, formatted as by `console.log`. It never waits, and never throws.
+   *
+   * A function's lines are dropped while it replays its stored steps.
+   */
   log(...values: unknown[]): void;
 }
 
@@ -143,5 +152,21 @@ export class Release extends Error {
   constructor(delay: Duration = 0) {
     super('the handler released the run');
     this.delay = delaySeconds('the delay of Release', delay);
+  }
+}
+
+/**
+ * Says that a service has refused the work for now, as with status 429. It is a `Release` that also holds the other runs
+ * of the task's `breaker` key for `delay` seconds. Without a breaker, it delays only its own run.
+ */
+export class Throttled extends Release {
+  static {
+    shareClass(this, 'Throttled');
+  }
+  override name = 'Throttled';
+  override message = 'the handler was throttled';
+
+  constructor(delay: Duration) {
+    super(delaySeconds('the delay of Throttled', delay));
   }
 }

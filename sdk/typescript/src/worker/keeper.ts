@@ -16,6 +16,7 @@ import {
   TIMED_OUT,
   type FromThread,
   type Permit,
+  type Progress,
   type Result,
   type ThreadData,
   type ToThread,
@@ -34,8 +35,8 @@ import {
 import { StepSender } from './step-sender.js';
 import { Watchdog } from './watchdog.js';
 
-/** How long the main thread has to accept the runs of a claim with `confirm`. After that it counts as blocked. */
-const ACCEPT_MS = 100;
+/** How long a run of a claim with `confirm` waits for a slot, or for a blocked main thread. Then it is declined. */
+const MAX_WAIT_MS = 100;
 /** How long a permit lasts. A busy worker then needs no messages for most of its polls. */
 const PERMIT_MS = 50;
 /** How long free slots wait for the results of an idle worker's new runs, so that one claim serves both. */
@@ -45,8 +46,13 @@ const GATHER_MS = 5;
 /** How long results wait for an earlier call, so that they share the next one. A silent call holds them no longer. */
 const HOLD_MS = 250;
 const MAX_COMPLETIONS = 1000;
-/** The most bytes of checkpoints, outputs and errors in one call. The rest of the body limit is for other fields. */
-const MAX_ATTACHED_BYTES = 512 << 10;
+/** The least time between the heartbeats that changes of progress cause. */
+const PROGRESS_INTERVAL_MS = 1000;
+/**
+ * The most bytes of checkpoints, progress, outputs and errors in one call. It holds the largest result with its progress,
+ * and the rest of the body limit is for other fields.
+ */
+const MAX_ATTACHED_BYTES = 640 << 10;
 
 const OK = 200;
 const CONFLICT = 409;
@@ -64,13 +70,14 @@ export class LeaseKeeper {
   readonly #post: (message: FromThread) => void;
   readonly #watchdog: Watchdog;
   readonly #completionTimeout: AnswerTimeout;
-  /** The attempts that occupy a slot, by key. */
+  /** The attempts that the worker holds, by key: from their claim until their result is taken. */
   readonly #leases = new Map<number, Lease>();
   #nextKey = 0;
   #isPermitRequested = false;
   #permittedUntil = 0;
   #isBeating = false;
   #beatNotBefore = 0;
+  #progressNotBefore = 0;
   #completeNotBefore = 0;
   #completionBatch = MAX_COMPLETIONS;
   #timer: NodeJS.Timeout | undefined;
@@ -106,6 +113,7 @@ export class LeaseKeeper {
     if (message.type === 'polled') return this.#claimer.receive(message.id, message);
     if (message.type === 'flush') return this.#logs.flush();
     if (message.type === 'finish') this.#logs.end(message.key);
+    if (message.type === 'finish' && message.result.result !== 'decline') this.#claimer.sizer.noteJob(message.slotMs);
     // The results of short handlers then share one call, and do not wake this thread one by one.
     if (message.type === 'finish' && !this.#isScheduled) Atomics.wait(this.#isStarting, 0, 1, GATHER_MS);
     const lease = 'key' in message ? this.#leases.get(message.key) : undefined;
@@ -113,7 +121,7 @@ export class LeaseKeeper {
     else if (message.type === 'abandoned') this.#watchdog.stop();
     else if (message.type === 'permit') this.#onPermit(message);
     else if (message.type === 'drain') this.#drain();
-    else if (message.type === 'progress' && lease) lease.progress = message.progress;
+    else if (message.type === 'progress' && lease) lease.addProgress(message.progress);
     else if (message.type === 'checkpoint' && lease && !lease.isHung) lease.checkpoint = message;
     else if (message.type === 'finish' && lease) lease.finish(message.result);
     this.#schedule();
@@ -140,7 +148,7 @@ export class LeaseKeeper {
     let beatAt = Infinity;
     let wakeAt = Infinity;
     for (const lease of this.#leases.values()) {
-      // The next claim goes without `confirm`, so that an event loop that is always slow still gets runs.
+      // Until a job has ended, claims go without `confirm`. They get no runs ahead, and a slow event loop still gets runs.
       if (time >= lease.takeBackAt && lease.takeBack()) this.#claimer.isHealthy = false;
       wakeAt = Math.min(wakeAt, lease.takeBackAt);
       if (!lease.isConfirmed) continue;
@@ -159,6 +167,8 @@ export class LeaseKeeper {
       if (time < lease.expiresAt) wakeAt = Math.min(wakeAt, lease.expiresAt);
       else if (!lease.result) this.#stop(lease, 'the lease has expired: no node has acknowledged a heartbeat');
       beatAt = Math.min(beatAt, lease.beatAt);
+      // A result takes the progress along.
+      if (lease.progress && !lease.result) beatAt = Math.min(beatAt, this.#progressNotBefore);
     }
     if (!this.#isBeating) {
       const dueAt = Math.max(beatAt, this.#beatNotBefore);
@@ -167,7 +177,7 @@ export class LeaseKeeper {
     }
     wakeAt = Math.min(wakeAt, this.#completeIfDue(time));
     wakeAt = Math.min(wakeAt, this.#pollIfDue(time));
-    if (this.#claimer.isDraining && this.#freeSlots === this.#concurrency) this.#post({ type: 'drained' });
+    if (this.#claimer.isDraining && this.#held === 0) this.#post({ type: 'drained' });
     // Waking too early costs less than a new timer for each job.
     if (wakeAt >= this.#timerAt) return;
     clearTimeout(this.#timer);
@@ -189,24 +199,24 @@ export class LeaseKeeper {
     return Infinity;
   }
 
-  get #freeSlots(): number {
-    return this.#concurrency - this.#leases.size - this.#claimer.reserved;
+  /** The runs that the worker has or may get. */
+  get #held(): number {
+    return this.#leases.size + this.#claimer.reserved;
   }
 
-  #onPermit({ fields, isIntercepted }: Permit): void {
+  #onPermit({ fields }: Permit): void {
     this.#isPermitRequested = false;
     this.#permittedUntil = now() + PERMIT_MS;
     this.#claimer.fields = fields;
-    this.#claimer.isIntercepted = isIntercepted;
   }
 
   /** Returns when to try again. */
   #pollIfDue(time: number): number {
     const { reserved, isDraining, pollNotBefore } = this.#claimer;
-    if (reserved > 0 || isDraining || this.#freeSlots <= 0 || this.#isPermitRequested) return Infinity;
+    if (reserved > 0 || isDraining || this.#held >= this.#concurrency || this.#isPermitRequested) return Infinity;
     if (time < pollNotBefore) return pollNotBefore;
     if (time < this.#permittedUntil) {
-      void this.#claimer.poll(this.#freeSlots);
+      void this.#claimer.poll(this.#leases.size);
     } else {
       this.#isPermitRequested = true;
       this.#post({ type: 'needPermit' });
@@ -240,7 +250,7 @@ export class LeaseKeeper {
   #stop(lease: Lease, reason: string): void {
     if (lease.isStopped) return;
     lease.stop(now());
-    this.#post({ type: 'stop', key: lease.key, reason });
+    if (!lease.takeBack()) this.#post({ type: 'stop', key: lease.key, reason });
   }
 
   #report(message: string): void {
@@ -263,7 +273,7 @@ export class LeaseKeeper {
       const lease = new Lease(this.#nextKey++, claimed, cells, index, time, beatWithinMs);
       const timeout = response.timeouts?.[index];
       if (timeout) lease.timesOutAt = time + parseDuration(timeout);
-      if (request.confirm) lease.takeBackAt = time + ACCEPT_MS;
+      if (request.confirm) lease.takeBackAt = time + MAX_WAIT_MS;
       if (claimed.confirmed) lease.confirmUntil(sentAt + parseDuration(claimed.expires_in), this.#leaseMs);
       this.#leases.set(lease.key, lease);
       return { key: lease.key, claimed, mayStart: lease.isConfirmed };
@@ -311,21 +321,31 @@ export class LeaseKeeper {
     const checkpoints = leases.map(({ checkpoint }) =>
       checkpoint && (budget -= Buffer.byteLength(checkpoint.json)) >= 0 ? checkpoint : undefined,
     );
-    const runs = leases.map(({ held, progress }, index): BeatRun => {
+    const changes = leases.map(({ progress }) =>
+      progress && (budget -= Buffer.byteLength(progress.json ?? '')) >= 0 ? progress : undefined,
+    );
+    const runs = leases.map(({ held }, index): BeatRun => {
       const json = checkpoints[index]?.json;
-      return { ...held, progress, checkpoint: json && JSON.parse(json) };
+      return { ...held, ...progressFields(changes[index]), checkpoint: json && JSON.parse(json) };
     });
     const timeoutMs = Math.min(...leases.map(({ beatTimeoutMs }) => beatTimeoutMs));
     const sentAt = now();
+    // What did not fit follows at once.
+    if (budget >= 0 && changes.some(Boolean)) this.#progressNotBefore = sentAt + PROGRESS_INTERVAL_MS;
     try {
       const response = await this.#client.beat({ worker: this.#worker, runs }, { timeout: timeoutMs / 1000 });
-      leases.forEach((lease, index) => this.#onBeat(lease, response.runs[index], sentAt, checkpoints[index]));
+      for (const [index, lease] of leases.entries()) {
+        const item = response.runs[index];
+        if (item?.expires_in) lease.settleProgress(changes[index]);
+        this.#onBeat(lease, item, sentAt, checkpoints[index]);
+      }
     } catch (error) {
       this.#beatNotBefore = now() + RETRY_DELAY_MS;
       this.#report(`a heartbeat failed: ${describe(error)}`);
-      // Losing a checkpoint is better than losing the leases, or than waiting for it without a lease.
+      // Losing a checkpoint or progress is better than losing the leases, or than waiting for it without a lease.
       for (const [index, lease] of leases.entries()) {
         const isOverdue = lease.result ? lease.isOverdue(this.#claimer.isDraining) : now() >= lease.expiresAt;
+        if (isRejectedBody(error)) lease.settleProgress(changes[index]);
         if (isRejectedBody(error)) this.#settleCheckpoint(lease, checkpoints[index], describe(error));
         else if (isOverdue) this.#settleCheckpoint(lease, lease.checkpoint, 'the lease has expired');
       }
@@ -377,14 +397,14 @@ export class LeaseKeeper {
       const { result } = lease;
       // A pending checkpoint goes first, because the cluster rejects it after the completion.
       if ((lease.checkpoint && result.result !== 'succeed') || this.#logs.holdsBack(lease.key)) continue;
-      const size = attachedBytes(result);
+      const size = attachedBytes(result) + Buffer.byteLength(lease.progress?.json ?? '');
       hasMore = leases.length === this.#completionBatch || bytes + size > MAX_ATTACHED_BYTES;
       if (hasMore) break;
       bytes += size;
       lease.reportAt = Infinity;
       leases.push(lease);
       const output = 'output' in result && result.output ? JSON.parse(result.output) : undefined;
-      runs.push({ run: lease.held.run, token: lease.held.token, ...result, output });
+      runs.push({ run: lease.held.run, token: lease.held.token, ...result, ...progressFields(lease.progress), output });
     }
     if (leases.length > 0) void this.#complete(leases, runs, bytes);
     return hasMore ? this.#completeNotBefore : wakeAt;
@@ -416,12 +436,10 @@ export class LeaseKeeper {
 
   /** Returns nothing if the results must go in a call of their own. */
   #completeAndClaim(leases: Lease[], runs: CompleteRun[], timeout: number): Promise<Answer | undefined> | undefined {
-    const max = leases.length + this.#freeSlots;
-    const areLast = leases.length === this.#leases.size;
-    if (max <= 0 || !this.#claimer.shouldCarry(areLast) || !leases.every(({ mayRefill }) => mayRefill))
-      return undefined;
+    const held = this.#leases.size - leases.length;
+    if (!this.#claimer.shouldCarry(held) || !leases.every(({ mayRefill }) => mayRefill)) return undefined;
     for (const lease of leases) lease.mayRefill = false;
-    return this.#claimer.carry(runs, max, areLast, timeout);
+    return this.#claimer.carry(runs, held, timeout);
   }
 
   /** Returns false if the attempt has ended. Otherwise its result is sent again. */
@@ -487,11 +505,16 @@ export class LeaseKeeper {
 }
 
 /**
- * Replaces a result whose contents were rejected, and returns false if nothing can replace it. A failure loses its
- * stack trace and its log's tail. A success becomes a failure, without a retry because that would repeat the work.
+ * Replaces a result whose contents were rejected, and returns false if nothing can replace it. First the data of its
+ * progress is left out. Then a failure loses its stack trace and its log's tail, and a success becomes a failure, without
+ * a retry because that would repeat the work.
  */
 function replaceRejected(lease: Lease, reason: string): boolean {
-  const { result } = lease;
+  const { result, progress } = lease;
+  if (progress?.json) {
+    lease.progress = { ...progress, json: undefined };
+    return true;
+  }
   if (result?.result === 'succeed') {
     const error = `the cluster rejected the output: ${reason}`;
     lease.result = { result: 'fail', failure: 'unknown', error, retry: 'never' };
@@ -500,6 +523,10 @@ function replaceRejected(lease: Lease, reason: string): boolean {
     lease.result = { ...result, stack: undefined, output_tail: undefined };
   }
   return lease.result !== result;
+}
+
+function progressFields(change: Progress | undefined): Pick<BeatRun, 'progress' | 'progress_data'> | undefined {
+  return change && { progress: change.fraction, progress_data: change.json && JSON.parse(change.json) };
 }
 
 function attachedBytes(result: Result): number {

@@ -5,7 +5,7 @@
 //
 // The lease outlasts the attempt's timeout by the claim's `grace`, so the worker enforces the timeout and reports it.
 import type { ClaimedRun } from '../generated/types.js';
-import { now, take, TIMED_OUT, type Offer, type Result, type Verdict } from './messages.js';
+import { now, take, TIMED_OUT, type Offer, type Progress, type Result, type Verdict } from './messages.js';
 
 /** Near the end of an attempt's time each renewal grants a shorter lease, which must not speed up heartbeats without limit. */
 const MIN_BEAT_INTERVAL_MS = 250;
@@ -28,7 +28,7 @@ export class Lease {
   isConfirmed = false;
   renewedAt: number;
   durationMs: number;
-  /** When to decline the run, unless the main thread has accepted it. */
+  /** When to decline the run, unless the main thread has given it a slot. */
   takeBackAt = Infinity;
   timesOutAt = Infinity;
   /** Whether the handler had not ended when its timeout was reported. */
@@ -39,7 +39,8 @@ export class Lease {
   isStopped = false;
   /** When the cluster reported that the worker no longer holds the run. */
   lostAt: number | undefined;
-  progress: number | undefined;
+  /** The change of progress that is not known to be stored. */
+  progress: Progress | undefined;
   /** The latest checkpoint, until the cluster has acknowledged it. */
   checkpoint: { number: number; json: string } | undefined;
   /** Set once the handler has ended, or is hung. */
@@ -117,7 +118,7 @@ export class Lease {
     if (leftMs >= Math.max(leaseMs / 2, MIN_LEASE_MS)) this.renew(this.renewedAt, leftMs);
   }
 
-  /** Declines the run. Returns false if the main thread has accepted it. */
+  /** Declines the run. Returns false if the main thread has taken it. */
   takeBack(): boolean {
     this.takeBackAt = Infinity;
     if (!take(this.#cells, this.#index)) return false;
@@ -134,6 +135,15 @@ export class Lease {
     if (this.isStopped) return;
     const isTimeout = this.stopsAt === this.timesOutAt || this.#endsAtTimeout;
     Atomics.store(this.#cells, this.#index, BigInt(isTimeout ? -this.stopsAt : this.stopsAt));
+  }
+
+  addProgress({ fraction, json }: Progress): void {
+    this.progress = { fraction, json: json ?? this.progress?.json };
+  }
+
+  /** Stops sending a change of progress. A newer one stays pending. */
+  settleProgress(sent: Progress | undefined): void {
+    if (this.progress === sent) this.progress = undefined;
   }
 
   /** Takes the handler's result, unless the attempt has timed out. */

@@ -39,8 +39,14 @@ export type Result =
       output_tail?: string;
       unreadable?: true;
     }
-  | { result: 'release'; retry?: string }
+  | { result: 'release'; retry?: string; throttled?: true }
   | { result: 'decline'; unhandled?: true };
+
+/** A change of an attempt's progress. `json` is its data, if that has changed too. */
+export interface Progress {
+  fraction: number;
+  json: string | undefined;
+}
 
 /** What the lease thread has learnt about the end of an attempt. */
 export interface Verdict {
@@ -71,7 +77,7 @@ export interface Offer {
   freed: number[];
 }
 
-/** Returns true to only one thread: the main one, which accepts an offered run, or the other, which takes it back. */
+/** Returns true to only one thread: the main one, which gives an offered run a slot, or the other, which takes it back. */
 export function take(cells: Offer['cells'], index: number): boolean {
   return Atomics.exchange(cells, cells.length / 2 + index, 1n) === 0n;
 }
@@ -97,8 +103,6 @@ export interface Polled {
 export interface Permit {
   type: 'permit';
   fields: HandlerFields;
-  /** Whether the program mocks, redirects or traces its requests, which it cannot do in the lease thread. */
-  isIntercepted: boolean;
 }
 
 /** The steps to store for a run, or the page to read. */
@@ -113,8 +117,9 @@ export type ToThread =
   | { type: 'confirm'; keys: number[] }
   /** The worker is about to stop. The answer is `flushed`. */
   | { type: 'flush' }
-  | { type: 'finish'; key: number; result: Result }
-  | { type: 'progress'; key: number; progress: number }
+  /** `slotMs` is how long the attempt had its slot. */
+  | { type: 'finish'; key: number; result: Result; slotMs: number }
+  | { type: 'progress'; key: number; progress: Progress }
   | { type: 'checkpoint'; key: number; number: number; json: string }
   /** The answer is `stepsAnswer`, with this id. */
   | { type: 'steps'; key: number; id: number; item: StepsItem }

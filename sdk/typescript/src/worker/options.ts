@@ -3,7 +3,7 @@ import { randomBytes } from 'node:crypto';
 import { hostname } from 'node:os';
 
 import { checkRange } from '../checks.js';
-import { stackOf } from '../errors.js';
+import { OutboxError, stackOf } from '../errors.js';
 import { resolveSettings, type ClientOptions, type Endpoints, type Settings } from '../http/settings.js';
 import { kindOf } from '../values.js';
 import { DeadRunError, WEEK_SECONDS } from './job.js';
@@ -16,7 +16,11 @@ export interface WorkerOptions extends ClientOptions {
   weights?: Weights;
   /** Seconds for which the worker keeps a run without a successful heartbeat, from 1 to 60. Default: 30. */
   lease?: number;
-  /** The most runs to hold at a time, up to 1,000. Default: 1. */
+  /**
+   * The most handlers to run at a time, up to 1,000. Default: 1.
+   *
+   * While jobs take under 50 ms, up to 128 further runs wait in the worker, each for at most 0.1 s.
+   */
   concurrency?: number;
   /** A name that no other process uses. Default: the host's name, the process id and a random part. */
   name?: string;
@@ -40,13 +44,23 @@ export interface WorkerOptions extends ClientOptions {
    */
   signals?: readonly string[];
   /**
-   * Gets the errors of attempts and of calls to the cluster. The worker continues. A run that has failed for good gives a
-   * `DeadRunError`. By default that goes to `console.error`, and the others to `console.warn`.
+   * Gets the errors of attempts, of calls to the cluster and of the outbox. The worker continues. A run that has failed for good gives a
+   * `DeadRunError`. By default that goes to `console.error`, as does an error named `OutboxError`, which needs
+   * somebody to act. The others go to `console.warn`.
    *
    * It gets each message at most once a minute.
    */
   onError?: (error: Error) => void;
 }
+
+/** What a worker has from its app. `relay` works on the outbox until the signal aborts, and never rejects. */
+export interface AppParts {
+  name?: string;
+  relay?: (signal: AbortSignal, report: (error: Error) => void) => Promise<void>;
+}
+
+/** By the options that an app has made for its worker. */
+export const appParts = new WeakMap<WorkerOptions, AppParts>();
 
 export type WorkerSettings = Required<Omit<WorkerOptions, keyof ClientOptions | 'weights'>> & {
   client: Settings;
@@ -59,7 +73,8 @@ const QUEUE_NAME = /^[A-Za-z0-9][\w.:/-]{0,99}$/;
 function printError(error: Error): void {
   const isDead = error instanceof DeadRunError;
   const stack = isDead || error.name === 'Error' ? stackOf(error.cause) : '';
-  console[isDead ? 'error' : 'warn'](`campanile worker: ${error.message}${stack && `\n${stack}`}`);
+  const level = isDead || error instanceof OutboxError ? 'error' : 'warn';
+  console[level](`campanile worker: ${error.message}${stack && `\n${stack}`}`);
 }
 
 function checkWeights(weights: Weights, queues: readonly string[]): void {

@@ -1,7 +1,8 @@
-// The main thread's claims. The program's mocks, proxies and tracing see them, and a blocked event loop sends none.
+// The main thread's claims. A blocked event loop sends none, and their errors reach the program whole.
 import type { ClaimRequest } from '../generated/inputs.js';
 import { Operations } from '../generated/operations.js';
 import { DEFAULT_BACK_OFFS } from '../http/call.js';
+import { nodeTransport } from '../http/node-transport.js';
 import { Sender } from '../http/sender.js';
 import type { Settings } from '../http/settings.js';
 import { pause } from '../time.js';
@@ -17,7 +18,8 @@ export class Poller {
   readonly #draining = new AbortController();
 
   constructor(settings: Settings, handlers: Handlers, report: (error: Error) => void) {
-    this.#client = new Operations(new Sender(settings).forOperations(() => ({ maxBackOffs: DEFAULT_BACK_OFFS })));
+    const sender = new Sender(settings, nodeTransport);
+    this.#client = new Operations(sender.forOperations(() => ({ maxBackOffs: DEFAULT_BACK_OFFS })));
     this.#handlers = handlers;
     this.#report = report;
   }

@@ -1,9 +1,9 @@
 // Turns what a handler returned or threw into the result of its attempt.
 import { describe, stackOf } from '../errors.js';
-import { toStoredJson } from '../json.js';
+import { MAX_VALUE_BYTES, toStoredJson } from '../json.js';
 import { formatSeconds } from '../time.js';
 import { errorsIn } from '../values.js';
-import { PermanentError, Release, RetryLater } from './job.js';
+import { PermanentError, Release, RetryLater, Throttled } from './job.js';
 import type { Result } from './messages.js';
 
 /** The cluster keeps 4 KiB of an error, and 16 KiB of a stack trace. */
@@ -27,9 +27,12 @@ export function requestedResult(thrown: unknown): Result | undefined {
   const delays = errors.map((error) => (error instanceof RetryLater || error instanceof Release ? error.delay : NaN));
   if (errors.length === 0 || delays.includes(NaN)) return undefined;
   const delay = formatSeconds(delays.reduce((longest, next) => Math.max(longest, next)));
-  return errors.every((error) => error instanceof Release)
-    ? { result: 'release', retry: delay }
-    : failure(thrown, delay);
+  if (!errors.every((error) => error instanceof Release)) return failure(thrown, delay);
+  return {
+    result: 'release',
+    retry: delay,
+    throttled: errors.some((error) => error instanceof Throttled) || undefined,
+  };
 }
 
 function leavesOf(thrown: unknown, seen: Set<unknown>): unknown[] {
@@ -44,5 +47,5 @@ function leavesOf(thrown: unknown, seen: Set<unknown>): unknown[] {
  * a handler such as `(job) => fetch(…)` returns one without meaning to, and its work is done.
  */
 export function encodeOutput(output: unknown, warn: (problem: string) => void): string | undefined {
-  return output === undefined || output === null ? undefined : toStoredJson(output, warn);
+  return output === undefined || output === null ? undefined : toStoredJson(output, MAX_VALUE_BYTES, warn);
 }

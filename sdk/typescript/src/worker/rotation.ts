@@ -2,16 +2,23 @@
 
 export type Weights = Readonly<Record<string, number>>;
 
-/** Returns a function that gives the queues of the next claim. Without weights, their order never changes. */
-export function rotation(queues: readonly string[], weights: Weights | undefined): () => string[] {
-  if (!weights) return () => [...queues];
-  const given = new Map(Object.entries(weights));
-  const shares = queues.map((queue) => ({ queue, weight: given.get(queue) ?? 1, credit: 0 }));
-  const total = shares.reduce((sum, { weight }) => sum + weight, 0);
-  return () => {
-    for (const share of shares) share.credit += share.weight;
-    const first = shares.reduce((best, share) => (share.credit > best.credit ? share : best));
-    first.credit -= total;
-    return [first.queue, ...queues.filter((queue) => queue !== first.queue)];
-  };
+export class Rotation {
+  readonly #shares: { queue: string; weight: number; credit: number }[];
+
+  /** Without weights, the order of the queues never changes. */
+  constructor(queues: readonly string[], weights: Weights | undefined) {
+    const given = new Map(Object.entries(weights ?? {}));
+    this.#shares = queues.map((queue) => ({ queue, weight: weights ? (given.get(queue) ?? 1) : 0, credit: 0 }));
+  }
+
+  /** The queues of the next claim. */
+  get order(): string[] {
+    return this.#shares.toSorted((a, b) => b.credit + b.weight - a.credit - a.weight).map(({ queue }) => queue);
+  }
+
+  /** Counts a turn for each run of a claim, because claims differ in size. */
+  charge(first: string | undefined, runs: number): void {
+    const total = this.#shares.reduce((sum, { weight }) => sum + weight, 0);
+    for (const share of this.#shares) share.credit += runs * (share.weight - (share.queue === first ? total : 0));
+  }
 }

@@ -1,13 +1,14 @@
 // The entry point of the lease thread. It runs no application code, so nothing can block its heartbeats. It ends with
 // the process.
 import { readFileSync } from 'node:fs';
+import type { Agent } from 'node:https';
 import { parentPort, workerData, type MessagePort } from 'node:worker_threads';
 
 import { Operations } from '../generated/operations.js';
+import { hostOf, refresh } from '../http/addresses.js';
 import { DEFAULT_BACK_OFFS } from '../http/call.js';
-import { configureConnections } from '../http/node-transport.js';
+import { moduleFor, nodeTransport } from '../http/node-transport.js';
 import { Sender } from '../http/sender.js';
-import { lookup, refresh } from './addresses.js';
 import type { Clients } from './claimer.js';
 import { LeaseKeeper } from './keeper.js';
 import { LogSender } from './log-sender.js';
@@ -36,16 +37,20 @@ function createClients(): Clients {
   let token = hasTokenFunction ? askForToken : settings.token;
   // An asynchronous read would wait for the handlers' calls in libuv's threads.
   if (tokenFile !== undefined) token = () => readFileSync(tokenFile, 'utf8');
-  const sender = new Sender({ ...settings, token, tokenFile: undefined });
+  const sender = new Sender({ ...settings, token, tokenFile: undefined }, nodeTransport);
   return {
     retrying: new Operations(sender.forOperations(() => ({ maxBackOffs: DEFAULT_BACK_OFFS }))),
     once: new Operations(sender.forOperations(() => ({ mayRetry: false }))),
   };
 }
 
-configureConnections({ timeout: IDLE_MS, lookup });
-// A failover needs the addresses of the other nodes too.
-for (const endpoint of settings.endpoints) void refresh(new URL(endpoint).hostname.replace(/^\[|]$/g, ''));
+for (const endpoint of settings.endpoints) {
+  const url = new URL(endpoint);
+  // Each thread has global agents of its own.
+  (moduleFor(url).globalAgent as Agent).options.timeout = IDLE_MS;
+  // A failover needs the addresses of the other nodes too.
+  void refresh(hostOf(url));
+}
 
 // Logs have a client of their own, so that their failures do not turn heartbeats away from a node. Results must
 // not wait for their retries.

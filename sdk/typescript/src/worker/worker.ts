@@ -3,9 +3,9 @@ import { checkHandler, rejectUnknown } from '../checks.js';
 import { checkDurable, type DurableOptions } from '../functions/steps.js';
 import type { Endpoints } from '../http/settings.js';
 import { Dispatcher } from './dispatcher.js';
-import { appNames, Handlers, type Selector } from './handlers.js';
+import { Handlers, type Selector } from './handlers.js';
 import type { JobHandler, JobMiddleware } from './job.js';
-import { resolveWorkerSettings, type WorkerOptions, type WorkerSettings } from './options.js';
+import { appParts, resolveWorkerSettings, type AppParts, type WorkerOptions, type WorkerSettings } from './options.js';
 import { drainOnSignals } from './signals.js';
 
 /**
@@ -20,12 +20,15 @@ export class Worker {
   readonly #settings: WorkerSettings;
   readonly #dispatcher: Dispatcher;
   readonly #handlers: Handlers;
+  readonly #relay: AppParts['relay'];
   #hasStarted = false;
 
   /** If `endpoints` is `undefined`, they are those of `CAMPANILE_ENDPOINT` or else of `campanile dev`. */
   constructor(endpoints: Endpoints | undefined, options: WorkerOptions) {
     this.#settings = resolveWorkerSettings(endpoints, options);
-    this.#handlers = new Handlers(appNames.get(options));
+    const { name, relay } = appParts.get(options) ?? {};
+    this.#relay = relay;
+    this.#handlers = new Handlers(name);
     this.#dispatcher = new Dispatcher(this.#settings, this.#handlers);
   }
 
@@ -97,9 +100,13 @@ export class Worker {
     if (this.#hasStarted) throw new Error('a worker can run only once');
     this.#hasStarted = true;
     const onStopped = drainOnSignals(this.#settings.signals, () => this.drain());
+    const stopping = new AbortController();
+    const relaying = this.#relay?.(stopping.signal, this.#dispatcher.report);
     try {
       await this.#dispatcher.run();
     } finally {
+      stopping.abort();
+      await relaying;
       onStopped();
     }
   }

@@ -1,5 +1,6 @@
 // Is only compiled. It must have no errors but those that it expects.
 import { App, callHandler, type Job, type RunningJob } from 'campanile';
+import pg from 'pg';
 import { z } from 'zod';
 
 type Same<A, B> = [A] extends [B] ? ([B] extends [A] ? (0 extends 1 & A ? false : true) : false) : false;
@@ -29,6 +30,16 @@ await plain.enqueue();
 await callHandler(plain, { id: 1 });
 // @ts-expect-error: a misspelt part of a duration
 await plain.enqueue(order, { delay: { minute: 15 } });
+
+const pool = new pg.Pool();
+new App(undefined, { name: 'shop', queue: 'shop', outbox: pool });
+for (const tx of [await pool.connect(), new pg.Client()]) {
+  // @ts-expect-error: the job has no run yet
+  await (await plain.enqueue(order, { tx, delay: '5m', idempotencyKey: 'a' })).result();
+  await plain.enqueueMany([order], { tx, each: ({ id }) => ({ idempotencyKey: `order-${id}` }) });
+  // @ts-expect-error: no request is sent
+  await plain.enqueue(order, { tx, timeout: 5 });
+}
 
 const withOptions = app.task('options', { retry: { initial: 5 }, payload: order }, (order: Order) => order.note);
 typeOf(await (await withOptions.enqueue(order)).result()).is<string | null>(true);
