@@ -41,9 +41,22 @@ func (e *BatchError) Unwrap() []error {
 // EnqueueMany submits any number of jobs, and returns one entry for each. With a [BatchError], the entries of the jobs
 // that failed are nil. With any other error, nothing was sent.
 func (t Task[P, R]) EnqueueMany(ctx context.Context, c *Client, payloads []P, options ...Option) ([]*Triggered, error) {
+	jobs, key, err := t.batchJobs(payloads, options)
+	if err != nil {
+		return nil, err
+	}
+	b := batchCall{client: c, key: cmp.Or(key, randomKey())}
+	if c.enqueuer == nil {
+		return b.send(ctx, t.Name, jobs)
+	}
+	return c.throughMiddleware(ctx, &EnqueueCall{Task: t.Name, send: b.send}, jobs)
+}
+
+// batchJobs returns the settings of each job, and the caller's key for the batch or "".
+func (t Task[P, R]) batchJobs(payloads []P, options []Option) (jobs []jobSettings, key string, err error) {
 	var common jobSettings
 	common.apply(options)
-	jobs := make([]jobSettings, len(payloads))
+	jobs = make([]jobSettings, len(payloads))
 	for index, payload := range payloads {
 		job := &jobs[index]
 		*job = common
@@ -53,7 +66,7 @@ func (t Task[P, R]) EnqueueMany(ctx context.Context, c *Client, payloads []P, op
 			job.apply(common.each(index))
 		}
 		if job.keyTTL != common.keyTTL {
-			return nil, errors.New("campanile: WithKeyTTL applies to a whole batch, so WithEach cannot return it")
+			return nil, "", errors.New("campanile: WithKeyTTL applies to a whole batch, so WithEach cannot return it")
 		}
 		if common.key != "" && job.key == "" {
 			// Without WithEach, only their payloads tell the jobs of a call apart.
@@ -63,16 +76,12 @@ func (t Task[P, R]) EnqueueMany(ctx context.Context, c *Client, payloads []P, op
 			}
 			encoded, err := content.encode()
 			if err != nil {
-				return nil, invalidJob(t.Name, index, err)
+				return nil, "", invalidJob(t.Name, index, err)
 			}
 			job.content = hashContent(encoded.body)
 		}
 	}
-	b := batchCall{client: c, key: cmp.Or(common.key, randomKey())}
-	if c.enqueuer == nil {
-		return b.send(ctx, t.Name, jobs)
-	}
-	return c.throughMiddleware(ctx, &EnqueueCall{Task: t.Name, send: b.send}, jobs)
+	return jobs, common.key, nil
 }
 
 func invalidJob(task string, index int, err error) error {
@@ -225,23 +234,36 @@ func (l *batchLine) read(decoder *json.Decoder) error {
 }
 
 func (d destination) batchRequest(jobs ...*submission) Request {
-	var body []byte
+	const namesBytes = 64 // With the values, it is room for the fields before a job's own.
+	size := 0
 	for _, job := range jobs {
-		key, _ := json.Marshal(job.key)
-		body = append(append(body, `{"key":`...), key...)
-		if d.task == anyTask {
-			task, _ := json.Marshal(job.task)
-			body = append(append(body, `,"task":`...), task...)
-		}
-		if job.contentKey != "" {
-			body = fmt.Appendf(body, `,"content_key":"%s"`, job.contentKey)
-		}
-		if string(job.body) != "{}" {
-			body = append(body, ',')
-		}
-		body = append(append(body, job.body[1:]...), '\n')
+		size += namesBytes + len(job.key) + len(job.task) + len(job.contentKey) + len(job.body)
+	}
+	body := make([]byte, 0, size)
+	for _, job := range jobs {
+		body = append(job.appendLine(body, d.task == anyTask), '\n')
 	}
 	return d.request("/trigger:batch", http.Header{"Content-Type": {"application/x-ndjson"}}, body)
+}
+
+// appendLine appends the job as a line of a batch, without the line break. It must have a key or name its task.
+func (s *submission) appendLine(line []byte, namesTask bool) []byte {
+	before := byte('{')
+	add := func(name, value string) {
+		encoded, _ := json.Marshal(value)
+		line = append(append(append(line, before), name...), encoded...)
+		before = ','
+	}
+	if s.key != "" {
+		add(`"key":`, s.key)
+	}
+	if namesTask {
+		add(`"task":`, s.task)
+	}
+	if s.contentKey != "" {
+		add(`"content_key":`, s.contentKey)
+	}
+	return append(append(line, separator(s.body)...), s.body[1:]...)
 }
 
 // triggerBatch sends jobs in one request, and records what became of each. It returns the error of the whole request.

@@ -7,6 +7,8 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"net/http"
@@ -29,6 +31,7 @@ type claimRequest struct {
 	ID          string            `json:"claim_id"`
 	Queues      []string          `json:"queues"`
 	Max         int               `json:"max"`
+	Ahead       int               `json:"ahead,omitzero"`
 	Capacity    int               `json:"capacity"`
 	Lease       duration          `json:"lease"`
 	Grace       duration          `json:"grace"`
@@ -63,10 +66,22 @@ type claimResponse struct {
 	sentAt time.Time // Of the request.
 }
 
-func (r *claimResponse) isComplete() bool { return r.Runs != nil && len(r.Timeouts) == len(r.Runs) }
+// onePass has the rules of json.Unmarshal, which would first read all the payloads only to check their syntax.
+var onePass = jsonv2.JoinOptions(json.DefaultOptionsV1(), json.ReportErrorsWithLegacySemantics(false))
 
-func (s *session) newClaim(slots int) claimRequest {
-	request := claimRequest{Worker: s.Name, ID: rand.Text(), Queues: s.turns.next(), Max: slots}
+func (r *claimResponse) read(content []byte) error {
+	*r = claimResponse{}
+	if err := jsonv2.Unmarshal(content, r, onePass); err != nil || r.Runs != nil && len(r.Timeouts) == len(r.Runs) {
+		return err
+	}
+	return errIncomplete
+}
+
+// newClaim reserves the room for a claim's runs until endClaim. The caller holds the lock.
+func (s *session) newClaim(free, ahead int, confirms bool) claimRequest {
+	s.requested += free + ahead
+	request := claimRequest{Worker: s.Name, ID: rand.Text(), Queues: s.turns.order(), Max: free, Ahead: ahead}
+	request.Confirm = confirms
 	request.Capacity, request.Lease, request.Labels = s.Concurrency, duration(s.Lease), s.Labels
 	request.Grace = duration(hungAfter + reportMargin)
 	request.Handlers = s.handlersID
@@ -74,25 +89,32 @@ func (s *session) newClaim(slots int) claimRequest {
 	return request
 }
 
+// endClaim needs the lock.
+func (s *session) endClaim(request *claimRequest) {
+	s.requested -= request.Max + request.Ahead
+	s.notifyOfRoom()
+}
+
 func (s *session) claimUntilDrain() {
 	wait := claimInterval
 	for s.draining.Err() == nil {
 		s.mu.Lock()
-		slots := s.freeSlots
-		if pause := time.Until(s.gatherUntil); slots > 0 && pause > 0 {
+		confirms := s.isHealthy.Load()
+		free, ahead := s.room(0, confirms)
+		if free == 0 {
+			s.mu.Unlock()
+			s.slotFreed.wait(s.draining, nil)
+			continue
+		}
+		if pause := time.Until(s.gatherUntil); pause > 0 {
 			s.mu.Unlock()
 			time.Sleep(pause)
 			continue
 		}
-		s.freeSlots = 0
+		request := s.newClaim(free, ahead, confirms)
 		s.mu.Unlock()
-		if slots == 0 {
-			s.slotFreed.wait(s.draining, nil)
-			continue
-		}
-		sentAt, request := time.Now(), s.newClaim(slots)
 		request.Wait = duration(wait)
-		request.Confirm = s.isHealthy.Load()
+		sentAt := time.Now()
 		claimed := s.claim(&request, false)
 		if claimed == nil {
 			return
@@ -157,7 +179,7 @@ func (s *session) postClaim(ctx context.Context, request *claimRequest, post Req
 	post.Path = "claims"
 	post.isClaim = true
 	claimed := &claimResponse{}
-	if err := s.Client.do(ctx, &post, claimed); err != nil {
+	if err := s.Client.do(ctx, &post, claimed.read); err != nil {
 		s.isHealthy.Store(false)
 		return nil, err
 	}
@@ -165,7 +187,7 @@ func (s *session) postClaim(ctx context.Context, request *claimRequest, post Req
 	return claimed, nil
 }
 
-// accept takes over the runs of a claim, and frees the slots that it did not fill.
+// accept takes over the runs of a claim, and frees the room that it did not fill.
 func (s *session) accept(request claimRequest, claimed *claimResponse) {
 	for _, refused := range claimed.Refused {
 		s.report("cannot claim from queue %q: %w", refused.Queue, &refused.Error)
@@ -176,18 +198,19 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.fullClaims++
-	if len(claimed.Runs) < request.Max {
+	if len(claimed.Runs) < max(request.Max, 1) {
 		s.fullClaims = 0
-		s.freeSlots += request.Max - len(claimed.Runs)
-		s.slotFreed.notify()
 	}
+	s.claimed += len(claimed.Runs)
+	s.endClaim(&request)
+	s.turns.charge(request.Queues[0], len(claimed.Runs))
 	if len(claimed.Cancelled) > 0 {
 		// The heartbeat's response says whether they have a grace period.
 		s.beatNow = true
 		s.leasesChanged.notify()
 	}
 	s.held.Add(len(claimed.Runs))
-	var starting []*lease
+	var unconfirmed []*lease
 	beatWithin := time.Duration(claimed.BeatWithin)
 	now := time.Now()
 	elapsed := now.Sub(claimed.sentAt)
@@ -209,7 +232,7 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 		left := time.Duration(run.ExpiresIn) - elapsed
 		switch {
 		case s.draining.Err() != nil:
-			s.addResult(l, completion{Result: "decline"})
+			s.decline(l)
 		case s.executing[job.RunID] != nil:
 			s.report("run %s returns to its queue: an earlier attempt still executes here", job.RunID)
 			s.addResult(l, releaseBriefly)
@@ -218,17 +241,20 @@ func (s *session) accept(request claimRequest, claimed *claimResponse) {
 			s.addResult(l, completion{Result: "decline", Unhandled: true})
 		case run.Confirmed && left >= s.Lease/2:
 			s.gatherUntil = now.Add(gatherTime)
-			s.begin(l, now, duration(left))
+			s.noteConfirmed(l, now, duration(left))
+			s.waiting = append(s.waiting, l)
 		default:
-			starting = append(starting, l)
+			unconfirmed = append(unconfirmed, l)
+			s.waiting = append(s.waiting, l)
 		}
 	}
-	if len(starting) > 0 {
-		go s.confirm(starting, beatWithin)
+	s.startOrWait()
+	if len(unconfirmed) > 0 {
+		go s.confirm(unconfirmed, beatWithin)
 	}
 }
 
-// confirm sends the first heartbeat of claimed runs, and starts those that it confirms.
+// confirm sends the first heartbeat of claimed runs, after which they may start.
 func (s *session) confirm(leases []*lease, beatWithin time.Duration) {
 	// A heartbeat may have confirmed the runs although its response was lost, so keep trying after beatWithin.
 	giveUpAt := time.Now().Add(max(s.Lease, beatWithin))
@@ -237,7 +263,7 @@ func (s *session) confirm(leases []*lease, beatWithin time.Duration) {
 	for sentAt = time.Now(); sentAt.Before(giveUpAt); sentAt = time.Now() {
 		var err error
 		// This leaves time for three unresponsive nodes before the cluster takes the runs back.
-		if beats, err = s.beat(s.base, leases, nil, beatWithin/3); err == nil {
+		if beats, err = s.beat(s.base, beatItems(leases), beatWithin/3); err == nil {
 			break
 		}
 		s.report("a heartbeat failed: %w", err)
@@ -249,23 +275,26 @@ func (s *session) confirm(leases []*lease, beatWithin time.Duration) {
 		if beats == nil || beats[index].State != "ok" {
 			s.forget(l)
 		} else {
-			s.begin(l, sentAt, beats[index].ExpiresIn)
+			s.noteConfirmed(l, sentAt, beats[index].ExpiresIn)
 		}
 	}
+	s.startOrWait()
 }
 
-// begin starts the handler of a confirmed run, or declines the run. The caller holds the lock.
-func (s *session) begin(l *lease, from time.Time, length duration) {
+// noteConfirmed begins the lease of a run that may now start. The caller holds the lock.
+func (s *session) noteConfirmed(l *lease, from time.Time, length duration) {
+	l.confirmedAt = time.Now()
 	l.settleDeadline(from, time.Duration(length))
 	l.renew(from, length)
-	if s.draining.Err() != nil || s.executing[l.Run] != nil || l.hasExpired() || l.hasTimedOut() {
-		s.addResult(l, completion{Result: "decline"})
-		return
-	}
-	ctx := l.start()
-	s.renewing[l], s.executing[l.Run] = struct{}{}, l
-	go s.execute(ctx, l)
-	s.leasesChanged.notify()
+	s.renewing[l] = struct{}{}
+}
+
+// begin starts the handler of a confirmed run. The caller holds the lock.
+func (s *session) begin(l *lease) {
+	l.hasSlot = true
+	s.busySlots++
+	s.executing[l.Run] = l
+	go s.execute(l.start(), l)
 }
 
 // execute runs a handler, and hands its result to the goroutine that reports results.
@@ -273,6 +302,7 @@ func (s *session) execute(ctx context.Context, l *lease) {
 	var result completion
 	var end ending
 	hasReturned := false
+	startedAt := time.Now()
 	defer func() {
 		if !hasReturned {
 			result, end = resultOfAttempt(ctx, l, nil, newPanicError(recover(), "handler"))
@@ -284,6 +314,11 @@ func (s *session) execute(ctx context.Context, l *lease) {
 		l.cancel(nil)
 		l.stopDeadline()
 		l.hung.Stop()
+		took := time.Since(startedAt)
+		s.mu.Lock()
+		s.pace.noteJob(took)
+		s.freeSlot(l)
+		s.mu.Unlock()
 		s.logs.flush(&l.log)
 		if result.Result == "fail" {
 			result.Failure = cmp.Or(result.Failure, l.failure.Load().(failureKind))
@@ -368,7 +403,7 @@ func resultOfAttempt(ctx context.Context, l *lease, output any, err error) (comp
 		err = l.journal.overrule(err)
 	}
 	if err == nil {
-		encoded, err := marshalStored("output", output)
+		encoded, err := marshalStored("output", output, maxValueBytes)
 		if errors.Is(err, errArrivesEmpty) {
 			// A handler may return a library's value without meaning to, and its work is done.
 			l.job.log("campanile: the "+err.Error()+"\n", true)
@@ -392,7 +427,7 @@ func resultOfAttempt(ctx context.Context, l *lease, output any, err error) (comp
 		return result, end
 	case errors.As(err, &requested) && requested.result == "release":
 		end.isExpected = true
-		return completion{Result: "release", Retry: requested.retry}, end
+		return completion{Result: "release", Retry: requested.retry, Throttled: requested.isThrottled}, end
 	case requested != nil:
 		result := failure(err.Error(), requested.retry)
 		result.Unreadable = requested.isUnreadable

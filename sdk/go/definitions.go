@@ -34,8 +34,36 @@ type Definition struct {
 	Durable bool
 	// Calls names the tasks that a Durable function may call.
 	Calls []string
+	// Breaker is the "breaker", unless it is zero.
+	Breaker Breaker
+	// RunLabels are the "run_labels", which every run of the task has.
+	RunLabels map[string]string
 	// Fields has any fields of docs/reference/tasks.md, under their names in JSON.
 	Fields map[string]any
+}
+
+// A Breaker holds a task's waiting runs after failures, and lets them go once a probe has succeeded.
+type Breaker struct {
+	// After is the number of failures in a row that opens the breaker, from 1 to 1,000.
+	After int
+	// Probe is the time between two probes. The default is 30 seconds.
+	Probe time.Duration
+	// Key is a template such as "customer-{{ payload.customer }}", for one breaker for each key. The default is the task.
+	Key string
+}
+
+func (b Breaker) shortForm() map[string]any {
+	fields := map[string]any{}
+	if b.After != 0 {
+		fields["after"] = b.After
+	}
+	if b.Probe != 0 {
+		fields["probe"] = duration(b.Probe)
+	}
+	if b.Key != "" {
+		fields["key"] = b.Key
+	}
+	return fields
 }
 
 // MarshalJSON returns the definition as the API takes it.
@@ -78,6 +106,16 @@ func (d Definition) shortForms() (map[string]any, error) {
 	}
 	if d.MaxAttempts != 0 {
 		fields["retry"] = object{"max_attempts": d.MaxAttempts}
+	}
+	if d.Breaker != (Breaker{}) {
+		fields["breaker"] = d.Breaker.shortForm()
+	}
+	if len(d.RunLabels) > 0 {
+		labels := object{}
+		for key, value := range d.RunLabels {
+			labels[key] = value
+		}
+		fields["run_labels"] = labels
 	}
 	switch {
 	case d.Durable && len(d.Calls) > 0:

@@ -45,3 +45,15 @@ func TestAShortFormThatContradictsFieldsIsRefused(t *testing.T) {
 		f.contains(err, message)
 	}
 }
+
+func TestABreakerAndRunLabelsHaveShortForms(t *testing.T) {
+	f := setUp(t)
+	f.putTask("job", Definition{
+		Queue:     "jobs",
+		Breaker:   Breaker{After: 3, Probe: time.Minute, Key: "mail"},
+		RunLabels: map[string]string{"team": "billing"},
+		Fields:    object{"run_labels": object{"region": "eu"}},
+	})
+	f.equal(must(f.client.GetTask(f.ctx, "job")).Fields["breaker"], object{"after": json.Number("3"), "probe": "1m", "key": "mail"})
+	f.equal(f.get(f.enqueue(nil)).Labels, map[string]string{"team": "billing", "region": "eu"})
+}

@@ -36,7 +36,7 @@ func TestARunThatFailsForGoodIsReportedOnceWithItsCause(t *testing.T) {
 		"error":                   {once, failingWith(errBroken), "for good: broken"},
 		"permanent":               {Definition{}, failingWith(Permanent(errBroken)), "broken"},
 		"panic":                   {once, func(context.Context, *Job) (any, error) { panic("broken") }, "endings_test.go"},
-		"too large":               {Definition{}, returning(strings.Repeat("x", 70_000)), "invalid output"},
+		"too large":               {Definition{}, returning(strings.Repeat("x", 600_000)), "invalid output"},
 		"no JSON":                 {Definition{}, returning(make(chan int)), "invalid output"},
 		"rejected":                {Definition{}, returning(nested(200)), "rejected the output"},
 		"released":                {Definition{Fields: object{"delivery": "at_most_once"}}, failingWith(Release(0)), "released"},

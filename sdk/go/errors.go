@@ -14,6 +14,8 @@ const (
 	CodeOutcomeUnknown = "outcome_unknown"
 	// CodeInvalidResponse means that something other than a node answered, such as a proxy.
 	CodeInvalidResponse = "invalid_response"
+	// CodeRunErased means that a run has succeeded, but that its result is erased.
+	CodeRunErased = "run_erased"
 	// CodeTokenUnavailable means that [Config.TokenSource] failed.
 	CodeTokenUnavailable = "token_unavailable"
 )

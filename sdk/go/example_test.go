@@ -2,6 +2,7 @@ package campanile_test
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"log"
@@ -19,6 +20,7 @@ var (
 	ctx    = context.Background()
 	client *campanile.Client
 	worker *campanile.Worker
+	db     *sql.DB
 )
 
 type Order struct {
@@ -44,6 +46,59 @@ func ExampleTask_EnqueueMany() {
 		return []campanile.Option{campanile.WithLabel("order", fmt.Sprint(orders[i].ID))}
 	}))
 	fmt.Println(jobs, err)
+}
+
+func ExampleOutbox() {
+	outbox := &campanile.Outbox{Client: client, DB: db, App: "shop"}
+	worker.Outbox = outbox
+
+	placeOrder := func(order Order) error {
+		tx, err := db.BeginTx(ctx, nil)
+		if err != nil {
+			return err
+		}
+		defer tx.Rollback()
+		if _, err := tx.ExecContext(ctx, "INSERT INTO orders (id) VALUES ($1)", order.ID); err != nil {
+			return err
+		}
+		if err := SendReceipt.EnqueueTx(ctx, outbox, tx, order, campanile.WithDelay(5*time.Minute)); err != nil {
+			return err
+		}
+		return tx.Commit()
+	}
+	fmt.Println(placeOrder(Order{8812, "ann@example.org"}))
+}
+
+var Report = campanile.Task[string, any]{Name: "report"}
+
+func ExampleTask_Schedule() {
+	err := Report.Schedule(ctx, client, "acme", "ann@acme.example", campanile.ScheduleOptions{
+		Cron: "0 8 * * mon", TimeZone: "Europe/Berlin", Labels: map[string]string{"customer": "acme"},
+	})
+	fmt.Println(err)
+}
+
+func ExampleBreaker() {
+	_, err := client.PutTask(ctx, "embed", campanile.Definition{
+		Queue:   "ai",
+		Breaker: campanile.Breaker{After: 5, Probe: time.Minute, Key: "provider-{{ payload.provider }}"},
+	})
+	fmt.Println(err)
+}
+
+func ExampleJob_SetProgressData() {
+	worker.Handle("index", func(ctx context.Context, job *campanile.Job) (any, error) {
+		err := job.SetProgressData(0.4, map[string]any{"stage": "embedding", "page": 12})
+		return nil, err
+	})
+}
+
+func ExampleClient_Erase() {
+	erasure, err := client.Erase(ctx, map[string]string{"customer": "acme"}, time.Minute)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(erasure.Erased, "runs are erased, and these are not:", erasure.Remaining)
 }
 
 func ExampleJob_SaveCheckpoint() {

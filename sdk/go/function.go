@@ -7,7 +7,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
+	"strings"
 )
 
 // ErrParked is what a worker's middleware gets from a durable function that gives its run back, to go on later. It is
@@ -34,15 +36,31 @@ func (t Task[P, R]) HandleDurable(
 // [Task.Call] and [All]. At every claim it runs from the top, and the stored steps return their results.
 //
 // The handler must reach every stored step, with the same input, before it starts a new one. The steps named in changed
-// are exempt: those that a deployment has inserted, removed or given another input.
+// are exempt: those that a deployment has inserted, removed or given another input. In a name, * matches any text, as
+// in "llm-*".
 func (w *Worker) HandleDurable(task string, handler Handler, changed ...string) {
 	runs := describeTask(task)
 	w.add(runs, handler)
-	w.handlers[runs] = durableHandler(handler, slices.Clone(changed))
+	w.handlers[runs] = durableHandler(handler, newChangedSteps(changed))
 	w.durable = slices.Concat(w.durable, []string{runs})
 }
 
-func durableHandler(handler Handler, changed []string) Handler {
+// changedSteps has a pattern for each name in the "changed" of a handler.
+type changedSteps []*regexp.Regexp
+
+func newChangedSteps(names []string) (changed changedSteps) {
+	for _, name := range names {
+		quoted := regexp.QuoteMeta(strings.ToValidUTF8(name, "\uFFFD"))
+		changed = append(changed, regexp.MustCompile("^"+strings.ReplaceAll(quoted, `\*`, ".*")+"$"))
+	}
+	return changed
+}
+
+func (c changedSteps) has(step string) bool {
+	return slices.ContainsFunc(c, func(pattern *regexp.Regexp) bool { return pattern.MatchString(step) })
+}
+
+func durableHandler(handler Handler, changed changedSteps) Handler {
 	return func(ctx context.Context, job *Job) (any, error) {
 		if job.lease == nil || job.lease.journal == nil {
 			return nil, fmt.Errorf("the handler is durable, but the task %q is %w: add that to its definition", job.Task, errNotDurable)

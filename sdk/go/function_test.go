@@ -18,7 +18,7 @@ import (
 func (f *fixture) startFunction(w *Worker, function func(ctx context.Context, payload string) (any, error)) func() {
 	f.putTask("child", Definition{Queue: "children"})
 	f.putTask("job", Definition{Queue: "jobs", MaxAttempts: 1, Durable: true, Calls: []string{"child"}})
-	Task[string, any]{"job"}.HandleDurable(w, func(ctx context.Context, _ *Job, payload string) (any, error) {
+	Task[string, any]{Name: "job"}.HandleDurable(w, func(ctx context.Context, _ *Job, payload string) (any, error) {
 		return function(ctx, payload)
 	})
 	return f.start(w)
@@ -153,7 +153,7 @@ func TestAStepNeedsTheContextOfARunningFunction(t *testing.T) {
 
 func TestAllTakesMoreStepsThanOneRequest(t *testing.T) {
 	f := setUp(t)
-	child := Task[int, int]{"child"}
+	child := Task[int, int]{Name: "child"}
 	w := &Worker{Queues: []string{"jobs", "children"}, Concurrency: 100}
 	child.Handle(w, func(_ context.Context, _ *Job, n int) (int, error) { return 2 * n, nil })
 	var bodies list[int]
@@ -245,4 +245,35 @@ func TestABodyThatReturnsNoErrorAfterItSawADrainHasNotSucceeded(t *testing.T) {
 	receive(f, started)
 	drain()
 	f.equal([]any{f.get(id).State, f.steps(id)[0].IsInDoubt}, []any{"pending", true})
+}
+
+func TestOnlyAStarIsSpecialInTheNameOfAChangedStep(t *testing.T) {
+	changed := newChangedSteps([]string{"llm-*", "a.b[1]", "*/end*"})
+	for step, want := range map[string]bool{
+		"llm-": true, "llm-4/é": true, "my-llm-4": false, "a.b[1]": true, "axb1": false, "a.b[1]c": false, "x/y/end": true,
+	} {
+		if changed.has(step) != want {
+			t.Errorf("%q: want %v", step, want)
+		}
+	}
+}
+
+func TestAFullJournalNamesItsLimit(t *testing.T) {
+	f := setUp(t)
+	var bodies list[int]
+	f.startFunction(&Worker{}, func(ctx context.Context, _ string) (any, error) {
+		large := func(_ context.Context, number int, _ string) (string, error) {
+			bodies.add(number)
+			return strings.Repeat("x", 500<<10), nil
+		}
+		for number := 0; ; number++ {
+			if _, err := RunStep(ctx, fmt.Sprint("part-", number), large, number); err != nil {
+				return nil, err
+			}
+		}
+	})
+	reason := f.ended(f.enqueue(""), "failed").Attempts[0].Error
+	f.contains(reason, "its 33 steps have reached its limit of 16 MiB: store large values elsewhere, and pass references")
+	f.equal(len(bodies.all()), 33)
+	f.contains(journalFull("next", maxJournalSteps), "limit of 10000 steps: split the items into chunks")
 }

@@ -6,12 +6,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math"
 	"time"
 )
 
 // A Handler does one attempt of a run. Its value is the run's output. An error or a panic fails the attempt, and the
-// task's retry policy applies unless the error is from [Permanent], [RetryAfter] or [Release].
+// task's retry policy applies unless the error is from [Permanent], [RetryAfter], [Release] or [Throttled].
 //
 // It should return soon after ctx is done. [context.Cause] then wraps [ErrCancelled], [ErrLeaseLost] or [ErrShutdown].
 // The deadline of ctx is the attempt's timeout, at which the cause also wraps [context.DeadlineExceeded].
@@ -32,7 +31,8 @@ func Typed[P, R any](handler func(ctx context.Context, job *Job, payload P) (R, 
 		var payload P
 		if err := unmarshal(job.Payload, &payload); err != nil {
 			isUnreadable := job.lease != nil && !job.lease.wasRead.Load()
-			return nil, &outcome{fmt.Errorf("invalid payload: %w", err), "fail", "never", isUnreadable}
+			err = fmt.Errorf("invalid payload: %w", err)
+			return nil, &outcome{error: err, result: "fail", retry: "never", isUnreadable: isUnreadable}
 		}
 		if job.lease != nil {
 			job.lease.wasRead.Store(true)
@@ -118,7 +118,7 @@ func (j *Job) LoadCheckpoint(out any) error { return unmarshal(j.Checkpoint, out
 // takes no context, so that a handler can still save its place when it is told to stop. It refuses a struct
 // without exported fields, of which JSON would keep nothing.
 func (j *Job) SaveCheckpoint(value any) error {
-	checkpoint, err := marshalStored("checkpoint", value)
+	checkpoint, err := marshalStored("checkpoint", value, maxCheckpointBytes)
 	if err == nil && checkpoint == nil {
 		err = errors.New("null means that there is none")
 	}
@@ -131,15 +131,8 @@ func (j *Job) SaveCheckpoint(value any) error {
 	return nil
 }
 
-// SetProgress reports a fraction from 0 to 1 with the next heartbeat.
-func (j *Job) SetProgress(fraction float64) {
-	if j.lease != nil && !math.IsNaN(fraction) {
-		progress := math.Round(min(max(fraction, 0), 1)*1000) / 1000
-		j.lease.progress.Store(&progress)
-	}
-}
-
 // Log adds a line to the run's log, formatted as by [fmt.Println]. It never waits for the cluster, and never fails.
+// While a durable function replays its stored steps, its lines are dropped, because the log has them already.
 func (j *Job) Log(values ...any) { j.log(fmt.Sprintln(values...), false) }
 
 // Logf is like [Job.Log], but formats as [fmt.Printf] does.
@@ -152,7 +145,7 @@ func (j *Job) Logf(format string, values ...any) {
 }
 
 func (j *Job) log(text string, isError bool) {
-	if j.lease != nil {
+	if j.lease != nil && !j.lease.isReplaying.Load() {
 		j.lease.session.logs.write(&j.lease.log, text, isError)
 	}
 }
@@ -162,6 +155,7 @@ type outcome struct {
 	error
 	result, retry string
 	isUnreadable  bool
+	isThrottled   bool
 }
 
 func (o *outcome) Unwrap() error { return o.error }
@@ -190,6 +184,12 @@ func Release(delay time.Duration) error {
 		released.retry = formatDelay(delay)
 	}
 	return released
+}
+
+// Throttled is like [Release], for a service that has asked for a pause, as with the status 429. If the task has a
+// [Breaker], all runs of its key wait for delay.
+func Throttled(delay time.Duration) error {
+	return &outcome{error: errors.New("the handler was throttled"), result: "release", retry: formatDelay(delay), isThrottled: true}
 }
 
 func formatDelay(delay time.Duration) string { return duration(min(delay, 7*24*time.Hour)).String() }

@@ -27,6 +27,7 @@ const (
 const (
 	unstoredNote = "a step's result was not stored"
 	forGoodNote  = "the function cannot go on"
+	chunksAdvice = "split the items into chunks, with a step or a call for each"
 )
 
 type claimedJournal struct {
@@ -40,7 +41,7 @@ type claimedJournal struct {
 // A journal is the state of a function during one claim.
 type journal struct {
 	lease   *lease
-	changed []string
+	changed changedSteps
 
 	once    sync.Once // Runs the handler, whose result follows.
 	output  any
@@ -50,6 +51,7 @@ type journal struct {
 	// These belong to the operation that has the turn.
 	reached   map[string]bool
 	unreached map[string]stepRow // The stored steps that the code has yet to reach (rule 5).
+	toReplay  int                // How many of the loaded steps, in any state, the code has yet to reach.
 	raised    []stepReport       // The failures that the code has seen, and that are not stored as handled (rule 3).
 
 	// The bodies of an operation share these under the lock. While none runs, the operation needs no lock.
@@ -121,6 +123,8 @@ func (j *journal) load() bool {
 		}
 		after = page.answer.Next
 	}
+	j.toReplay = len(j.rows)
+	j.lease.isReplaying.Store(j.toReplay > 0)
 	j.unreached = maps.Clone(j.rows)
 	maps.DeleteFunc(j.unreached, func(_ string, row stepRow) bool { return !row.isFinal() && !row.IsInDoubt })
 	j.updateJob()
@@ -129,6 +133,7 @@ func (j *journal) load() bool {
 
 // close follows the handler. It waits for the step of a goroutine that the handler has left, and allows no other.
 func (j *journal) close(hasSucceeded bool) {
+	j.lease.isReplaying.Store(false)
 	j.mu.Lock()
 	j.isClosed = true
 	if j.current != "" && j.stop == nil {
@@ -226,6 +231,11 @@ func (j *journal) reach(branches []Branch) (steps []*checkedStep, ok bool) {
 		}
 		j.reached[step.name] = true
 		delete(j.unreached, step.name)
+		if _, isStored := j.rows[step.name]; isStored {
+			if j.toReplay--; j.toReplay == 0 {
+				j.lease.isReplaying.Store(false)
+			}
+		}
 		steps = append(steps, step)
 	}
 	return steps, true
@@ -243,7 +253,7 @@ func (j *journal) firstUnreached(matches func(stepRow) bool) (first string) {
 
 // acceptChange keeps rule 6, for a step that still counts as unreached.
 func (j *journal) acceptChange(step *checkedStep, row stepRow) bool {
-	isUnaccepted := func(row stepRow) bool { return row.isApproval() && !slices.Contains(j.changed, row.Step) }
+	isUnaccepted := func(row stepRow) bool { return row.isApproval() && !j.changed.has(row.Step) }
 	refuse := func(format string, values ...any) bool {
 		return j.halt(otherCode(stepError(step.name, format, values...)))
 	}
@@ -255,7 +265,7 @@ func (j *journal) acceptChange(step *checkedStep, row stepRow) bool {
 	case wait != "":
 		return refuse("it has another input now, for which the signal of step %q may not hold: restore the code, "+
 			"or name both steps as changed in HandleDurable if it does", wait)
-	case !slices.Contains(j.changed, step.name):
+	case !j.changed.has(step.name):
 		return refuse("it has another input now: restore the code, or name it as changed in HandleDurable")
 	case step.body != nil:
 		step.key = row.Key
@@ -265,7 +275,7 @@ func (j *journal) acceptChange(step *checkedStep, row stepRow) bool {
 
 // hasReachedAll keeps rule 5.
 func (j *journal) hasReachedAll(action string) bool {
-	missed := j.firstUnreached(func(row stepRow) bool { return !slices.Contains(j.changed, row.Step) })
+	missed := j.firstUnreached(func(row stepRow) bool { return !j.changed.has(row.Step) })
 	return missed == "" || j.halt(otherCode(fmt.Errorf("the code %s without reaching the stored step %q: restore the code. "+
 		"Name a step as changed in HandleDurable only if it was inserted or removed on purpose: "+
 		"going on after a refund would ship an order unpaid, and a renamed step would run again", action, missed)))
@@ -274,6 +284,7 @@ func (j *journal) hasReachedAll(action string) bool {
 func (j *journal) mayStart(step *checkedStep) bool {
 	j.mu.Lock()
 	lacksRoom := j.isFull && j.rows[step.name].State == ""
+	stored := len(j.rows)
 	isCancelled := j.isCancelled
 	j.mu.Unlock()
 	s := j.lease.session
@@ -287,9 +298,33 @@ func (j *journal) mayStart(step *checkedStep) bool {
 	case cause != nil || isCancelled || s.draining.Err() != nil:
 		return j.halt(parked)
 	case lacksRoom:
-		return j.halt(Permanent(stepError(step.name, "the journal is full: split the function with calls")))
+		return j.halt(journalFull(step.name, stored))
 	}
 	return true
+}
+
+// journalFull names the limit that a journal with so many steps has reached.
+func journalFull(step string, stored int) error {
+	if stored >= maxJournalSteps {
+		return Permanent(stepError(step, "the journal is full, with its limit of %d steps: %s", maxJournalSteps, chunksAdvice))
+	}
+	return Permanent(stepError(step, "the journal is full, because its %d steps have reached its limit of 16 MiB: "+
+		"store large values elsewhere, and pass references to them", stored))
+}
+
+// hasRoomFor keeps an operation that cannot end from doing a part of its work.
+func (j *journal) hasRoomFor(steps []*checkedStep) bool {
+	total := len(j.rows)
+	for _, step := range steps {
+		if _, isStored := j.rows[step.name]; !isStored {
+			total++
+		}
+	}
+	if total <= max(maxJournalSteps, len(j.rows)) {
+		return true
+	}
+	const problem = "All would give the journal %d steps, and its limit is %d, so it has started none: %s"
+	return j.halt(Permanent(stepError(steps[0].name, problem, total, maxJournalSteps, chunksAdvice)))
 }
 
 // act opens or runs the steps that are not final.
@@ -298,13 +333,14 @@ func (j *journal) act(ctx context.Context, steps []*checkedStep) bool {
 	if steps = slices.DeleteFunc(slices.Clone(steps), isFinal); len(steps) == 0 {
 		return true
 	}
+	j.lease.isReplaying.Store(false) // The code may never reach a step that was removed.
 	for _, step := range steps {
-		isExempt := slices.Contains(j.changed, step.name)
+		isExempt := j.changed.has(step.name)
 		if !isExempt && !j.hasReachedAll(fmt.Sprintf("asked for step %q", step.name)) || !j.mayStart(step) {
 			return false
 		}
 	}
-	if !j.storeRaised() {
+	if !j.hasRoomFor(steps) || !j.storeRaised() {
 		return false
 	}
 	var announcements, openings []stepReport
@@ -386,7 +422,7 @@ func (j *journal) runBody(ctx context.Context, step *checkedStep) {
 }
 
 func (j *journal) warnOfChangedInput(step *checkedStep) {
-	if slices.Contains(j.changed, step.name) { // The step may have the key of another input.
+	if j.changed.has(step.name) { // The step may have the key of another input.
 		return
 	}
 	if now, err := checkStep(j.Seed, step.Branch); err != nil || now.key != step.key {

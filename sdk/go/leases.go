@@ -47,15 +47,16 @@ type attemptID struct {
 // A lease is the worker's state of one attempt.
 type lease struct {
 	attemptID
-	session  *session
-	job      *Job
-	handler  Handler
-	journal  *journal // Only a durable handler has one.
-	progress atomic.Pointer[float64]
-	log      attemptLog
-	isLast   atomic.Bool  // As in the job, which belongs to the handler.
-	wasRead  atomic.Bool  // A typed handler has started.
-	failure  atomic.Value // What a failure would say now. It is not kept in the error, which middleware may replace.
+	session     *session
+	job         *Job
+	handler     Handler
+	journal     *journal // Only a durable handler has one.
+	progress    attemptProgress
+	log         attemptLog
+	isLast      atomic.Bool  // As in the job, which belongs to the handler.
+	wasRead     atomic.Bool  // A typed handler has started.
+	isReplaying atomic.Bool  // A durable function repeats code that an earlier claim has run.
+	failure     atomic.Value // What a failure would say now. It is not kept in the error, which middleware may replace.
 
 	// These do not change once the handler has started.
 	ctx            context.Context
@@ -68,10 +69,12 @@ type lease struct {
 	// The session's lock guards the rest. Only an attempt whose handler has started has cancel and expiry.
 	cancel               context.CancelCauseFunc
 	expiry               *time.Timer
+	confirmedAt          time.Time // From then on, the run waits only for a slot.
 	renewedAt, expiresAt time.Time
 	length               time.Duration
 	reachesDeadline      bool
-	hasSlot              bool
+	hasSlot              bool // It is one of session.busySlots.
+	isCounted            bool // It is one of session.claimed.
 	isLost, isForgotten  bool
 	hasGrace             bool // The run was cancelled with a grace period, whose end is no timeout.
 	isHung               bool // The timeout was reported before the handler had returned.
@@ -84,7 +87,7 @@ type lease struct {
 
 func newLease(s *session, job *Job, expiresAt time.Time) *lease {
 	id := attemptID{job.RunID, job.FencingToken}
-	l := &lease{attemptID: id, session: s, job: job, log: attemptLog{attemptID: id}, expiresAt: expiresAt, hasSlot: true}
+	l := &lease{attemptID: id, session: s, job: job, log: attemptLog{attemptID: id}, expiresAt: expiresAt, isCounted: true}
 	job.Payload, job.Checkpoint, job.lease = withoutNull(job.Payload), withoutNull(job.Checkpoint), l
 	l.failure.Store(failureRefused)
 	l.isLast.Store(job.IsLastAttempt)
@@ -131,6 +134,7 @@ func (s *session) giveUpHung(l *lease) {
 	l.ending.failure = l.timeout
 	s.reportHung(l, l.timeout)
 	s.addResult(l, result)
+	s.freeSlot(l)
 }
 
 func (s *session) reportHung(l *lease, cause error) {
@@ -139,14 +143,14 @@ func (s *session) reportHung(l *lease, cause error) {
 
 // stop ends the handler's context, unless its deadline is about to, which says more than a lease that has ended.
 func (l *lease) stop(cause error) {
-	if !l.isAtDeadline() {
+	if l.cancel != nil && !l.isAtDeadline() {
 		l.cancel(cause)
 	}
 }
 
 func (l *lease) renew(sentAt time.Time, length duration) {
 	if sentAt.Before(l.renewedAt) {
-		return // A checkpoint's heartbeat has overtaken this one.
+		return // A heartbeat with a checkpoint or progress has overtaken this one.
 	}
 	l.renewedAt, l.length = sentAt, time.Duration(length)
 	// A little early, because timers fire late and stopping takes time.
@@ -175,11 +179,8 @@ func (s *session) forget(l *lease) {
 	}
 	l.isForgotten = true
 	delete(s.renewing, l)
-	if l.hasSlot {
-		l.hasSlot = false
-		s.freeSlots++
-		s.slotFreed.notify()
-	}
+	s.freeSlot(l)
+	s.uncount(l)
 	s.reportEnd(l)
 	s.held.Done()
 }
@@ -234,7 +235,7 @@ func (s *session) renewLeases(ctx context.Context) {
 			continue
 		}
 		// This leaves time for three unresponsive nodes in the rest of the shortest lease.
-		beats, err := s.renew(ctx, leases, nil, shortest/6)
+		beats, err := s.renew(ctx, beatItems(leases), shortest/6)
 		if err != nil && ctx.Err() == nil {
 			s.report("a heartbeat failed: %w", err)
 		}
@@ -267,17 +268,18 @@ func (s *session) nextRenewal() (leases []*lease, shortest, dueIn time.Duration)
 	return leases, shortest, dueIn
 }
 
-// renew sends a heartbeat for attempts that have started, and acts on its results.
-func (s *session) renew(
-	ctx context.Context, leases []*lease, checkpoint json.RawMessage, limit time.Duration,
-) ([]beatResult, error) {
+// renew sends a heartbeat for confirmed runs, and acts on its results.
+func (s *session) renew(ctx context.Context, items []beatItem, limit time.Duration) ([]beatResult, error) {
 	sentAt := time.Now()
-	beats, err := s.beat(ctx, leases, checkpoint, limit)
+	beats, err := s.beat(ctx, items, limit)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for index, beat := range beats {
-		l, cause := leases[index], ErrLeaseLost
-		if beat.State == "cancel" {
+		l := items[index].lease
+		cause := ErrLeaseLost
+		if beat.State == "cancel" && l.cancel == nil {
+			l.isLost = true // It has not started, so a grace period is of no use.
+		} else if beat.State == "cancel" {
 			cause = fmt.Errorf("%w: %s", ErrCancelled, beat.Reason)
 			l.cancel(cause)
 			l.hasGrace = l.hasGrace || beat.ExpiresIn > 0
@@ -290,13 +292,14 @@ func (s *session) renew(
 			l.renew(sentAt, beat.ExpiresIn)
 		}
 	}
+	s.settleWaiting()
 	return beats, err
 }
 
 // saveCheckpoint uses a heartbeat of its own, so that a checkpoint which the cluster rejects harms no other lease.
 func (s *session) saveCheckpoint(l *lease, checkpoint json.RawMessage) error {
 	for {
-		beats, err := s.renew(s.base, []*lease{l}, checkpoint, s.Lease/6)
+		beats, err := s.renew(s.base, []beatItem{{attemptID: l.attemptID, Checkpoint: checkpoint, lease: l}}, s.Lease/6)
 		switch {
 		case err == nil && beats[0].Code != "":
 			return &Error{Code: beats[0].Code, Detail: beats[0].Reason}
@@ -313,8 +316,19 @@ func (s *session) saveCheckpoint(l *lease, checkpoint json.RawMessage) error {
 
 type beatItem struct {
 	attemptID
-	Progress   *float64        `json:"progress,omitempty"`
+	progressReport
 	Checkpoint json.RawMessage `json:"checkpoint,omitempty"`
+
+	lease *lease
+}
+
+// beatItems returns items that only renew their leases.
+func beatItems(leases []*lease) []beatItem {
+	items := make([]beatItem, len(leases))
+	for index, l := range leases {
+		items[index] = beatItem{attemptID: l.attemptID, lease: l}
+	}
+	return items
 }
 
 type beatResult struct {
@@ -324,13 +338,7 @@ type beatResult struct {
 	Reason    string   `json:"reason"`
 }
 
-func (s *session) beat(
-	ctx context.Context, leases []*lease, checkpoint json.RawMessage, limit time.Duration,
-) ([]beatResult, error) {
-	items := make([]beatItem, len(leases))
-	for index, l := range leases {
-		items[index] = beatItem{l.attemptID, l.progress.Load(), checkpoint}
-	}
+func (s *session) beat(ctx context.Context, items []beatItem, limit time.Duration) ([]beatResult, error) {
 	beats, err := postRuns[beatResult](ctx, s.Client, heartbeatsPath, s.Name, items, max(limit, minBeatTimeout))
 	if err != nil {
 		s.isHealthy.Store(false)

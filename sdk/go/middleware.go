@@ -8,7 +8,8 @@ import (
 	"slices"
 )
 
-// An Enqueuer does one call of [Task.Enqueue] or [Task.EnqueueMany], and returns an entry for each job.
+// An Enqueuer does one call of [Task.Enqueue] or [Task.EnqueueMany], and returns an entry for each job. It also does
+// those of [Task.EnqueueTx], [Task.EnqueueManyTx] and [Task.Schedule], whose entries are empty because no run exists yet.
 type Enqueuer func(ctx context.Context, call *EnqueueCall) ([]*Triggered, error)
 
 // An EnqueueCall is what the middleware of [Client.Use] sees. It may change the jobs, but not their number.
@@ -79,6 +80,27 @@ func (c *Client) throughMiddleware(ctx context.Context, call *EnqueueCall, jobs 
 		err = errors.New("campanile: a middleware returned neither an error nor a run for each job")
 	}
 	return stored, err
+}
+
+// storeThroughMiddleware does a call that stores its jobs without starting their runs.
+func (c *Client) storeThroughMiddleware(
+	ctx context.Context, task string, jobs []jobSettings, store func(context.Context, string, []jobSettings) error,
+) error {
+	if c.enqueuer == nil {
+		return store(ctx, task, jobs)
+	}
+	send := func(ctx context.Context, task string, jobs []jobSettings) ([]*Triggered, error) {
+		if err := store(ctx, task, jobs); err != nil {
+			return nil, err
+		}
+		entries := make([]*Triggered, len(jobs))
+		for index := range entries {
+			entries[index] = &Triggered{}
+		}
+		return entries, nil
+	}
+	_, err := c.throughMiddleware(ctx, &EnqueueCall{Task: task, send: send}, jobs)
+	return err
 }
 
 func sendCall(ctx context.Context, call *EnqueueCall) ([]*Triggered, error) {

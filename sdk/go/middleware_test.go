@@ -54,7 +54,7 @@ func TestMiddlewareSurroundsEachEnqueue(t *testing.T) {
 	f.equal(f.get(f.enqueue(1)).Labels, map[string]string{"payload": "1"})
 	run := f.get(must(anyJob.EnqueueMany(f.ctx, f.client, []any{2, 3}, WithLabel("a", "b")))[0].RunID)
 	f.equal([]any{run.Labels, run.Priority, f.countRuns()}, []any{map[string]string{"a": "b", "payload": "2"}, 9, 3})
-	Task[any, any]{"missing"}.Enqueue(f.ctx, f.client, nil)
+	Task[any, any]{Name: "missing"}.Enqueue(f.ctx, f.client, nil)
 	f.equal(calls, []string{"job 1 ", "job 2 ", "missing 1 task_not_found"})
 }
 

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"net/http/httptrace"
@@ -167,7 +166,7 @@ func (c *Client) try(ctx context.Context, endpoint string, req *Request, body []
 	response, err := transport.RoundTrip(request)
 	var content []byte
 	if err == nil {
-		content, err = io.ReadAll(response.Body)
+		content, err = readBody(response)
 		response.Body.Close()
 	}
 	if err != nil {
@@ -181,6 +180,14 @@ func (c *Client) try(ctx context.Context, endpoint string, req *Request, body []
 		return &Error{Code: CodeUnreachable, Detail: detail, Retryable: true, cause: err, wasCut: mayHaveArrived}, mayHaveArrived
 	}
 	return readResponse(endpoint, response, content, out)
+}
+
+// readBody allocates once for a body of a known and plausible length.
+func readBody(response *http.Response) ([]byte, error) {
+	const maxPlausible = 16 << 20
+	buffer := bytes.NewBuffer(make([]byte, 0, min(max(response.ContentLength, 0), maxPlausible)+bytes.MinRead))
+	_, err := buffer.ReadFrom(response.Body)
+	return buffer.Bytes(), err
 }
 
 // readResponse must never take another program's response, such as a proxy's, for a success.

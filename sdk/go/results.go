@@ -26,6 +26,7 @@ const (
 
 type completion struct {
 	attemptID
+	progressReport
 	Result     string          `json:"result"`
 	Output     json.RawMessage `json:"output,omitempty"`
 	Error      string          `json:"error,omitempty"`
@@ -35,6 +36,7 @@ type completion struct {
 	OutputTail string          `json:"output_tail,omitempty"`
 	Unreadable bool            `json:"unreadable,omitempty"`
 	Unhandled  bool            `json:"unhandled,omitempty"`
+	Throttled  bool            `json:"throttled,omitempty"`
 }
 
 // A completed is the cluster's answer to a completion.
@@ -72,11 +74,12 @@ func shorten(text string, limit int) string {
 
 // size is at least that of the variable fields in JSON, where an escape takes up to six bytes.
 func (c *completion) size() int {
-	return len(c.Output) + 6*(len(c.Error)+len(c.Stack)+len(c.OutputTail))
+	return len(c.Output) + len(c.ProgressData) + 6*(len(c.Error)+len(c.Stack)+len(c.OutputTail))
 }
 
 // addResult queues a result. The caller holds the lock.
 func (s *session) addResult(l *lease, result completion) {
+	result.progressReport, _ = l.progress.unstored()
 	l.result = result
 	if s.results = append(s.results, l); len(s.results) == 1 {
 		s.resultAdded.notify()
@@ -91,6 +94,9 @@ func (s *session) reportResults(ctx context.Context) {
 		s.mu.Lock()
 		isEmpty := len(s.results) == 0
 		expectsMore := len(s.executing) > 0 && (s.fullClaims >= backlogClaims || time.Now().Before(s.gatherUntil))
+		if len(s.waiting) > 0 && len(s.results) >= s.Concurrency {
+			expectsMore = false // The next claim must return before the waiting runs are used up.
+		}
 		if !isEmpty {
 			select {
 			case <-s.resultAdded: // The next notification then means that the last handler has ended.
@@ -143,7 +149,12 @@ func (s *session) complete(ctx context.Context, batch []*lease, size int) (mustP
 	answers := s.completeAndClaim(ctx, batch, items, s.completionTimeout.limit(s.Lease, size))
 	var err error
 	if answers == nil {
-		answers, err = postResults[completed](s, &s.completionTimeout, "completions", items, size)
+		sentAt := time.Now()
+		if answers, err = postResults[completed](s, &s.completionTimeout, "completions", items, size); err == nil {
+			s.mu.Lock()
+			s.pace.claimTime.add(time.Since(sentAt)) // It needs one commit, like a claim.
+			s.mu.Unlock()
+		}
 	}
 	s.isHealthy.Store(err == nil && !slices.ContainsFunc(answers, func(answer completed) bool { return answer.Code != "" }))
 
@@ -228,38 +239,42 @@ func (l *lease) replaceRejected(reason string) bool {
 func (s *session) completeAndClaim(ctx context.Context, batch []*lease, items []completion, limit time.Duration) []completed {
 	s.mu.Lock()
 	confirms := s.isHealthy.Load()
-	// Later results would have to wait for the claim, so it waits only if there can be none.
-	mayWait := confirms && len(batch)+s.freeSlots == s.Concurrency
-	isWorthIt := (mayWait || s.fullClaims >= backlogClaims) && s.draining.Err() == nil
+	free, ahead := s.room(len(batch), confirms)
+	holdsNoOthers := confirms && free == s.Concurrency
+	isWorthIt := (holdsNoOthers || s.fullClaims >= backlogClaims) && free+ahead > 0 && s.draining.Err() == nil
 	for _, l := range batch {
-		isWorthIt = isWorthIt && l.hasSlot && !l.goesAlone
+		isWorthIt = isWorthIt && l.isCounted && !l.goesAlone
 	}
 	if !isWorthIt {
 		s.mu.Unlock()
 		return nil
 	}
-	request := s.newClaim(len(batch))
+	request := s.newClaim(free, ahead, confirms)
+	s.mu.Unlock()
 	request.Completions = items
 	if confirms {
-		request.Confirm = true
-		request.Max += s.freeSlots
-		s.freeSlots = 0
 		limit = shortClaimTimeout
 	}
-	if mayWait {
+	// Later results would have to wait for the claim, so it waits only if there can be none. More results than slots
+	// suggest a backlog, in which the claim's time should be measured.
+	if holdsNoOthers && len(batch) <= s.Concurrency {
 		request.Wait = duration(resultsWait)
 	}
-	s.mu.Unlock()
 
 	claimed, err := s.postClaim(ctx, &request, Request{once: limit})
 	hasFailed := err != nil || len(claimed.Completions) != len(items)
 	s.mu.Lock()
 	if hasFailed {
 		s.fullClaims = 0
+	} else if request.Wait == 0 {
+		s.pace.claimTime.add(time.Since(claimed.sentAt))
 	}
-	for _, l := range batch {
-		// The claim or its repeat takes the slot. The cluster takes back the runs of a failed claim without Confirm.
-		l.hasSlot = hasFailed && !confirms
+	if hasFailed && !confirms {
+		s.endClaim(&request) // The cluster takes back its runs.
+	} else {
+		for _, l := range batch {
+			s.uncount(l) // The claim or its repeat has the room.
+		}
 	}
 	s.mu.Unlock()
 	switch {

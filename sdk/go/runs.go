@@ -22,7 +22,11 @@ type Run struct {
 	Labels   map[string]string `json:"labels"`
 	Priority int               `json:"priority"`
 	Progress float64           `json:"progress"`
-	DueAt    time.Time         `json:"due_at"`
+	// ProgressData is the last data of [Job.SetProgressData], or nil.
+	ProgressData json.RawMessage `json:"progress_data"`
+	// Erased means that [Client.Erase] has blanked the run's data.
+	Erased bool      `json:"erased"`
+	DueAt  time.Time `json:"due_at"`
 	// FinishedAt is zero until the run has ended.
 	FinishedAt time.Time `json:"finished_at"`
 	// Attempts are the last 10 attempts that have ended.

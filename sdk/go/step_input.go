@@ -13,10 +13,7 @@ import (
 	"unicode/utf8"
 )
 
-const (
-	maxStepNameBytes   = 128
-	maxStepResultBytes = 64 << 10
-)
+const maxStepNameBytes = 128
 
 // A checkedStep is a step that the code has reached.
 type checkedStep struct {
@@ -50,6 +47,9 @@ func checkStep(seed string, b Branch) (*checkedStep, error) {
 			input = append(input, name)
 		}
 	case "call":
+		if err := checkSize(encoded, maxValueBytes); err != nil {
+			return nil, fmt.Errorf("its input is too large: %w", err)
+		}
 		input = []any{b.opening.Task, encoded}
 	}
 	text, err := canonicalJSON([]any{seed, b.name, b.kind, input})
@@ -66,8 +66,8 @@ func marshalResult(result any) (json.RawMessage, error) {
 		return nil, fmt.Errorf("its result is not JSON: %w", err)
 	case !utf8.Valid(encoded):
 		return nil, errors.New("its result is not JSON: it has invalid UTF-8")
-	case len(encoded) > maxStepResultBytes:
-		return nil, fmt.Errorf("its result has %d bytes as JSON, and the limit is %d", len(encoded), maxStepResultBytes)
+	case len(encoded) > maxValueBytes:
+		return nil, fmt.Errorf("its result has %d bytes as JSON, and the limit is %d", len(encoded), maxValueBytes)
 	}
 	return encoded, nil
 }

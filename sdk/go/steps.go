@@ -113,7 +113,8 @@ func (t Task[P, R]) CallInto(result *R, name string, payload P) Branch {
 }
 
 // All does steps in parallel, with up to 16 bodies at a time, and returns when all have ended. If some have failed, it
-// returns the [StepFailed] of the first in order, and still sets the results of the others.
+// returns the [StepFailed] of the first in order, and still sets the results of the others. If the steps would take the
+// function beyond 10,000, the run fails before any of them starts.
 func All(ctx context.Context, branches ...Branch) error {
 	j, isDurable := ctx.Value(journalKey{}).(*journal)
 	if !isDurable {

@@ -4,19 +4,17 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"fmt"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
+	"errors"
 	"strconv"
 	"time"
 )
 
-// marshal is json.Marshal without the escapes for HTML, which would count towards the cluster's limits.
-func marshal(value any) ([]byte, error) {
-	var buffer bytes.Buffer
-	encoder := json.NewEncoder(&buffer)
-	encoder.SetEscapeHTML(false)
-	err := encoder.Encode(value)
-	return bytes.TrimSuffix(buffer.Bytes(), []byte("\n")), err
-}
+// unescaped has the rules of json.Marshal without the escapes for HTML, which would count towards the cluster's limits.
+var unescaped = jsonv2.JoinOptions(json.DefaultOptionsV1(), jsontext.EscapeForHTML(false))
+
+func marshal(value any) ([]byte, error) { return jsonv2.Marshal(value, unescaped) }
 
 // withoutNull turns JSON's null into no value, as the API does.
 func withoutNull(value json.RawMessage) json.RawMessage {
@@ -35,11 +33,19 @@ func unmarshal(value json.RawMessage, out any) error {
 }
 
 // marshalStored encodes an output or a checkpoint.
-func marshalStored(name string, value any) (json.RawMessage, error) {
-	const limit = 64 << 10
+func marshalStored(name string, value any, limit int) (json.RawMessage, error) {
 	encoded, err := marshalWhole(name, value)
-	if len(encoded) > limit {
-		return nil, fmt.Errorf("it has %d bytes as JSON, and the limit is %d", len(encoded), limit)
+	if err := checkSize(encoded, limit); err != nil {
+		return nil, err
+	}
+	return encoded, err
+}
+
+// marshalStrict encodes a value that is sent later, when its caller can no longer be told of a refusal.
+func marshalStrict(name string, value any, limit int) (json.RawMessage, error) {
+	encoded, err := marshalStored(name, value, limit)
+	if err == nil && encoded != nil && !jsontext.Value(encoded).IsValid() {
+		err = errors.New("it has invalid Unicode, or a field twice")
 	}
 	return encoded, err
 }

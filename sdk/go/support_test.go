@@ -134,7 +134,7 @@ func (f *fixture) enqueue(payload any, options ...Option) string {
 
 func (f *fixture) enqueueTo(task string, payload any, options ...Option) string {
 	f.Helper()
-	job, err := Task[any, any]{task}.Enqueue(f.ctx, f.client, payload, options...)
+	job, err := Task[any, any]{Name: task}.Enqueue(f.ctx, f.client, payload, options...)
 	f.ok(err)
 	return job.RunID
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -18,6 +17,9 @@ import (
 // Declare it once, for the programs that enqueue jobs and those that do them.
 type Task[P, R any] struct {
 	Name string
+	// OrderedKey repeats the key of the task's "concurrency" if that is ordered, as in "account-{{ payload.account }}".
+	// Only an [Outbox] uses it: without it, a job can pass an earlier one that the cluster has refused.
+	OrderedKey string
 }
 
 // Triggered describes a run that the cluster has stored.
@@ -89,6 +91,7 @@ func (c *Client) enqueue(ctx context.Context, task string, settings *jobSettings
 }
 
 // Result waits until a run has ended, and returns its output. Unless the run has succeeded, the error is a [RunError].
+// If it has, and its data was erased, the error has [CodeRunErased].
 func (t Task[P, R]) Result(ctx context.Context, c *Client, runID string) (R, error) {
 	var result R
 	run, err := c.WaitForRun(ctx, runID)
@@ -97,6 +100,10 @@ func (t Task[P, R]) Result(ctx context.Context, c *Client, runID string) (R, err
 	}
 	if run.State != "succeeded" {
 		return result, &RunError{run}
+	}
+	if run.Erased {
+		detail := "run " + runID + " succeeded, but its data was erased, so it has no result"
+		return result, &Error{Code: CodeRunErased, Detail: detail}
 	}
 	if err := unmarshal(run.Output, &result); err != nil {
 		return result, fmt.Errorf("campanile: cannot decode the output of run %s: %w", runID, err)
@@ -161,9 +168,8 @@ func WithEach(options func(index int) []Option) Option {
 	return func(s *jobSettings) { s.each = options }
 }
 
-// jobSettings has the body of a trigger in its exported fields.
+// jobSettings has the body of a trigger in its exported fields, except the payload.
 type jobSettings struct {
-	Payload  json.RawMessage   `json:"payload,omitempty"`
 	Delay    duration          `json:"delay,omitzero"`
 	At       string            `json:"at,omitempty"`
 	Priority *int              `json:"priority,omitempty"`
@@ -193,14 +199,28 @@ func (s *jobSettings) encode() (*submission, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.Payload = encoded
 	body, err := marshal(s)
-	return &submission{key: s.key, body: body}, err
+	if err != nil {
+		return nil, err
+	}
+	if encoded != nil {
+		// As a field of the struct, the payload would be parsed again.
+		body = slices.Concat([]byte(`{"payload":`), encoded, separator(body), body[1:])
+	}
+	return &submission{key: s.key, body: body}, nil
+}
+
+// separator returns what must stand between a new first field of a JSON object and its own fields.
+func separator(object []byte) []byte {
+	if string(object) == "{}" {
+		return nil
+	}
+	return []byte(",")
 }
 
 // A submission is one job on its way to the cluster.
 type submission struct {
-	task       string // Only for a shared request.
+	task       string // Only for a batch of several tasks.
 	key        string
 	contentKey string // Only a line of a batch can carry it.
 	body       []byte // A JSON object.

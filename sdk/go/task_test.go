@@ -35,7 +35,7 @@ func TestATypedJobGivesATypedResult(t *testing.T) {
 	f.start(worker)
 	job := must(add.Enqueue(f.ctx, f.client, sum{1 << 60, 1}))
 	f.equal(must(add.Result(f.ctx, f.client, job.RunID)), int64(1<<60+1))
-	_, err := Task[sum, string]{"job"}.Result(f.ctx, f.client, job.RunID)
+	_, err := Task[sum, string]{Name: "job"}.Result(f.ctx, f.client, job.RunID)
 	f.contains(err, "cannot decode the output")
 
 	f.putTask("job", Definition{Queue: "jobs", MaxAttempts: 1})
@@ -124,7 +124,7 @@ func TestABatchReportsEachJobAndCanBeRepeated(t *testing.T) {
 	_, err = anyJob.EnqueueMany(f.ctx, f.client, []any{1, func() {}})
 	f.contains(err, "invalid job at index 1")
 	f.equal(f.countRuns(), chunkJobs+1)
-	_, err = Task[any, any]{"missing"}.EnqueueMany(f.ctx, f.client, payloads)
+	_, err = Task[any, any]{Name: "missing"}.EnqueueMany(f.ctx, f.client, payloads)
 	f.equal(ErrorCode(err), "task_not_found")
 }
 
@@ -213,7 +213,7 @@ func TestLargeJobsOfSeveralTasksShareRequestsUnlessThatIsRefused(t *testing.T) {
 				serveMixed(e)
 			})
 			const count = 60
-			tasks := []Task[any, any]{anyJob, {"a/b"}}
+			tasks := []Task[any, any]{anyJob, {Name: "a/b"}}
 			jobs, errs := make([]*Triggered, count), make([]error, count)
 			var calls sync.WaitGroup
 			for index := range count {

@@ -5,15 +5,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 )
 
 // turns orders the queues of each claim, by smooth weighted round-robin. The cluster serves the first that has runs.
 type turns struct {
 	queues  []string
 	weights map[string]int // If nil, the order stays.
-
-	mu      sync.Mutex
 	credits map[string]int
 }
 
@@ -29,20 +26,20 @@ func newTurns(queues []string, weights map[string]int) (*turns, error) {
 	return &turns{queues: queues, weights: maps.Clone(weights), credits: map[string]int{}}, nil
 }
 
-func (t *turns) next() []string {
+func (t *turns) weight(queue string) int { return cmp.Or(t.weights[queue], 1) }
+
+func (t *turns) order() []string {
 	if t.weights == nil {
 		return t.queues
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	total := 0
+	credit := func(queue string) int { return t.credits[queue] + t.weight(queue) }
+	return slices.SortedStableFunc(slices.Values(t.queues), func(a, b string) int { return credit(b) - credit(a) })
+}
+
+// charge counts one turn for each run of a claim, because claims differ in size.
+func (t *turns) charge(first string, runs int) {
 	for _, queue := range t.queues {
-		weight := cmp.Or(t.weights[queue], 1)
-		t.credits[queue] += weight
-		total += weight
+		t.credits[queue] += t.weight(queue) * runs
+		t.credits[first] -= t.weight(queue) * runs
 	}
-	order := slices.Clone(t.queues)
-	slices.SortStableFunc(order, func(a, b string) int { return t.credits[b] - t.credits[a] })
-	t.credits[order[0]] -= total
-	return order
 }

@@ -23,10 +23,11 @@ type Worker struct {
 	Client *Client
 	// Queues has 1 to 16 queues, in order of preference. The worker waits for one that does not exist yet.
 	Queues []string
-	// Weights, unless nil, makes the queues take turns instead: each comes first in its share of the claims. A weight is
-	// from 1 to 100. A queue without one has 1, so an empty map gives equal turns.
+	// Weights, unless nil, makes the queues take turns instead: each comes first for its share of the claimed runs. A
+	// weight is from 1 to 100. A queue without one has 1, so an empty map gives equal turns.
 	Weights map[string]int
-	// Concurrency is the most runs to hold at a time, up to 1,000. The default is 1.
+	// Concurrency is the most handlers to run at a time, up to 1,000. The default is 1. While jobs are short, the worker
+	// also holds up to 128 runs that wait for a slot, each for at most 0.1 seconds.
 	Concurrency int
 	// Lease is how long the worker keeps a run without a successful heartbeat, from a second to a minute. The default
 	// is 30 seconds.
@@ -39,8 +40,11 @@ type Worker struct {
 	Labels map[string]string
 	// Default gets the runs that have no other handler. Without it, they are left to other workers.
 	Default Handler
+	// Outbox, unless nil, is relayed to the cluster while the worker runs. Of all its workers, one relays at a time.
+	Outbox *Outbox
 	// OnError gets the errors of attempts and of calls to the cluster, one at a time. The worker continues. The default
-	// logs with [slog]: an error for [ErrDeadRun], and otherwise a warning. It gets each message at most once a minute.
+	// logs with [slog]: an error for [ErrDeadRun], for an outbox's row that is refused for good and for a relay's refused
+	// token, and otherwise a warning. It gets each message at most once a minute.
 	OnError func(error)
 
 	handlers   map[string]Handler // By the description of the runs that they take.
@@ -113,10 +117,14 @@ func (w *Worker) Run(ctx context.Context) error {
 		s.Client.dialer.resolveAll(background, s.Client.endpoints)
 	}
 	var loops sync.WaitGroup
-	for _, loop := range []func(context.Context){s.renewLeases, s.reportResults, s.logs.ship, s.deliverErrors} {
+	for _, loop := range []func(context.Context){s.renewLeases, s.reportProgress, s.reportResults, s.logs.ship, s.deliverErrors} {
 		loops.Go(func() { loop(background) })
 	}
+	if s.Outbox != nil {
+		loops.Go(func() { s.relayOutbox(background) })
+	}
 
+	context.AfterFunc(s.draining, s.checkWaiting)
 	s.claimUntilDrain()
 	if s.DrainTimeout > 0 {
 		defer time.AfterFunc(s.DrainTimeout, s.stopHandlers).Stop()
@@ -137,7 +145,6 @@ type session struct {
 	draining   context.Context
 	drain      context.CancelFunc
 	held       sync.WaitGroup // Counts the runs from their claim until the worker is done with them.
-	turns      *turns
 	logs       *logShipper
 	steps      stepQueue
 	errors     chan error
@@ -145,11 +152,17 @@ type session struct {
 
 	completionTimeout                     answerTimeout
 	slotFreed, leasesChanged, resultAdded signal
+	progressChanged                       signal
 
 	mu          sync.Mutex
-	freeSlots   int
+	turns       *turns
+	pace        pace
+	requested   int                 // The runs that open claims may bring.
+	claimed     int                 // The runs that the worker holds and has not reported.
+	busySlots   int                 // The handlers that run and are not hung.
+	waiting     []*lease            // They wait for their first heartbeat or for a slot, in the order of their arrival.
 	gatherUntil time.Time           // Free slots wait for the results of new runs, so that one claim serves both.
-	fullClaims  int                 // How many claims in a row have got all that they asked for.
+	fullClaims  int                 // How many claims in a row have got runs, and filled all free slots.
 	renewing    map[*lease]struct{} // The leases that get heartbeats.
 	beatNow     bool
 	executing   map[string]*lease // The handlers that have not returned, by run.
@@ -176,6 +189,8 @@ func newSession(w Worker) (*session, error) {
 		return nil, errors.New("campanile: a worker's Lease must be from a second to a minute")
 	case len(w.handlers) == 0 && w.Default == nil:
 		return nil, errors.New("campanile: the worker has no handler")
+	case w.Outbox != nil && (w.Outbox.check() != nil || w.Outbox.DB == nil):
+		return nil, errors.New("campanile: a worker's Outbox needs a Client, a DB and an App")
 	}
 	turns, err := newTurns(w.Queues, w.Weights)
 	if err != nil {
@@ -188,15 +203,15 @@ func newSession(w Worker) (*session, error) {
 		w.Default = wrap(notingFailure(w.Default), w.middleware)
 	}
 	s := &session{
-		Worker:        w,
-		turns:         turns,
-		errors:        make(chan error, 1000),
-		slotFreed:     newSignal(),
-		leasesChanged: newSignal(),
-		resultAdded:   newSignal(),
-		freeSlots:     w.Concurrency,
-		renewing:      map[*lease]struct{}{},
-		executing:     map[string]*lease{},
+		Worker:          w,
+		turns:           turns,
+		errors:          make(chan error, 1000),
+		slotFreed:       newSignal(),
+		leasesChanged:   newSignal(),
+		resultAdded:     newSignal(),
+		progressChanged: newSignal(),
+		renewing:        map[*lease]struct{}{},
+		executing:       map[string]*lease{},
 	}
 	s.logs = newLogShipper(w.Client, w.Name, s.report)
 	if w.Default == nil || w.durable != nil {
@@ -212,7 +227,7 @@ func newSession(w Worker) (*session, error) {
 
 func logError(err error) {
 	level := slog.LevelWarn
-	if errors.Is(err, ErrDeadRun) {
+	if _, isStuck := errors.AsType[outboxError](err); isStuck || errors.Is(err, ErrDeadRun) {
 		level = slog.LevelError
 	}
 	slog.Log(context.Background(), level, "campanile worker", "error", err)

@@ -60,7 +60,7 @@ func TestHowAHandlerEndsDecidesTheResult(t *testing.T) {
 		"nil error":  {func() (any, error) { return nil, (*RunError)(nil) }, 2, "nil pointer"},
 		"Goexit":     {func() (any, error) { runtime.Goexit(); return nil, nil }, 2, "Goexit"},
 		"no JSON":    {func() (any, error) { return make(chan int), nil }, 1, "invalid output"},
-		"too large":  {func() (any, error) { return strings.Repeat("x", 64<<10), nil }, 1, "the limit is 65536"},
+		"too large":  {func() (any, error) { return strings.Repeat("x", 512<<10), nil }, 1, "the limit is 524288"},
 		"too deep":   {func() (any, error) { return nested(200), nil }, 1, "rejected the output"},
 		"not UTF-8":  {func() (any, error) { return json.RawMessage("\"\xff\""), nil }, 1, "rejected the output"},
 	}
@@ -71,7 +71,7 @@ func TestHowAHandlerEndsDecidesTheResult(t *testing.T) {
 	good := f.enqueue("good")
 	f.start(&Worker{Concurrency: 20, Default: Typed(func(_ context.Context, _ *Job, name string) (any, error) {
 		if name == "good" {
-			return strings.Repeat("<", 60<<10), Permanent(nil)
+			return strings.Repeat("<", 500<<10), Permanent(nil)
 		}
 		return cases[name].handler()
 	})})
@@ -298,7 +298,7 @@ func TestResultsGoWithClaimsWhileRunsWait(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := setUp(t)
-			const count, concurrency = 60, 4
+			const count, concurrency = 8 * maxAhead, 4 // The backlog outlasts several claims.
 			jobs := must(anyJob.EnqueueMany(f.ctx, f.client, make([]any, count)))
 			var combined, started, running atomic.Int32
 			client := f.connect(f.proxy(func(e *exchange) {
@@ -338,8 +338,8 @@ func TestQueuesTakeTurnsByWeight(t *testing.T) {
 			f := setUp(t)
 			queues := []string{"a", "b"}
 			for _, name := range queues {
-				f.putTask(name, Definition{Queue: name})
-				must(Task[any, any]{name}.EnqueueMany(f.ctx, f.client, make([]any, 4)))
+				f.putTask(name, Definition{Queue: name, MaxAttempts: 1}) // So no claim gets runs ahead.
+				must(Task[any, any]{Name: name}.EnqueueMany(f.ctx, f.client, make([]any, 4)))
 			}
 			var served list[string]
 			f.start(&Worker{Queues: queues, Weights: weights, Default: func(_ context.Context, job *Job) (any, error) {
@@ -352,6 +352,20 @@ func TestQueuesTakeTurnsByWeight(t *testing.T) {
 	}
 }
 
+func TestWeightsCountRunsAndNotClaims(t *testing.T) {
+	turns := must(newTurns([]string{"a", "b"}, map[string]int{}))
+	served := map[string]int{}
+	for claim := range 400 {
+		runs := []int{1, 99}[claim%2]
+		first := turns.order()[0]
+		turns.charge(first, runs)
+		served[first] += runs
+	}
+	if max(served["a"], served["b"]) > 10_000+99 {
+		t.Errorf("equal weights served %v", served)
+	}
+}
+
 func TestAStepsNameAloneSelectsNoHandler(t *testing.T) {
 	worker := &Worker{}
 	worker.Handle("charge", returning(nil))
@@ -360,4 +374,18 @@ func TestAStepsNameAloneSelectsNoHandler(t *testing.T) {
 			t.Errorf("a step of the task %q got the handler of another task", task)
 		}
 	}
+}
+
+func TestThrottledWithoutADelayCostsNoAttempt(t *testing.T) {
+	f := setUp(t)
+	var attempts list[int]
+	f.start(&Worker{Default: func(_ context.Context, job *Job) (any, error) {
+		if attempts.add(job.Attempt); len(attempts.all()) < 3 {
+			return nil, fmt.Errorf("embedding: %w", Throttled(-time.Second))
+		}
+		return nil, nil
+	}})
+	f.ended(f.enqueue(nil), "succeeded")
+	f.equal(attempts.all(), []int{1, 1, 1})
+	f.equal(f.errors.all(), []error(nil))
 }

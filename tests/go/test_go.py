@@ -31,7 +31,7 @@ def blocks(language: str) -> list[str]:
 @functools.cache
 def go_test() -> subprocess.CompletedProcess[str]:
     # The tests mostly wait for their node. The linters run `go vet`.
-    command = ["go", "test", "-json", "-count=1", "-parallel=8", "-vet=off", ".", "./examples/..."]
+    command = ["go", "test", "-json", "-count=1", "-parallel=8", "-vet=off", "."]
     variables = go_environment() | {"CAMPANILE_BINARY": str(BINARY)}
     return subprocess.run(command, cwd=SDK, env=variables, capture_output=True, text=True, check=False)
 

@@ -24,7 +24,10 @@ import (
 	"campanile/internal/devnode"
 )
 
-const idlePause = 100 * time.Millisecond
+const (
+	idlePause = 100 * time.Millisecond
+	shortText = 55 // The whole payload then has about 100 bytes.
+)
 
 // A load has producers that await each enqueue. They are in the worker's process, or in each of its other processes.
 type load struct {
@@ -35,9 +38,10 @@ type load struct {
 }
 
 var loads = []load{
-	{name: "busy", jobs: 20_000, producers: 64, concurrency: 200, tasks: 1, lone: true},
+	{name: "busy", jobs: 20_000, producers: 64, concurrency: 200, tasks: 1, textBytes: shortText, lone: true},
 	{name: "one-producer", jobs: 1000, producers: 1, concurrency: 200, tasks: 1},
-	{name: "four-slots", jobs: 2000, producers: 64, concurrency: 4, tasks: 1},
+	{name: "four-slots", jobs: 8000, producers: 64, concurrency: 4, tasks: 1, textBytes: shortText},
+	{name: "four-slots-large", jobs: 2000, producers: 64, concurrency: 4, tasks: 1, textBytes: 20_000},
 	{name: "many-tasks", jobs: 8000, producers: 64, concurrency: 200, tasks: 50},
 	{name: "large-payloads", jobs: 4000, producers: 64, concurrency: 200, tasks: 1, textBytes: 20_000},
 	{name: "idle", jobs: 1000, producers: 1, concurrency: 200, tasks: 1, idle: true},
@@ -52,8 +56,9 @@ func (l load) timedJobs() int64 {
 	return l.jobs
 }
 
-// A measurement has jobs a second, the microseconds of processor time for each job, and those until its handler.
-type measurement struct{ rate, application, servers, lone, latency float64 }
+// A measurement has jobs a second, the microseconds of processor time for each job, those until its handler, and the
+// requests for 1,000 jobs.
+type measurement struct{ rate, application, servers, lone, latency, requests float64 }
 
 func main() {
 	var names []string
@@ -114,6 +119,7 @@ func printTable(l load, results []measurement) {
 		row("Jobs/s", func(m measurement) float64 { return m.rate })
 		row("App µs/job", func(m measurement) float64 { return m.application })
 		row("Servers µs/job", func(m measurement) float64 { return m.servers })
+		row("Requests/1,000 jobs", func(m measurement) float64 { return m.requests })
 	}
 	if l.lone {
 		row("Lone enqueue µs", func(m measurement) float64 { return m.lone })
@@ -190,10 +196,14 @@ func round(l load) (measurement, error) {
 		whole.latency, err = measureLatency(l.timedJobs(), doJobs)
 		err = errors.Join(err, drain())
 	} else {
+		before, beforeErr := countRequests(app.client)
 		whole, err = measure(l.jobs, node.Pid(), children, func() error {
 			_, err := doJobs(l.jobs)
 			return errors.Join(err, drain())
 		})
+		after, afterErr := countRequests(app.client)
+		whole.requests = 1000 * (after - before) / float64(l.jobs)
+		err = errors.Join(err, beforeErr, afterErr)
 	}
 	if err = errors.Join(err, checkSucceeded(app.client, warmUp+l.timedJobs())); err != nil || !l.lone {
 		return whole, err
@@ -218,6 +228,20 @@ func checkSucceeded(client *campanile.Client, expected int64) error {
 		return fmt.Errorf("%d of %d jobs succeeded", succeeded, expected)
 	}
 	return err
+}
+
+// countRequests returns how many requests the node has answered.
+func countRequests(client *campanile.Client) (total float64, err error) {
+	var metrics []byte
+	err = client.Do(context.Background(), campanile.Request{Path: "/metrics"}, &metrics)
+	for line := range strings.Lines(string(metrics)) {
+		if strings.HasPrefix(line, "campanile_http_requests_total{") {
+			fields := strings.Fields(line)
+			count, _ := strconv.ParseFloat(fields[len(fields)-1], 64)
+			total += count
+		}
+	}
+	return total, err
 }
 
 func measureLatency(count int64, doJobs func(int64) (time.Time, error)) (float64, error) {

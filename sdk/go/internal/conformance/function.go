@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"os"
@@ -14,11 +15,12 @@ import (
 
 // An operation is an item in the script of a durable function.
 type operation struct {
-	Op, Name, Task, Prompt, Signal, Do, File string
-	Input                                    json.RawMessage
-	Ms, Attempt, Bytes                       int
-	Steps, Catch                             []operation
-	Rethrow                                  bool
+	Op, Name, Task, Prompt, Signal, Do, File, Text string
+	Fraction                                       float64
+	Input, Data                                    json.RawMessage
+	Ms, Attempt, Bytes                             int
+	Steps, Catch                                   []operation
+	Rethrow                                        bool
 }
 
 type interpreter struct {
@@ -29,6 +31,8 @@ type interpreter struct {
 func handleFunction(ctx context.Context, job *campanile.Job, payload struct{ Script string }) ([]any, error) {
 	var script []operation
 	text, err := os.ReadFile(payload.Script)
+	// Raw JSON keeps its escapes, which would make a large text too large.
+	err = errors.Join(err, (*jsontext.Value)(&text).Format())
 	if err = errors.Join(err, json.Unmarshal(text, &script)); err != nil {
 		return nil, err
 	}
@@ -107,6 +111,11 @@ func (i *interpreter) operate(ctx context.Context, op operation) error {
 	case "ignore":
 		_ = i.block(ctx, op.Steps)
 		return nil
+	case "progress":
+		return i.job.SetProgressData(op.Fraction, op.Data)
+	case "log":
+		i.job.Log(op.Text)
+		return nil
 	case "throw":
 		return campanile.Permanent(errors.New("asked to stop"))
 	}
@@ -143,6 +152,8 @@ func (i *interpreter) body(op operation) campanile.Body[any, any] {
 			return nil, campanile.RetryAfter(errors.New("asked to wait"), time.Hour)
 		case "release":
 			return nil, campanile.Release(time.Hour)
+		case "throttle":
+			return nil, campanile.Throttled(time.Hour)
 		case "text":
 			return strings.Repeat("x", op.Bytes), nil
 		case "not_json":

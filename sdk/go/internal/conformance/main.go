@@ -25,9 +25,14 @@ const pollInterval = 20 * time.Millisecond
 type object = map[string]any
 
 type action struct {
-	Do    string
-	Times int
-	File  string
+	Do, File  string
+	Times, Ms int
+	Reports   []struct {
+		Fraction float64
+		Data     any
+		File     string
+	}
+	Fatal bool
 }
 
 func printEvent(event string, job *campanile.Job) {
@@ -57,6 +62,22 @@ func handle(ctx context.Context, job *campanile.Job, action action) (object, err
 		if !waitForFile(ctx, action.File) {
 			printEvent("cancelled", job)
 			return nil, ctx.Err()
+		}
+	case "progress":
+		for _, report := range action.Reports {
+			if err := job.SetProgressData(report.Fraction, report.Data); err != nil {
+				return nil, err
+			}
+			if report.File != "" {
+				waitForFile(context.Background(), report.File)
+			}
+		}
+		if action.Fatal {
+			return nil, campanile.Permanent(errors.New("asked to stop"))
+		}
+	case "throttle":
+		if _, err := os.Stat(action.File); err != nil {
+			return nil, campanile.Throttled(time.Duration(action.Ms) * time.Millisecond)
 		}
 	case "checkpoint":
 		if job.Checkpoint != nil {
@@ -100,7 +121,7 @@ func run(ctx context.Context) error {
 	worker.Default = campanile.Typed(handle)
 	for task := range strings.SplitSeq(os.Getenv("CONFORMANCE_FUNCTIONS"), ",") {
 		if task != "" {
-			worker.HandleDurable(task, campanile.Typed(handleFunction), "changed", "changed-wait")
+			worker.HandleDurable(task, campanile.Typed(handleFunction), "changed", "changed-wait", "llm-*.ask")
 		}
 	}
 	return worker.Run(ctx)
