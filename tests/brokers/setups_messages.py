@@ -52,7 +52,7 @@ def a_corrected_source_replays_what_it_rejected(play):
 
 @row(RabbitMq)
 def gzip_is_read_and_a_large_message_is_kept_whole(play):
-    expect_dead_letters, large = with_dead_letters(play), json.dumps("x" * 300_000)
+    expect_dead_letters, large = with_dead_letters(play), json.dumps("x" * 600_000)
     play.read()
     play.send_one(large.encode())
     [packed] = play.ran([play.send_one(gzip.compress(b'{"a": 1}'), native={"content_encoding": "gzip"})])

@@ -32,6 +32,14 @@ def ignore(*steps):
     return {"op": "ignore", "steps": steps}
 
 
+def progress(fraction, data):
+    return {"op": "progress", "fraction": fraction, "data": data}
+
+
+def log(text):
+    return {"op": "log", "text": text}
+
+
 THROW = {"op": "throw"}
 
 
@@ -137,6 +145,16 @@ class Function:
 
     def wait_for_body(self, name):
         wait_for(f"the body of {name!r}", lambda: name in self.bodies())
+
+    def log_until(self, last):
+        """Returns the lines of the run's log, once it has this one."""
+
+        def lines():
+            status, answer = self.node.send("GET", f"{DEFAULT}/runs/{self.id}/logs")
+            found = "".join(line["text"] for line in answer["items"]).splitlines() if status == 200 else []
+            return last in found and found
+
+        return wait_for(f"the line {last!r}", lines)
 
     def sent(self):
         """The steps that the worker has asked to store, in order."""

@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import re
 import select
 import threading
 import time
@@ -24,6 +25,12 @@ class Call:
     """Whether it opened its connection."""
     status: int | None = None
     """The node's status, once the node has responded."""
+    response: bytes = b""
+
+    def completions(self):
+        """Also those that a claim has carried."""
+        field = {"completions": "runs", "claims": "completions"}.get(self.kind)
+        return self.request.get(field, []) if field else []
 
 
 class Proxy(ThreadingHTTPServer):
@@ -68,10 +75,14 @@ class Proxy(ThreadingHTTPServer):
         return [item for call in self.calls(kind) for item in call.request.get(field, ())]
 
     def completions(self):
-        """Also those that claims have carried."""
-        fields = {"completions": "runs", "claims": "completions"}
-        calls = [call for call in self.recorded if call.kind in fields]
-        return [item for call in calls for item in call.request.get(fields[call.kind], ())]
+        return [item for call in self.recorded for item in call.completions()]
+
+    def long_poll(self):
+        """The last claim, if it is a long poll that the node has not answered."""
+        for call in self.calls("claims")[-1:]:
+            if call.status is None and re.fullmatch("20(s|000ms)", call.request.get("wait", "")):
+                return call
+        return None
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -135,6 +146,7 @@ class Handler(BaseHTTPRequestHandler):
                 return False
             response = upstream.getresponse()
             content = response.read()
+        call.response = content
         call.status = response.status
         if call.kind == proxy.drop_response and response.status == 200 and json.loads(content)["runs"]:
             proxy.drop_response, proxy.dropped = None, call

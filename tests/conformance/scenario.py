@@ -27,7 +27,7 @@ from support.harness import (
     unique,
     wait_for,
 )
-from worker import EMBEDDED, LANGUAGES, REMOTE, Worker, worker_command
+from worker import EMBEDDED, LANGUAGES, REMOTE, SDKS, Worker, worker_command
 
 SHORT_LEASE = 6
 """Seconds, for tests that wait for heartbeats or for a lease's end. A worker survives a stall of half of that."""
@@ -113,6 +113,7 @@ def only_in(*languages):
 
 
 in_every_language = only_in(*LANGUAGES)
+in_every_sdk = only_in(*SDKS)
 over_the_network = only_in(*REMOTE)
 
 

@@ -1,14 +1,9 @@
 """A healthy worker's claims confirm their runs, which must not cost a run that never started its attempt."""
 
-import re
-
 import pytest
 
-from scenario import ClusterCase, only_in, results
+from scenario import ClusterCase, in_every_sdk, only_in, results
 from support.harness import wait_for
-from worker import SDKS
-
-in_every_sdk = only_in(*SDKS)
 
 
 def start_healthy_worker(scenario, hides_disconnects=False):
@@ -103,11 +98,7 @@ class CleanStops(ClusterCase):
     """A proxy keeps a stopped worker's long poll open, and sends the worker's last claim to another node."""
 
     def check_stop(self, scenario, worker, proxy):
-        def long_poll():
-            waiting = [call for call in proxy.calls("claims")[-1:] if call.status is None]
-            return [call for call in waiting if re.fullmatch("20(s|000ms)", call.request.get("wait", ""))]
-
-        [abandoned] = wait_for("a long poll", long_poll)
+        abandoned = wait_for("a long poll", proxy.long_poll)
         # This write passes the same node, behind the poll.
         scenario.put_task(description="later")
         proxy.upstream_port = self.nodes[1].workers_port

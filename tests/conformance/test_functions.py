@@ -270,6 +270,14 @@ class Rules(FunctionCase):
         self.assert_fails(self.after_deploy(s, [old], [sleep("changed")]), "changed")
 
     @everywhere
+    def test_rule_6_a_star_in_changed_stands_for_any_text(self, s):
+        names = ["llm-0.ask", "llm-.ask", "llm-a/b.ask.ask"]
+        function = self.after_deploy(s, [run(name, 1) for name in names], [run(name, 2) for name in names[1:]])
+        self.assertEqual((function.output(), function.bodies()), ([1, 1], names))
+        for name in ("llm-0-ask", "my-llm-0.ask", "llm-0.asked"):
+            self.assert_fails(self.after_deploy(s, [run(name, 1)], [run(name, 2)]), name)
+
+    @everywhere
     def test_rule_6_an_approval_holds_only_for_what_was_approved(self, s):
         for code in (lambda n: [wait("changed", input=n)], lambda n: [run("changed", n), wait("approve")]):
             function, name = s.start(*code(5)), code(5)[-1]["name"]
@@ -340,7 +348,7 @@ class Rules(FunctionCase):
 
     @everywhere
     def test_a_result_that_cannot_be_stored_leaves_its_step_in_doubt(self, s):
-        for fields in ({"do": "text", "bytes": 65535}, {"do": "not_json"}):
+        for fields in ({"do": "text", "bytes": 512 * 1024 - 1}, {"do": "not_json"}):
             function = s.start(attempt(run("culprit", **fields), catch=[run("refund")]))
             self.assert_fails(function, "culprit")
             self.assertEqual((function.bodies(), function.steps()["culprit"]["outcome_unknown"]), (["culprit"], True))
@@ -384,9 +392,10 @@ class Rules(FunctionCase):
                     item.update(steps=item["steps"][:1], next=asked["after"] + 1)
 
         # Filling a real journal takes seconds, so the proxy makes a small one for most languages.
-        turns, s.proxy.edit = (128, None) if s.language in ("python", EMBEDDED) else (3, shrink)
-        function = s.start({"op": "loop", "name": "turn", "do": "text", "bytes": 65534})
-        self.assert_fails(function, f"turn-{turns}")
+        turns, s.proxy.edit = (32, None) if s.language in ("python", EMBEDDED) else (3, shrink)
+        size = 512 * 1024 - 2 if turns == 32 else 1
+        function = s.start({"op": "loop", "name": "turn", "do": "text", "bytes": size})
+        self.assert_fails(function, f"turn-{turns}", "16 MiB", "references")
         self.assert_fails(function.retry(), f"turn-{turns}")
         self.assertEqual(function.bodies(), [f"turn-{n}" for n in range(turns)])
 

@@ -4,16 +4,24 @@ from haproxy import BehindHaproxy
 
 # Relative, because the Python SDK's tests have modules with the same names.
 from . import (
+    test_ahead,
     test_confirm,
     test_functions,
     test_handlers,
+    test_large,
     test_leader_kill,
     test_leases,
     test_outage,
+    test_progress,
     test_recovery,
     test_sync,
+    test_throttled,
     test_typed_jobs,
 )
+
+
+class Ahead(BehindHaproxy, test_ahead.Ahead):
+    pass
 
 
 class CleanStops(BehindHaproxy, test_confirm.CleanStops):
@@ -36,6 +44,14 @@ class Handlers(BehindHaproxy, test_handlers.Handlers):
     pass
 
 
+class LargeFunctions(BehindHaproxy, test_large.Functions):
+    pass
+
+
+class LargeJobs(BehindHaproxy, test_large.Jobs):
+    pass
+
+
 class LeaderKill(BehindHaproxy, test_leader_kill.LeaderKill):
     pass
 
@@ -48,11 +64,27 @@ class Outage(BehindHaproxy, test_outage.Outage):
     pass
 
 
+class ProgressOfFunctions(BehindHaproxy, test_progress.Functions):
+    pass
+
+
+class ProgressOfJobs(BehindHaproxy, test_progress.Jobs):
+    pass
+
+
 class Recovery(BehindHaproxy, test_recovery.Recovery):
     pass
 
 
 class Sync(BehindHaproxy, test_sync.Sync):
+    pass
+
+
+class ThrottledFunctions(BehindHaproxy, test_throttled.Functions):
+    pass
+
+
+class ThrottledJobs(BehindHaproxy, test_throttled.Jobs):
     pass
 
 

@@ -6,11 +6,8 @@ import time
 
 import pytest
 
-from scenario import ClusterCase, only_in, results
+from scenario import ClusterCase, in_every_sdk, only_in, results
 from support.harness import DEFAULT, HOST, free_ports, unique, wait_for
-from worker import SDKS
-
-in_every_sdk = only_in(*SDKS)
 
 
 def poll_seconds(call):

@@ -67,9 +67,9 @@ class Worker:
         """The run and attempt of each event of this kind so far, in order."""
         return [(event["run"], event["attempt"]) for event in self.printed(kind)]
 
-    def printed(self, kind):
+    def printed(self, *kinds):
         *lines, _incomplete = self.stdout.read_text().split("\n")
-        return [event for event in map(json.loads, lines) if event["event"] == kind]
+        return [event for event in map(json.loads, lines) if event["event"] in kinds]
 
     def wait_for_event(self, kind, run, attempt=1):
         def has_event():

@@ -44,7 +44,7 @@ class Events(SharedNodeCase):
             (event("no-type", type=""), "invalid_field", "type"),
             (event("no-json", data_json="{"), "malformed_json", "data_json"),
             (event("time", attributes={"time": "noon"}), "invalid_field", "time"),
-            (event("large", data_json=json_string((256 << 10) + 1)), "body_too_large", None),
+            (event("large", data_json=json_string((512 << 10) + 1)), "body_too_large", None),
         ]
         first, *results, last = self.send(event("first"), *(one for one, _, _ in bad), event("last"))
         for result, (one, code, field) in zip(results, bad, strict=True):

@@ -71,7 +71,7 @@ class Tasks(SharedNodeCase):
             (definition(colour="red"), "unknown_field", "colour"),
             (definition(schedules=[{"cron": "often"}]), "invalid_schedule", "schedules[0].cron"),
             (definition(labels={f"l{n}": "x" for n in range(33)}), "limit_exceeded", "labels"),
-            (definition(payload="x" * (256 << 10)), "limit_exceeded", "payload"),
+            (definition(payload="x" * (512 << 10)), "limit_exceeded", "payload"),
         ]:
             for method in ("Tasks.Put", "Tasks.Create"):
                 with self.subTest(method, code=code):
@@ -168,12 +168,12 @@ class Tasks(SharedNodeCase):
 
     def test_trigger_refuses_an_invalid_payload(self):
         self.put()
-        self.trigger(payload_json=json_string(256 << 10))
+        self.trigger(payload_json=json_string(512 << 10))
         for text, code in [
             ("{", "malformed_json"),
             ("1 2", "malformed_json"),
             ("[" * 500 + "]" * 500, "limit_exceeded"),
-            (json_string((256 << 10) + 1), "limit_exceeded"),
+            (json_string((512 << 10) + 1), "limit_exceeded"),
         ]:
             with self.subTest(text[:10]):
                 self.refused("INVALID_ARGUMENT", code, "Tasks.Trigger", name="a", payload_json=text)

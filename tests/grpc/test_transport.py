@@ -78,7 +78,7 @@ class Messages(SharedNodeCase):
         signal = {"run": self.trigger("flow"), "step": "approve"}
         for method, field, fields in [
             ("Tasks.List", "page_size", {"page_size": 1001}),
-            ("Tasks.Trigger", "payload_json", {"name": "flow", "payload_json": json_string((256 << 10) + 1)}),
+            ("Tasks.Trigger", "payload_json", {"name": "flow", "payload_json": json_string((512 << 10) + 1)}),
             ("Workflows.Signal", "output_json", {**signal, "output_json": json_string(65537)}),
         ]:
             with self.subTest(method):

@@ -32,6 +32,15 @@ class Workers(SharedNodeCase):
         [run] = self.call("Workers.Claim", worker="w", queues=["q"]).runs
         self.assertTrue(0 < run.expires_in.seconds <= 30)
 
+    def test_a_claim_confirms_runs_ahead_and_carries_results(self):
+        ids = [self.trigger() for _ in range(4)]
+        first = self.claim(max=1, ahead=2, confirm=True).runs
+        self.assertEqual([(run.run, run.confirmed) for run in first], [(id, True) for id in ids[:3]])
+        done = [{"run": run.run, "fencing_token": run.fencing_token, "result": "WORK_RESULT_SUCCEED"} for run in first]
+        second = self.claim(max=0, ahead=2, confirm=True, completions=done)
+        self.assertEqual([run.run for run in second.runs], ids[3:])
+        self.assertEqual([result.state for result in second.completions], [runs_pb2.RUN_STATE_SUCCEEDED] * 3)
+
     def test_a_waiting_claim_gets_a_new_run(self):
         request = self.client.request("Workers.Claim", worker="w", queues=["q"], wait={"seconds": 30})
         waiting = self.client.start("Workers.Claim", request)
@@ -89,12 +98,12 @@ class Workers(SharedNodeCase):
                 self.refused("INVALID_ARGUMENT", code, "Workers.Claim", field=field, **fields)
 
     def test_a_claim_stays_below_the_default_message_limit_of_clients(self):
-        for _ in range(17):
-            self.trigger(payload_json=json_string(256 << 10))
+        for _ in range(9):
+            self.trigger(payload_json=json_string(512 << 10))
         client = self.connect()
         first, rest = (client.call("Workers.Claim", worker="w", queues=["q"], max=100) for _ in range(2))
         self.assertLess(first.ByteSize(), 4 << 20)
-        self.assertEqual(len(first.runs) + len(rest.runs), 17)
+        self.assertEqual(len(first.runs) + len(rest.runs), 9)
 
     def test_the_next_attempt_gets_the_checkpoint(self):
         id, first = self.trigger(), self.take()
@@ -170,7 +179,7 @@ class Workers(SharedNodeCase):
             ({"result": pb.WORK_RESULT_UNSPECIFIED}, "invalid_field"),
             ({"result": 99}, "invalid_field"),
             ({"output_json": "{"}, "malformed_json"),
-            ({"output_json": json_string(65537)}, "limit_exceeded"),
+            ({"output_json": json_string((512 << 10) + 1)}, "limit_exceeded"),
             ({"output_json": "[" * 125 + "]" * 125}, "limit_exceeded"),
             ({"result": pb.WORK_RESULT_FAIL, "retry_after": {"seconds": -1}}, "invalid_field"),
             ({"fencing_token": run.fencing_token + 1}, "lease_lost"),

@@ -7,6 +7,10 @@ SUCCEED = {"result": "succeed"}
 GIVE_UP = {"result": "fail", "error": "boom", "retry": "never"}
 
 
+def lease_of(run):
+    return {"run": run["run"], "token": run["token"]}
+
+
 class JobCase(SharedCase):
     def setUp(self):
         super().setUp()
@@ -43,10 +47,15 @@ class JobCase(SharedCase):
         )
         return runs
 
+    def start_runs(self, count=1, **fields):
+        """Like `take`, and sends their first heartbeat, so that their leases last."""
+        runs = self.take(count, **fields)
+        self.call("POST", "heartbeats", {"worker": "w", "runs": [lease_of(run) for run in runs]})
+        return runs
+
     def finish(self, runs, result, worker="w"):
         for start in range(0, len(runs), 100):
-            leases = [{"run": run["run"], "token": run["token"]} for run in runs[start : start + 100]]
-            self.node.complete(self.path, worker, leases, result)
+            self.node.complete(self.path, worker, [lease_of(run) for run in runs[start : start + 100]], result)
 
     def work(self, count, result):
         """Claims and ends this many runs, and returns their ids."""

@@ -12,6 +12,18 @@ import psycopg
 from support.harness import DEADLINE_SECONDS, HOST, free_ports, wait_for
 from support.programs import CACHE, require
 
+OUTBOX_COLUMNS_QUERY = """
+    SELECT column_name, data_type, is_nullable, identity_generation FROM information_schema.columns
+    WHERE table_name = 'campanile_outbox' ORDER BY ordinal_position
+"""
+OUTBOX_COLUMNS = [
+    ("id", "bigint", "NO", "BY DEFAULT"),
+    *((name, "text", "NO", None) for name in ("app", "job_key", "job")),
+    *((name, "text", "YES", None) for name in ("ordered_key", "traceparent", "error")),
+    ("retry_at", "bigint", "YES", None),
+]
+"""The table is the same in all SDKs."""
+
 
 class Postgres:
     def __init__(self):

@@ -50,7 +50,7 @@ class Intake(EventCase):
             (event(specversion="0.3"), "invalid_field"),
             (event("campanile.run.failed"), "invalid_field"),
             (event(time="yesterday"), "invalid_field"),
-            (event(data="x" * 300_000), "body_too_large"),
+            (event(data="x" * 600_000), "body_too_large"),
             (7, "invalid_field"),
         ]
         results = self.send(*(one for one, _ in bad), event(id="good"))

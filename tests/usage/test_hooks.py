@@ -23,7 +23,7 @@ FORM = {"content-type": "application/x-www-form-urlencoded"}
 KEY = base64.b64encode(b"a key of thirty-two bytes, or so").decode()
 SECRET = f"whsec_{KEY}"
 OTHER_SECRET = f"whsec_{base64.b64encode(b'another key').decode()}"
-PAYLOAD_BYTES = 256 << 10
+PAYLOAD_BYTES = 512 << 10
 NEW, DUPLICATE, UNSIGNED = (202, False), (202, True), (401, "invalid_signature")
 
 

@@ -77,7 +77,7 @@ class WorkflowInput(WorkflowCase):
             "10001 items": step(for_each={"items": "payload.many"}),
             "true or false": step(when="payload.text"),
             "too costly": step(when="payload.some.all(x, size(payload.text) > x)"),
-            "too large": step(given=["payload.text"] * 3),
+            "too large": step(given=["payload.text"] * 6),
             "by zero": step(given="1 / payload.some[0]"),
         }
         run = self.begin({f"s{n}": one for n, one in enumerate(cases.values())}, payload)
@@ -89,10 +89,9 @@ class WorkflowInput(WorkflowCase):
     def test_an_oversized_output_is_refused(self):
         run = self.begin({"a": step(), "wait": SIGNAL})
         [lease] = self.take("a")
-        large = "x" * 2**16
-        completion = {"worker": "w", "runs": [{**fence(lease), **succeed(large)}]}
+        completion = {"worker": "w", "runs": [{**fence(lease), **succeed("x" * 2**19)}]}
         self.assertEqual(self.call("POST", "completions", completion)["runs"][0]["code"], "limit_exceeded")
-        self.refused(400, "limit_exceeded", "POST", f"runs/{run}/steps/wait/signal", {"output": large})
+        self.refused(400, "limit_exceeded", "POST", f"runs/{run}/steps/wait/signal", {"output": "x" * 2**16})
         self.assertEqual(self.states(run), {"a": "running", "wait": "running"})
 
     def test_an_expression_reads_at_most_sixteen_mebibytes(self):
