@@ -189,7 +189,9 @@ export type NamePath = { ns: string; name: string };
 /** The path parameters of a run. */
 export type RunPath = { ns: string; id: string };
 
+export type IdempotencyKey = { 'Idempotency-Key': string };
+
 /** Makes a request safe to repeat when its answer is lost. Create one for each thing that the user means to do. */
-export function idempotencyKey(): { 'Idempotency-Key': string } {
+export function idempotencyKey(): IdempotencyKey {
   return { 'Idempotency-Key': crypto.getRandomValues(new Uint32Array(4)).join('-') };
 }

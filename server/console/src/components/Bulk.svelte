@@ -8,13 +8,20 @@
     refused?: (readonly [string, string])[];
     /** Whether the search was cut short. */
     more?: boolean;
+    /** What the node's dry run says about the items that will be changed. */
+    warnings?: readonly { message: string }[];
   };
+
+  /** The node's answer for one item. `skipped` says why nothing was done, where another try would not help. */
+  export type Outcome = { skipped?: string; warnings?: readonly { message: string }[] };
 </script>
 
 <script lang="ts">
   import { untrack } from 'svelte';
 
+  import { idempotencyKey, type IdempotencyKey } from '../api/client';
   import { count, plural } from '../format/text';
+  import { explain, report, type Answer } from '../state/writes.svelte';
   import Dialog from './Dialog.svelte';
   import Text from './Text.svelte';
 
@@ -29,7 +36,8 @@
     inOrder?: boolean;
     /** Lists the names of the items, once. No other item is changed. */
     find: (signal: AbortSignal) => Promise<string[] | Preview>;
-    apply: (name: string) => Promise<unknown>;
+    /** Changes one item, or throws. The item keeps its idempotency key for a second try. */
+    apply: (name: string, header: IdempotencyKey) => Promise<Outcome | void>;
     onclose: () => void;
   };
   let { verb, past, noun, consequence, danger = false, inOrder = false, find, apply, onclose }: Props = $props();
@@ -39,6 +47,9 @@
   const CONCURRENCY = 4;
 
   const closed = new AbortController();
+  const keyPrefix = idempotencyKey()['Idempotency-Key'];
+  /** The items as they were found. A second try has only those that failed. */
+  let positions = new Map<string, number>();
   let preview = $state.raw<Preview>();
   const names = $derived(preview?.names);
   const refused = $derived(preview?.refused ?? []);
@@ -48,35 +59,55 @@
 
   $effect(() => {
     untrack(() => find(closed.signal)).then(
-      (found) => (preview = Array.isArray(found) ? { names: found } : found),
+      (found) => {
+        preview = Array.isArray(found) ? { names: found } : found;
+        positions = new Map(preview.names.map((name, index) => [name, index]));
+      },
       (error: Error) => (findError = error.message),
     );
     return () => closed.abort();
   });
 
-  async function submit(): Promise<string> {
-    const [waiting, total] = [names?.toReversed() ?? [], names?.length ?? 0];
-    const failed: [string, string][] = [];
+  async function submit(): Promise<Answer> {
+    const waiting = names?.toReversed() ?? [];
+    const total = waiting.length;
     // The props are gone if the dialog is closed meanwhile.
-    const [label, kind] = [past, noun];
+    const words = { past, noun };
     const notes = [
       refused.length ? ` Left out ${plural(refused.length, noun)}.` : '',
       preview?.more ? ' The search was cut short, so more may match.' : '',
     ].join('');
-    let done = (progress = 0);
+    const failed: [string, string][] = [];
+    const skipped: [string, string][] = [];
+    const warnings: { message: string }[] = [];
+    let answered = 0;
+    progress = 0;
+
     const work = async (): Promise<void> => {
       for (let name = waiting.pop(); name && !closed.signal.aborted; name = waiting.pop()) {
-        await apply(name).catch((error: Error) => failed.push([name, error.message]));
-        progress = ++done;
+        try {
+          const outcome = (await apply(name, { 'Idempotency-Key': `${keyPrefix}-${positions.get(name)}` })) ?? {};
+          if (outcome.skipped) skipped.push([name, outcome.skipped]);
+          for (const { message } of outcome.warnings ?? []) warnings.push({ message: `${name}: ${message}` });
+        } catch (error) {
+          failed.push([name, explain(error as Error)]);
+        }
+        progress = ++answered;
       }
     };
     await Promise.all(Array.from({ length: inOrder ? 1 : CONCURRENCY }, work));
-    const changed = done - failed.length;
-    const result = `${label} ${plural(changed, kind)}${changed < total ? ` of ${count(total)}` : ''}.${notes}`;
-    if (closed.signal.aborted && changed < total) return `Stopped. ${result}`;
-    if (!failed.length) return result;
-    [preview, failures, progress] = [{ ...preview, names: failed.map(([name]) => name) }, new Map(failed), undefined];
-    throw new Error(`${result} Those listed above failed.`);
+
+    const changed = answered - failed.length - skipped.length;
+    const stopped = answered < total ? 'Stopped. ' : '';
+    const ofTotal = changed < total ? ` of ${count(total)}` : '';
+    const done = `${stopped}${words.past} ${plural(changed, words.noun)}${ofTotal}.${notes}`;
+    if (closed.signal.aborted || !failed.length) return { done, warnings, refused: [...failed, ...skipped] };
+
+    if (warnings.length || skipped.length) report({ done, warnings, refused: skipped });
+    preview = { ...preview, names: failed.map(([name]) => name) };
+    failures = new Map(failed);
+    progress = undefined;
+    throw new Error(`${done} Those listed above failed, or got no answer.`);
   }
 </script>
 
@@ -96,6 +127,9 @@
       the filters.
     </p>
   {/if}
+  {#each preview?.warnings ?? [] as { message }, index (index)}
+    <p class="notice" data-tone="warning"><Text value={message} /></p>
+  {/each}
   {#if refused.length}
     <div class="notice" data-tone="warning">
       {plural(refused.length, noun)} will be left out:

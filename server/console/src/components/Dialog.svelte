@@ -1,13 +1,12 @@
 <!--
-  @component A modal form, open for as long as it is rendered. `submit` returns a sentence to announce, and the dialog
-  then closes. If it throws, the dialog stays and shows the error. Without `submit` it only informs.
+  @component A modal form, open for as long as it is rendered. It closes once `submit` has made its write. After a
+  failure it stays, with its input and the reason. Without `submit` it only informs.
 -->
 <script lang="ts">
   import type { Snippet } from 'svelte';
 
-  import { refresh } from '../state/live.svelte';
   import { announce } from '../state/messages.svelte';
-  import { session } from '../state/session.svelte';
+  import { Writer, type Write } from '../state/writes.svelte';
   import Text from './Text.svelte';
 
   type Props = {
@@ -15,32 +14,33 @@
     action?: string;
     danger?: boolean;
     disabled?: boolean;
-    submit?: () => Promise<string>;
+    submit?: Write;
     onclose: () => void;
     children: Snippet;
   };
   let { title, action, danger = false, disabled = false, submit, onclose, children }: Props = $props();
 
   const id = $props.id();
+  const writer = new Writer();
   let dialog = $state<HTMLDialogElement>();
-  let isBusy = $state(false);
   let error = $state('');
 
   $effect(() => dialog?.showModal());
 
+  function fail(reason: string): void {
+    if (dialog?.open) error = reason;
+    else announce(reason, 'bad');
+  }
+
   async function onsubmit(event: SubmitEvent): Promise<void> {
     event.preventDefault();
-    if (!submit || isBusy) return;
-    [isBusy, error] = [true, ''];
-    try {
-      announce(await submit());
-      dialog?.close();
-    } catch (thrown) {
-      session.observe(thrown);
-      error = (thrown as Error).message;
-    }
-    isBusy = false;
-    refresh();
+    error = '';
+    if (submit && (await writer.send(submit, fail))) dialog?.close();
+  }
+
+  /** The second click of a double click was meant for the button that opened the dialog, or repeats the first. */
+  function ignoreSecondClick(event: MouseEvent): void {
+    if (event.detail > 1) event.preventDefault();
   }
 </script>
 
@@ -51,7 +51,11 @@
     {#if error}<p class="notice" data-tone="bad" role="alert"><Text value={error} /></p>{/if}
     <div class="row end">
       <button type="button" onclick={() => dialog?.close()}>Close</button>
-      {#if submit}<button class={['primary', { danger }]} disabled={disabled || isBusy}>{action}</button>{/if}
+      {#if submit}
+        <button class={['primary', { danger }]} disabled={disabled || writer.isBusy} onclick={ignoreSecondClick}>
+          {action}
+        </button>
+      {/if}
     </div>
   </form>
 </dialog>

@@ -1,22 +1,24 @@
-// Short confirmations and errors, shown for a few seconds.
+// The results of writes. A confirmation is shown for a few seconds, and anything else until it is dismissed.
 import type { Tone } from '../format/states';
 import { refresh } from './live.svelte';
 import { session } from './session.svelte';
 
-export const messages = $state<{ id: number; text: string; tone: Tone }[]>([]);
+const CONFIRMATION_MS = 5000;
+
+export const messages = $state<{ id: number; text: string; tone: Tone; details: string[] }[]>([]);
 let nextId = 0;
 
-export function announce(text: string, tone: Tone = 'good'): void {
+/** Shows a message, and returns its id. */
+export function announce(text: string, tone: Tone = 'good', details: string[] = []): number {
   const id = nextId++;
-  messages.push({ id, text, tone });
-  setTimeout(
-    () =>
-      messages.splice(
-        messages.findIndex((message) => message.id === id),
-        1,
-      ),
-    tone === 'bad' ? 12_000 : 5000,
-  );
+  messages.push({ id, text, tone, details });
+  if (tone === 'good') setTimeout(dismiss, CONFIRMATION_MS, id);
+  return id;
+}
+
+export function dismiss(id: number | undefined): void {
+  const index = messages.findIndex((message) => message.id === id);
+  if (index >= 0) messages.splice(index, 1);
 }
 
 /** Makes a change, announces the sentence that it returns or its error, and reloads the page's data. */
