@@ -113,8 +113,18 @@ async function fetchInSession(request: Request): Promise<Response> {
   return new Response(null, { status: renewed.status });
 }
 
+/** A write without an answer after this long is given up, and its outcome is unknown. */
+const WRITE_TIMEOUT_MS = 60_000;
+
+function withTimeout(request: Request): Request {
+  const stop = new AbortController();
+  request.signal.addEventListener('abort', () => stop.abort());
+  setTimeout(() => stop.abort(), WRITE_TIMEOUT_MS);
+  return new Request(request, { signal: stop.signal });
+}
+
 async function send(request: Request): Promise<Response> {
-  const response = await fetchInSession(request);
+  const response = await fetchInSession(request.method === 'GET' ? request : withTimeout(request));
   const offset = Date.parse(response.headers.get('Date') ?? '') - Date.now();
   // The header has whole seconds.
   clockOffset = Math.abs(offset) > 3000 ? offset : 0;

@@ -23,6 +23,7 @@
   import { count, plural } from '../format/text';
   import { explain, report, type Answer } from '../state/writes.svelte';
   import Dialog from './Dialog.svelte';
+  import Prose from './Prose.svelte';
   import Text from './Text.svelte';
 
   type Props = {
@@ -37,7 +38,7 @@
     /** Lists the names of the items, once. No other item is changed. */
     find: (signal: AbortSignal) => Promise<string[] | Preview>;
     /** Changes one item, or throws. The item keeps its idempotency key for a second try. */
-    apply: (name: string, header: IdempotencyKey) => Promise<Outcome | void>;
+    apply: (name: string, header: IdempotencyKey) => Promise<Outcome | undefined> | Promise<void>;
     onclose: () => void;
   };
   let { verb, past, noun, consequence, danger = false, inOrder = false, find, apply, onclose }: Props = $props();
@@ -128,7 +129,7 @@
     </p>
   {/if}
   {#each preview?.warnings ?? [] as { message }, index (index)}
-    <p class="notice" data-tone="warning"><Text value={message} /></p>
+    <p class="notice" data-tone="warning"><Prose value={message} /></p>
   {/each}
   {#if refused.length}
     <div class="notice" data-tone="warning">

@@ -46,5 +46,11 @@
     position: relative;
     overflow-x: auto;
     border-radius: var(--radius);
+    /* A shadow marks each edge with more behind it. At the table's ends, a cover that scrolls with it hides that. */
+    background:
+      linear-gradient(var(--surface) 0 0) left / 16px 100% no-repeat local,
+      linear-gradient(var(--surface) 0 0) right / 16px 100% no-repeat local,
+      linear-gradient(to right, var(--border-strong), transparent) left / 14px 100% no-repeat,
+      linear-gradient(to left, var(--border-strong), transparent) right / 14px 100% no-repeat;
   }
 </style>

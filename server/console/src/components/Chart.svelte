@@ -43,7 +43,8 @@
   /** A canvas cannot use CSS variables, so an element resolves them. */
   function color(variable: string, tone = 'neutral'): string {
     const probe = document.body.appendChild(document.createElement('span'));
-    [probe.dataset.tone, probe.style.color] = [tone, `var(${variable})`];
+    probe.dataset.tone = tone;
+    probe.style.color = `var(${variable})`;
     const { color } = getComputedStyle(probe);
     probe.remove();
     return color;

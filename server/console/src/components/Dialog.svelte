@@ -48,11 +48,20 @@
   <form class="stack" {onsubmit}>
     <h2 {id}><Text value={title} /></h2>
     {@render children()}
-    {#if error}<p class="notice" data-tone="bad" role="alert"><Text value={error} /></p>{/if}
+    {#if error}
+      <p class="notice" data-tone="bad" role="alert" {@attach (notice) => notice.scrollIntoView({ block: 'nearest' })}>
+        <Text value={error} />
+      </p>
+    {/if}
     <div class="row end">
       <button type="button" onclick={() => dialog?.close()}>Close</button>
       {#if submit}
-        <button class={['primary', { danger }]} disabled={disabled || writer.isBusy} onclick={ignoreSecondClick}>
+        <button
+          class={['primary', { danger }]}
+          {disabled}
+          aria-disabled={writer.isBusy || undefined}
+          onclick={ignoreSecondClick}
+        >
           {action}
         </button>
       {/if}

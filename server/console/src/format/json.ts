@@ -36,7 +36,8 @@ export function isFields(value: unknown): value is Fields {
 /** Like `Object.fromEntries`, but keys that are numbers keep their place too. */
 export function inOrder(entries: Iterable<readonly [string, unknown]>): Fields {
   const map = new Map(entries);
-  const [fields, keys] = [Object.fromEntries(map), [...map.keys()]];
+  const fields = Object.fromEntries(map);
+  const keys = [...map.keys()];
   return Object.keys(fields).every((key, index) => key === keys[index])
     ? fields
     : new Proxy(fields, { ownKeys: () => keys });
@@ -148,7 +149,8 @@ export function differences(before: unknown, after: unknown, path = '', isData =
             field,
           ]),
     );
-  const [old, current] = [childrenOf(before), childrenOf(after)];
+  const old = childrenOf(before);
+  const current = childrenOf(after);
   const own = (value: unknown, { size }: Map<string, unknown>): string | undefined =>
     value === undefined || size || !path ? undefined : toJson(value);
   const found: Difference[] = [{ path, before: own(before, old), after: own(after, current) }];

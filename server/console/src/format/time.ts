@@ -14,7 +14,8 @@ export function duration(ms: number): string {
   if (ms < 1000) return `${Math.max(0, Math.round(ms))}ms`;
   if (ms < 10_000) return `${Math.floor(ms / 100) / 10}s`;
   const index = UNITS.findIndex(([, size]) => ms >= size);
-  const [[unit, size], next] = [UNITS[index] ?? UNITS[3], UNITS[index + 1]];
+  const [unit, size] = UNITS[index] ?? UNITS[3];
+  const next = UNITS[index + 1];
   const rest = next ? Math.floor((ms % size) / next[1]) : 0;
   return `${Math.floor(ms / size)}${unit}${rest ? ` ${rest}${next?.[0]}` : ''}`;
 }

@@ -81,7 +81,8 @@ function parseYaml(text: string): unknown[] {
     const entries = pairs.map(({ key, value }) => {
       const error = (message: string): Error => errorAt(key.range[0], message);
       if (!isScalar(key)) throw error('a key must be a string; put a value that starts with {{ in quotes');
-      const [name, isPlain] = [key.source, key.type === 'PLAIN'];
+      const name = key.source;
+      const isPlain = key.type === 'PLAIN';
       if (isPlain && !name) throw error('a key is missing before the colon');
       if (isPlain && /^\p{White_Space}/u.test(name)) throw error('this is a special space; use plain spaces');
       if (keys.has(name)) throw error(`duplicate key ${toJson(name)}`);

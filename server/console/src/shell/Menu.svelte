@@ -4,17 +4,26 @@
   import Icon from '../components/Icon.svelte';
   import Text from '../components/Text.svelte';
   import { drafts } from '../state/drafts.svelte';
-  import { act } from '../state/messages.svelte';
+  import { outdatedSince } from '../state/live.svelte';
+  import { announce, messages } from '../state/messages.svelte';
   import { theme, timeFormat } from '../state/preferences.svelte';
   import { route } from '../state/route.svelte';
   import { session } from '../state/session.svelte';
+  import { Writer } from '../state/writes.svelte';
   import type { Section } from './pages';
 
   let { sections, current, namespaces }: { sections: Section[]; current?: Section; namespaces: string[] } = $props();
 
   let showsSettings = $state(false);
   const choices = $derived(namespaces.includes(route.ns) ? namespaces : [route.ns, ...namespaces]);
-  const signOut = (): Promise<void> => act(() => session.signOut().then(() => 'Signed out.'));
+  const connection = $derived(session.outage ? 'Reconnecting' : outdatedSince() ? 'Delayed' : 'Live');
+  const writer = new Writer();
+
+  async function signOut(): Promise<string> {
+    await session.signOut();
+    messages.length = 0;
+    return 'Signed out.';
+  }
 </script>
 
 <header>
@@ -61,8 +70,8 @@
       </select>
     </label>
     {#if session.caller}
-      <p class="connection" data-tone={session.outage ? 'warning' : 'good'}>
-        {session.outage ? 'Reconnecting' : 'Live'} · node {session.caller.node}
+      <p class="connection" data-tone={connection === 'Live' ? 'good' : 'warning'}>
+        {connection} · node {session.caller.node}
       </p>
       {#if session.caller.authentication}
         <div class="caller">
@@ -71,7 +80,7 @@
             class="plain small"
             aria-label="Sign out"
             title="Sign out"
-            onclick={() => drafts.askToDiscard() && signOut()}
+            onclick={() => drafts.askToDiscard() && writer.send(signOut, (reason) => announce(reason, 'bad'))}
           >
             <Icon icon={LogOut} />
           </button>
@@ -184,15 +193,13 @@
     }
 
     nav {
-      display: flex;
-      overflow-x: auto;
+      grid-template-columns: repeat(auto-fit, minmax(58px, 1fr));
     }
 
     nav a {
-      flex: 1;
       flex-direction: column;
       gap: 1px;
-      padding: 5px 4px;
+      padding: 5px 0;
       font-size: 11px;
     }
 

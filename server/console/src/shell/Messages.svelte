@@ -1,4 +1,5 @@
 <script lang="ts">
+  import Prose from '../components/Prose.svelte';
   import Text from '../components/Text.svelte';
   import { count } from '../format/text';
   import { dismiss, messages } from '../state/messages.svelte';
@@ -13,7 +14,7 @@
         <p class="strong grow"><Text value={text} /></p>
         {#if tone !== 'good'}<button class="small" onclick={() => dismiss(id)}>Dismiss</button>{/if}
       </div>
-      {#each details.slice(0, DETAILS_SHOWN) as detail, index (index)}<p><Text value={detail} /></p>{/each}
+      {#each details.slice(0, DETAILS_SHOWN) as detail, index (index)}<p><Prose value={detail} /></p>{/each}
       {#if details.length > DETAILS_SHOWN}<p>and {count(details.length - DETAILS_SHOWN)} more</p>{/if}
     </div>
   {/each}

@@ -3,7 +3,7 @@
   import { api, call } from '../api/client';
   import Text from '../components/Text.svelte';
   import Time from '../components/Time.svelte';
-  import { Live } from '../state/live.svelte';
+  import { Live, outdatedSince } from '../state/live.svelte';
   import { route } from '../state/route.svelte';
   import { session } from '../state/session.svelte';
 
@@ -24,7 +24,8 @@
         {session.caller ? `Node ${session.caller.node}` : 'The node'} does not respond.
       {/if}
     </strong>
-    This page was last current <Time at={new Date(since).toISOString()} />, and keeps trying.
+    This page was last current <Time at={new Date(Math.min(since, outdatedSince() ?? since)).toISOString()} />, and
+    keeps trying.
     {#if error.code === 'not_renewed'}
       <button class="small" onclick={() => (session.needsSignIn = true)}>Sign in another way</button>
     {:else if error.code !== 'no_leader'}

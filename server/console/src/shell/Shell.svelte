@@ -8,6 +8,7 @@
   import { session } from '../state/session.svelte';
   import Menu from './Menu.svelte';
   import Outage from './Outage.svelte';
+  import Outdated from './Outdated.svelte';
   import { SECTIONS } from './pages';
 
   /** The namespace that the session's permissions are for. */
@@ -18,17 +19,28 @@
   const namespaces = new Live(async () => {
     const namespace = route.ns;
     const caller = await call(api.GET('/v1/session', { params: { query: { namespace: namespace || undefined } } }));
-    if (namespace === route.ns) [session.caller, loadedFor] = [caller, namespace];
+    if (namespace === route.ns) {
+      session.caller = caller;
+      loadedFor = namespace;
+    }
     session.renewIfDue();
     const { items } = await call(api.GET('/v1/namespaces'));
     session.observe();
     return items.map(({ name }) => name);
   });
 
+  /** Whether the caller has permissions only in other namespaces. */
+  const isForeign = $derived(
+    !!namespaces.value?.length && !namespaces.value.includes(route.ns) && !session.may('read'),
+  );
+
   $effect(() => {
     const names = namespaces.value ?? (session.caller && namespaces.error ? [] : undefined);
-    if (!route.ns && names)
+    if (!names) return;
+    // The address may still be that of the person who signed in before.
+    if (!route.ns || (session.isNew && isForeign))
       route.replace(route.to([], {}, names.includes('default') ? 'default' : (names[0] ?? 'default')));
+    session.isNew = false;
   });
 
   const allowed = $derived(SECTIONS.filter(({ requires }) => !requires || session.may(requires)));
@@ -56,6 +68,7 @@
   <Menu sections={session.caller ? allowed : []} current={section} namespaces={namespaces.value ?? []} />
   <main class="stack" tabindex="-1" bind:this={main}>
     <Outage />
+    <Outdated />
     {#if !route.ns || loadedFor !== route.ns}
       <PageHeader title="Loading…" />
     {:else if !section}
@@ -65,6 +78,10 @@
       <PageHeader title={section.name} />
       <Empty title="Your token does not allow this page">
         It needs the <code>{section.requires}</code> permission.
+        {#if isForeign}
+          It is for other namespaces, such as
+          <a href={route.to([], {}, namespaces.value?.[0])}>{namespaces.value?.[0]}</a>.
+        {/if}
       </Empty>
     {:else}
       {#key route.path}

@@ -4,14 +4,18 @@
   import { session } from '../state/session.svelte';
 
   let token = $state('');
+  let isBusy = false;
   let providers = $state.raw<Schemas['SignInProvider'][]>([]);
   const show = (error: Error): string => (session.signInError = error.message);
 
   call(api.GET('/v1/session:providers')).then(({ items }) => (providers = items), show);
 
-  function onsubmit(event: SubmitEvent): void {
+  async function onsubmit(event: SubmitEvent): Promise<void> {
     event.preventDefault();
-    session.signIn(token.trim()).catch(show);
+    if (isBusy) return;
+    isBusy = true;
+    await session.signIn(token.trim()).catch(show);
+    isBusy = false;
   }
 </script>
 

@@ -25,6 +25,7 @@ import Cluster from '../pages/cluster/Cluster.svelte';
 import Events from '../pages/events/Events.svelte';
 import Machines from '../pages/machines/Machines.svelte';
 import Overview from '../pages/overview/Overview.svelte';
+import StuckRuns from '../pages/overview/StuckRuns.svelte';
 import Queue from '../pages/queues/Queue.svelte';
 import Queues from '../pages/queues/Queues.svelte';
 import Run from '../pages/run/Run.svelte';
@@ -45,6 +46,7 @@ export type Section = {
 
 export const SECTIONS: Section[] = [
   { path: 'overview', name: 'Overview', icon: LayoutDashboard, requires: 'read', list: Overview },
+  { path: 'stuck-runs', name: 'Stuck runs', requires: 'read', list: StuckRuns },
   { path: 'tasks', name: 'Tasks', icon: CalendarClock, requires: 'read', list: Tasks, item: Task },
   { path: 'new-task', name: 'New task', requires: 'write', list: NewTask },
   { path: 'runs', name: 'Runs', icon: Activity, requires: 'read', list: Runs, item: Run },

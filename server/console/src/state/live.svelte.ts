@@ -1,17 +1,32 @@
 // Data that a page keeps current by polling. Polling costs a node the same however many runs there are, and it needs
 // no connection that a proxy could buffer.
 import { untrack } from 'svelte';
+import { SvelteMap } from 'svelte/reactivity';
 
-import { ApiError } from '../api/client';
+import { ApiError, nodeTime } from '../api/client';
 import { session } from './session.svelte';
 
-/** A poll waits at least this many times as long as the last took, so that slow queries cannot load a node. */
+/**
+ * A poll waits at least this many times as long as the fastest of the last few took. Slow queries then cannot load a
+ * node, and a node that has stalled once is asked again soon.
+ */
 const BACKOFF = 10;
+const POLLS_COMPARED = 3;
 const MAX_WAIT_MS = 60_000;
 /** A request without an answer after this long is given up, and its node counts as gone. */
 const TIMEOUT_MS = 15_000;
+const RETRY_MS = 2000;
+/** Data counts as old once its next update is overdue by this long. */
+const GRACE_MS = 3000;
 
 let generation = $state(0);
+/** When each piece of old data was loaded. */
+const outdated = new SvelteMap<object, number>();
+
+/** Returns when the oldest data on the page was loaded, if any is overdue. */
+export function outdatedSince(): number | undefined {
+  return outdated.size ? Math.min(...outdated.values()) : undefined;
+}
 
 /** Reloads all live data now. Called after every change. */
 export function refresh(): void {
@@ -19,11 +34,13 @@ export function refresh(): void {
 }
 
 export class Live<T> {
-  /** The latest data. It stays while the node is unreachable, and while a changed query loads. */
+  /** The latest data. It stays while the node is unreachable, while a changed query loads, and under an open dialog. */
   value = $state.raw<T>();
   error = $state.raw<Error>();
   /** Whether `value` is not yet the answer to the current query. */
   loading = $state(true);
+  #loadedAt = $state<number>();
+  #durations = Array<number>(POLLS_COMPARED).fill(0);
 
   /**
    * Calls `load` now, every `intervalMs` while the tab is visible, and whenever state changes that `load` reads before
@@ -31,8 +48,11 @@ export class Live<T> {
    * initializes.
    */
   constructor(load: (signal: AbortSignal) => Promise<T>, intervalMs = 3000) {
+    let lastGeneration: number | undefined;
     $effect(() => {
-      void generation;
+      // Without a refresh, this runs again only because the query has changed.
+      let isSameQuery = lastGeneration !== undefined && lastGeneration !== generation;
+      lastGeneration = generation;
       const stop = new AbortController();
       let timer = 0;
       const poll = async (): Promise<void> => {
@@ -42,9 +62,10 @@ export class Live<T> {
           (error: Error) => ({ value: undefined, error }),
         );
         if (stop.signal.aborted) return;
-        this.#settle(result.value, result.error);
-        const wait = result.error ? 2000 : Math.min(BACKOFF * (performance.now() - started), MAX_WAIT_MS);
-        timer = window.setTimeout(pollWhenVisible, Math.max(wait, result.error ? 0 : intervalMs));
+        this.#settle(result.value, result.error, isSameQuery);
+        isSameQuery = true;
+        const wait = result.error ? RETRY_MS : Math.max(intervalMs, this.#backoff(performance.now() - started));
+        timer = window.setTimeout(pollWhenVisible, wait);
       };
       const pollWhenVisible = (): void => {
         if (document.hidden) timer = window.setTimeout(pollWhenVisible, 500);
@@ -57,13 +78,34 @@ export class Live<T> {
         clearTimeout(timer);
       };
     });
+
+    $effect(() => {
+      const loadedAt = this.#loadedAt;
+      if (!loadedAt) return;
+      const timer = setTimeout(() => outdated.set(this, loadedAt), intervalMs + GRACE_MS);
+      return () => {
+        clearTimeout(timer);
+        outdated.delete(this);
+      };
+    });
   }
 
-  #settle(value: T | undefined, error: Error | undefined): void {
-    if (error) session.observe(error);
-    if (!(error instanceof ApiError && error.retryable)) this.value = value;
+  #settle(value: T | undefined, error: Error | undefined, isSameQuery: boolean): void {
     this.error = error;
+    if (error) {
+      session.observe(error);
+      if (error instanceof ApiError && error.retryable) return;
+      // Without its data, a page would remove the dialog and what was typed into it.
+      if (isSameQuery && this.value && document.querySelector('dialog[open]')) return;
+    }
+    this.value = value;
     this.loading = false;
+    this.#loadedAt = nodeTime();
+  }
+
+  #backoff(duration: number): number {
+    this.#durations = [...this.#durations.slice(1), duration];
+    return Math.min(BACKOFF * Math.min(...this.#durations), MAX_WAIT_MS);
   }
 }
 

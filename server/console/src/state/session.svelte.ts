@@ -9,8 +9,10 @@ const RETURN_URL_BYTES = 1024;
 class Session {
   caller = $state.raw<Schemas['Session']>();
   needsSignIn = $state(false);
-  /** Why the last sign-in has failed. */
+  /** Why the last sign-in has failed, or the session has ended. */
   signInError = $state('');
+  /** Is set by a sign-in, until the shell has opened a namespace for it. */
+  isNew = false;
   /** The expiry for which a renewal was last asked. */
   #renewedFor?: string;
   /** Why the node does not answer, while it does not. */
@@ -26,10 +28,18 @@ class Session {
     if (!(error instanceof ApiError)) {
       this.outage = undefined;
     } else if (error.code === 'unauthenticated') {
-      this.needsSignIn = true;
+      this.#end(error);
     } else if (['unreachable', 'shutting_down', 'no_leader', 'not_renewed'].includes(error.code)) {
       this.outage = { error, since: this.outage?.since ?? nodeTime() };
     }
+  }
+
+  #end({ message }: ApiError): void {
+    if (this.needsSignIn) return;
+    this.needsSignIn = true;
+    const hadToken = !message.startsWith('authentication is required');
+    if (hadToken) this.signInError = `Your session has ended: ${message}.`;
+    else if (this.caller) this.signInError = 'Your session has ended.';
   }
 
   async signIn(token: string): Promise<void> {
@@ -38,8 +48,11 @@ class Session {
     await call(api.GET('/v1/session')).catch((error: ApiError) => {
       throw error.retryable ? error : new Error('The token is valid, but the browser did not keep the cookie.');
     });
-    this.caller = this.outage = undefined;
-    [this.needsSignIn, this.signInError] = [false, ''];
+    this.caller = undefined;
+    this.outage = undefined;
+    this.needsSignIn = false;
+    this.signInError = '';
+    this.isNew = true;
   }
 
   /** Renews a token in its last minute, so that the node need not refuse a request, and audit that. */
@@ -67,8 +80,10 @@ class Session {
       const body = { state: state ?? '', code, iss, error, error_description };
       const { url } = await withSessionLock(() => call(api.POST('/v1/session:finish', { body })));
       route.replace(new URL(url).hash || '#/');
+      this.isNew = true;
     } catch (thrown) {
-      [this.needsSignIn, this.signInError] = [true, (thrown as Error).message];
+      this.needsSignIn = true;
+      this.signInError = (thrown as Error).message;
     }
   }
 
@@ -76,6 +91,7 @@ class Session {
     const name = this.caller?.name;
     await withSessionLock(() => call(api.DELETE('/v1/session')));
     this.needsSignIn = true;
+    this.signInError = '';
     const { items } = await call(api.GET('/v1/session:providers'));
     const url = items.find(({ caller_prefix }) => name?.startsWith(caller_prefix))?.sign_out_url;
     if (url) location.assign(url);

@@ -13,8 +13,13 @@
   import { route } from '../../state/route.svelte';
 
   const entries = new Live((signal) => {
-    const [by, namespace, to] = ['by', 'in', 'to'].map((name) => route.get(name).trim() || undefined);
-    const query = { by, namespace, to, refused: route.get('show') === 'denied' };
+    const filter = (name: string): string | undefined => route.get(name).trim() || undefined;
+    const query = {
+      by: filter('by'),
+      namespace: filter('in'),
+      to: filter('to'),
+      refused: route.get('show') === 'denied',
+    };
     return collect(
       rowCount(),
       (page) => call(api.GET('/v1/audit', { params: { query: { ...query, ...page } }, signal })),

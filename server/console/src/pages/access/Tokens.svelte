@@ -1,13 +1,15 @@
 <script lang="ts">
   import { api, call, type Schemas } from '../../api/client';
+  import Badge from '../../components/Badge.svelte';
   import Card from '../../components/Card.svelte';
-  import Code from '../../components/Code.svelte';
   import Dialog from '../../components/Dialog.svelte';
   import Empty from '../../components/Empty.svelte';
   import Loaded from '../../components/Loaded.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
+  import { clock } from '../../state/clock.svelte';
   import { Live } from '../../state/live.svelte';
+  import NewSecret from './NewSecret.svelte';
 
   const tokens = new Live(() => call(api.GET('/v1/tokens')));
   const roles = new Live(() => call(api.GET('/v1/roles')), 10_000);
@@ -26,9 +28,9 @@
     return `Created the token ${name}.`;
   }
 
-  async function revoke(): Promise<string> {
-    await call(api.DELETE('/v1/tokens/{name}', { params: { path: { name: revoking } } }));
-    return `Revoked ${revoking}.`;
+  async function revoke(name: string): Promise<string> {
+    await call(api.DELETE('/v1/tokens/{name}', { params: { path: { name } } }));
+    return `Revoked ${name}.`;
   }
 </script>
 
@@ -52,7 +54,10 @@
           <tbody>
             {#each items as { name, grants, created_by, used_at, expires_at } (name)}
               <tr>
-                <td class="strong"><Text value={name} clip={28} /></td>
+                <td class="strong">
+                  <Text value={name} clip={28} />
+                  {#if expires_at && Date.parse(expires_at) <= clock.now}<Badge state="expired" tone="warning" />{/if}
+                </td>
                 <td><Text value={grants.map(describe).join('; ')} clip={44} /></td>
                 <td class="muted wide-only"><Text value={created_by} clip={24} /></td>
                 <td class="wide-only"><Time at={used_at} /></td>
@@ -107,12 +112,15 @@
     <label class="field"><span>Expires in</span><input placeholder="never" bind:value={form.expiresIn} /></label>
   </Dialog>
 {:else if created}
-  <Dialog title="The token {created.name}" onclose={() => (created = undefined)}>
-    <p>Copy it now. The cluster does not store it, and cannot show it again.</p>
-    <Code label="Secret" text={created.secret} />
-  </Dialog>
+  <NewSecret token={created} onclose={() => (created = undefined)} />
 {:else if revoking}
-  <Dialog title="Revoke {revoking}?" action="Revoke" danger submit={revoke} onclose={() => (revoking = '')}>
+  <Dialog
+    title="Revoke {revoking}?"
+    action="Revoke"
+    danger
+    submit={() => revoke(revoking)}
+    onclose={() => (revoking = '')}
+  >
     <p>The token stops working at once, on every node. This cannot be undone.</p>
   </Dialog>
 {/if}

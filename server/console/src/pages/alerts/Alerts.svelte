@@ -3,6 +3,7 @@
   import { Plus } from 'lucide';
 
   import { api, call } from '../../api/client';
+  import Action from '../../components/Action.svelte';
   import Card from '../../components/Card.svelte';
   import Dialog from '../../components/Dialog.svelte';
   import Empty from '../../components/Empty.svelte';
@@ -11,7 +12,6 @@
   import Loaded from '../../components/Loaded.svelte';
   import PageHeader from '../../components/PageHeader.svelte';
   import { Live } from '../../state/live.svelte';
-  import { act } from '../../state/messages.svelte';
   import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
   import EditRule from './EditRule.svelte';
@@ -45,8 +45,9 @@
   }
 
   async function remove(rule: string): Promise<string> {
+    const ownPage = name && route.path;
     await call(api.DELETE('/v1/namespaces/{ns}/alerts/{name}', about(rule)));
-    if (name) route.go(route.to(['alerts']));
+    if (ownPage === route.path) route.go(route.to(['alerts']));
     return `Deleted ${rule}.`;
   }
 </script>
@@ -59,16 +60,17 @@
   {/snippet}
 </PageHeader>
 
+{#if !name && (search || rules.value?.length)}
+  <div class="row" role="search"><Filter label="Search by name" name="search" grow /></div>
+{/if}
+
 <Loaded data={rules}>
   {#snippet children(items)}
-    {#if !name && items.length}
-      <div class="row" role="search"><Filter label="Search by name" name="search" grow /></div>
-    {/if}
     {#each items.filter(({ name }) => name.toLowerCase().includes(search)) as rule (rule.name)}
       <RuleCard {rule}>
         {#if session.may('write')}
           {#if rule.silenced_until}
-            <button class="small" onclick={() => act(() => endSilence(rule.name))}>End silence</button>
+            <Action class="small" write={() => endSilence(rule.name)}>End silence</Action>
           {:else}
             <button class="small" onclick={() => (dialog = { kind: 'silence', rule })}>Silence</button>
           {/if}

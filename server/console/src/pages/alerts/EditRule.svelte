@@ -1,9 +1,9 @@
 <!-- @component Edits a rule as YAML. Without a `rule`, saving creates one. -->
 <script lang="ts">
-  import { api, call, type ApiError, type Schemas } from '../../api/client';
+  import { api, call, type Schemas } from '../../api/client';
   import Dialog from '../../components/Dialog.svelte';
-  import { announce } from '../../state/messages.svelte';
   import { route } from '../../state/route.svelte';
+  import type { Answer } from '../../state/writes.svelte';
   import type { AlertRule } from './rules';
 
   let { rule, onclose }: { rule?: AlertRule; onclose: () => void } = $props();
@@ -37,28 +37,28 @@ problems: true`;
   const yaml = import('../../format/yaml');
   let newName = $state('');
   let text = $state<string>();
+  let isUnavailable = $state(false);
 
   yaml.then(
     ({ toYaml }) =>
       (text = rule
         ? toYaml({ when: rule.when, for: rule.for, match: rule.match, notify: rule.notify, labels: rule.labels })
         : EXAMPLE),
-    () => announce('The editor could not be loaded.', 'bad'),
+    () => (isUnavailable = true),
   );
 
-  async function submit(): Promise<string> {
+  async function submit(): Promise<Answer> {
     const path = { ns: route.ns, name: rule?.name ?? newName.trim() };
+    const isNew = !rule;
     const body = (await yaml).fromYaml(text ?? '', 'a condition in `when`') as Schemas['AlertSpec'];
-    if (!rule) {
+    if (isNew) {
       // The API has no conditional write for rules.
       const { items } = await call(api.GET('/v1/namespaces/{ns}/alerts', { params: { path } }));
       if (items.some(({ name }) => name === path.name))
         throw new Error('A rule with this name exists. Choose another.');
     }
-    await call(api.PUT('/v1/namespaces/{ns}/alerts/{name}', { params: { path }, body })).catch((error: ApiError) => {
-      throw error.field ? new Error(error.messageWithField) : error;
-    });
-    return `Saved ${path.name}.`;
+    const { change, warnings } = await call(api.PUT('/v1/namespaces/{ns}/alerts/{name}', { params: { path }, body }));
+    return { done: change === 'unchanged' ? 'Nothing has changed.' : `Saved ${path.name}.`, warnings };
   }
 </script>
 
@@ -69,6 +69,7 @@ problems: true`;
   {submit}
   {onclose}
 >
+  {#if isUnavailable}<p class="notice" data-tone="bad" role="alert">The editor could not be loaded.</p>{/if}
   {#if !rule}
     <label class="field">
       <span>Name</span>

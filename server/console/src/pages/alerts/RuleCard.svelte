@@ -4,21 +4,23 @@
 
   import Badge from '../../components/Badge.svelte';
   import Card from '../../components/Card.svelte';
+  import Prose from '../../components/Prose.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
   import { count, plural } from '../../format/text';
   import { explanation } from '../../format/time';
   import { route } from '../../state/route.svelte';
-  import { describeCondition, describeMatch, subjectOf, type AlertRule } from './rules';
+  import { describeCondition, describeMatch, describeReceiver, labelPairs, subjectOf, type AlertRule } from './rules';
 
   let { rule, children }: { rule: AlertRule; children: Snippet } = $props();
 
   const { name, when, notify, firing, alerts, silenced_until, unsent, error, given_up } = $derived(rule);
   const facts = $derived({
     'Fires when': describeCondition(when),
+    For: rule.for,
     Matches: describeMatch(rule),
-    // The path of a webhook's URL is often its credential.
-    Notifies: notify ? `${notify.url.split(/[/?]/)[2]} (${notify.format ?? 'json'})` : 'No receiver',
+    Notifies: notify ? describeReceiver(notify) : 'No receiver',
+    Labels: labelPairs(rule.labels),
   });
 </script>
 
@@ -35,7 +37,7 @@
     <p class="notice">{plural(given_up.count, 'notification')} given up so far: <Text value={given_up.error} /></p>
   {/if}
   <dl class="facts">
-    {#each Object.entries(facts) as [title, value] (title)}
+    {#each Object.entries(facts).filter(([, value]) => value) as [title, value] (title)}
       <div>
         <dt>{title}</dt>
         <dd><Text {value} /></dd>
@@ -54,7 +56,7 @@
         {const subject = $derived(subjectOf(alert))}
         <li class="row">
           <a class="strong" href={route.to(subject.page, subject.query)}><Text value={subject.name} clip={28} /></a>
-          <span class="muted grow"><Text value={explanation(alert.summary)} /></span>
+          <span class="muted grow"><Prose value={explanation(alert.summary)} /></span>
           <span class="muted"><Time at={alert.since} /></span>
         </li>
       {/each}

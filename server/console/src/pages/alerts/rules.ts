@@ -18,7 +18,7 @@ export function describeCondition(when: Schemas['AlertCondition']): string {
   }
   if ('failure_rate' in when) {
     const { ratio, runs = 10 } = when.failure_rate;
-    return `At least ${Math.round(ratio * 1000) / 10}% of the last ${plural(runs, 'run')} failed`;
+    return `At least ${Number((ratio * 100).toPrecision(12))}% of the last ${plural(runs, 'run')} failed`;
   }
   if ('missed' in when) return 'An occurrence is missed';
   if ('not_started_within' in when) return `A run has not started ${when.not_started_within} after it was due`;
@@ -40,18 +40,46 @@ export function describeCondition(when: Schemas['AlertCondition']): string {
   return `A run's duration is more than ${plural(deviations, 'deviation')} from the median of the last ${runs} runs`;
 }
 
+export function labelPairs(labels: Record<string, string> = {}): string {
+  return Object.entries(labels)
+    .map(([key, value]) => `${key}=${value}`)
+    .join(', ');
+}
+
+/** The rest of a URL is often a credential. One without a host is kept whole in a secret. */
+function hostOf(url: string): string {
+  const secret = /^\{\{\s*secrets\.(\S+?)\s*\}\}$/.exec(url)?.[1];
+  if (secret) return `the URL in the secret ${secret}`;
+  return /\/\/(?:[^/?#]*@)?([^/?#]*)/.exec(url)?.[1] ?? url;
+}
+
+export function describeReceiver({
+  url,
+  other_urls = [],
+  mail,
+  format,
+  body,
+  group,
+  rate,
+}: Schemas['AlertReceiver']): string {
+  const hosts = [url, ...other_urls].map(hostOf).join(', ');
+  const details = [
+    mail ? `mail by ${hosts}` : body ? 'its own body' : (format ?? 'json'),
+    group && `grouped for ${group}`,
+    rate && `at most ${rate}`,
+  ];
+  return `${mail ? mail.to.join(', ') : hosts} (${details.filter(Boolean).join(', ')})`;
+}
+
 export function describeMatch({ when, match: { task, labels = {}, queue } = {} }: AlertRule): string {
   if ('node_down' in when) return 'All nodes';
   if ('problems' in when) return 'The whole cluster';
   if ('queue_age' in when) return queue ? `Queue ${queue}` : 'All queues';
-  if ('worker_lost' in when) return queue ? `Machines of queue ${queue}` : 'All machines';
-  const pairs = Object.entries(labels).map(([key, value]) => `${key}=${value}`);
+  const pairs = labelPairs(labels);
+  if ('worker_lost' in when)
+    return `${queue ? `Machines of queue ${queue}` : 'All machines'}${pairs && ` with ${pairs}`}`;
   const kind = 'source_faults' in when ? 'sources' : 'hook_refusals' in when ? 'hooks' : 'tasks';
-  const clauses = [
-    task ? `Task ${task}` : `All ${kind}`,
-    pairs.length && `with ${pairs.join(', ')}`,
-    queue && `of queue ${queue}`,
-  ];
+  const clauses = [task ? `Task ${task}` : `All ${kind}`, pairs && `with ${pairs}`, queue && `of queue ${queue}`];
   return clauses.filter(Boolean).join(' ');
 }
 

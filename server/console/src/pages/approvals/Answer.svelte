@@ -21,11 +21,13 @@
   import Asked from './Asked.svelte';
   import { firstOutput, missingField } from './output';
 
-  let { question, verb, onclose }: { question: Question; verb: Verb; onclose: () => void } = $props();
+  const props: { question: Question; verb: Verb; onclose: () => void } = $props();
 
-  const { run, step, fail_unless } = $derived(question);
-  const params = $derived({ path: { ns: route.ns, id: run, step } });
-  let output = $state(untrack(() => firstOutput(fail_unless ?? '')));
+  // The answer is to the question that the dialog was opened with, whatever a poll brings meanwhile.
+  const { question, verb } = untrack(() => ({ ...props }));
+  const { run, step, fail_unless } = question;
+  const params = { path: { ns: route.ns, id: run, step } };
+  let output = $state(firstOutput(fail_unless ?? ''));
   let comment = $state('');
 
   async function read(): Promise<Schemas['StepView'] | undefined> {
@@ -59,7 +61,7 @@
     // The leader checks `fail_unless` a moment later.
     for (let tries = 0; result?.state === 'running' && tries < 20; tries++) {
       await new Promise((resolve) => setTimeout(resolve, 150));
-      result = await read();
+      result = await read().catch(() => undefined);
     }
     if (result?.state === 'failed') throw new Error(`The step has your answer, and failed: ${result.why}`);
     return `${result?.state === 'succeeded' ? 'Approved' : 'Sent your answer to'} the step ${step} of ${run}.`;
@@ -77,7 +79,7 @@
   action={verb}
   danger={verb === 'Reject'}
   submit={verb === 'Reject' ? reject : approve}
-  {onclose}
+  onclose={props.onclose}
 >
   <Asked {question} />
   <label class="field">

@@ -6,9 +6,11 @@
   import Loaded from '../../components/Loaded.svelte';
   import NodeBadge from '../../components/NodeBadge.svelte';
   import PageHeader from '../../components/PageHeader.svelte';
+  import Prose from '../../components/Prose.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
   import { count } from '../../format/text';
+  import { explanation } from '../../format/time';
   import { Live } from '../../state/live.svelte';
   import { session } from '../../state/session.svelte';
   import HeatMap from './HeatMap.svelte';
@@ -33,8 +35,10 @@
   }
 
   async function transfer(): Promise<string> {
-    const { leader } = await call(api.POST('/v1/cluster/leader', { body: { to: nextLeader } }));
-    return `Node ${leader ?? nextLeader} is the leader.`;
+    const to = nextLeader;
+    const { leader } = await call(api.POST('/v1/cluster/leader', { body: { to } }));
+    if (leader && leader !== to) throw new Error(`Node ${leader} is the leader, not node ${to}.`);
+    return leader ? `Node ${leader} is the leader.` : `Asked node ${to} to take over. The election is not over yet.`;
   }
 
   async function resume(): Promise<string> {
@@ -72,6 +76,9 @@
       </p>
     {/if}
     {#if view.membership_pending}<p class="notice" data-tone="warning">A change of membership has not finished.</p>{/if}
+    {#each view.warnings ?? [] as { message }, index (index)}
+      <p class="notice" data-tone="warning"><Prose value={explanation(message)} /></p>
+    {/each}
     <Card title="Summary" hideTitle>
       <dl class="facts">
         <div>
@@ -109,7 +116,9 @@
         <tbody>
           {#each view.nodes as node (node.id)}
             {const own = $derived(load.value?.find((own) => own.node === node.id && !own.error))}
-            {const [lag, skew] = $derived([node.lag ?? own?.lag, node.clock_skew_ms ?? own?.clock_skew_ms])}
+            <!-- A new leader takes the log of a node that it has never reached to be empty. -->
+            {const lag = $derived((node.answers ?? node.up) ? (node.lag ?? own?.lag) : undefined)}
+            {const skew = $derived(node.clock_skew_ms ?? own?.clock_skew_ms)}
             <tr>
               <td class="strong nowrap">Node {node.id}</td>
               <td class="nowrap">

@@ -31,10 +31,9 @@
   const lateness = $derived(buckets.fill(minutes, (minute) => minute.max_lateness_ms, Math.max));
 
   function showRuns(index: number): void {
-    const [since, until] = [0, buckets.size].map((offset) =>
-      new Date((buckets.times[index] ?? 0) + offset).toISOString(),
-    );
-    route.go(route.to(['runs'], { since, until }));
+    const start = buckets.times[index] ?? 0;
+    const range = { since: new Date(start).toISOString(), until: new Date(start + buckets.size).toISOString() };
+    route.go(route.to(['runs'], range));
   }
 </script>
 

@@ -2,6 +2,7 @@
   import type { Schemas } from '../../api/client';
   import Badge from '../../components/Badge.svelte';
   import Card from '../../components/Card.svelte';
+  import Prose from '../../components/Prose.svelte';
   import RunStrip from '../../components/RunStrip.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
@@ -45,6 +46,8 @@
     cause: 'It was restored, and fires nothing until it is resumed.',
   };
 
+  const HELD_RUNS = { state: 'pending,retrying' };
+
   /** Keeps the first problems, and counts the others in a row that leads to their list. */
   function shortened(all: Problem[], noun: string, page: string[], query?: Problem['query']): Problem[] {
     const next = all[SHOWN];
@@ -76,6 +79,18 @@
         cause: explanation(message),
       })),
   );
+  const breakers = $derived(
+    findings
+      .filter(({ kind }) => kind === 'breaker')
+      .map(({ name, message }): Problem => ({
+        kind: 'open',
+        tone: 'bad',
+        name: `Breaker ${name}`,
+        page: ['runs'],
+        query: HELD_RUNS,
+        cause: explanation(message),
+      })),
+  );
   const problems: Problem[] = $derived([
     ...(cluster?.held ? [HELD] : []),
     ...firing.slice(0, SHOWN).map(({ name, firing, silenced_until, alerts: [first] }): Problem => ({
@@ -99,6 +114,7 @@
       })),
     ...shortened(machines, 'machine', ['machines'], { state: 'lost' }),
     ...shortened(queues, 'queue', ['queues']),
+    ...shortened(breakers, 'breaker', ['runs'], HELD_RUNS),
     ...sources.slice(0, SHOWN).map(({ name, error, failing_since }): Problem => ({
       kind: 'failing',
       tone: 'bad',
@@ -143,7 +159,7 @@
         <li>
           <span><Badge state={kind} {tone} /></span>
           <a class="strong" href={route.to(page, query)}><Text value={name} clip={28} /></a>
-          <span class="muted cause" title={visible(cause)}><Text value={cause} /></span>
+          <span class="muted cause" title={visible(cause)}><Prose value={cause} /></span>
           <span class="wide-only">
             {#if runs}<RunStrip {runs} />{/if}
           </span>
@@ -190,7 +206,12 @@
     }
 
     .cause {
+      display: -webkit-box;
       grid-column: 1 / -1;
+      -webkit-box-orient: vertical;
+      -webkit-line-clamp: 3;
+      line-clamp: 3;
+      white-space: normal;
     }
   }
 </style>

@@ -3,6 +3,7 @@
   import type { Listed } from '../../api/client';
   import Badge from '../../components/Badge.svelte';
   import Card from '../../components/Card.svelte';
+  import Prose from '../../components/Prose.svelte';
   import Text from '../../components/Text.svelte';
   import { plural, sentenceCase } from '../../format/text';
   import { explanation } from '../../format/time';
@@ -56,7 +57,7 @@
           <a class="strong" href={linkTo(finding)}>
             <Text value="{sentenceCase(finding.kind)} {finding.name}" clip={32} />
           </a>
-          <span class="muted"><Text value={explanation(finding.message)} /></span>
+          <span class="muted"><Prose value={explanation(finding.message)} /></span>
         </li>
       {/each}
     </ul>

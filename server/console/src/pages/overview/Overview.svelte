@@ -92,7 +92,7 @@
         tone="warning"
         value={stuck.value?.items.length}
         atLeast={stuck.value?.more}
-        href={route.to(['runs'], { state: LIVE_STATES.join(), until: STUCK_AFTER })}
+        href={route.to(['stuck-runs'])}
       />
       <Stat
         label="Approvals"

@@ -12,7 +12,7 @@ export function readFindings(ns: string, signal: AbortSignal): Promise<Listed<Fi
   );
 }
 
-/** A lost machine, and a queue that nobody is free to serve, are shown with the failures, not with other findings. */
+/** A lost machine, a queue that nobody is free to serve and an open breaker are shown with the failures. */
 export function needsAttention({ code }: Finding): boolean {
-  return ['worker_lost', 'no_workers', 'worker_full'].includes(code);
+  return ['worker_lost', 'no_workers', 'worker_full', 'breaker_open'].includes(code);
 }
