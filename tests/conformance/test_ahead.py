@@ -172,7 +172,8 @@ class Ahead(ClusterCase):
             self.assertEqual(scenario.get(run)["state"], "running")
             scenario.node.call("POST", f"{DEFAULT}/runs/{run}/cancel{query}")
         let_declines_pass()
-        wait_for_declines(proxy, waiting)
+        # The first has lost its lease, and a worker that has heard so need not decline it.
+        wait_for_declines(proxy, waiting[1:])
         for run in waiting:
             scenario.ended(run, "cancelled")
         scenario.let_finish()
