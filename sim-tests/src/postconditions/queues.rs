@@ -127,7 +127,6 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
     )]);
     // A run that may kill workers leaves its queue for a while if this worker holds another such run.
     let mut dequeued = taken.clone();
-    let mut has_held = false;
     for run in step.written.runs.values().filter_map(|rows| rows.last()) {
         let was_queued = step.before.runs.get(&run.id).is_some_and(Run::is_in_queue);
         let is_put_off = was_queued && (run.retry_at.is_some() || run.waits_for_breaker());
@@ -136,7 +135,6 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
         // The others are put off for some time.
         let has_no_delay = run.retry_at.is_none_or(|at| at <= step.time);
         let is_held = has_no_delay && super::breakers::is_key_held(step, run);
-        has_held |= is_held;
         let has_cause = run.may_kill_workers() || is_closed || is_held;
         step.require_of_run(
             run,
@@ -186,7 +184,7 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
         // A run that is put off frees its place under the queue's limit only for the next claim.
         let has_put_off = dequeued.values().sum::<u64>() > returned.len() as u64;
         let again_in = left.iter().filter_map(|row| row.opens_in(step.time)).min();
-        let again_in = if has_held { Some(Millis(0)) } else { again_in };
+        let again_in = if has_put_off { Some(Millis(0)) } else { again_in };
         step.require_all([
             (
                 "the claim leaves no run that it may take",

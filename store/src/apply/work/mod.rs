@@ -90,6 +90,7 @@ impl Apply<'_> {
                 self.dequeue_for_claim(claim, queue, remaining, &mut definitions)?;
             has_found_runs |= had_claimable;
             reply.again_in = reply.again_in.into_iter().chain(retry_in).min();
+            let full_count = reply.runs.len() + runs.len();
             for (run, id) in schema::live_runs(self.base, &runs)?.into_iter().zip(runs) {
                 let run = schema::overlaid_live_run(self.overlay, run, id)?;
                 // A run that was delayed is queued under its turn.
@@ -103,8 +104,6 @@ impl Apply<'_> {
                 if self.is_held_by_breaker(&run)? {
                     self.free_lease_slot(&claim.worker.namespace, parse_private_queue(queue).map_or(queue, |it| it.0));
                     self.hold_for_breaker(run)?;
-                    // Runs of other keys may be behind it.
-                    reply.again_in = Some(Millis(0));
                     continue;
                 }
                 if let Some(mut run) = self.admit_suspect(run, &claim.worker)? {
@@ -114,6 +113,10 @@ impl Apply<'_> {
                     self.set_live_state(&mut run, RunState::Running)?;
                     reply.runs.push(self.grant_lease(run, claim, confirms, expiries));
                 }
+            }
+            if reply.runs.len() < full_count {
+                // A run that was put off has taken the place of one behind it.
+                reply.again_in = Some(Millis(0));
             }
         }
         Ok(())
