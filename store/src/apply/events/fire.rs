@@ -112,7 +112,7 @@ impl Apply<'_> {
         input.details.occurrence = self.derived_id(task.id, stored.work_cause(window));
         let dedup = self.dedup_of(task, &input)?;
         let origin = Origin::Event(task.triggers.wrapping_add(1));
-        let start = match self.apply_dedup(task, dedup.as_ref(), origin, due_at)? {
+        let start = match self.apply_dedup(task, dedup.as_ref(), Some(origin), due_at)? {
             Some(_) => OverlapDecision::Skip(Reason::Deduplicated),
             None => self.apply_overlap(task, origin, false)?,
         };

@@ -65,30 +65,9 @@ impl Apply<'_> {
     /// Applies the dedup mode to an occurrence that is due at `due_at`. Returns the run that holds the key, if that
     /// keeps the occurrence from firing. With `replace` the occurrence fires, and a holder that has not started is
     /// cancelled.
+    ///
+    /// `refusable` is the new run's origin, if a quota or a full buffer may still refuse that run.
     pub fn apply_dedup(
-        &mut self,
-        task: &mut TaskState,
-        dedup: Option<&Dedup>,
-        origin: Origin,
-        due_at: Timestamp,
-    ) -> ApplyResult<Option<RunReply>> {
-        self.settle_dedup(task, dedup, Some(origin), due_at)
-    }
-
-    /// Like [`Self::apply_dedup`], for a delayed job. It was accepted, so no quota and no full buffer refuses it now.
-    pub fn apply_dedup_when_due(
-        &mut self,
-        task: &mut TaskState,
-        dedup: Option<&Dedup>,
-        origin: Origin,
-        due_at: Timestamp,
-    ) -> ApplyResult<Option<RunReply>> {
-        let refusable = (!self.level().has(Rule::DedupPerTask)).then_some(origin);
-        self.settle_dedup(task, dedup, refusable, due_at)
-    }
-
-    /// `refusable` is the new run's origin, if the caller may still refuse that run.
-    fn settle_dedup(
         &mut self,
         task: &mut TaskState,
         dedup: Option<&Dedup>,

@@ -189,9 +189,10 @@ impl Apply<'_> {
         }
         let origin = Origin::Manual(job.number);
         let dedup = self.dedup_of(&task, &input)?;
+        let refusable = (!self.level().has(Rule::DedupPerTask)).then_some(origin);
         let holder = match self.later_dedup_holder(&task.namespace, dedup.as_ref(), job)? {
             Some(later) => Some(later),
-            None => self.apply_dedup_when_due(&mut task, dedup.as_ref(), origin, job.due_at)?,
+            None => self.apply_dedup(&mut task, dedup.as_ref(), refusable, job.due_at)?,
         };
         if let Some(holder) = holder {
             task.details.deduplicated_jobs += u64::from(self.level().has(Rule::DedupPerTask));

@@ -41,7 +41,7 @@ impl Apply<'_> {
             if let Some(holder) = self.live_dedup_holder(&task.namespace, dedup.as_ref())? {
                 return Ok(Reply::Deduplicated(holder));
             }
-        } else if let Some(holder) = self.apply_dedup(&mut task, dedup.as_ref(), Origin::Manual(0), self.time)?
+        } else if let Some(holder) = self.apply_dedup(&mut task, dedup.as_ref(), Some(Origin::Manual(0)), self.time)?
             && (input.retry_of.is_none() || schema::is_live(&self.read(), holder.run)?)
         {
             if input.is_job() && self.level().has(Rule::DedupPerTask) {

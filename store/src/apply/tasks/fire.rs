@@ -112,7 +112,7 @@ impl Apply<'_> {
         }
         let dedup = self.dedup_of(task, &RunInput::default())?;
         if task.has_fired_early(next.scheduled_at)
-            || self.apply_dedup(task, dedup.as_ref(), Origin::Schedule, next.due_at)?.is_some()
+            || self.apply_dedup(task, dedup.as_ref(), Some(Origin::Schedule), next.due_at)?.is_some()
         {
             let reason = Reason::Deduplicated;
             return self.record_skipped(task, next.scheduled_at, next.scheduled_at, 1, reason);

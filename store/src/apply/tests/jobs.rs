@@ -39,6 +39,21 @@ fn counts(m: &Machine) -> JobCounts {
 }
 
 #[test]
+fn a_due_job_replaces_its_duplicate_even_over_the_quota() {
+    let mut m = Machine::new();
+    m.create("a", task_with(serde_json::json!({"dedup": {"key": "k", "ttl": "10m", "mode": "replace"}})), None);
+    m.create("other", queue_task(), None);
+    let older = m.trigger("a");
+    m.trigger("other");
+    let newer = delay(&mut m, "2", 10).run;
+    let quota = Quota { live_runs: Some(1), ..Quota::default() };
+    m.run(Command::SetQuota { namespace: "default".into(), quota });
+    advance(&mut m, 10);
+    assert_eq!(m.get_run(older).replaced_by(), Some(newer));
+    assert_eq!(m.get_run(newer).state, RunState::Pending);
+}
+
+#[test]
 fn stale_early_and_repeated_timers_start_nothing() {
     let mut m = Machine::new();
     m.create("a", queue_task(), None);
