@@ -196,12 +196,20 @@ pub fn works_for(read: &dyn Read, subject: &Run, is_wanted: impl Fn(TaskId) -> S
     Ok(false)
 }
 
+/// Returns the newest run that the task's `overlap` would cancel for another.
+pub fn cancelled_by_overlap(read: &dyn Read, task: &TaskState) -> StoreResult<Option<RunId>> {
+    let Some(&newest) = task.live.last() else { return Ok(None) };
+    let is_cancelled = match task.overlap {
+        Overlap::CancelOther => true,
+        Overlap::BufferOne => schema::required_live_run(read, newest)?.is_buffered(),
+        Overlap::Allow | Overlap::Skip | Overlap::BufferAll => false,
+    };
+    Ok(is_cancelled.then_some(newest))
+}
+
 /// Describes the work of a task that can only go on while the task exists, apart from its delayed jobs.
 pub fn work_needing_task(read: &dyn Read, task: &TaskState) -> StoreResult<Option<String>> {
-    let mut failed = schema::task_counts(read, task.id)?.failed;
-    if let Some(run) = task.one_shot_run.map(|(_, id)| schema::finished_run(read, id)).transpose()?.flatten() {
-        failed += u64::from(schema::failure(read, &task.namespace, &run)?.is_some());
-    }
+    let failed = schema::task_counts(read, task.id)?.failed + one_time_failures(read, task)?;
     let events = task.details.matches.pending + task.details.matches.unfired;
     let mut held = 0;
     for id in task.live.iter().filter(|_| task.status == TaskStatus::Paused) {
@@ -221,6 +229,27 @@ pub fn work_needing_task(read: &dyn Read, task: &TaskState) -> StoreResult<Optio
         work.push(format!("run {run}, which has work in doubt or owes an undo"));
     }
     Ok((!work.is_empty()).then(|| work.join(" and ")))
+}
+
+/// Counts the dead letters of a task's one-time occurrences, which its counts leave out. The run of such an occurrence
+/// is in the ledger if it was missed, or if the task has been updated since.
+fn one_time_failures(read: &dyn Read, task: &TaskState) -> StoreResult<u64> {
+    /// A deletion keeps the dead letters that it has not seen, so this bound loses nothing.
+    const OLDEST_ENTRIES: usize = 100;
+
+    let mut runs = Vec::from_iter(task.one_shot_run.map(|(_, run)| run));
+    let has_failures = schema::job_counts(read, task.id.place().partition(), &task.namespace)?.failed > 0;
+    if has_failures && (task.one_shot || task.version > 1) {
+        let entries = schema::oldest_ledger_rows(read, task.id, OLDEST_ENTRIES)?;
+        runs.extend(entries.iter().filter(|(key, _)| key.origin == Origin::Schedule).filter_map(|(_, row)| row.run()));
+    }
+    let mut failures = 0;
+    for id in runs {
+        if let Some(run) = schema::finished_run(read, id)?.filter(|run| !run.details.is_counted) {
+            failures += u64::from(schema::failure(read, &task.namespace, &run)?.is_some());
+        }
+    }
+    Ok(failures)
 }
 
 /// Returns the payload that the retry of a run needs as its own, because its task's is not the one that the run had.

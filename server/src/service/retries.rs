@@ -82,6 +82,10 @@ impl Service {
             let refusal =
                 match campanile_store::dry_run(view, &retry_command(&namespace, (id, Some(&run)), &request, None))? {
                     Reply::Rejected(rejection) if rejection.code == Code::RetryRefused => Some(rejection.message),
+                    // Another run is in the way.
+                    Reply::Rejected(rejection) if rejection.code == Code::RunLive && run.state.is_finished() => {
+                        Some(rejection.message)
+                    }
                     Reply::Rejected(rejection) => return Err(rejection.into()),
                     Reply::Deduplicated(holder) => Some(format!("run {} holds its dedup key", holder.run)),
                     _ => None,

@@ -208,6 +208,8 @@ rules! {
         AbsentMachinesCount,
         /// A retry keeps the parts that have succeeded, and has the payload that the run had.
         RetriesRepeatFailures,
+        /// A retry is refused if its task's `overlap` would cancel another run for it.
+        RetriesCancelNothing,
         /// Calls, steps, parts, successors and callbacks have the labels of their run, and calls also its priority.
         InheritedLabels,
         /// A successor that does not exist becomes failed work, and a full quota drops no callback.

@@ -3,7 +3,7 @@
 //! Each dead letter is an index row under its queue's name; the run's own row does not move. This module never starts
 //! or removes a run.
 
-use campanile_model::{Code, Millis, Overlap, Reply, Rule, Run, RunId, RunReply, RunState, TaskState, TaskStatus};
+use campanile_model::{Code, Millis, Reply, Rule, Run, RunId, RunReply, RunState, TaskState, TaskStatus};
 
 use super::RunInput;
 use crate::apply::context::{Apply, ApplyResult, reject};
@@ -51,16 +51,25 @@ impl Apply<'_> {
         if let Some(holder) = self.live_dedup_holder(&task.namespace, self.dedup_of(task, input)?.as_ref())? {
             return Ok(Some(holder));
         }
-        let Some(&newest) = task.live.last() else { return Ok(None) };
-        let would_cancel = match task.overlap {
-            Overlap::CancelOther => true,
-            Overlap::BufferOne => schema::required_live_run(&self.read(), newest)?.is_buffered(),
-            Overlap::Allow | Overlap::Skip | Overlap::BufferAll => false,
-        };
-        if would_cancel {
-            return reject(Code::RunLive, format!("the replay would cancel run {newest}; replay it after that run"));
+        if let Some(other) = lookups::cancelled_by_overlap(&self.read(), task)? {
+            return reject(Code::RunLive, format!("the replay would cancel run {other}; replay it after that run"));
         }
         Ok(None)
+    }
+
+    /// Rejects a retry that a caller has asked for, if the task's `overlap` would cancel newer work for it.
+    pub fn check_retry_cancels_nothing(&self, task: &TaskState, input: &RunInput) -> ApplyResult<()> {
+        let is_part_of_other_work = input.call.is_some() || input.workflow.chain.only_undoes;
+        if is_part_of_other_work || !self.level().has(Rule::RetriesCancelNothing) {
+            return Ok(());
+        }
+        match lookups::cancelled_by_overlap(&self.read(), task)? {
+            Some(other) => reject(
+                Code::RunLive,
+                format!("the retry would cancel run {other}; wait until that run has ended, or cancel it first"),
+            ),
+            None => Ok(()),
+        }
     }
 
     /// Handles a run that ended before it started. If it was a replay, the original run becomes a dead letter again.

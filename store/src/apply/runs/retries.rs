@@ -104,6 +104,7 @@ impl Apply<'_> {
         let reply = if is_early {
             self.submit_job(task, &input, Due::At(run.due_at))
         } else {
+            self.check_retry_cancels_nothing(&task, &input)?;
             self.start_manual_run(task, &input)
         }?;
         let (Reply::Run(started) | Reply::Delayed(started, _)) = &reply else { return Ok(reply) };

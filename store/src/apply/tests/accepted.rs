@@ -111,6 +111,44 @@ fn a_task_with_a_dead_letter_is_deleted_only_with_its_runs() {
 }
 
 #[test]
+fn the_dead_letter_of_a_one_time_task_still_counts_after_an_update() {
+    for (update, occurrence) in [(one_shot(600), next(600)), (recurring(), next(600))] {
+        let mut m = Machine::new();
+        let task = m.create("a", one_shot(60), next(60));
+        let run = m.fire(task, None).unwrap();
+        assert!(m.outcome(run, Outcome::Failed));
+        assert_eq!(code(&m.put("a", update, occurrence)), None);
+        assert_eq!(code(&m.delete("a", false)), Some(Code::RunLive));
+        m.run(Command::ForgetDead { namespace: "default".into(), runs: vec![run] });
+        assert_eq!(code(&m.delete("a", false)), None);
+    }
+}
+
+#[test]
+fn a_retry_cancels_no_other_run() {
+    for source in [RunSource::Again, RunSource::Forced] {
+        let mut m = Machine::new();
+        m.create("a", task_with(json!({"overlap": "cancel_other"})), None);
+        let failed = m.trigger("a");
+        let lease = claim_all(&mut m)[0];
+        give_up(&mut m, lease);
+        let other = m.trigger("a");
+        let retry = Command::StartRun(Box::new(StartRun {
+            namespace: "default".into(),
+            what: source(failed),
+            payload: None,
+            carried: RunContext::default(),
+            idempotency: None,
+            options: None,
+        }));
+        assert_eq!(code(&m.run(retry.clone())), Some(Code::RunLive));
+        assert_eq!(m.get_run(other).state, RunState::Pending);
+        cancel(&mut m, other);
+        assert_eq!(code(&m.run(retry)), None);
+    }
+}
+
+#[test]
 fn a_run_that_fails_after_its_task_was_deleted_can_be_replayed() {
     let mut m = Machine::new();
     let task = m.create("a", queue_task(), None);

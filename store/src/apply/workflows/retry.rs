@@ -105,6 +105,7 @@ impl Apply<'_> {
         {
             return Ok(Reply::Deduplicated(holder));
         }
+        self.check_retry_cancels_nothing(&task, &input)?;
         let reply = self.start_manual_run(task, &input)?;
         if let Reply::Run(started) = &reply {
             self.record_retry(run, started.run, namespace)?;
