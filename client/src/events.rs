@@ -1,7 +1,7 @@
 //! Client methods for events and hooks.
 
 use campanile_model::api::{
-    CloudEventPage, EventResult, EventResults, HookView, MatchSelection, MatchView, Page, Settled, Written,
+    CloudEventPage, EventMatch, EventResult, EventResults, HookView, MatchSelection, MatchView, Page, Settled, Written,
 };
 use campanile_model::{CloudEvent, HookSpec, Millis};
 use http::Method;
@@ -59,6 +59,13 @@ impl Client {
             .query("limit", query.limit)
             .query("page_token", query.page_token.as_ref());
         self.send(Call::get(target.finish()).long_poll(query.wait.unwrap_or_default().to_std())).await?.json()
+    }
+
+    /// Returns a page of what became of the event with this `campanilenumber`, task by task. A page may be empty
+    /// although another follows.
+    pub async fn list_event_matches(&self, number: u64, page_token: Option<&str>) -> Result<Page<EventMatch>> {
+        let path = self.namespace_path().literal("/cloudevents").segment(&number.to_string()).literal("/matches");
+        self.send(Call::get(path.query("page_token", page_token).finish())).await?.json()
     }
 
     fn matches_path(&self, task: &str) -> PathBuilder {

@@ -32,6 +32,14 @@ impl Client {
         self.send(call.json(&RollbackRequest::new(version))?).await?.json()
     }
 
+    /// Returns what [`Self::rollback_task`] would do, and changes nothing.
+    pub async fn plan_rollback(&self, task: &str, version: u32, if_version: Option<u32>) -> Result<TaskWritten> {
+        let path = self.task_path(task).literal("/rollback").query("dry_run", Some(true)).finish();
+        let call = Call::new(Method::POST, path, Idempotency::Idempotent);
+        let call = if_version.map_or(Condition::None, Condition::Version).apply(call)?;
+        self.send(call.json(&RollbackRequest::new(version))?).await?.json()
+    }
+
     /// Returns a task's latest pauses, newest first.
     pub async fn list_pauses(&self, task: &str) -> Result<Vec<PauseView>> {
         let reply = self.send(Call::get(self.task_path(task).literal("/pauses").finish())).await?;

@@ -12,7 +12,7 @@ from shutil import which
 import pytest
 
 from support.harness import BINARY, ROOT, Json, environment
-from support.javascript import FileRun, Result, each_test, is_long
+from support.javascript import FileRun, Result, each_test, is_long, typescript_sdk
 from support.programs import npm_project, require
 
 
@@ -33,6 +33,7 @@ def results(suite: Json) -> Iterator[Result]:
 @functools.cache
 def run(file: Path, long: bool) -> FileRun:
     console = npm_project("server/console")
+    typescript_sdk()
     variables = environment() | {"CAMPANILE_BINARY": str(BINARY), "CHROMIUM": chromium()}
     with tempfile.NamedTemporaryFile("r") as report:
         variables["PLAYWRIGHT_JSON_OUTPUT_FILE"] = report.name

@@ -118,8 +118,13 @@ class History(Case):
             headers = self.node.get(f"{self.TASK}/versions/{version}")["target"]["http"]["headers"]
             self.assertEqual(headers, {"authorization": "whsec_***"})
         self.assertNotIn("hush", self.cli("task", "history", "a") + self.cli("task", "diff", "a", "1", "2"))
-        for change in ("updated", "unchanged"):
-            self.assertEqual(self.node.call("POST", f"{self.TASK}/rollback", {"version": 1})["change"], change)
+        planned = self.node.call("POST", f"{self.TASK}/rollback?dry_run=true", {"version": 1})
+        named = [(warning["code"], warning["field"]) for warning in planned["warnings"]]
+        self.assertEqual(named, [("hidden_value_changes", "target.http.headers.authorization")])
+        self.assertNotIn("hush", str(planned))
+        for change, warnings in (("updated", planned["warnings"]), ("unchanged", None)):
+            written = self.node.call("POST", f"{self.TASK}/rollback", {"version": 1})
+            self.assertEqual((written["change"], written.get("warnings")), (change, warnings))
         self.ended("a", "succeeded")
         self.assertEqual(received.get(timeout=60)["authorization"], "first-hush")
 

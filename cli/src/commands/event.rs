@@ -22,6 +22,8 @@ pub enum Event {
     List(Filter),
     /// Print the latest events, and then each new one
     Tail(Filter),
+    /// Show the runs that a recent event has started, and why other tasks have none
+    Matches(matches::OfEvent),
     /// List the events that wait to fire a task, and those that did not fire it
     Pending(matches::Pending),
     /// Fire a task for the events that a pause, a filter's error or a quota left unfired
@@ -76,6 +78,7 @@ impl Event {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         match self {
             Self::Send(send) => send.run(client, output).await,
+            Self::Matches(matches) => matches.run(client, output).await,
             Self::Pending(pending) => pending.run(client, output).await,
             Self::Replay(replay) => replay.run(client, output).await,
             Self::Cancel(cancel) => cancel.run(client, output).await,

@@ -1,8 +1,8 @@
-//! The verbs of `event` about the events that have matched a task and have no run.
+//! The verbs of `event` about the events that have matched a task.
 
-use campanile_client::Client;
-use campanile_model::Reason;
-use campanile_model::api::{MatchSelection, MatchState, MatchView, Settled, TaskView};
+use campanile_client::{Client, CloudEventQuery};
+use campanile_model::api::{EVENT_NUMBER, EventMatch, MatchSelection, MatchState, MatchView, Settled, TaskView};
+use campanile_model::{Reason, limits};
 use clap::Args;
 
 use super::failure::Failure;
@@ -11,6 +11,16 @@ use super::words::{plural, words};
 
 /// The most matches that a summary counts.
 const MAX_COUNTED: usize = 1000;
+
+#[derive(Debug, Args)]
+pub struct OfEvent {
+    /// Id of the event
+    #[arg(value_name = "ID")]
+    id: String,
+    /// Source of the event [default: that of the latest event with this id]
+    #[arg(long)]
+    source: Option<String>,
+}
 
 #[derive(Debug, Args)]
 pub struct Pending {
@@ -112,14 +122,54 @@ pub async fn settle(
     }
 }
 
+fn why(reason: Option<Reason>, detail: Option<&str>) -> String {
+    let parts: Vec<_> = reason.map(json_name).into_iter().chain(detail.map(excerpt)).collect();
+    or_dash((!parts.is_empty()).then(|| parts.join(": ")))
+}
+
+impl OfEvent {
+    pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+        let number = self.find_number(client).await?;
+        let mut page = client.list_event_matches(number, None).await?;
+        let mut matches = page.items;
+        while let Some(token) = page.next_page_token {
+            page = client.list_event_matches(number, Some(&token)).await?;
+            matches.extend(page.items);
+        }
+        let row = |found: &EventMatch| {
+            vec![
+                found.task.clone(),
+                or_dash(found.run),
+                or_dash(found.run_state.map(json_name).or(found.state.map(json_name))),
+                or_dash(found.due_at),
+                why(found.reason, found.detail.as_deref()),
+            ]
+        };
+        output.print(&matches, |matches| table(&["TASK", "RUN", "STATE", "DUE", "REASON"], matches.iter().map(row)))
+    }
+
+    async fn find_number(&self, client: &Client) -> Result<u64, Failure> {
+        let mut query = CloudEventQuery::default();
+        query.source.clone_from(&self.source);
+        query.limit = Some(limits::PAGE_ITEMS);
+        loop {
+            let page = client.list_cloud_events(&query).await?;
+            let event = page.items.iter().find(|event| event.id == self.id);
+            if let Some(number) = event.and_then(|event| event.attribute(EVENT_NUMBER)?.parse().ok()) {
+                return Ok(number);
+            }
+            query.page_token = page.next_page_token;
+            if query.page_token.is_none() {
+                return Err(Failure::failed(format!("no recent event has the id {:?}", self.id)));
+            }
+        }
+    }
+}
+
 impl Pending {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let (matches, has_more) = read(client, &self.task, self.limit).await?;
         let row = |found: &MatchView| {
-            let why = found.reason.map(|reason| match &found.detail {
-                Some(detail) => format!("{}: {}", json_name(reason), excerpt(detail)),
-                None => json_name(reason),
-            });
             let (event, accepted_at) = (&found.event, found.accepted_at.to_string());
             vec![
                 json_name(found.state),
@@ -127,7 +177,7 @@ impl Pending {
                 or_dash(found.due_at),
                 event.kind.clone(),
                 excerpt(&event.id),
-                or_dash(why),
+                why(found.reason, found.detail.as_deref()),
             ]
         };
         output.print(&matches, |matches| {

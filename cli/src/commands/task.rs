@@ -145,6 +145,9 @@ pub enum Task {
         /// Only if the task is at this version
         #[arg(long = "if-version", value_name = "NUMBER")]
         version: Option<u32>,
+        /// Show what it would do, and change nothing
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Run a task's past occurrences
     #[command(after_help = examples::TASK_BACKFILL)]
@@ -261,7 +264,13 @@ impl Task {
             Self::History { name, version: None } => history::list(client, &name, output).await,
             Self::History { name, version: Some(version) } => history::show(client, &name, version, output).await,
             Self::Diff { name, from, to } => history::diff(client, &name, from, to, output).await,
-            Self::Rollback { name, to, version } => {
+            Self::Rollback { name, to, version, dry_run: true } => {
+                print_written(output, &client.plan_rollback(&name, to, version).await?)?;
+                output.flush()?;
+                output.note("this was a dry run; nothing has changed");
+                Ok(())
+            }
+            Self::Rollback { name, to, version, dry_run: false } => {
                 print_written(output, &client.rollback_task(&name, to, version).await?)
             }
             Self::Why(why) => why.run(client, output).await,

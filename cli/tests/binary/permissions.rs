@@ -45,6 +45,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("event send", "a"),
     ("event list", ""),
     ("event tail", ""),
+    ("event matches", "a"),
     ("event pending", "a"),
     ("event replay", "a"),
     ("event cancel", "a --all"),

@@ -33,7 +33,7 @@ impl Auth {
         }
     }
 
-    /// Queues an audit row that could not be written, for the next flush.
+    /// Queues an audit row for the next flush.
     pub fn queue_audit_row(&self, row: AuditRow) {
         if let Some(state) = &self.0 {
             state.denials.put(row);

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use campanile_model::api::{Change, TaskWritten, Warning};
 use campanile_model::{
-    AlertRule, FanOut, Need, RunId, RunPolicy, TaskChange, TaskName, TaskReply, TaskSpec, TaskState, TaskStatus,
-    limits, templates,
+    AlertRule, FanOut, Need, Origin, RunId, RunPolicy, TaskChange, TaskName, TaskReply, TaskSpec, TaskState,
+    TaskStatus, Timestamp, limits, templates,
 };
 use campanile_seam as seam;
 use campanile_store::{TaskQuery, View};
@@ -131,6 +131,11 @@ fn consequences(
             .extend(old_runs(view, task)?.into_iter().chain(unfired_warning(task)).chain(old_unless(view, task)?)),
         TaskChange::Paused => {
             advice.warnings.extend(still_triggered(view, task)?);
+            let held = count_held_runs(view, task)?;
+            if held > 0 {
+                let message = format!("the pause holds {} until the resume", pluralize(held, "buffered run"));
+                advice.warnings.push(Warning::new("runs_held", message));
+            }
             if task.has_triggers() {
                 let message = format!(
                     "events that come during the pause fire nothing, also after a resume; they are kept for {}, and \
@@ -157,6 +162,28 @@ fn consequences(
     }
     advice.warnings.extend(successor_warnings(view, &task.namespace, successors)?);
     Ok(advice)
+}
+
+/// Warns about the work that the resume of a paused task would start at `now`.
+pub(super) fn before_resume(view: &View, task: &TaskState, now: Timestamp, skip: bool) -> ServiceResult<Vec<Warning>> {
+    let mut warnings = Vec::new();
+    if let Some(held) = task.overdue_held(view.level(), now).filter(|_| !skip) {
+        let message = format!("its time, {}, has passed, so it fires at once", held.scheduled_at);
+        warnings.push(Warning::new("fires_at_once", message));
+    }
+    let held = count_held_runs(view, task)?;
+    if held > 0 {
+        let message = format!("this releases {} from before the pause", pluralize(held, "buffered run"));
+        warnings.push(Warning::new("held_runs_start", message));
+    }
+    warnings.extend(unfired_warning(task));
+    Ok(warnings)
+}
+
+/// Counts the buffered runs that wait for the resume of a paused task.
+fn count_held_runs(view: &View, task: &TaskState) -> ServiceResult<usize> {
+    let live = view.live_among(&task.live)?;
+    Ok(live.iter().filter(|run| run.is_buffered() && run.origin == Origin::Schedule).count())
 }
 
 /// Warns about successors that are paused.

@@ -11,7 +11,7 @@ use campanile_store::{AuditQuery, View};
 use super::admission::check_page_size;
 use super::tasks::Listed;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
-use crate::auth::{FileToken, check_no_escalation, new_token, read_token};
+use crate::auth::{Credentials, FileToken, check_no_escalation, new_token, read_token};
 use crate::definition::check_queue_name;
 
 impl Service {
@@ -224,6 +224,19 @@ impl Service {
         session.authentication = self.auth.is_enabled();
         session.permissions = Right::ALL.iter().copied().filter(|right| by.rights().may(*right, namespace)).collect();
         Ok(session)
+    }
+
+    /// Audits a sign-in with the next flush, so that it needs no leader.
+    pub fn audit_sign_in(&self, by: Actor) {
+        self.auth.queue_audit_row(AuditRow { by, did: op::SIGN_IN.name.to_owned(), count: 1, ..AuditRow::default() });
+    }
+
+    /// Audits the sign-in of the person to whom an identity provider has given this session.
+    pub async fn audit_single_sign_on(&self, session: &str, from: Option<String>) {
+        let credentials = Credentials { token: Some(session), certificate: None, from: None };
+        if let Ok(by) = self.auth.identify(&self.replica, credentials, self.clock.now(), self.clock.instant()).await {
+            self.audit_sign_in(Actor { from, ..by.actor().clone() });
+        }
     }
 
     /// Builds the audit row for an operation that the cluster carries out in several steps. Returns `None` if

@@ -57,7 +57,7 @@ pub(super) struct Put {
 }
 
 impl Put {
-    fn new(request: PutRequest, now: Timestamp) -> Self {
+    pub fn new(request: PutRequest, now: Timestamp) -> Self {
         let PutRequest { task, mut definition, mode, idempotency, trace, rollback_of } = request;
         let warnings = std::mem::take(&mut definition.warnings);
         let (begins, prepared) = (definition.initial_status, definition.decided_until.map(PreparedPut::restored));

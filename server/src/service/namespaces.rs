@@ -1,11 +1,13 @@
 //! Operations on namespaces. Each has its own tasks, names and idempotency keys.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use campanile_model::api::{NamespaceState, NamespaceView, Namespaces, PutNamespace};
 use campanile_model::secrets::reference;
 use campanile_model::{
-    Code, Command, DeleteTask, Millis, Namespace, NamespaceChange, NetworkRules, Quota, Reply, RunId, TaskName, limits,
+    AlertRule, Code, Command, DeleteTask, HookSpec, Millis, Namespace, NamespaceChange, NetworkRules, Plugin,
+    QueueSettings, Quota, Reply, RunId, SourceRow, TaskName, limits,
 };
 use campanile_seam::knob;
 use campanile_store::{RunKind, RunScope, StoreError, TaskQuery, View};
@@ -44,10 +46,11 @@ impl Service {
     ) -> ServiceResult<NamespaceView> {
         self.authorize(&op::GET_NAMESPACE, by, Some(name)).await?;
         self.barrier(consistency).await?;
-        match self.view().namespace(name)? {
-            Some(row) => namespace_view(&self.view(), name.to_owned(), &row),
-            None => Err(ServiceError::new(Code::NamespaceNotFound, format!("there is no namespace {name:?}"))),
-        }
+        let view = self.view();
+        let Some(row) = view.namespace(name)? else {
+            return Err(ServiceError::new(Code::NamespaceNotFound, format!("there is no namespace {name:?}")));
+        };
+        Ok(NamespaceView { contents: contents(&view, name, &row)?, ..namespace_view(&view, name.to_owned(), &row)? })
     }
 
     /// Creates or updates a namespace. Also returns whether it is new.
@@ -81,6 +84,10 @@ impl Service {
     /// cancelled in batches. If this is interrupted, [`Self::finish_deletions`] resumes it.
     pub async fn delete_namespace(&self, by: &Principal, name: &str, force: bool) -> ServiceResult<()> {
         self.authorize(&op::DELETE_NAMESPACE, by, Some(name)).await?;
+        if !force && name != campanile_model::DEFAULT_NAMESPACE {
+            self.barrier(Consistency::Linearizable).await?;
+            check_empty(&self.view(), name)?;
+        }
         let delete = Command::DeleteNamespace { namespace: name.to_owned(), force, max_keys: DELETE_BATCH as u32 };
         match self.change_namespace(by, delete).await? {
             NamespaceChange::Deleted => Ok(()),
@@ -215,7 +222,42 @@ fn namespace_view(view: &View, name: String, row: &Namespace) -> ServiceResult<N
         dead_letter_bytes: jobs.failed_bytes,
         dead_letters_evicted: jobs.evicted,
         dead_letters_expired: jobs.expired,
+        contents: BTreeMap::new(),
     })
+}
+
+/// Counts what the deletion of a namespace would destroy, by kind.
+fn contents(view: &View, name: &str, row: &Namespace) -> ServiceResult<BTreeMap<String, u64>> {
+    let jobs = view.job_counts(name)?;
+    let queues = view.queues(name)?.into_values().filter(|queue| queue.settings != QueueSettings::default());
+    let grants = view.tokens()?.into_iter().flat_map(|(_, token)| token.grants);
+    let counts = [
+        ("tasks", row.counts.tasks),
+        ("live_runs", row.counts.live_runs),
+        ("delayed_runs", jobs.delayed),
+        ("dead_letters", jobs.failed),
+        ("secrets", view.secrets(name)?.len() as u64),
+        ("calendars", view.count_calendars(name)?),
+        ("alert_rules", view.all_named::<AlertRule>(Some(name))?.len() as u64),
+        ("hooks", view.all_named::<HookSpec>(Some(name))?.len() as u64),
+        ("sources", view.all_named::<SourceRow>(Some(name))?.len() as u64),
+        ("plugins", view.all_named::<Plugin>(Some(name))?.len() as u64),
+        ("queue_settings", queues.count() as u64),
+        ("token_grants", grants.filter(|grant| grant.namespace.as_deref() == Some(name)).count() as u64),
+    ];
+    Ok(counts.into_iter().filter(|(_, count)| *count > 0).map(|(kind, count)| (kind.to_owned(), count)).collect())
+}
+
+/// Rejects the deletion of a namespace that has contents, unless that deletion has already begun.
+fn check_empty(view: &View, name: &str) -> ServiceResult<()> {
+    let Some(row) = view.namespace(name)?.filter(|row| !row.closing) else { return Ok(()) };
+    let counts = contents(view, name, &row)?.into_iter();
+    let counts: Vec<_> = counts.map(|(kind, count)| format!("{}: {count}", kind.replace('_', " "))).collect();
+    if counts.is_empty() {
+        return Ok(());
+    }
+    let message = format!("namespace {name:?} is not empty ({}); use force to delete all that", counts.join(", "));
+    Err(ServiceError::new(Code::NamespaceNotEmpty, message))
 }
 
 /// Validates a namespace's network rules and proxy.

@@ -156,6 +156,8 @@ operations! {
     SEND_EVENTS = new("send_events", "POST", "/v1/namespaces/{ns}/cloudevents", Permission(Run))
         .body_bytes(limits::EVENT_BATCH_BYTES).resend(Resend::Always);
     LIST_EVENTS = new("list_events", "GET", "/v1/namespaces/{ns}/cloudevents", Permission(Read));
+    LIST_EVENT_MATCHES =
+        new("list_event_matches", "GET", "/v1/namespaces/{ns}/cloudevents/{number}/matches", Permission(Read));
     EVENTS_HANDSHAKE = new("events_handshake", "OPTIONS", "/v1/namespaces/{ns}/cloudevents", Permission(Run));
     LIST_MATCHES = new("list_matches", "GET", "/v1/namespaces/{ns}/tasks/{name}/matches", Permission(Read));
     CANCEL_MATCHES = new("cancel_matches", "POST", "/v1/namespaces/{ns}/tasks/{name}/matches/cancel", Permission(Run))

@@ -2,18 +2,22 @@
 
 use campanile_model::api::{NextView, Preview, ResultsView, TaskView, TaskWritten, Triggered};
 use campanile_model::{
-    Code, Command, PauseTask, Reply, ResumeTask, RunReply, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, limits,
+    Code, Command, PauseTask, Reply, ResumeTask, RunReply, TaskChange, TaskId, TaskName, TaskReply, TaskSpec,
+    TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::{knob, planted};
 use campanile_store::{RunQuery, TaskQuery, View};
 use campanile_timer::{Anchors, Plan, describe};
 
 use super::admission::check_page_size;
-use super::definitions::{expect_task, next_firing};
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, deletions, find_task, op};
-use crate::definition::Definition;
+use super::definitions::{expect_task, next_firing, write_response};
+use super::history::check_version;
+use super::{
+    Consistency, Principal, Service, ServiceError, ServiceResult, advice, check_namespace, deletions, find_task, op,
+};
 use crate::definition::plan_cache::PlanCache;
 use crate::definition::plan_cache::PlanError;
+use crate::definition::{Definition, check_name};
 use crate::error::unexpected_reply;
 use crate::secrets::redact;
 
@@ -94,6 +98,29 @@ impl Service {
         Ok(self.with_next_firing(self.advised_response(&task, reply, None).await).await)
     }
 
+    /// Returns the task as it is, with warnings about what a resume would start. Changes nothing.
+    pub async fn plan_resume(&self, by: &Principal, resume: ResumeTask, skip: bool) -> ServiceResult<TaskWritten> {
+        self.authorize(&op::RESUME_TASK, by, Some(&resume.task.namespace)).await?;
+        self.barrier(Consistency::Linearizable).await?;
+        let view = self.view();
+        let task = find_task(&view, &resume.task)?;
+        check_version(&task, resume.if_version)?;
+        let mut reply = TaskReply {
+            id: task.id,
+            version: task.version,
+            change: TaskChange::Unchanged,
+            status: task.status,
+            next: task.next,
+            cancelled: 0,
+        };
+        let mut warnings = Vec::new();
+        if task.status == TaskStatus::Paused {
+            reply.change = TaskChange::Resumed;
+            warnings = advice::before_resume(&view, &task, self.clock.now(), skip)?;
+        }
+        Ok(TaskWritten { warnings, ..write_response(&resume.task, reply) })
+    }
+
     /// Returns a task's next occurrences after `after`, or after now. Runs as a scan, because a thousand occurrences
     /// can take as long as a list.
     pub async fn preview_task(
@@ -130,6 +157,9 @@ impl Service {
         count: usize,
     ) -> ServiceResult<Preview> {
         self.authorize(&op::PREVIEW, by, Some(&task.namespace)).await?;
+        if !task.name.is_empty() && task.name.parse::<TaskId>().is_err() {
+            check_name(&task.name)?;
+        }
         check_preview_count(count)?;
         let spec = definition.into_spec();
         let (namespace, now) = (task.namespace.clone(), self.clock.now());

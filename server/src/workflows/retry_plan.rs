@@ -62,7 +62,7 @@ pub fn describe(name: &str, planned: Plan, state: WorkState) -> PlannedStep {
         (Plan::KeepStale, _) => ("keep", "its result was made from another input"),
         (Plan::UndoFirst, _) => ("undo_first", "its undo is owed; after that it runs again, if it is still needed"),
         (Plan::Resend, WorkState::InDoubt) => ("resend", "it is in doubt, so it keeps its id and its input"),
-        (Plan::Run, WorkState::Made) => ("run", "it was made, and is repeated"),
+        (Plan::Run, WorkState::Made) => ("run", "it succeeded, and is repeated"),
         (Plan::Run, WorkState::Undone) => ("run", "it has no result that stands"),
         (Plan::Resend | Plan::Run, _) => ("run", ""),
     };
@@ -80,6 +80,8 @@ struct Outlook {
     is_copied: bool,
     /// No condition that has no value yet can change whether it is skipped.
     is_certain: bool,
+    /// The request gives up a result that no undo takes back.
+    gives_up_result: bool,
     /// See [`campanile_model::StepHistory::newest_before`]. This includes the step itself.
     newest: Option<RunId>,
 }
@@ -162,6 +164,7 @@ impl Planner<'_> {
                 error: None,
                 is_copied: needs.iter().all(|need| need.is_copied),
                 is_certain: is_certain && !step.races && needs.iter().all(|need| need.is_certain),
+                gives_up_result: false,
                 newest: needs.iter().filter_map(|need| need.newest).max(),
             };
             // A step whose join can never hold fails before its `if` is read, and its successors may then run.
@@ -227,7 +230,9 @@ impl Planner<'_> {
                 }
             }
             for (_, found) in &mut records {
+                let had_result = found.row.stands();
                 found.carry_into(&walk.run, step, step.expected_input(&old, outlook.is_copied));
+                outlook.gives_up_result |= had_result && !found.row.stands();
                 found.row.history.newest_before = outlook.newest;
             }
         }
@@ -516,7 +521,8 @@ impl Planner<'_> {
         }
         let planned =
             if row.history.undoes_first { Plan::UndoFirst } else { moved.or(guard).unwrap_or_else(|| plan(work)) };
-        let mut line = describe(&name, planned, work.state);
+        let is_given_up = outlook.gives_up_result && work.state == WorkState::Undone;
+        let mut line = describe(&name, planned, if is_given_up { WorkState::Made } else { work.state });
         let is_kept = matches!(planned, Plan::Keep | Plan::KeepStale);
         let is_resend = planned == Plan::Resend && work.state == WorkState::InDoubt;
         let runs_again = is_resend && view.chains().runs_after_resend(run, step, &row)?;

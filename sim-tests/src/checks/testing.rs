@@ -164,6 +164,7 @@ pub fn view(row: &RunRow) -> RunView {
         RunState::Pending | RunState::Running | RunState::Missed => None,
     };
     RunView {
+        submitted_at: None,
         durable: false,
         called_by: None,
         returns: 0,

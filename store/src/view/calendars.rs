@@ -21,6 +21,10 @@ impl View {
         Ok(schema::calendar_change(self.read(), self.partition(), namespace)?.unwrap_or_default())
     }
 
+    pub fn count_calendars(&self, namespace: &str) -> StoreResult<u64> {
+        schema::calendars_after(self.read(), self.calendar_key(namespace, "")).map(|row| row.map(|_| 1)).sum()
+    }
+
     /// Lists a namespace's calendars by name. The page ends early if they are large.
     pub fn calendars(
         &self,

@@ -45,9 +45,13 @@ async fn pretend(job: Job) -> Result<Value, JobError> {
     for step in 1..=STEPS {
         tokio::time::sleep(Duration::from_secs_f64(seconds) / STEPS).await;
         job.set_progress(f64::from(step) / f64::from(STEPS));
+        job.log(format_args!("finished part {step} of {STEPS}"));
     }
     match work.error {
-        Some(error) if random.is_multiple_of(work.fails_one_in.max(1)) => Err(JobError::new(error)),
+        Some(error) if random.is_multiple_of(work.fails_one_in.max(1)) => {
+            job.log(format_args!("error: {error}"));
+            Err(JobError::new(error))
+        }
         _ => Ok(work.output),
     }
 }

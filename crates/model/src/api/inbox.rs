@@ -163,6 +163,30 @@ impl MatchView {
     }
 }
 
+/// What became of an event in a task whose triggers have its type.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct EventMatch {
+    pub task: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<crate::RunId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_state: Option<crate::RunState>,
+    /// Present while the match may still fire, by itself or after a replay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<MatchState>,
+    /// When a delayed match fires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due_at: Option<Timestamp>,
+    /// Why the match did not fire.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Reason>,
+    /// More about the reason, or why nothing else is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
+}
+
 /// Selects matches of a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

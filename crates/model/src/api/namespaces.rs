@@ -1,5 +1,7 @@
 //! API types for namespaces.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::codec::is_default;
@@ -35,6 +37,9 @@ pub struct NamespaceView {
     /// How many dead letters have been removed because of their age.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dead_letters_expired: u64,
+    /// What a deletion would destroy, counted by kind. Present only in responses for a single namespace.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub contents: BTreeMap<String, u64>,
     /// The namespace's quota, if set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<Quota>,
@@ -44,7 +49,7 @@ pub struct NamespaceView {
 }
 
 /// The fields of a [`NamespaceView`] that the cluster sets. They are ignored when a client sends them back.
-pub const NAMESPACE_READ_ONLY_FIELDS: [&str; 12] = [
+pub const NAMESPACE_READ_ONLY_FIELDS: [&str; 13] = [
     "name",
     "state",
     "created_at",
@@ -57,6 +62,7 @@ pub const NAMESPACE_READ_ONLY_FIELDS: [&str; 12] = [
     "dead_letter_bytes",
     "dead_letters_evicted",
     "dead_letters_expired",
+    "contents",
 ];
 
 /// The body of `PUT /v1/namespaces/{ns}`. Absent fields are unchanged; a request without a body only ensures that the

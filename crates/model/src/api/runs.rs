@@ -33,6 +33,9 @@ pub struct RunView {
     pub due_at: Timestamp,
     /// The leader's time when the run fired or, while it is delayed, when it was accepted.
     pub fired_at: Timestamp,
+    /// When a job that is or was delayed was accepted. Until it ends, `since` and `until` select it by this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submitted_at: Option<Timestamp>,
     pub state: RunState,
     /// Number of the current or last attempt, from 1; 0 before the first.
     pub attempt: u32,
@@ -249,6 +252,7 @@ impl RunView {
             origin: run.origin.into(),
             scheduled_at: run.scheduled_at,
             due_at: run.due_at,
+            submitted_at: run.details.submitted_at,
             fired_at: run.fired_at,
             state: run.state,
             attempt: run.attempt,

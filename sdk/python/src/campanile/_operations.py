@@ -490,6 +490,28 @@ class Operations:
         )
         return cast("types.EventResults", self._sender.send(call))
 
+    def list_event_matches(
+        self,
+        number: int,
+        *,
+        limit: int | None = None,
+        page_token: str | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> types.PageEventMatch:
+        """Lists the tasks whose triggers have an event's type, each with its run or with why it has none. A page
+        may be empty although another follows."""
+        call = build_call(
+            "list_event_matches",
+            "GET",
+            "/v1/namespaces/{}/cloudevents/{}/matches",
+            self._sender.settings.namespace,
+            number,
+            query={"limit": limit, "page_token": page_token},
+            headers=headers,
+            expects=("items",),
+        )
+        return cast("types.PageEventMatch", self._sender.send(call))
+
     def complete(self, body: types.CompleteRequest, *, headers: Mapping[str, str] | None = None) -> types.Completed:
         """Reports how runs ended. Each run gets its own result. A repeated completion gets the same result as the
         first."""
@@ -1813,6 +1835,7 @@ class Operations:
         name: str,
         *,
         skip: bool | None = None,
+        dry_run: bool | None = None,
         if_match: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.TaskWritten:
@@ -1823,7 +1846,7 @@ class Operations:
             "/v1/namespaces/{}/tasks/{}/resume",
             self._sender.settings.namespace,
             name,
-            query={"skip": skip},
+            query={"skip": skip, "dry_run": dry_run},
             headers={"If-Match": if_match, **(headers or {})},
             expects=("id", "namespace", "name"),
         )
@@ -1834,6 +1857,7 @@ class Operations:
         name: str,
         body: types.RollbackRequest,
         *,
+        dry_run: bool | None = None,
         if_match: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.TaskWritten:
@@ -1846,6 +1870,7 @@ class Operations:
             self._sender.settings.namespace,
             name,
             body=body,
+            query={"dry_run": dry_run},
             headers={"If-Match": if_match, **(headers or {})},
             expects=("id", "namespace", "name"),
         )
@@ -2698,6 +2723,28 @@ class AsyncOperations:
             expects=("results",),
         )
         return cast("types.EventResults", await self._sender.send(call))
+
+    async def list_event_matches(
+        self,
+        number: int,
+        *,
+        limit: int | None = None,
+        page_token: str | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> types.PageEventMatch:
+        """Lists the tasks whose triggers have an event's type, each with its run or with why it has none. A page
+        may be empty although another follows."""
+        call = build_call(
+            "list_event_matches",
+            "GET",
+            "/v1/namespaces/{}/cloudevents/{}/matches",
+            self._sender.settings.namespace,
+            number,
+            query={"limit": limit, "page_token": page_token},
+            headers=headers,
+            expects=("items",),
+        )
+        return cast("types.PageEventMatch", await self._sender.send(call))
 
     async def complete(
         self, body: types.CompleteRequest, *, headers: Mapping[str, str] | None = None
@@ -4034,6 +4081,7 @@ class AsyncOperations:
         name: str,
         *,
         skip: bool | None = None,
+        dry_run: bool | None = None,
         if_match: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.TaskWritten:
@@ -4044,7 +4092,7 @@ class AsyncOperations:
             "/v1/namespaces/{}/tasks/{}/resume",
             self._sender.settings.namespace,
             name,
-            query={"skip": skip},
+            query={"skip": skip, "dry_run": dry_run},
             headers={"If-Match": if_match, **(headers or {})},
             expects=("id", "namespace", "name"),
         )
@@ -4055,6 +4103,7 @@ class AsyncOperations:
         name: str,
         body: types.RollbackRequest,
         *,
+        dry_run: bool | None = None,
         if_match: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.TaskWritten:
@@ -4067,6 +4116,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             body=body,
+            query={"dry_run": dry_run},
             headers={"If-Match": if_match, **(headers or {})},
             expects=("id", "namespace", "name"),
         )

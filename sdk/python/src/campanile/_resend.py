@@ -65,6 +65,7 @@ RESEND: dict[str, Literal["read", "always", "with_key", "by_id", "never"]] = {
     "list_brokers": "read",
     "list_calendars": "read",
     "list_dead": "read",
+    "list_event_matches": "read",
     "list_events": "read",
     "list_findings": "read",
     "list_hooks": "read",

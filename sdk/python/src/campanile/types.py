@@ -1166,6 +1166,19 @@ EventFilter = TypedDict(
 """Selects events."""
 
 
+class EventMatch(TypedDict):
+    """What became of an event in a task whose triggers have its type."""
+
+    detail: NotRequired[str | None]
+    """More about the reason, or why nothing else is known."""
+    due_at: NotRequired[Timestamp | None]
+    reason: NotRequired[Reason | None]
+    run: NotRequired[RunId | None]
+    run_state: NotRequired[RunState | None]
+    state: NotRequired[MatchState | None]
+    task: str
+
+
 class EventResult(TypedDict):
     """What became of one event. It was accepted unless `code` is set."""
 
@@ -1688,6 +1701,8 @@ class MessageSelection(TypedDict):
 class NamespaceView(TypedDict):
     """A namespace with its usage and settings."""
 
+    contents: NotRequired[Mapping[str, int]]
+    """What a deletion would destroy, counted by kind. Present only in responses for a single namespace."""
     created_at: NotRequired[Timestamp | None]
     dead_letter_bytes: NotRequired[int]
     dead_letters: NotRequired[int]
@@ -1820,6 +1835,13 @@ class PageCalendarView(TypedDict):
     """One page of a list. The last page has no `next_page_token`."""
 
     items: list[CalendarView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageEventMatch(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[EventMatch]
     next_page_token: NotRequired[str | None]
 
 
@@ -2189,6 +2211,8 @@ class PutNamespaceSentBack(TypedDict):
     dead_letters_evicted: NotRequired[Any]
     """Read-only: ignored in requests"""
     dead_letters_expired: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    contents: NotRequired[Any]
     """Read-only: ignored in requests"""
 
 
@@ -2731,6 +2755,7 @@ class RunView(TypedDict):
     """When and where workers have started the run, oldest first. A webhook has none."""
     state: RunState
     steps: NotRequired[StepCounts | None]
+    submitted_at: NotRequired[Timestamp | None]
     task: NotRequired[str | None]
     """The task's name; absent if the task no longer exists."""
     task_id: TaskId
@@ -3964,24 +3989,6 @@ type EventFormat = Literal["payload", "cloudevents"] | str
 type EventId = str
 """position of an event in the log"""
 
-type HmacAlgorithm = Literal["sha1", "sha256", "sha512"] | str
-
-type SignatureScheme = Literal["standard_webhooks", "github", "stripe", "slack", "hmac"] | str
-"""How a webhook's sender signs its requests."""
-
-type HttpMethod = Literal["POST", "GET", "PUT", "PATCH", "DELETE"] | str
-
-type JobLine = JobLineJob | JobLineError
-"""The result for one line of a batch of jobs. Results are in the order of the request's lines."""
-
-type Join = Literal["all", "strict", "always", "first"] | str | int
-"""when a step starts: a rule, or the number of its needs that must succeed"""
-
-type Kind = Literal["fired", "skipped", "missed", "paused", "deduplicated"] | str
-"""The outcome of an occurrence."""
-
-type OriginView = Literal["schedule", "manual", "event"] | str
-
 type Reason = (
     Literal[
         "overlap",
@@ -4006,6 +4013,24 @@ type Reason = (
 
 type MatchState = Literal["delayed", "waiting", "unfired"] | str
 """Why a match has no run."""
+
+type HmacAlgorithm = Literal["sha1", "sha256", "sha512"] | str
+
+type SignatureScheme = Literal["standard_webhooks", "github", "stripe", "slack", "hmac"] | str
+"""How a webhook's sender signs its requests."""
+
+type HttpMethod = Literal["POST", "GET", "PUT", "PATCH", "DELETE"] | str
+
+type JobLine = JobLineJob | JobLineError
+"""The result for one line of a batch of jobs. Results are in the order of the request's lines."""
+
+type Join = Literal["all", "strict", "always", "first"] | str | int
+"""when a step starts: a rule, or the number of its needs that must succeed"""
+
+type Kind = Literal["fired", "skipped", "missed", "paused", "deduplicated"] | str
+"""The outcome of an occurrence."""
+
+type OriginView = Literal["schedule", "manual", "event"] | str
 
 type NamespaceState = Literal["active", "deleting"] | str
 

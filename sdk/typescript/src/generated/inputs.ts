@@ -151,6 +151,7 @@ export type PutNamespaceSentBack = {
   dead_letter_bytes?: unknown;
   dead_letters_evicted?: unknown;
   dead_letters_expired?: unknown;
+  contents?: unknown;
 };
 export type PutSecret = { hosts?: string[] | null; keep_old?: Millis | null; value: string };
 export type QueueSettingsSentBack = {

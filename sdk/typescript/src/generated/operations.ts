@@ -513,6 +513,22 @@ export class Operations {
     return this.#send(operation, {}, body, options);
   }
 
+  /** `GET /v1/namespaces/{ns}/cloudevents/{number}/matches` */
+  listEventMatches(
+    number: number,
+    options?: CallOptions & { limit?: number; page_token?: string },
+  ): Promise<T.PageEventMatch> {
+    const operation: Operation = {
+      id: 'list_event_matches',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/cloudevents/{number}/matches',
+      resend: 'read',
+      query: ['limit', 'page_token'],
+      fields: ['items'],
+    };
+    return this.#send(operation, { number }, undefined, options);
+  }
+
   /** `POST /v1/namespaces/{ns}/completions` */
   complete(body: I.CompleteRequest, options?: CallOptions): Promise<T.Completed> {
     const operation: Operation = {
@@ -1711,13 +1727,16 @@ export class Operations {
   }
 
   /** `POST /v1/namespaces/{ns}/tasks/{name}/resume` */
-  resumeTask(name: string, options?: CallOptions & { skip?: boolean; ifMatch?: string }): Promise<T.TaskWritten> {
+  resumeTask(
+    name: string,
+    options?: CallOptions & { skip?: boolean; dry_run?: boolean; ifMatch?: string },
+  ): Promise<T.TaskWritten> {
     const operation: Operation = {
       id: 'resume_task',
       method: 'POST',
       path: '/v1/namespaces/{ns}/tasks/{name}/resume',
       resend: 'always',
-      query: ['skip'],
+      query: ['skip', 'dry_run'],
       headers: { ifMatch: 'If-Match' },
       fields: ['id', 'namespace', 'name', 'version', 'state', 'change'],
     };
@@ -1728,13 +1747,14 @@ export class Operations {
   rollbackTask(
     name: string,
     body: T.RollbackRequest,
-    options?: CallOptions & { ifMatch?: string },
+    options?: CallOptions & { dry_run?: boolean; ifMatch?: string },
   ): Promise<T.TaskWritten> {
     const operation: Operation = {
       id: 'rollback_task',
       method: 'POST',
       path: '/v1/namespaces/{ns}/tasks/{name}/rollback',
       resend: 'never',
+      query: ['dry_run'],
       headers: { ifMatch: 'If-Match' },
       fields: ['id', 'namespace', 'name', 'version', 'state', 'change'],
     };

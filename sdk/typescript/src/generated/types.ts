@@ -403,6 +403,15 @@ export type ErasedRuns = { erased: number; next_page_token?: string | null; rema
 export type EventFilter = { if?: string | null; source?: string | null; type: string };
 export type EventFormat = 'payload' | 'cloudevents' | (string & {});
 export type EventId = string;
+export type EventMatch = {
+  detail?: string | null;
+  due_at?: Timestamp | null;
+  reason?: Reason | null;
+  run?: RunId | null;
+  run_state?: RunState | null;
+  state?: MatchState | null;
+  task: string;
+};
 export type EventResult = {
   code?: string | null;
   detail?: string | null;
@@ -592,6 +601,7 @@ export type MessageSelection = { id?: string | null; page_token?: string | null 
 export type Millis = string;
 export type NamespaceState = 'active' | 'deleting' | (string & {});
 export type NamespaceView = {
+  contents?: Record<string, number>;
   created_at?: Timestamp | null;
   dead_letter_bytes?: number;
   dead_letters?: number;
@@ -647,6 +657,7 @@ export type PageApprovalView = { items: ApprovalView[]; next_page_token?: string
 export type PageBackfillView = { items: BackfillView[]; next_page_token?: string | null };
 export type PageBrokerView = { items: BrokerView[]; next_page_token?: string | null };
 export type PageCalendarView = { items: CalendarView[]; next_page_token?: string | null };
+export type PageEventMatch = { items: EventMatch[]; next_page_token?: string | null };
 export type PageFinding = { items: Finding[]; next_page_token?: string | null };
 export type PageHookView = { items: HookView[]; next_page_token?: string | null };
 export type PageKeptMessageView = { items: KeptMessageView[]; next_page_token?: string | null };
@@ -961,6 +972,7 @@ export type RunView = {
   starts?: AttemptStart[];
   state: RunState;
   steps?: StepCounts | null;
+  submitted_at?: Timestamp | null;
   task?: string | null;
   task_id: TaskId;
   undo_owed?: boolean;
@@ -1617,6 +1629,7 @@ export type PutNamespaceSentBack = {
   dead_letter_bytes?: unknown;
   dead_letters_evicted?: unknown;
   dead_letters_expired?: unknown;
+  contents?: unknown;
 };
 export type PutRoleSentBack = {
   more_rights?: Right[];

@@ -416,6 +416,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/cloudevents/{number}/matches": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_event_matches"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/completions": {
 parameters: {
 query?: never;
@@ -2524,6 +2540,15 @@ type: string;
 EventFormat: "payload" | "cloudevents";
 /** @example 1234-0 */
 EventId: string;
+EventMatch: {
+detail?: string | null;
+due_at?: components["schemas"]["Timestamp"] | null;
+reason?: components["schemas"]["Reason"] | null;
+run?: components["schemas"]["RunId"] | null;
+run_state?: components["schemas"]["RunState"] | null;
+state?: components["schemas"]["MatchState"] | null;
+task: string;
+};
 EventResult: {
 code?: string | null;
 detail?: string | null;
@@ -2879,6 +2904,9 @@ Millis: string;
 /** @enum {string} */
 NamespaceState: "active" | "deleting";
 NamespaceView: {
+contents?: {
+[key: string]: number;
+};
 created_at?: components["schemas"]["Timestamp"] | null;
 /** Format: int64 */
 dead_letter_bytes?: number;
@@ -2986,6 +3014,10 @@ next_page_token?: string | null;
 };
 Page_CalendarView: {
 items: components["schemas"]["CalendarView"][];
+next_page_token?: string | null;
+};
+Page_EventMatch: {
+items: components["schemas"]["EventMatch"][];
 next_page_token?: string | null;
 };
 Page_Finding: {
@@ -3597,6 +3629,7 @@ stack?: string | null;
 starts?: components["schemas"]["AttemptStart"][];
 state: components["schemas"]["RunState"];
 steps?: components["schemas"]["StepCounts"] | null;
+submitted_at?: components["schemas"]["Timestamp"] | null;
 task?: string | null;
 task_id: components["schemas"]["TaskId"];
 undo_owed?: boolean;
@@ -4631,6 +4664,7 @@ dead_letters?: unknown;
 dead_letter_bytes?: unknown;
 dead_letters_evicted?: unknown;
 dead_letters_expired?: unknown;
+contents?: unknown;
 };
 PutRoleSentBack: {
 more_rights?: components["schemas"]["Right"][];
@@ -5965,6 +5999,47 @@ content: {
 };
 };
 429: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_event_matches: {
+parameters: {
+query?: {
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+number: number;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_EventMatch"];
+};
+};
+410: {
 headers: {
 [name: string]: unknown;
 };
@@ -8980,6 +9055,7 @@ resume_task: {
 parameters: {
 query?: {
 skip?: boolean;
+dry_run?: boolean;
 };
 header?: {
 "If-Match"?: string;
@@ -9012,7 +9088,9 @@ content: {
 };
 rollback_task: {
 parameters: {
-query?: never;
+query?: {
+dry_run?: boolean;
+};
 header?: {
 "If-Match"?: string;
 };

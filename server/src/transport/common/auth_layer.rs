@@ -161,7 +161,7 @@ impl RequestInfo {
             return Ok(principal.clone());
         }
         if self.operation.requirement == Public {
-            return Ok(Principal::anonymous());
+            return Ok(Principal::anonymous().with_address(self.source));
         }
         let (service, token) = (&api.service, credentials::token(&parts.headers));
         if let Some(token) = token {
@@ -171,8 +171,12 @@ impl RequestInfo {
             Credentials { token, certificate: parts.extensions.get::<PeerCertificate>(), from: self.source };
         let identity =
             service.auth.identify(&service.replica, credentials, service.clock.now(), service.clock.instant());
+        // The console asks for its session to learn whether it must show the sign-in page.
+        let only_asks = token.is_none() && self.operation.name == crate::service::operations::GET_SESSION.name;
         identity.await.map_err(|(name, error)| {
-            self.record_denial(api, &name, error.0.code);
+            if !only_asks {
+                self.record_denial(api, &name, error.0.code);
+            }
             error
         })
     }

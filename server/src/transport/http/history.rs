@@ -12,7 +12,7 @@ use super::tasks::if_version;
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 use crate::service::operations as op;
-use crate::transport::common::extract::{Empty, Params, ReadParams, ResourcePath, Segments, json, reject_conditions};
+use crate::transport::common::extract::{Params, ReadParams, ResourcePath, Segments, json, reject_conditions};
 
 /// Lists the versions that a task's history keeps, newest first.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_VERSIONS.route, operation_id = op::LIST_VERSIONS.name, tag = "tasks",
@@ -49,9 +49,17 @@ pub async fn version(
     api.service.get_version(&caller, &TaskName { namespace: ns, name }, version, params.consistency).await.map(Json)
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RollbackParams {
+    #[serde(default)]
+    dry_run: bool,
+}
+
 /// Writes an earlier version's definition as a new version. Nothing is written if it equals the current one.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::ROLLBACK_TASK.route, operation_id = op::ROLLBACK_TASK.name, tag = "tasks", request_body = RollbackRequest,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
+        ("dry_run" = Option<bool>, Query, description = "Report what it would do, and change nothing"),
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
     responses((status = 200, body = TaskWritten), (status = 404, body = Problem),
         (status = 412, description = "The task is at another version", body = Problem))))]
@@ -59,14 +67,14 @@ pub async fn rollback(
     State(api): State<Api>,
     caller: Principal,
     Segments(path): Segments<ResourcePath>,
-    Params(Empty {}): Params<Empty>,
+    Params(RollbackParams { dry_run }): Params<RollbackParams>,
     headers: HeaderMap,
     request: Body,
 ) -> ServiceResult<Json<TaskWritten>> {
     reject_conditions(&headers, &["If-None-Match"])?;
     let (task, request) = (path.task(), json::<RollbackRequest>(request, &[]).await?);
     let if_version = if_version(&api, &task, &headers).await?;
-    api.service.rollback_task(&caller, &task, request.version, if_version).await.map(Json)
+    api.service.rollback_task(&caller, &task, request.version, if_version, dry_run).await.map(Json)
 }
 
 /// Lists a task's latest pauses, newest first.

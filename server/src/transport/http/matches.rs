@@ -1,9 +1,9 @@
-//! Handlers for the events that have matched a task and have no run.
+//! Handlers for the events that have matched a task.
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use campanile_model::api::{MatchSelection, MatchState, MatchView, Page, Problem, Settled};
+use campanile_model::api::{EventMatch, MatchSelection, MatchState, MatchView, Page, Problem, Settled};
 use campanile_model::limits;
 use serde::Deserialize;
 
@@ -79,4 +79,38 @@ pub async fn replay(
 ) -> ServiceResult<Json<Settled>> {
     let (list, query) = query(path, json(request, &[]).await?, limits::PAGE_ITEMS)?;
     api.service.replay_matches(&caller, query).await.map(|page| settled(&list, page))
+}
+
+#[derive(Deserialize)]
+pub struct EventPath {
+    ns: String,
+    number: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PageParams {
+    limit: Option<usize>,
+    page_token: Option<String>,
+}
+
+/// Lists the tasks whose triggers have an event's type, each with its run or with why it has none. A page may be empty
+/// although another follows.
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_EVENT_MATCHES.route, operation_id = op::LIST_EVENT_MATCHES.name, tag = "events",
+    params(("ns" = String, Path, description = "Namespace"),
+        ("number" = u64, Path, description = "The event's `campanilenumber`"),
+        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
+    responses((status = 200, body = Page<EventMatch>),
+        (status = 410, description = "The event is not in the namespace's window", body = Problem))))]
+pub async fn of_event(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(EventPath { ns, number }): Segments<EventPath>,
+    Params(params): Params<PageParams>,
+) -> ServiceResult<Json<Page<EventMatch>>> {
+    let list = format!("event-matches/{ns}/{number}");
+    let after = page_position(&list, params.page_token.as_deref())?;
+    let (items, next) = api.service.list_event_matches(&caller, ns, number, after, page_size(params.limit)).await?;
+    Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }

@@ -73,7 +73,7 @@ pub struct DeleteParams {
 /// Deletes an empty namespace. With `force`, also deletes everything in it.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_NAMESPACE.route, operation_id = op::DELETE_NAMESPACE.name, tag = "namespaces",
     params(("ns" = String, Path, description = "Namespace"),
-        ("force" = Option<bool>, Query, description = "Deletes its tasks and cancels their runs first")),
+        ("force" = Option<bool>, Query, description = "Also deletes its `contents`, and cancels its runs")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
         (status = 409, description = "The namespace is not empty", body = Problem))))]
 pub async fn delete(

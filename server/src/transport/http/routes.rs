@@ -69,6 +69,7 @@ handlers! {
         DELETE_CALENDAR => calendars::delete,
         SEND_EVENTS => cloudevents::send,
         LIST_EVENTS => cloudevents::list,
+        LIST_EVENT_MATCHES => matches::of_event,
         LIST_MATCHES => matches::list,
         CANCEL_MATCHES => matches::cancel,
         REPLAY_MATCHES => matches::replay,

@@ -41,6 +41,8 @@ pub async fn get(
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::SIGN_IN.route, operation_id = op::SIGN_IN.name, tag = "access",
     responses((status = 204, description = "The cookie is set, if the request had a token"))))]
 pub async fn sign_in(
+    State(api): State<Api>,
+    caller: Principal,
     Params(Empty {}): Params<Empty>,
     headers: HeaderMap,
     _: NoBody,
@@ -50,6 +52,7 @@ pub async fn sign_in(
         cookies.set_token(token)?;
         // When this token expires, the person who signed in before must not come back.
         cookies.take_renewal();
+        api.service.audit_sign_in(caller.actor().clone());
     }
     Ok((StatusCode::NO_CONTENT, cookies.response))
 }
@@ -103,6 +106,7 @@ pub async fn start(
         (status = 401, description = "The state, the code or the ID token is not valid", body = Problem))))]
 pub async fn finish(
     State(api): State<Api>,
+    caller: Principal,
     Params(Empty {}): Params<Empty>,
     headers: HeaderMap,
     request: Body,
@@ -111,6 +115,9 @@ pub async fn finish(
     let mut cookies = Cookies::of(&headers);
     let pending = cookies.take_pending(&answer.state);
     let finished = api.service.single_sign_on.finish(pending.as_ref(), &answer, &api.service.clock).await;
+    if let Ok(Ok(session)) = finished.as_ref().map(|signed_in| &signed_in.session) {
+        api.service.audit_single_sign_on(session, caller.author().from).await;
+    }
     let result = finished.and_then(|signed_in| {
         // A sign-in that fails leaves the browser's session as it was.
         if let Err(error) = &signed_in.session {

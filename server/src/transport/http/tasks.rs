@@ -289,25 +289,31 @@ pub async fn pause(
 pub struct ResumeParams {
     #[serde(default)]
     skip: bool,
+    #[serde(default)]
+    dry_run: bool,
 }
 
 /// Resumes a paused task with its next occurrence.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RESUME_TASK.route, operation_id = op::RESUME_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("skip" = Option<bool>, Query, description = "Record a one-shot that came due during the pause as paused, instead of firing it"),
+        ("dry_run" = Option<bool>, Query, description = "Warn about what it would start, and change nothing"),
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
     responses((status = 200, body = TaskWritten))))]
 pub async fn resume(
     State(api): State<Api>,
     caller: Principal,
     Segments(path): Segments<ResourcePath>,
-    Params(ResumeParams { skip }): Params<ResumeParams>,
+    Params(ResumeParams { skip, dry_run }): Params<ResumeParams>,
     headers: HeaderMap,
     _: NoBody,
 ) -> ServiceResult<Json<TaskWritten>> {
     reject_conditions(&headers, &["If-None-Match"])?;
     let task = path.task();
     let resume = ResumeTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await?, author: None };
+    if dry_run {
+        return api.service.plan_resume(&caller, resume, skip).await.map(Json);
+    }
     api.service.resume_task(&caller, resume, skip).await.map(Json)
 }
 

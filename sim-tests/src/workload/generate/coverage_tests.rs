@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 128] = [
+const UNPLANNED_ROUTES: [(&str, &str); 129] = [
     ("get /v1/namespaces/{ns}/plugins", "the simulated build has no sandbox"),
     ("get /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
     ("put /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
@@ -36,6 +36,7 @@ const UNPLANNED_ROUTES: [(&str, &str); 128] = [
     ("delete /v1/cluster/dumps/{id}", "a backup needs real files"),
     ("post /v1/namespaces/{ns}/cloudevents", "event workload"),
     ("get /v1/namespaces/{ns}/cloudevents", "event workload"),
+    ("get /v1/namespaces/{ns}/cloudevents/{number}/matches", "tested with real processes"),
     ("get /v1/namespaces/{ns}/tasks/{name}/matches", "event workload"),
     ("post /v1/namespaces/{ns}/tasks/{name}/matches/cancel", "event workload"),
     ("post /v1/namespaces/{ns}/tasks/{name}/matches/replay", "event workload"),
@@ -148,7 +149,11 @@ const UNPLANNED_ROUTES: [(&str, &str); 128] = [
 ];
 
 /// Query parameters that no plan uses, each with the reason.
-const UNPLANNED_PARAMETERS: [(&str, &str, &str); 86] = [
+const UNPLANNED_PARAMETERS: [(&str, &str, &str); 90] = [
+    ("get /v1/namespaces/{ns}/cloudevents/{number}/matches", "limit", "route not planned"),
+    ("get /v1/namespaces/{ns}/cloudevents/{number}/matches", "page_token", "route not planned"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/rollback", "dry_run", "tested with real processes"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/resume", "dry_run", "tested with real processes"),
     ("get /v1/cluster/storage", "page_token", "route not planned"),
     ("get /v1/namespaces/{ns}/findings", "page_token", "route not planned"),
     ("get /v1/namespaces/{ns}/calendars", "include", "route not planned"),
