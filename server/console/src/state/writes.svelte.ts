@@ -23,11 +23,14 @@ export type Answer = {
   refused?: readonly (readonly [name: string, reason: string])[];
 };
 
-/** `header` is for routes that take an idempotency key. A sentence alone will do if a route has no warnings. */
-export type Write = (header: IdempotencyKey) => Promise<Answer | string>;
+/**
+ * `header` is for routes that take an idempotency key. A sentence alone will do if a route has no warnings. No answer
+ * means that nothing was written, because the user is asked first.
+ */
+export type Write = (header: IdempotencyKey) => Promise<Answer | string | undefined>;
 
 /** Returns whether a write may have been carried out in spite of this error. */
-export function isOutcomeUnknown(error: unknown): boolean {
+function isOutcomeUnknown(error: unknown): boolean {
   return error instanceof ApiError && ['unreachable', 'outcome_unknown'].includes(error.code);
 }
 
@@ -55,6 +58,7 @@ export class Writer {
     try {
       const answer = await write(this.#header);
       this.#header = idempotencyKey();
+      if (!answer) return false;
       report(typeof answer === 'string' ? { done: answer } : answer);
       return true;
     } catch (error) {
