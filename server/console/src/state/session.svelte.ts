@@ -28,18 +28,11 @@ class Session {
     if (!(error instanceof ApiError)) {
       this.outage = undefined;
     } else if (error.code === 'unauthenticated') {
-      this.#end(error);
+      if (this.caller && !this.needsSignIn) this.signInError = `Your session has ended: ${error.message}`;
+      this.needsSignIn = true;
     } else if (['unreachable', 'shutting_down', 'no_leader', 'not_renewed'].includes(error.code)) {
       this.outage = { error, since: this.outage?.since ?? nodeTime() };
     }
-  }
-
-  #end({ message }: ApiError): void {
-    if (this.needsSignIn) return;
-    this.needsSignIn = true;
-    const hadToken = !message.startsWith('authentication is required');
-    if (hadToken) this.signInError = `Your session has ended: ${message}.`;
-    else if (this.caller) this.signInError = 'Your session has ended.';
   }
 
   async signIn(token: string): Promise<void> {

@@ -10,6 +10,7 @@
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
+  import DeleteNamespace from './DeleteNamespace.svelte';
 
   const QUOTAS = [
     ['tasks', 'Tasks'],
@@ -35,11 +36,6 @@
     const limits = Object.fromEntries(Object.entries(quota).filter(([, limit]) => limit || limit === 0));
     await call(api.PUT('/v1/namespaces/{ns}', { params: { path: { ns } }, body: { quota: limits } }));
     return isNew ? `Created ${ns}.` : `Saved the quotas of ${ns}.`;
-  }
-
-  async function remove(): Promise<string> {
-    await call(api.DELETE('/v1/namespaces/{ns}', { params: { path: { ns: deleting } } }));
-    return `Deleted ${deleting}.`;
   }
 </script>
 
@@ -144,7 +140,5 @@
     </div>
   </Dialog>
 {:else if deleting}
-  <Dialog title="Delete {deleting}?" action="Delete" danger submit={remove} onclose={() => (deleting = '')}>
-    <p>Only a namespace without tasks can be deleted here.</p>
-  </Dialog>
+  <DeleteNamespace ns={deleting} onclose={() => (deleting = '')} />
 {/if}
