@@ -11,7 +11,8 @@ test('a rule is created, edited and deleted', async ({ page, ns, open }) => {
   await open('alerts');
   await button(page, 'New rule').click();
   const dialog = page.getByRole('dialog');
-  const [name, text] = [dialog.getByLabel('Name'), dialog.getByLabel('Rule as YAML or JSON')];
+  const name = dialog.getByLabel('Name');
+  const text = dialog.getByLabel('Rule as YAML or JSON');
   await name.fill('taken');
   await button(dialog, 'Create').click();
   await expect(dialog.getByRole('alert')).toContainText('A rule with this name exists');
@@ -27,9 +28,13 @@ test('a rule is created, edited and deleted', async ({ page, ns, open }) => {
   const rule = card(page, 'Rule billing');
   await expect(rule.locator('dd')).toHaveText([
     'At least 7% of the last 10 runs failed',
+    '5m',
     'All tasks with team=billing',
     'No receiver',
+    'severity=page',
   ]);
+  await expect(page.getByRole('status')).toContainText(/Saved billing.*no task/s);
+  await button(page, 'Dismiss').click();
 
   await button(rule, 'Edit').click();
   await expect(text).toHaveValue(/0\.07/);
@@ -45,6 +50,25 @@ test('a rule is created, edited and deleted', async ({ page, ns, open }) => {
   await button(rule, 'Delete').click();
   await confirm(page, 'Delete');
   await expect(page.getByRole('heading', { level: 2 })).toHaveText(['Rule taken']);
+});
+
+test('a rule names its receiver without credentials', async ({ page, ns, open }) => {
+  const receivers = {
+    'the URL in the secret chat (slack)': { url: '{{ secrets.chat }}', format: 'slack' },
+    'ops@example.com (mail by 127.0.0.1:2525)': {
+      url: 'smtp://127.0.0.1:2525',
+      mail: { from: 'cron@example.com', to: ['ops@example.com'] },
+    },
+    '127.0.0.1:9 (json, grouped for 1m)': { url: 'http://127.0.0.1:9/key?key=1', group: '1m' },
+  };
+  for (const [index, notify] of Object.values(receivers).entries())
+    await ns.send('PUT', `alerts/rule-${index}`, { when: { missed: true }, notify });
+  await open('alerts');
+  await expect(page.locator('dt:text-is("Notifies") + dd')).toHaveText(Object.keys(receivers));
+
+  await button(card(page, 'Rule rule-1'), 'Edit').click();
+  await confirm(page, 'Save');
+  await expect(page.getByRole('status')).toContainText('Nothing has changed.');
 });
 
 test("a hook's refusal fires an alert that leads to the reason @long", async ({ page, ns, open }) => {

@@ -1,5 +1,6 @@
 import { execFileSync, spawn } from 'node:child_process';
 
+import { REFUSAL, refuseNext } from './support/answers';
 import { BINARY, ENVIRONMENT, freeBasePort, stop } from './support/cluster';
 import { button, card, confirm, expect, expectAccessible, link, rows, test } from './support/fixtures';
 
@@ -25,7 +26,8 @@ test('a cluster that is restored from a backup task is held until it is resumed'
   ns,
   open,
 }) => {
-  const [to, data] = [cluster.file('backups'), `--data=${cluster.file('restored')}`];
+  const to = cluster.file('backups');
+  const data = `--data=${cluster.file('restored')}`;
   await ns.put('backup', { target: { backup: { to, keep: 2 } } });
   const run = await ns.trigger('backup');
   await open('tasks/backup');
@@ -33,7 +35,8 @@ test('a cluster that is restored from a backup task is held until it is resumed'
   await expect.poll(async () => (await ns.run(run)).state).toBe('succeeded');
 
   const port = await freeBasePort();
-  const [api, peer] = [`127.0.0.1:${port}`, `127.0.0.1:${port + 100}`];
+  const api = `127.0.0.1:${port}`;
+  const peer = `127.0.0.1:${port + 100}`;
   const flags = [data, '--node=1', `--cluster=1=${peer}`];
   execFileSync(BINARY, ['restore', to, '--hold', ...flags], { env: ENVIRONMENT, stdio: 'pipe' });
   const access = [`--tokens=${cluster.file('tokens.toml')}`, `--secret-keys=${cluster.file('secrets.toml')}`];
@@ -49,12 +52,33 @@ test('a cluster that is restored from a backup task is held until it is resumed'
     await expect(page.getByText('The cluster is held.')).toBeVisible();
     await expectAccessible(page);
     await button(page, 'Resume').click();
+    await refuseNext(page, '/resume');
+    await button(page.getByRole('dialog'), 'Resume').click();
+    await expect(page.getByRole('alert')).toContainText(REFUSAL);
     await confirm(page, 'Resume');
     await expect(page.getByText('The cluster is held.')).toBeHidden();
     await expect(rows(card(page, 'Nodes'))).toHaveCount(1);
   } finally {
     await stop(node, 'SIGKILL');
   }
+});
+
+test('old data is marked while the node is frozen, and is replaced afterwards', async ({ page, cluster, open }) => {
+  const { leader } = await cluster.status();
+  const node = cluster.ids.find((id) => id !== leader) ?? 0;
+  await open('cluster', { node });
+  await expect(card(page, 'Summary')).toBeVisible();
+  const thaw = cluster.freeze(node);
+  try {
+    await expect(page.getByText(/Old data, last updated|last current/)).toBeVisible();
+    await expect(page.getByRole('banner')).not.toContainText('Live');
+    // A back-off by this one request would last a minute.
+    await expect(page.getByText(/(last updated|last current) ([89]s|\d\ds|\d+m)/)).toBeVisible();
+  } finally {
+    thaw();
+  }
+  await expect(page.getByText('There is no leader')).toBeHidden();
+  await expect(page.getByRole('banner')).toContainText('Live');
 });
 
 test('the shard map moves when the leader is killed @long', async ({ page, cluster, open }) => {
@@ -64,7 +88,9 @@ test('the shard map moves when the leader is killed @long', async ({ page, clust
   await expect(shards.first()).toBeVisible();
   await cluster.kill(leader);
   await expect(shards).toHaveCount(0);
-  await expect(rows(card(page, 'Nodes')).filter({ hasText: `Node ${leader}` })).toContainText('Down');
+  const dead = rows(card(page, 'Nodes')).filter({ hasText: `Node ${leader}` });
+  await expect(dead).toContainText('Down');
+  await expect(dead.locator('.number').first(), 'its lag').toHaveText('–');
   await expect(rows(card(page, 'Nodes')).filter({ hasText: 'Leader' }).first()).toBeVisible();
   await expect(page.getByRole('alert')).toBeHidden();
 });

@@ -122,6 +122,13 @@ export class Cluster {
     return this.send('GET', 'cluster');
   }
 
+  /** Freezes a node, until the returned function is called. */
+  freeze(id: number): () => void {
+    const node = this.#nodes.get(id);
+    node?.kill('SIGSTOP');
+    return () => node?.kill('SIGCONT');
+  }
+
   async kill(id: number): Promise<void> {
     await stop(this.#nodes.get(id), 'SIGKILL');
     this.#nodes.delete(id);

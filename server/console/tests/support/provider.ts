@@ -31,7 +31,9 @@ export class IdentityProvider {
 
   reset(): void {
     this.groups = { ada: ['platform'], vic: ['support'], guest: ['other'] };
-    [this.lifetimes, this.isDown, this.log] = [{ token: 3600, code: 60 }, false, []];
+    this.lifetimes = { token: 3600, code: 60 };
+    this.isDown = false;
+    this.log = [];
   }
 
   /** Starts the provider, and configures it in the cluster as `corp`, with a secret, and as `public`, without. */
