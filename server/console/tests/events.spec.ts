@@ -3,6 +3,7 @@ import { connect, createServer, type AddressInfo } from 'node:net';
 
 import type { Locator, Page } from '@playwright/test';
 
+import { REFUSAL, refuseNext } from './support/answers';
 import type { Schemas } from './support/cluster';
 import {
   button,
@@ -58,9 +59,18 @@ test('an event is sent, listed, and followed to its run', async ({ page, ns, ope
   await button(dialog, 'Send').click();
   await expect(dialog.getByRole('alert')).toContainText('The data is not JSON');
   await expectAccessible(page);
+  const large = JSON.stringify('x'.repeat(600_000));
+  await dialog.getByLabel('Data').fill(large);
+  await button(dialog, 'Send').click();
+  await expect(dialog.getByRole('alert')).toContainText('The event was refused');
+  await expect(dialog.getByLabel('Data')).toHaveValue(large);
   await dialog.getByLabel('Data').fill('{"total": 12345678901234567891}');
+  await dialog.getByLabel('Type').fill('order.*');
+  await button(dialog, 'Send').click();
+  await expect(dialog.getByRole('alert')).toContainText(/The event was refused.*type/);
+  await dialog.getByLabel('Type').fill('order.placed');
   await confirm(page, 'Send');
-  await expect(page.getByRole('status')).toContainText('Its type matches 1 task.');
+  await expect(page.getByRole('status')).toContainText('Sent the event.');
 
   await button(page, 'Send an event').click();
   await dialog.getByLabel('Type').fill('order.placed');
@@ -87,6 +97,29 @@ test('an event is sent, listed, and followed to its run', async ({ page, ns, ope
   await rows(card(page, 'Occurrences')).getByRole('link').click();
   await expect(card(page, 'Summary')).toContainText('Triggered by an event');
   await expect(fact(page, 'Event', 'id')).toHaveText('order-17');
+});
+
+test('an event lists each task that it matches, with its run or why it has none', async ({ page, ns, open }) => {
+  const event = { type: 'order.placed' };
+  await ns.put('all', { triggers: [{ event }] });
+  await ns.put('large', { triggers: [{ event: { ...event, if: 'event.data.total > 10' } }] });
+  await ns.put('later', { triggers: [{ event, delay: '1h' }] });
+  await ns.put('wrong', { triggers: [{ event: { ...event, if: 'event.data.size > 10' } }] });
+  await ns.emit('order.placed', { total: 5 });
+  const run = await ns.work();
+  await open('events');
+  await button(page, 'order.placed').click();
+  const match = (task: string) =>
+    page
+      .getByRole('list', { name: 'Matches' })
+      .getByRole('listitem')
+      .filter({ has: link(page, task) });
+  await expect(match('large')).toContainText(/No run.*false/s);
+  await expect(match('later')).toContainText(/Delayed\s*Due in/);
+  await expect(match('wrong')).toContainText('raised an error');
+  await expect(match('all')).toContainText('Succeeded');
+  await link(match('all'), run).click();
+  await expect(page.getByRole('heading', { name: `Run ${run}` })).toBeVisible();
 });
 
 test('a task says why events did not fire it, and an edit keeps its triggers @long', async ({ page, ns, open }) => {
@@ -138,6 +171,9 @@ test('a failing source needs attention, and is paused and resumed', async ({ pag
   const source = card(page, 'Source orders');
   await expect(source).toContainText(/Failing.*refused/is);
   await expect(fact(page, 'Source orders', 'Node')).toHaveText(/^[123]$/);
+  await refuseNext(page, '/sources/orders');
+  await button(source, 'Pause').click();
+  await expect(page.getByRole('status')).toContainText(REFUSAL);
   await button(source, 'Pause').click();
   await expect(source).toContainText('Paused');
   expect(await ns.send('GET', 'sources/orders')).toMatchObject({ ...SOURCE, paused: true });

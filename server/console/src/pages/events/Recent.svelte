@@ -15,13 +15,15 @@
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
   import Attributes from './Attributes.svelte';
+  import Matches from './Matches.svelte';
 
   const FIRST_EVENT = `campanile task create on-order --on shop.order.placed --queue orders
 campanile event send shop.order.placed`;
 
   const type = $derived(route.get('type').trim());
   const events = new Live((signal) => {
-    const [path, query] = [{ ns: route.ns }, { type: type || undefined }];
+    const path = { ns: route.ns };
+    const query = { type: type || undefined };
     return collect(
       rowCount(),
       (page) =>
@@ -72,6 +74,7 @@ campanile event send shop.order.placed`;
                 <tr>
                   <td colspan="4">
                     <div class="stack tight detail">
+                      <Matches number={Number(event.campanilenumber)} />
                       <Attributes {event} />
                       {#if event.data_base64 !== undefined}
                         <Code label="Data in base64" text={event.data_base64} />

@@ -2,7 +2,6 @@
   import { api, call, idempotencyKey } from '../../api/client';
   import Dialog from '../../components/Dialog.svelte';
   import { parseField } from '../../format/json';
-  import { plural } from '../../format/text';
   import { route } from '../../state/route.svelte';
 
   let { onclose }: { onclose: () => void } = $props();
@@ -16,9 +15,14 @@
     const { results } = await call(
       api.POST('/v1/namespaces/{ns}/cloudevents', { params: { path: { ns: route.ns } }, headers, body }),
     );
-    if (results[0]?.duplicate)
-      throw new Error('An event with this source and id was accepted before. Nothing fired again.');
-    return `Sent the event. Its type matches ${plural(results[0]?.matched ?? 0, 'task')}.`;
+    const { code, detail, duplicate, matched } = results[0] ?? {};
+    if (code) throw new Error(`The event was refused: ${detail ?? code}`);
+    if (duplicate) {
+      throw new Error('An event with this source and id was accepted before. To send another, change the id.');
+    }
+    return matched
+      ? 'Sent the event. Open it in the list to see which runs it starts.'
+      : 'Sent the event. No task has a trigger for its type.';
   }
 </script>
 

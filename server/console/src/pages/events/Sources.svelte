@@ -1,5 +1,6 @@
 <script lang="ts">
   import { api, call, type Page, type Schemas } from '../../api/client';
+  import Action from '../../components/Action.svelte';
   import Badge from '../../components/Badge.svelte';
   import Card from '../../components/Card.svelte';
   import Empty from '../../components/Empty.svelte';
@@ -9,9 +10,9 @@
   import Time from '../../components/Time.svelte';
   import { count, plural } from '../../format/text';
   import type { Live } from '../../state/live.svelte';
-  import { act } from '../../state/messages.svelte';
   import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
+  import type { Answer } from '../../state/writes.svelte';
 
   type Source = Schemas['SourceView'];
 
@@ -36,12 +37,13 @@
     });
   }
 
-  async function setPaused(name: string, paused: boolean): Promise<string> {
+  async function setPaused(name: string, paused: boolean): Promise<Answer> {
     // A write replaces all settings, so they are read just before.
     const params = { path: { ns: route.ns, name } };
     const settings = await call(api.GET('/v1/namespaces/{ns}/sources/{name}', { params }));
-    await call(api.PUT('/v1/namespaces/{ns}/sources/{name}', { params, body: { ...settings, paused } }));
-    return `${paused ? 'Paused' : 'Resumed'} ${name}.`;
+    const body = { ...settings, paused };
+    const { warnings } = await call(api.PUT('/v1/namespaces/{ns}/sources/{name}', { params, body }));
+    return { done: `${paused ? 'Paused' : 'Resumed'} ${name}.`, warnings };
   }
 </script>
 
@@ -54,9 +56,7 @@
         {#snippet actions()}
           <Badge {state} />
           {#if session.may('write')}
-            <button class="small" onclick={() => act(() => setPaused(name, !paused))}>
-              {paused ? 'Resume' : 'Pause'}
-            </button>
+            <Action class="small" write={() => setPaused(name, !paused)}>{paused ? 'Resume' : 'Pause'}</Action>
           {/if}
         {/snippet}
         {#if error}
