@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Schemas } from '../api/client';
-  import { errorOf, isParked, stateOf } from '../format/runs';
+  import { errorOf, isBeforeDue, isParked, listedAt, progressOf, stateOf } from '../format/runs';
   import { LATE_AFTER_MS } from '../format/states';
   import { duration, runDuration, runWait } from '../format/time';
   import { route } from '../state/route.svelte';
@@ -11,9 +11,16 @@
   import Time from './Time.svelte';
   import WorkBadges from './WorkBadges.svelte';
 
-  /** `current` is the id of a row to highlight. */
-  type Props = { runs: Schemas['RunView'][]; showsTask?: boolean; showsWorker?: boolean; current?: string };
-  let { runs, showsTask = true, showsWorker = false, current }: Props = $props();
+  type Props = {
+    runs: Schemas['RunView'][];
+    showsTask?: boolean;
+    showsWorker?: boolean;
+    /** Shows the time that `since` and `until` select by, in place of the scheduled one. */
+    showsListedTime?: boolean;
+    /** The id of a row to highlight. */
+    current?: string;
+  };
+  let { runs, showsTask = true, showsWorker = false, showsListedTime = false, current }: Props = $props();
 
   function note(run: Schemas['RunView']): string {
     if (isParked(run)) return '';
@@ -29,7 +36,7 @@
       {#if showsTask}<th>Task</th>{/if}
       {#if showsWorker}<th>Worker</th>{/if}
       <th>State</th>
-      <th>Scheduled</th>
+      <th>{showsListedTime ? 'Ended or created' : 'Scheduled'}</th>
       <th class="number wide-only">Duration</th>
       <th class="wide-only">Details</th>
     </tr>
@@ -50,11 +57,22 @@
         {/if}
         {#if showsWorker}<td><Text value={run.worker ?? (run.node ? `node ${run.node}` : '–')} clip={30} /></td>{/if}
         <td><Badge state={stateOf(run)} /> <WorkBadges {run} /></td>
-        <td><Time at={run.scheduled_at} /></td>
-        <td class="number wide-only">{run.delayed ? '–' : duration(runDuration(run))}</td>
+        <td>
+          {#if showsListedTime}
+            <Time at={listedAt(run)} />
+            {#if isBeforeDue(run)}<p class="muted nowrap">Due <Time at={run.due_at} /></p>{/if}
+          {:else}
+            <Time at={isBeforeDue(run) ? run.due_at : run.scheduled_at} />
+          {/if}
+        </td>
+        <td class="number wide-only">{isBeforeDue(run) ? '–' : duration(runDuration(run))}</td>
         <td class="muted wide-only">
           <div class="row details">
             {#if note(run)}<Text value={note(run)} clip={46} />{/if}
+            {#if progressOf(run)}<span class="nowrap">{progressOf(run)} done</span>{/if}
+            {#if run.backfill && showsListedTime}<span class="nowrap">
+                Backfill of <Time at={run.scheduled_at} />
+              </span>{/if}
             {#if wait > LATE_AFTER_MS}<span class="nowrap">Waited {duration(wait)}</span>{/if}
             {#if run.retried_as}
               <a class="nowrap" href={route.to(['runs', run.retried_as])}>Retried as {run.retried_as}</a>

@@ -10,4 +10,5 @@
 {#if run.in_doubt}<Badge state="in_doubt" tone="warning" />{/if}
 {#if run.undo_owed}<Badge state="undo_owed" tone="warning" />{/if}
 {#if run.settled_as_made}<Badge state="settled_as_made" tone="good" />{/if}
+{#if run.erased}<Badge state="erased" />{/if}
 {#if run.retried_as}<Badge state="retried" />{/if}

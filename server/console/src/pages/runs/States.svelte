@@ -7,6 +7,8 @@
   import { route } from '../../state/route.svelte';
   import { filterOf, pagesOf, selectedStates, STATES, type State } from './filter';
 
+  let { isCounted }: { isCounted: boolean } = $props();
+
   type Total = [state: string, runs: number];
 
   /** The API has no count of the matches, so they are listed. */
@@ -15,7 +17,8 @@
   const path = { ns: route.ns };
   const selected = $derived(selectedStates());
   const lists = new Live(
-    (signal) => Promise.all(STATES.map((state) => collect(COUNTED, pagesOf(filterOf([state]), signal), 1))),
+    async (signal) =>
+      isCounted ? Promise.all(STATES.map((state) => collect(COUNTED, pagesOf(filterOf([state]), signal), 1))) : [],
     10_000,
   );
   const isPartial = $derived(lists.value?.some(({ more }) => more));

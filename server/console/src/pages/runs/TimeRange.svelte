@@ -1,7 +1,10 @@
 <!-- @component Sets `since` and `until` of the URL: to a span before now, or to two times. -->
 <script lang="ts">
-  import { fromInput, inputZone, instant, toInput } from '../../format/time';
+  import { fromInput, instant, toInput } from '../../format/time';
   import { route } from '../../state/route.svelte';
+  import TimeBound from './TimeBound.svelte';
+
+  let { isIncomplete = $bindable() }: { isIncomplete: boolean } = $props();
 
   const SPANS = {
     '': 'Any time',
@@ -11,13 +14,21 @@
     '24h': 'Last 24 hours',
     '7d': 'Last 7 days',
   };
-  const BOUNDS = { since: 'From', until: 'To' };
 
-  const isCustom = $derived(!!route.get('until') || !Object.hasOwn(SPANS, route.get('since')));
+  const hasBounds = $derived(!!route.get('until') || !Object.hasOwn(SPANS, route.get('since')));
+  /** The fields stay while the user empties them. */
+  let isEditing = $state(false);
+  const isCustom = $derived(hasBounds || (isEditing && !route.get('since')));
+  const incomplete = $state({ since: false, until: false });
+
+  $effect(() => {
+    isIncomplete = isCustom && (incomplete.since || incomplete.until);
+  });
 
   function choose(span: string): void {
-    const since = span === 'custom' ? new Date(instant(route.get('since', '1h'))).toISOString() : span;
-    route.set({ since, until: undefined });
+    isEditing = false;
+    if (span !== 'custom') return route.set({ since: span, until: undefined });
+    route.set({ since: fromInput(toInput(instant(route.get('since', '1h')))) });
   }
 </script>
 
@@ -30,15 +41,8 @@
   <option value="custom">Between…</option>
 </select>
 {#if isCustom}
-  {#each Object.entries(BOUNDS) as [name, label] (name)}
-    {const at = $derived(instant(route.get(name)))}
-    <input
-      type="datetime-local"
-      step="1"
-      max="9999-12-30T00:00"
-      aria-label="{label} ({inputZone()})"
-      value={Number.isNaN(at) ? '' : toInput(at)}
-      onchange={({ currentTarget: { value } }) => route.set({ [name]: value && fromInput(value) })}
-    />
-  {/each}
+  <div class="row" onfocusin={() => (isEditing = true)}>
+    <TimeBound name="since" bind:isIncomplete={incomplete.since} />
+    <TimeBound name="until" bind:isIncomplete={incomplete.until} />
+  </div>
 {/if}

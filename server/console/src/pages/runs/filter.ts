@@ -1,7 +1,7 @@
 // The filter of the list of runs. The list, its counts and the actions on all matches take it from here.
 import { api, call, repeated, type Page, type Schemas } from '../../api/client';
+import { labelError, labelTerms } from '../../format/labels';
 import { FAILURE_STATES, LIVE_STATES } from '../../format/states';
-import { labelsOf } from '../../format/text';
 import { route } from '../../state/route.svelte';
 
 /** To the API, a delayed job is `pending`. Here it is in a state of its own, which is selected alone. */
@@ -19,22 +19,47 @@ export type RunFilter = {
   runLabels: string[];
 };
 
+const SPAN = /^(\d+(ms|[dhms]))+$/;
+const INSTANT = /^\d{4}-\d\d-\d\dT[\d:.]+(Z|[+-]\d\d:\d\d)$/;
+
+const parameter = (name: string): string | undefined => route.get(name).trim() || undefined;
+const namedStates = (): string[] => route.get('state').split(',').filter(Boolean);
+
 export function selectedStates(): State[] {
-  const states = STATES.filter((state) => route.get('state').split(',').includes(state));
-  return states.includes('delayed') ? ['delayed'] : states;
+  return STATES.filter((state) => namedStates().includes(state));
 }
 
-/** Returns the URL's filter, for these states. */
+function stateError(): string | undefined {
+  const unknown = namedStates().find((name) => !STATES.some((state) => state === name));
+  if (unknown) return `${unknown} is not a state of a run.`;
+  const states = selectedStates();
+  return states.includes('delayed') && states.length > 1 ? 'Delayed jobs can only be selected alone.' : undefined;
+}
+
+function boundError(bound: string | undefined): string | undefined {
+  if (!bound || SPAN.test(bound) || (INSTANT.test(bound) && !Number.isNaN(Date.parse(bound)))) return undefined;
+  return `${bound} is neither a time nor a span such as 1h30m.`;
+}
+
+/** Says what is not understood in the URL's filter. To ignore a part would select more runs than were meant. */
+export function filterErrors(): { labels?: string; runLabels?: string; other?: string } {
+  return {
+    labels: labelError(route.get('labels')),
+    runLabels: labelError(route.get('run_labels')),
+    other: stateError() ?? boundError(parameter('since')) ?? boundError(parameter('until')),
+  };
+}
+
+/** Returns the URL's filter, for these states. It must have no errors. */
 export function filterOf(states: State[]): RunFilter {
-  const [task, since, until] = ['task', 'since', 'until'].map((name) => route.get(name).trim() || undefined);
   return {
     states: states.map((state) => (state === 'delayed' ? 'pending' : state)),
     delayed: states.length ? states.includes('delayed') : undefined,
-    task,
-    since,
-    until,
-    labels: labelsOf(route.get('labels')),
-    runLabels: labelsOf(route.get('run_labels')),
+    task: parameter('task'),
+    since: parameter('since'),
+    until: parameter('until'),
+    labels: labelTerms(route.get('labels')),
+    runLabels: labelTerms(route.get('run_labels')),
   };
 }
 
