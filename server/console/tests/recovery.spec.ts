@@ -2,10 +2,12 @@ import { once } from 'node:events';
 import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
 
+import { refuseNext } from './support/answers';
 import type { Schemas } from './support/cluster';
 import { button, card, confirm, expect, expectAccessible, rows, test } from './support/fixtures';
 import { HOSTILE, SHOWN } from './support/hostile';
 import { NO_RETRY, QUEUE, type Namespace } from './support/namespace';
+import { expectRefused } from './support/refusals';
 
 const FAILURE = { result: 'fail', error: 'no luck' } as const;
 const UNANSWERED = { result: 'fail', error: 'no answer', retry: 'timed_out' } as const;
@@ -114,7 +116,7 @@ test('a webhook in doubt shows the id that was sent, and settling it names what 
   await page.getByLabel('it had its effect').check();
   await confirm(page, 'Settle');
   await expect(card(page, 'Unsettled work')).toBeHidden();
-  await expect(page.getByRole('alert')).toContainText(/were undone: .*charge/);
+  await expect(page.getByRole('status')).toContainText(/were undone: .*charge/);
 });
 
 test('the retry of a success with a step in doubt resends only that step', async ({ page, ns, open }) => {
@@ -137,9 +139,13 @@ test('a job in doubt is marked in lists, says why it is not replayed, and is set
   await open('queues/jobs?tab=dead_letters');
   await expect(rows(card(page, 'Dead letters'))).toContainText('In doubt');
   await button(page, 'Replay all').click();
-  await button(page.getByRole('dialog'), 'Replay').click();
   await expect(page.getByRole('dialog')).toContainText('at_most_once');
+  await expect(button(page.getByRole('dialog'), 'Replay')).toBeDisabled();
   await open(`runs/${id}`);
+  await button(page, 'Settle').click();
+  await page.getByLabel('it had no effect').check();
+  await refuseNext(page, '/settle');
+  await expectRefused(page, 'Settle');
   await button(page, 'Settle').click();
   await page.getByLabel('it had its effect').check();
   await confirm(page, 'Settle');

@@ -1,9 +1,11 @@
 import { writeFileSync } from 'node:fs';
 
+import { recordWrites, REFUSAL, refuseNext } from './support/answers';
 import type { Schemas } from './support/cluster';
 import { button, card, confirm, expect, expectAccessible, link, rows, test } from './support/fixtures';
 import { HOSTILE, SHOWN } from './support/hostile';
 import { NO_RETRY, QUEUE } from './support/namespace';
+import { expectButtonRefused, expectDialogRefused, expectRefused } from './support/refusals';
 
 test('runs are filtered by state, time and label', async ({ page, ns, open }) => {
   await ns.put('invoices', { labels: { team: 'billing' } });
@@ -20,6 +22,139 @@ test('runs are filtered by state, time and label', async ({ page, ns, open }) =>
   await page.getByLabel('Time range').selectOption('Between…');
   await page.getByLabel('To (local time)').fill('2020-01-01T00:00');
   await expect(page.getByText('No run matches')).toBeVisible();
+});
+
+test('a filter that is not understood lists nothing, and offers no action', async ({ page, ns, open }) => {
+  await ns.put('job');
+  await ns.trigger('job');
+  await open('runs?task=job');
+  const cancel = button(page, 'Cancel all matches');
+  for (const [filter, error] of Object.entries({
+    'labels=team:billing': 'team:billing is not a label',
+    'run_labels=order%3D1,urgent': 'urgent is not a label',
+    'state=pending,stuck': 'stuck is not a state',
+    'state=delayed,failed': 'alone',
+    'until=1w': '1w is neither a time nor a span',
+  })) {
+    await page.evaluate((hash) => (location.hash = hash), `/${ns.name}/runs?task=job`);
+    await expect(cancel).toBeVisible();
+    await page.evaluate((hash) => (location.hash = hash), `/${ns.name}/runs?task=job&${filter}`);
+    await expect(page.getByRole('alert')).toContainText(error);
+    await expect(cancel).toBeHidden();
+    await expect(rows(card(page, 'Runs'))).toHaveCount(0);
+  }
+});
+
+test('a time is typed, and selects by the time that the list shows', async ({ page, ns, open }) => {
+  await ns.put('remind');
+  const { run: id, due_at } = await ns.send<Schemas['Triggered']>('POST', 'tasks/remind/trigger', { delay: '30d' });
+  const listed = rows(card(page, 'Runs'));
+  const from = page.getByLabel('From (UTC)');
+  await open('runs');
+  await page.getByLabel('Times').selectOption('UTC');
+  await page.getByLabel('Time range').selectOption('Between…');
+  await from.focus();
+  await page.keyboard.type('0');
+  await expect(page.getByText('The time is incomplete')).toBeVisible();
+  await expect(button(page, 'Cancel all matches')).toBeHidden();
+  await page.keyboard.type('1012020');
+  await expect(from).toHaveValue(/^2020-01-01T/);
+  await expect(from).toBeFocused();
+  await expect(page).toHaveURL(/since=2020-01-01T/);
+
+  const shown = (await listed.locator('time').first().innerText()).slice(0, 19).replace(' ', 'T').replace(/:00$/, '');
+  await from.fill(shown);
+  await page.getByLabel('To (UTC)').fill(shown);
+  await expectAccessible(page);
+  await button(page, 'Cancel all matches').click();
+  await confirm(page, 'Cancel runs');
+
+  // A cancelled job keeps its due time.
+  const due = new RegExp(`Due\\s*${due_at?.slice(0, 19).replace('T', ' ')}`);
+  await page.getByLabel('Time range').selectOption('Any time');
+  await expect(listed).toContainText('Cancelled');
+  await expect(listed).toContainText(due);
+  await link(page, id).click();
+  await expect(card(page, 'Summary')).toContainText(due);
+  await expect(card(page, 'Summary')).toContainText(/Submitted.*Ended/s);
+});
+
+test('a refused change of a run, a queue or a worker says why', async ({ page, ns, open }) => {
+  await ns.put('job', { retry: { max_attempts: 2, initial: '1h', max: '1h' } });
+  await ns.put('once');
+  await ns.putWorkflow('order', { approve: { signal: {} } });
+  await ns.fail('once', 'no disk');
+  await open(`runs/${await ns.fail('job', 'no disk')}`);
+  await expectButtonRefused(page, 'Retry now', '/retry-now');
+  await expectDialogRefused(page, 'Change priority', 'Change', '/priority');
+  await expectDialogRefused(page, 'Cancel run', 'Cancel run', '/cancel');
+
+  const { run } = await ns.send<Schemas['Triggered']>('POST', 'tasks/job/trigger', { delay: '1h' });
+  await open(`runs/${run}`);
+  await button(page, 'Reschedule').click();
+  await ns.send('POST', `runs/${run}/cancel`);
+  await expectRefused(page, 'Reschedule', run);
+
+  await open(`runs/${await ns.trigger('order')}`);
+  await expectButtonRefused(page, 'Pause', '/pause');
+  const resumes = recordWrites(page, '/resume');
+  await button(page, 'Pause').dblclick();
+  await expect(button(page, 'Resume')).toBeEnabled();
+  expect(resumes).toEqual([]);
+
+  await open('queues/jobs?tab=workers');
+  await expectButtonRefused(page, 'Pause queue', '/queues/jobs');
+  await expectButtonRefused(page, 'Pause', '/pause');
+  await expectDialogRefused(page, 'Drain', 'Drain', '/drain');
+  await ns.send('PUT', 'workers/gone/machine', { instance: 'a', queues: ['jobs'] });
+  await ns.send('PUT', 'workers/gone/machine', { instance: 'a', queues: ['jobs'], signs_off: true });
+  await expectDialogRefused(page, 'Forget', 'Forget', '/workers/gone');
+  await link(page, 'Dead letters').click();
+  await refuseNext(page, '/purge');
+  await button(page, 'Purge all').click();
+  await button(page.getByRole('dialog'), 'Purge').click();
+  await expect(page.getByRole('list', { name: 'Matches' })).toContainText(REFUSAL);
+
+  await open('runs?task=job');
+  await refuseNext(page, '/cancel');
+  await button(page, 'Cancel all matches').click();
+  await button(page.getByRole('dialog'), 'Cancel runs').click();
+  await expect(page.getByRole('list', { name: 'Matches' })).toContainText(REFUSAL);
+});
+
+test('a step that begins to wait does not disturb the answer to another', async ({ page, ns, open }) => {
+  await ns.putWorkflow('order', {
+    audit: { needs: ['pack'], signal: {} },
+    pack: { target: QUEUE },
+    review: { signal: {} },
+  });
+  const id = await ns.trigger('order');
+  await open(`runs/${id}`);
+  await button(card(page, 'Step review'), 'Approve').click();
+  await page.getByLabel('Comment').fill('looks right');
+  await ns.work();
+  await expect(card(page, 'Steps')).toContainText(/2\s+awaiting signal/);
+  await expect(page.getByLabel('Comment')).toBeFocused();
+
+  // Nor does the end of its own wait.
+  await ns.send('POST', `runs/${id}/steps/review/signal`, {});
+  await expect(card(page, 'Steps')).toContainText(/1\s+awaiting signal/);
+  await expect(page.getByRole('dialog', { name: 'review' }).getByLabel('Comment')).toHaveValue('looks right');
+});
+
+test('a run says that a breaker holds it, and that its data was erased', async ({ page, ns, open }) => {
+  await ns.put('deliver', { breaker: { after: 1, probe: '1h' }, payload: { card: 4111 } });
+  await ns.send('POST', 'tasks/deliver/trigger', { payload: { card: 4242 }, labels: { customer: 'ann' } });
+  const failed = await ns.work({ result: 'fail', error: 'no answer' });
+  await open(`runs/${await ns.trigger('deliver')}`);
+  await expect(page.getByText('Held by breaker')).toBeVisible();
+  await expect(page.getByRole('main')).toContainText(/is open after 1 failure.*the next may start in/s);
+
+  await ns.send('POST', 'runs:erase', { run_labels: { customer: 'ann' } });
+  await open(`runs/${failed}`);
+  await expect(page.getByText("This run's data was erased")).toBeVisible();
+  await expect(card(page, 'Input')).toContainText('Erased');
+  await expect(button(page, 'Retry')).toBeHidden();
 });
 
 test('a waiting run says why, and is prioritized, retried at once, cancelled and retried', async ({
@@ -153,12 +288,11 @@ test('approvals are counted, show what they ask, and keep a comment @long', asyn
   await ns.putWorkflow('deploy', { review: { signal: { not_by_starter: true } } });
   const start = async (task: string, note: string): Promise<string> =>
     (await ns.send<Schemas['Triggered']>('POST', `tasks/${task}/trigger`, { payload: { note, other: 1 } })).run;
-  const [first, second] = [
-    await start('refund', HOSTILE),
-    await start('refund', 'second'),
-    await start('deploy', 'v2'),
-  ];
-  const [refunds, dialog] = [card(page, /^refund: approve/), page.getByRole('dialog')];
+  const first = await start('refund', HOSTILE);
+  const second = await start('refund', 'second');
+  await start('deploy', 'v2');
+  const refunds = card(page, /^refund: approve/);
+  const dialog = page.getByRole('dialog');
 
   await open('', { role: 'viewer' });
   await link(page, /^Approvals 3/).click();
@@ -244,6 +378,7 @@ test('a failed undo is retried, and an earlier run leads to the newest retry @lo
     await ns.work({ result: 'fail', error });
     await expect(page.getByText('1 undo failed in this run')).toBeVisible();
     await button(page, 'Retry undos').click();
+    await expect(rows(page.getByRole('dialog'))).toContainText(/charge\s*Undo/);
     await confirm(page, 'Retry undos');
     newest = (await ns.run(newest)).retried_as ?? '';
     await expect(page.getByRole('heading', { name: `Run ${newest}` })).toBeVisible();
@@ -254,7 +389,7 @@ test('a failed undo is retried, and an earlier run leads to the newest retry @lo
   await expect(link(card(page, 'Summary'), (await ns.run(first)).retried_as ?? '')).toBeVisible();
   await expect(card(page, 'Step ship')).toBeVisible();
   await expect(page.getByRole('button', { name: /^Retry/ })).toHaveCount(0);
-  await button(page, 'Open newest retry').click();
+  await link(page, 'Open newest retry').click();
   await expect(page.getByRole('heading', { name: `Run ${newest}` })).toBeVisible();
 });
 
@@ -327,7 +462,8 @@ test('a queue and a worker are paused and resumed, and the worker is drained', a
 
 test('dead letters are purged and replayed in bulk', async ({ page, ns, open }) => {
   await ns.put('job');
-  const [purged, ...replayed] = [await ns.fail('job', 'a'), await ns.fail('job', 'b'), await ns.fail('job', 'c')];
+  const purged = await ns.fail('job', 'a');
+  const replayed = [await ns.fail('job', 'b'), await ns.fail('job', 'c')];
   await open('queues/jobs?tab=dead_letters');
   await page.getByLabel(`Select ${purged}`).check();
   await button(page, 'Purge 1 selected').click();

@@ -4,9 +4,9 @@
 
   import { api, call, type Schemas } from '../api/client';
   import { workerState } from '../format/workers';
-  import { act } from '../state/messages.svelte';
   import { route } from '../state/route.svelte';
   import { session } from '../state/session.svelte';
+  import Action from './Action.svelte';
   import Badge from './Badge.svelte';
   import Dialog from './Dialog.svelte';
   import Text from './Text.svelte';
@@ -60,9 +60,9 @@
         {@render cells(worker)}
         <td class="number">
           {#if session.may('operate')}
-            <button class="small" onclick={() => act(() => send(name, isHeld ? 'resume' : 'pause'))}>
+            <Action class="small" write={() => send(name, isHeld ? 'resume' : 'pause')}>
               {isHeld ? 'Resume' : 'Pause'}
-            </button>
+            </Action>
             {#if order !== 'drain'}<button class="small" onclick={() => (draining = name)}>Drain</button>{/if}
             {#if state === 'lost'}<button class="small" onclick={() => (forgetting = name)}>Forget</button>{/if}
           {/if}

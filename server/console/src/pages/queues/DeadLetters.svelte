@@ -18,7 +18,8 @@
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
-  import { groupOf, purge, readLetters, replay } from './letters';
+  import { groupOf, previewReplay, purge, readLetters, replay } from './letters';
+  import ReplayLetter from './ReplayLetter.svelte';
 
   let { path }: { path: NamePath } = $props();
 
@@ -38,7 +39,8 @@
       requires: 'run',
       verb: 'Replay',
       past: 'Replayed',
-      consequence: 'Each starts a new run with the same payload, and leaves this list.',
+      consequence:
+        'Each starts a new run of its task’s current version, with the payload that it had, and leaves this list.',
     },
   ] as const;
   type Action = (typeof ACTIONS)[number];
@@ -62,10 +64,16 @@
   const checked = new SvelteSet<string>();
   const selected = $derived(matches.map(({ id }) => id).filter((id) => checked.has(id)));
   let bulk = $state.raw<{ action: Action; runs: string[] }>();
+  let editing = $state('');
 
   async function findAll(signal: AbortSignal): Promise<Preview> {
     const { items, more } = await readLetters(path, MAX_AT_ONCE, signal, task);
     return { names: items.filter((run) => hasText(run) && isInGroup(run)).map(({ id }) => id), more };
+  }
+
+  async function find(action: Action, runs: string[], signal: AbortSignal): Promise<Preview> {
+    const found = runs.length ? { names: runs } : await findAll(signal);
+    return action.apply === replay ? { ...found, ...(await previewReplay(path, found.names, signal)) } : found;
   }
 </script>
 
@@ -127,7 +135,7 @@
   <Loaded data={letters}>
     {#if matches.length}
       <table>
-        <thead><tr><th>Run</th><th>Task</th><th>Failed</th><th>Error</th></tr></thead>
+        <thead><tr><th>Run</th><th>Task</th><th class="wide-only">Failed</th><th>Error</th><td></td></tr></thead>
         <tbody>
           {#each matches.slice(0, rowCount()) as run (run.id)}
             {const { id, task, finished_at } = $derived(run)}
@@ -150,8 +158,13 @@
                 {#if task}<a href={route.to(['tasks', task])}><Text value={task} clip={30} /></a>{/if}
                 {#if run.workflow}<ParentRun of={run.workflow} />{/if}
               </td>
-              <td><Time at={finished_at} /></td>
-              <td class="muted"><Text value={errorOf(run)} clip={56} /></td>
+              <td class="wide-only"><Time at={finished_at} /></td>
+              <td class="muted"><Text value={errorOf(run)} clip={44} /></td>
+              <td class="number">
+                {#if session.may('run')}
+                  <button class="small" onclick={() => (editing = id)}>Edit and replay</button>
+                {/if}
+              </td>
             </tr>
           {/each}
         </tbody>
@@ -176,11 +189,12 @@
     consequence={action.consequence}
     danger={action.apply === purge}
     inOrder={action.apply === replay}
-    find={async (signal) => (runs.length ? runs : findAll(signal))}
-    apply={(id) => action.apply(path, id)}
+    find={(signal) => find(action, runs, signal)}
+    apply={async (id) => void (await action.apply(path, id))}
     onclose={() => (bulk = undefined)}
   />
 {/if}
+{#if editing}<ReplayLetter {path} id={editing} onclose={() => (editing = '')} />{/if}
 
 <style>
   .run {

@@ -2,6 +2,7 @@
   import { Pause, Play } from 'lucide';
 
   import { api, call, collect } from '../../api/client';
+  import Action from '../../components/Action.svelte';
   import Badge from '../../components/Badge.svelte';
   import Card from '../../components/Card.svelte';
   import Empty from '../../components/Empty.svelte';
@@ -14,7 +15,6 @@
   import { count } from '../../format/text';
   import { duration, runDuration } from '../../format/time';
   import { Live } from '../../state/live.svelte';
-  import { act } from '../../state/messages.svelte';
   import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
   import DeadLetters from './DeadLetters.svelte';
@@ -38,9 +38,10 @@
 
   async function setPaused(paused: boolean): Promise<string> {
     // A write replaces all settings, so they are read just before.
-    const settings = await call(api.GET('/v1/namespaces/{ns}/queues/{name}', { params: { path } }));
-    await call(api.PUT('/v1/namespaces/{ns}/queues/{name}', { params: { path }, body: { ...settings, paused } }));
-    return `${paused ? 'Paused' : 'Resumed'} ${name}.`;
+    const params = { path };
+    const settings = await call(api.GET('/v1/namespaces/{ns}/queues/{name}', { params }));
+    await call(api.PUT('/v1/namespaces/{ns}/queues/{name}', { params, body: { ...settings, paused } }));
+    return `${paused ? 'Paused' : 'Resumed'} ${settings.name}.`;
   }
 </script>
 
@@ -52,9 +53,9 @@
   {#snippet actions()}
     {#if data.value && session.may('operate')}
       {const { paused } = $derived(data.value.queue)}
-      <button onclick={() => act(() => setPaused(!paused))}>
+      <Action write={() => setPaused(!paused)}>
         <Icon icon={paused ? Play : Pause} />{paused ? 'Resume' : 'Pause'} queue
-      </button>
+      </Action>
     {/if}
   {/snippet}
 </PageHeader>

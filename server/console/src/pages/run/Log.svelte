@@ -1,8 +1,8 @@
 <!-- @component The log of an attempt, as it is written: a command's output, or the lines of a worker or a handler. -->
 <script lang="ts" module>
   /** Of the internal queues, only those of commands and handlers have logs. */
-  export function hasLog({ queue, parts }: Schemas['RunView']): boolean {
-    return !!queue && !parts && /^([^@]|@exec$|@handler\.)/.test(queue);
+  export function hasLog({ queue, parts, erased }: Schemas['RunView']): boolean {
+    return !!queue && !parts && !erased && /^([^@]|@exec$|@handler\.)/.test(queue);
   }
 </script>
 
@@ -46,14 +46,21 @@
         }
         const isAtEnd = !element || element.scrollHeight - element.scrollTop - element.clientHeight < 30;
         pieces = [...(from > 0 ? pieces : []), ...page.items].slice(-MAX_PIECES);
-        [from, hasEnded, error] = [page.next, page.ended, ''];
+        from = page.next;
+        hasEnded = page.ended;
+        error = '';
         if (isAtEnd) requestAnimationFrame(() => element?.scrollTo(0, element.scrollHeight));
         if (page.ended && !unreachable.length) return;
       } catch (thrown) {
         if (signal.aborted) return;
         const { code, message, retryable } = thrown as ApiError;
-        if (code === 'log_not_found') [hasEnded, unreachable, error] = [true, [], ''];
-        else error = message;
+        if (code === 'log_not_found') {
+          hasEnded = true;
+          unreachable = [];
+          error = '';
+        } else {
+          error = message;
+        }
         if (!retryable) return;
       }
       await new Promise((resolve) => setTimeout(resolve, error || hasEnded ? 2000 : 200));
@@ -62,7 +69,10 @@
 
   $effect(() => {
     const stop = new AbortController();
-    [pieces, unreachable, hasEnded, error] = [[], [], false, ''];
+    pieces = [];
+    unreachable = [];
+    hasEnded = false;
+    error = '';
     void follow(attempt, stop.signal);
     return () => stop.abort();
   });
@@ -99,10 +109,8 @@
         choices={Object.fromEntries(attempts.map((number) => [number, `Attempt ${number}`]))}
       />
     {/if}
-    {#if pieces.length}
-      <Filter label="Search the log" name="log" />
-      <button onclick={download}><Icon icon={Download} />Download</button>
-    {/if}
+    {#if pieces.length || wanted}<Filter label="Search the log" name="log" />{/if}
+    {#if pieces.length}<button onclick={download}><Icon icon={Download} />Download</button>{/if}
   {/snippet}
   {#if error}<p class="notice" data-tone="warning"><Text value={error} /></p>{/if}
   {#if missing}<p class="notice" data-tone="warning">{missing}</p>{/if}

@@ -2,12 +2,20 @@
 <script lang="ts">
   import type { Schemas } from '../../api/client';
   import Badge from '../../components/Badge.svelte';
+  import Prose from '../../components/Prose.svelte';
   import Text from '../../components/Text.svelte';
   import type { Tone } from '../../format/states';
   import { count, plural, visible } from '../../format/text';
+  import { CONTROLS } from './plan';
 
-  type Props = { plan?: Schemas['RetryPlan']; choices: Map<string, string>; canChoose: boolean };
-  let { plan, choices, canChoose }: Props = $props();
+  type Props = {
+    plan?: Schemas['RetryPlan'];
+    choices: Map<string, string>;
+    canChoose: boolean;
+    /** Puts a sentence of the node into the words of the dialog. */
+    reword: (advice: string) => string;
+  };
+  let { plan, choices, canChoose, reword }: Props = $props();
 
   const SHOWN = 50;
   const TONES: Record<string, Tone> = { keep: 'good', run: 'active', skip: 'neutral', stop: 'bad' };
@@ -42,11 +50,11 @@
       {#each found.slice(0, SHOWN) as name (name)}
         <tr>
           <td><Text value={name} clip={18} /></td>
-          <td>
+          <td class="action">
             {#each planned.get(name) ?? [] as { action, items, why }, index (index)}
               <p class="muted">
                 <Badge state={action} tone={TONES[action] ?? 'warning'} />
-                <Text value={[items && plural(items, 'item'), why].filter(Boolean).join(': ')} />
+                <Prose value={[items && plural(items, 'item'), why && reword(why)].filter(Boolean).join(': ')} />
               </p>
             {/each}
           </td>
@@ -57,8 +65,8 @@
                 bind:value={() => choices.get(name) ?? '', (choice) => choices.set(name, choice)}
               >
                 <option value="">As planned</option>
-                <option value="from">Run again</option>
-                <option value="keep">Keep result</option>
+                <option value="from">{CONTROLS.from}</option>
+                <option value="keep">{CONTROLS.keep}</option>
               </select>
             </td>
           {/if}
@@ -69,10 +77,12 @@
 {/if}
 {#if found.length > SHOWN}<p class="muted">And {count(found.length - SHOWN)} more.</p>{/if}
 {#each plan?.warnings ?? [] as { message }, index (index)}
-  <p class="notice" data-tone="warning"><Text value={message} /></p>
+  <p class="notice" data-tone="warning"><Prose value={reword(message)} /></p>
 {/each}
 {#if plan?.refusal}
-  <p class="notice" data-tone="bad" role="status">This retry would be refused: <Text value={plan.refusal} /></p>
+  <p class="notice" data-tone="bad" role="status">
+    This retry would be refused: <Prose value={reword(plan.refusal)} />
+  </p>
 {/if}
 
 <style>
@@ -82,5 +92,25 @@
 
   select {
     min-width: max-content;
+  }
+
+  /* The explanation gets a line of its own. */
+  @media (max-width: 560px) {
+    tr {
+      display: grid;
+      grid-template-columns: minmax(0, 1fr) auto;
+      align-items: center;
+      border-top: 1px solid var(--border);
+    }
+
+    td {
+      border: 0;
+    }
+
+    .action {
+      grid-area: 2 / 1 / auto / -1;
+      padding-top: 0;
+      overflow-wrap: anywhere;
+    }
   }
 </style>

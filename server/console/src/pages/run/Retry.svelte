@@ -1,39 +1,51 @@
-<!-- @component Starts a new run in place of a finished one. With `step`, a workflow runs again from that step. -->
+<!--
+  @component Starts a new run in place of a finished one. It shows the node's plan, and sends the request that was
+  planned. With `step`, a workflow runs again from that step.
+-->
 <script lang="ts">
   import { untrack } from 'svelte';
   import { SvelteMap } from 'svelte/reactivity';
 
-  import { api, call, idempotencyKey, type ApiError, type RunPath, type Schemas } from '../../api/client';
+  import { api, call, type IdempotencyKey, type RunPath, type Schemas } from '../../api/client';
   import Dialog from '../../components/Dialog.svelte';
-  import Text from '../../components/Text.svelte';
-  import { formatField, parseField } from '../../format/json';
+  import Prose from '../../components/Prose.svelte';
+  import { formatField, toJson } from '../../format/json';
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
+  import type { Answer } from '../../state/writes.svelte';
+  import { changedPayload, payloadError } from './payload';
+  import PayloadField from './PayloadField.svelte';
+  import { CONTROLS, readPlan, withControlNames } from './plan';
   import Plan from './Plan.svelte';
+  import { afterTyping } from './typing';
 
-  let { path, run, step, onclose }: { path: RunPath; run: Schemas['RunView']; step?: string; onclose: () => void } =
-    $props();
+  type Props = { path: RunPath; run: Schemas['RunView']; step?: string; isForUndos?: boolean; onclose: () => void };
+  let { path, run, step, isForUndos = false, onclose }: Props = $props();
 
-  /** The plan is read once the options have not changed for this long. */
-  const TYPING_MS = 200;
-
-  const header = idempotencyKey();
-  const original = untrack(() => formatField(run.payload));
   // The plan must not depend on `run`, which every poll replaces.
+  const original = untrack(() => run.payload);
   const isWorkflow = untrack(() => !!run.steps);
   const isFunction = untrack(() => !!run.durable);
   const hasSteps = isWorkflow || isFunction;
   // A workflow may succeed with an optional step in doubt. Its retry then resends only what failed.
   const hasWorkLeft = untrack(() => run.state !== 'succeeded' || (isWorkflow && !!run.in_doubt));
   const canKeep = untrack(() => hasSteps && !run.settled_as_made && (!!step || hasWorkLeft));
-  let text = $state(original);
+  let text = $state(formatField(original));
   let keepsResults = $state(canKeep);
   let usesLatest = $state(false);
-  let onlyUndoes = $state(false);
+  let onlyUndoes = $state(untrack(() => isForUndos));
   let repeatsParts = $state(false);
   let resends = $state(false);
   const choices = new SvelteMap<string, string>(untrack(() => (step ? [[step, 'from']] : [])));
   const hasFailedParts = $derived(!!run.parts && run.parts.succeeded < run.parts.total);
+  const textError = $derived(onlyUndoes ? undefined : payloadError(text, original));
+  const resendControl = $derived.by(() => {
+    if (run.settled_as_made) return 'Repeat the work, although it was settled as made';
+    if (isFunction) return 'Repeat every step, although the run has succeeded';
+    return onlyUndoes
+      ? 'Resend work in doubt, and then undo it'
+      : 'Resend work in doubt even if its delivery is at most once';
+  });
 
   /** The retry in spite of which the user wants another. It does not cover one that someone starts later. */
   let confirmed = $state<string | null>();
@@ -43,7 +55,7 @@
     const version = usesLatest ? 'latest' : 'same';
     const resend = resends || undefined;
     if (onlyUndoes) return { from: 'undo', version, resend };
-    const payload = text === original ? undefined : parseField(text, 'payload');
+    const payload = changedPayload(text, original);
     if (isFunction) return { payload, force: (canKeep && !keepsResults) || resend };
     if (!isWorkflow) {
       return { payload, from: hasFailedParts && !repeatsParts ? 'failed' : undefined, force: repeatsParts || resend };
@@ -57,42 +69,40 @@
     return { payload, from: chosen('from') ?? 'failed', keep: chosen('keep'), version, resend };
   }
 
-  const plan = new Live(async (signal) => {
+  const planned = new Live(async (signal) => {
+    if (textError || needsConfirmation) return undefined;
     const body = request();
-    await new Promise((resolve) => setTimeout(resolve, TYPING_MS));
-    return call(api.POST('/v1/namespaces/{ns}/runs/{id}/retry-plan', { params: { path }, body, signal })).catch(
-      (error: ApiError) => {
-        if (error.code !== 'already_retried') throw error;
-        return undefined;
-      },
-    );
+    const mayForce = !!confirmed;
+    await afterTyping();
+    return readPlan(path, body, { mayForce, signal });
   }, 15_000);
+  const isReady = $derived(!planned.loading && !!planned.value && !planned.value.plan.refusal);
 
-  function send(body: Schemas['RetryRequest']): Promise<Schemas['Triggered']> {
-    return call(api.POST('/v1/namespaces/{ns}/runs/{id}/retry', { params: { path, header }, body }));
-  }
-
-  async function submit(): Promise<string> {
+  async function submit(header: IdempotencyKey): Promise<Answer> {
+    const shown = planned.value;
+    const params = { path, header };
+    const page = route.path;
+    const control = resendControl;
     // With `force`, the node would not notice that someone else has been faster.
-    const { retried_as } = await call(api.GET('/v1/namespaces/{ns}/runs/{id}', { params: { path } }));
+    const { retried_as } = await call(api.GET('/v1/namespaces/{ns}/runs/{id}', { params: { path: params.path } }));
     if (retried_as && retried_as !== confirmed) throw new Error(`The run has just been retried as ${retried_as}.`);
-    const body = request();
-    const started = await send(body).catch((error: ApiError) => {
-      // A retry without `force` takes the place of an earlier one that failed, so it is tried first.
-      if (error.code === 'already_retried' && confirmed) return send({ ...body, force: true });
-      throw error;
-    });
-    route.go(route.to(['runs', started.run]));
-    return started.deduplicated
-      ? `No run started: ${started.run} has the same dedup key.`
-      : `Started run ${started.run}.`;
+    if (!shown || toJson(await readPlan(params.path, shown.body)) !== toJson(shown)) {
+      throw new Error('The plan has changed. Read it again before you retry.');
+    }
+    const started = await call(api.POST('/v1/namespaces/{ns}/runs/{id}/retry', { params, body: shown.body }));
+    if (started.deduplicated) throw new Error(`No run started: ${started.run} has the same dedup key.`);
+    if (route.path === page) route.go(route.to(['runs', started.run]));
+    return {
+      done: started.repeated ? `Run ${started.run} had already started.` : `Started run ${started.run}.`,
+      warnings: started.warnings?.map(({ message }) => ({ message: withControlNames(message, control) })),
+    };
   }
 </script>
 
 <Dialog
-  title={step ? `Retry from ${step}` : `Retry run ${run.id}`}
-  action="Retry"
-  disabled={needsConfirmation || plan.loading || (!plan.error && !!plan.value?.refusal)}
+  title={isForUndos ? `Retry the undos of run ${run.id}?` : step ? `Retry from ${step}` : `Retry run ${run.id}`}
+  action={isForUndos ? 'Retry undos' : 'Retry'}
+  disabled={!isReady}
   {submit}
   {onclose}
 >
@@ -110,11 +120,13 @@
         />Run it again all the same
       </label>
     {/if}
-  {:else if run.state === 'succeeded' && !canKeep && !step && !hasFailedParts}
+  {:else if run.state === 'succeeded' && !canKeep && !step && !hasFailedParts && !isForUndos}
     <p class="notice" data-tone="warning">This run has succeeded. A retry does its work again.</p>
   {/if}
-  {#if run.steps && !step && run.state !== 'succeeded' && (run.undo_owed || run.in_doubt || onlyUndoes)}
-    <label class="check"><input type="checkbox" bind:checked={onlyUndoes} />Only undo the run's work</label>
+  {#if isForUndos}
+    <p>A new run tries the undos that failed or never ran.</p>
+  {:else if run.steps && !step && run.state !== 'succeeded' && (run.undo_owed || run.in_doubt || onlyUndoes)}
+    <label class="check"><input type="checkbox" bind:checked={onlyUndoes} />{CONTROLS.undo}</label>
   {/if}
   {#if step}
     <p>A new run repeats this step, the steps that failed, and all that depend on them.</p>
@@ -130,7 +142,7 @@
   {/if}
   {#if isWorkflow && (keepsResults || onlyUndoes)}
     <label class="check">
-      <input type="checkbox" bind:checked={usesLatest} />Use the latest version of the workflow
+      <input type="checkbox" bind:checked={usesLatest} />{CONTROLS.latest}
     </label>
   {:else if isWorkflow && canKeep}
     <p class="notice" data-tone="warning">Every step runs again, also those that had their effect.</p>
@@ -140,17 +152,19 @@
   {#if (run.in_doubt && !(isFunction && hasWorkLeft)) || run.settled_as_made || resends}
     <label class="check">
       <input type="checkbox" bind:checked={resends} />
-      {#if run.settled_as_made}Repeat the work, although it was settled as made
-      {:else if isFunction}Repeat every step, although the run has succeeded
-      {:else if onlyUndoes}Resend work in doubt, and then undo it
-      {:else}Resend work in doubt even if its delivery is at most once{/if}
+      {resendControl}
     </label>
   {/if}
-  {#if !onlyUndoes}
-    <label class="field">
-      <span>Payload</span><textarea rows={hasSteps ? 4 : 9} spellcheck="false" bind:value={text}></textarea>
-    </label>
+  {#if !onlyUndoes}<PayloadField bind:text error={textError} rows={hasSteps ? 4 : 9} />{/if}
+  <Plan
+    plan={planned.value?.plan}
+    {choices}
+    canChoose={isWorkflow && keepsResults && !onlyUndoes}
+    reword={(advice) => withControlNames(advice, resendControl)}
+  />
+  {#if planned.error}
+    <p class="notice" data-tone="bad">
+      There is no plan: <Prose value={withControlNames(planned.error.message, resendControl)} />
+    </p>
   {/if}
-  <Plan plan={plan.error ? undefined : plan.value} {choices} canChoose={isWorkflow && keepsResults && !onlyUndoes} />
-  {#if plan.error}<p class="notice" data-tone="warning">There is no plan: <Text value={plan.error.message} /></p>{/if}
 </Dialog>

@@ -5,6 +5,7 @@
   import Code from '../../components/Code.svelte';
   import Loaded from '../../components/Loaded.svelte';
   import PageHeader from '../../components/PageHeader.svelte';
+  import Prose from '../../components/Prose.svelte';
   import RunTable from '../../components/RunTable.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
@@ -41,6 +42,7 @@
   const nextId = $derived(data.value?.run.retried_as);
   const earlierId = $derived(data.value?.run.retry_of);
   const retries = new Live(async () => (nextId || earlierId ? readRetries(path.ns, earlierId, nextId) : undefined));
+  const newest = $derived(retries.value?.later.at(-1));
   const task = $derived(data.value?.run.workflow?.task ?? data.value?.run.task);
   const parents = $derived([
     { name: 'Runs', href: route.to(['runs']) },
@@ -49,8 +51,12 @@
 </script>
 
 <PageHeader title="Run {id}" {parents}>
-  {#if data.value}<Badge state={stateOf(data.value.run)} /><WorkBadges run={data.value.run} />{/if}
-  {#snippet actions()}{#if data.value}<RunActions {path} run={data.value.run} />{/if}{/snippet}
+  {#if data.value}
+    <Badge state={stateOf(data.value.run)} />
+    {#if data.value.why?.why === 'breaker_open'}<Badge state="held_by_breaker" tone="warning" />{/if}
+    <WorkBadges run={data.value.run} />
+  {/if}
+  {#snippet actions()}{#if data.value}<RunActions {path} run={data.value.run} {newest} />{/if}{/snippet}
 </PageHeader>
 
 <Loaded {data}>
@@ -58,10 +64,9 @@
     {const error = $derived(errorOf(run))}
     {const { earlier, later } = $derived(retries.value ?? { earlier: [], later: [] })}
     {#if run.retried_as}
-      {const newest = $derived(later.at(-1)?.retried_as ? undefined : later.at(-1))}
-      <p class="notice row" data-tone={toneOf(newest?.state ?? '')}>
+      <p class="notice row" data-tone={newest && !newest.retried_as ? toneOf(newest.state) : 'neutral'}>
         <span class="strong">Retried as <a href={route.to(['runs', run.retried_as])}>{run.retried_as}</a>.</span>
-        {#if newest}
+        {#if newest && !newest.retried_as}
           {const state = $derived(stateOf(newest).replace('_', ' '))}
           <span>
             {newest.id === run.retried_as ? 'That run' : `The newest retry, ${newest.id},`}
@@ -74,11 +79,19 @@
     {#if why && why.why !== 'finished'}
       {const isOnCourse = $derived(why.why === 'running' || (isParked(run) && why.why === 'retrying'))}
       <p class="notice" data-tone={isOnCourse ? 'active' : 'warning'}>
-        <Text value={explanation(why.detail)} />
-        {#if why.until && !run.delayed}(<Time at={why.until} />){/if}
+        <Prose value={explanation(why.detail)} />
+        {#if why.until && why.why === 'breaker_open'}
+          (the next may start <Time at={why.until} isNext />)
+        {:else if why.until && !run.delayed}
+          (<Time at={why.until} />)
+        {/if}
       </p>
     {/if}
-    {#if error && (run.ending || !why || why.why === 'finished')}
+    {#if run.erased}
+      <p class="notice" data-tone="neutral">
+        This run's data was erased: its payload, output, errors and log. It cannot be retried.
+      </p>
+    {:else if error && (run.ending || !why || why.why === 'finished')}
       <p class="notice error" data-tone={run.retried_as ? 'neutral' : 'bad'}><Text value={error} /></p>
     {/if}
     {#if run.failed_undos}
@@ -87,6 +100,9 @@
     <Unsettled {run} />
     {#if run.left_out}<LeftOut leftOut={run.left_out} />{/if}
     <RunFacts {run} />
+    {#if run.progress_data !== undefined && run.progress_data !== null}
+      <Card title="Progress data"><Code label="Progress data" json={run.progress_data} /></Card>
+    {/if}
     {#if earlier.length || later.length}
       {const chain = $derived([...earlier, run, ...later])}
       <Card title="Retries" table>
@@ -121,7 +137,10 @@
     <div class="columns">
       {#each [['Input', run.payload], ['Output', run.output]] as const as [title, json] (title)}
         <Card {title}>
-          {#if json === undefined || json === null}<p class="muted">None</p>{:else}<Code label={title} {json} />{/if}
+          {#if json === undefined || json === null}<p class="muted">{run.erased ? 'Erased' : 'None'}</p>{:else}<Code
+              label={title}
+              {json}
+            />{/if}
         </Card>
       {/each}
     </div>

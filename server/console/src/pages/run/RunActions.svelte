@@ -1,81 +1,88 @@
 <script lang="ts">
   import { RotateCw } from 'lucide';
 
-  import { api, call, idempotencyKey, type RunPath, type Schemas } from '../../api/client';
+  import { api, call, type RunPath, type Schemas } from '../../api/client';
+  import Action from '../../components/Action.svelte';
   import Dialog from '../../components/Dialog.svelte';
   import Icon from '../../components/Icon.svelte';
   import { isLive } from '../../format/states';
   import { fromInput, inputZone, toInput } from '../../format/time';
-  import { act } from '../../state/messages.svelte';
   import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
+  import type { Answer } from '../../state/writes.svelte';
   import Retry from './Retry.svelte';
 
-  let { path, run }: { path: RunPath; run: Schemas['RunView'] } = $props();
+  /** `newest` is the last of the run's retries that has been read. */
+  type Props = { path: RunPath; run: Schemas['RunView']; newest?: Schemas['RunView'] };
+  let { path, run, newest }: Props = $props();
 
   let dialog = $state<'cancel' | 'priority' | 'reschedule' | 'retry' | 'undo'>();
   let priority = $state(0);
   let dueAt = $state('');
-  const header = idempotencyKey();
-  const mayRetry = $derived(session.may('run') && run.task && !run.workflow && !run.part && !run.called_by);
+  const mayRetry = $derived(
+    session.may('run') && run.task && !run.erased && !run.workflow && !run.part && !run.called_by,
+  );
   const onclose = (): void => (dialog = undefined);
 
-  async function send(action: 'cancel' | 'retry-now' | 'pause' | 'resume', result: string): Promise<string> {
-    await call(api.POST(`/v1/namespaces/{ns}/runs/{id}/${action}`, { params: { path } }));
-    return result;
+  async function send(action: 'retry-now' | 'pause' | 'resume', done: string): Promise<Answer> {
+    const { warnings } = await call(api.POST(`/v1/namespaces/{ns}/runs/{id}/${action}`, { params: { path } }));
+    return { done, warnings };
   }
 
-  async function prioritize(): Promise<string> {
-    await call(api.POST('/v1/namespaces/{ns}/runs/{id}/priority', { params: { path }, body: { priority } }));
-    return `Set the priority to ${priority}.`;
+  function togglePause(): Promise<Answer> {
+    return run.paused ? send('resume', `Resumed run ${run.id}.`) : send('pause', `Paused run ${run.id}.`);
   }
 
-  async function reschedule(): Promise<string> {
+  async function cancel(): Promise<Answer> {
+    const { id, state, warnings } = await call(api.POST('/v1/namespaces/{ns}/runs/{id}/cancel', { params: { path } }));
+    return { done: state === 'cancelled' ? `Cancelled run ${id}.` : `Run ${id} was told to stop.`, warnings };
+  }
+
+  function openPriority(): void {
+    priority = run.priority ?? 0;
+    dialog = 'priority';
+  }
+
+  async function prioritize(): Promise<Answer> {
+    const body = { priority };
+    const { id, warnings } = await call(api.POST('/v1/namespaces/{ns}/runs/{id}/priority', { params: { path }, body }));
+    return { done: `Set the priority of run ${id} to ${body.priority}.`, warnings };
+  }
+
+  function openReschedule(): void {
+    dueAt = toInput(Date.parse(run.due_at));
+    dialog = 'reschedule';
+  }
+
+  async function reschedule(): Promise<Answer> {
     // When clocks go back, a local time stands for two instants.
     const at = toInput(Date.parse(fromInput(dueAt)));
     if (!at.startsWith(dueAt)) throw new Error('The clocks skip this time. Choose another.');
     const body = { at: at === toInput(Date.parse(run.due_at)) ? run.due_at : fromInput(dueAt) };
-    await call(api.POST('/v1/namespaces/{ns}/runs/{id}/reschedule', { params: { path }, body }));
-    return 'Rescheduled the job.';
-  }
-
-  async function retryUndos(): Promise<string> {
-    const params = { path, header };
-    const started = await call(api.POST('/v1/namespaces/{ns}/runs/{id}/retry', { params, body: { from: 'undo' } }));
-    route.go(route.to(['runs', started.run]));
-    return `Started run ${started.run}.`;
-  }
-
-  async function openNewest(): Promise<string> {
-    let newest = run;
-    while (newest.retried_as) {
-      const params = { path: { ...path, id: newest.retried_as } };
-      newest = await call(api.GET('/v1/namespaces/{ns}/runs/{id}', { params }));
-    }
-    route.go(route.to(['runs', newest.id]));
-    return `The newest retry is run ${newest.id}.`;
+    const { id, delayed, warnings } = await call(
+      api.POST('/v1/namespaces/{ns}/runs/{id}/reschedule', { params: { path }, body }),
+    );
+    return { done: delayed ? `Rescheduled run ${id}.` : `Run ${id} is due now.`, warnings };
   }
 </script>
 
 {#if session.may('run') && isLive(run.state)}
   {#if run.steps}
-    <button
-      onclick={() => act(() => (run.paused ? send('resume', 'Resumed the run.') : send('pause', 'Paused the run.')))}
-    >
-      {run.paused ? 'Resume' : 'Pause'}
-    </button>
+    <Action write={togglePause}>{run.paused ? 'Resume' : 'Pause'}</Action>
   {:else if run.state !== 'running' && (run.queue || typeof run.priority === 'number')}
-    <button onclick={() => ([dialog, priority] = ['priority', run.priority ?? 0])}>Change priority</button>
+    <button onclick={openPriority}>Change priority</button>
   {/if}
   {#if run.delayed}
-    <button onclick={() => ([dialog, dueAt] = ['reschedule', toInput(Date.parse(run.due_at))])}>Reschedule</button>
+    <button onclick={openReschedule}>Reschedule</button>
   {/if}
   {#if run.state === 'retrying'}
-    <button onclick={() => act(() => send('retry-now', 'The next attempt starts now.'))}>Retry now</button>
+    <Action write={() => send('retry-now', `Ended the backoff of run ${run.id}.`)}>Retry now</Action>
   {/if}
   <button class="danger" onclick={() => (dialog = 'cancel')}>Cancel run</button>
 {:else if run.retried_as}
-  <button onclick={() => act(openNewest)}>Open newest retry</button>
+  {#if newest}
+    <a class="button" href={route.to(['runs', newest.id])}>Open {newest.retried_as ? 'a later' : 'newest'} retry</a>
+  {/if}
   <!-- A workflow or a function continues only from the newest run of its chain. -->
   {#if mayRetry && !run.steps && !run.durable}<button onclick={() => (dialog = 'retry')}>Retry again</button>{/if}
 {:else if mayRetry}
@@ -86,19 +93,15 @@
 {/if}
 
 {#if dialog === 'cancel'}
-  <Dialog
-    title="Cancel run {run.id}?"
-    action="Cancel run"
-    danger
-    submit={() => send('cancel', 'Cancelled the run.')}
-    {onclose}
-  >
+  <Dialog title="Cancel run {run.id}?" action="Cancel run" danger submit={cancel} {onclose}>
     <p>
       {run.steps
         ? 'Running steps are stopped, and finished steps are undone if they have an undo.'
         : run.durable
           ? 'The function starts no further step, and its open calls are cancelled. Nothing is undone.'
-          : 'An attempt that has started is told to stop, and its result is ignored.'}
+          : run.delayed
+            ? 'The job will not start.'
+            : 'An attempt that has started is told to stop, and its result is ignored.'}
     </p>
   </Dialog>
 {:else if dialog === 'priority'}
@@ -116,10 +119,6 @@
     </label>
     <p class="muted">A time that has passed starts the job now.</p>
   </Dialog>
-{:else if dialog === 'undo'}
-  <Dialog title="Retry the undos of run {run.id}?" action="Retry undos" submit={retryUndos} {onclose}>
-    <p>A new run tries the undos that failed or never ran. It repeats no step.</p>
-  </Dialog>
-{:else if dialog === 'retry'}
-  <Retry {path} {run} {onclose} />
+{:else if dialog}
+  <Retry {path} {run} isForUndos={dialog === 'undo'} {onclose} />
 {/if}

@@ -4,7 +4,7 @@
   import Labels from '../../components/Labels.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
-  import { isLive } from '../../format/states';
+  import { isBeforeDue, progressOf } from '../../format/runs';
   import { duration, firstStart, runDuration, runWait } from '../../format/time';
   import { route } from '../../state/route.svelte';
 
@@ -12,6 +12,8 @@
 
   const ORIGINS = { schedule: 'Scheduled', manual: 'Triggered', event: 'Triggered by an event' };
 
+  const wasDelayed = $derived(run.delayed || !!run.submitted_at);
+  const progress = $derived(progressOf(run));
   const wait = $derived(runWait(run));
   const started = $derived(firstStart(run));
   const related = $derived(
@@ -29,8 +31,8 @@
 <Card title="Summary" hideTitle>
   <dl class="facts">
     <div>
-      <dt>{run.backfill ? 'Backfill of' : run.delayed ? 'Due' : ORIGINS[run.origin]}</dt>
-      <dd><Time at={run.scheduled_at} /></dd>
+      <dt>{run.backfill ? 'Backfill of' : wasDelayed ? 'Due' : ORIGINS[run.origin]}</dt>
+      <dd><Time at={wasDelayed ? run.due_at : run.scheduled_at} /></dd>
     </div>
     {#if run.origin === 'schedule'}
       <div>
@@ -50,12 +52,13 @@
         <dd><Time at={started} /></dd>
       </div>
     {/if}
-    {#if run.delayed}
+    {#if wasDelayed}
       <div>
         <dt>Submitted</dt>
-        <dd><Time at={run.fired_at} /></dd>
+        <dd><Time at={run.submitted_at ?? run.fired_at} /></dd>
       </div>
-    {:else}
+    {/if}
+    {#if !isBeforeDue(run)}
       <div>
         <dt>Duration</dt>
         <dd>{duration(runDuration(run))}</dd>
@@ -109,10 +112,10 @@
         <dt>Priority</dt>
         <dd>{run.priority}</dd>
       </div>{/if}
-    {#if run.progress && isLive(run.state)}
+    {#if progress}
       <div>
         <dt>Progress</dt>
-        <dd><progress aria-label="Progress" value={run.progress}></progress></dd>
+        <dd>{progress}<progress aria-label="Progress" value={run.progress}></progress></dd>
       </div>
     {/if}
     {#each related as [name, ids] (name)}

@@ -16,23 +16,23 @@
   import Dialog from '../../components/Dialog.svelte';
   import { parseField } from '../../format/json';
   import { route } from '../../state/route.svelte';
+  import type { Answer } from '../../state/writes.svelte';
 
-  type Props = { work: Work; isFanOut: boolean; onwarnings: (all: Schemas['Warning'][]) => void; onclose: () => void };
-  let { work, isFanOut, onwarnings, onclose }: Props = $props();
+  let { work, isFanOut, onclose }: { work: Work; isFanOut: boolean; onclose: () => void } = $props();
 
   let made = $state<boolean>();
   let text = $state('');
   const seenId = $derived(work.webhook_id ?? work.work_id);
   const hasOutput = $derived(made && !work.undo && !isFanOut);
 
-  async function submit(): Promise<string> {
+  async function submit(): Promise<Answer> {
     const { run: id, step, item, undo, work_id } = work;
     const output = hasOutput ? parseField(text, 'output') : undefined;
     const body = { made: !!made, output, step, item, undo, work_id };
     const params = { path: { ns: route.ns, id } };
+    const done = `Settled ${nameOf(work)} as ${made ? 'made' : 'not made'}.`;
     const { warnings } = await call(api.POST('/v1/namespaces/{ns}/runs/{id}/settle', { params, body }));
-    onwarnings(warnings ?? []);
-    return `Settled ${nameOf(work)} as ${made ? 'made' : 'not made'}.`;
+    return { done, warnings };
   }
 </script>
 

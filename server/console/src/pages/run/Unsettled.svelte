@@ -19,13 +19,8 @@
     return [{ run: run.id, in_doubt: true, ...ids }];
   });
   let settling = $state.raw<Work>();
-  /** Only the response to `settle` has these, so they stay until the page is left. */
-  let warnings = $state.raw<Schemas['Warning'][]>([]);
 </script>
 
-{#each warnings as { message }, index (index)}
-  <p class="notice strong" data-tone="warning" role="alert"><Text value={message} /></p>
-{/each}
 {#if pieces.length}
   <Card title="Unsettled work" table>
     {#snippet actions()}
@@ -56,10 +51,5 @@
   </Card>
 {/if}
 {#if settling}
-  <Settle
-    work={settling}
-    isFanOut={!!run.parts}
-    onwarnings={(more) => (warnings = [...warnings, ...more])}
-    onclose={() => (settling = undefined)}
-  />
+  <Settle work={settling} isFanOut={!!run.parts} onclose={() => (settling = undefined)} />
 {/if}

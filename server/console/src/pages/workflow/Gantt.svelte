@@ -18,7 +18,8 @@
   const isFunction = $derived(!!run.durable);
   const startOf = (step: Step): number => (step.kept ? 0 : Date.parse(step.started_at ?? '') || Number.MAX_VALUE);
   const matches = $derived.by(() => {
-    const [search, state] = [route.get('search').toLowerCase(), route.get('state')];
+    const search = route.get('search').toLowerCase();
+    const state = route.get('state');
     const isMatch = (step: Step): boolean =>
       step.step.toLowerCase().includes(search) && (!state || stateOf(step) === state);
     const found = steps.filter(isMatch);

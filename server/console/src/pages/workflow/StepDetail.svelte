@@ -4,8 +4,10 @@
   import Card from '../../components/Card.svelte';
   import Code from '../../components/Code.svelte';
   import More, { rowCount } from '../../components/More.svelte';
+  import Prose from '../../components/Prose.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
+  import { progressOf } from '../../format/runs';
   import { count } from '../../format/text';
   import { explanation } from '../../format/time';
   import { Live } from '../../state/live.svelte';
@@ -23,7 +25,9 @@
   const SHOWN_NEEDS = 12;
   const SEARCHED_APPROVALS = 1000;
 
-  const { name, id, hasItems } = $derived({ name: step.step, id: step.run, hasItems: !!step.items });
+  const name = $derived(step.step);
+  const id = $derived(step.run);
+  const hasItems = $derived(!!step.items);
   const runPath = $derived(id ? { ns: path.ns, id } : undefined);
   const own = new Live(
     async () => runPath && call(api.GET('/v1/namespaces/{ns}/runs/{id}', { params: { path: runPath } })),
@@ -47,7 +51,9 @@
     stale: approval?.stale,
     rejected_before: approval?.rejected_before,
   });
-  const mayRetryFrom = $derived(!run.durable && !run.retried_as && !step.finally && !run.workflow && !run.called_by);
+  const mayRetryFrom = $derived(
+    !run.durable && !run.erased && !run.retried_as && !step.finally && !run.workflow && !run.called_by,
+  );
   let dialog = $state<Verb | 'retry'>();
   const onclose = (): void => (dialog = undefined);
 </script>
@@ -64,7 +70,7 @@
       <button class="small" onclick={() => (dialog = 'retry')}>Retry from this step</button>
     {/if}
   {/snippet}
-  {#if step.why}<p class="notice" data-tone={toneOfStep(step)}><Text value={explanation(step.why)} /></p>{/if}
+  {#if step.why}<p class="notice" data-tone={toneOfStep(step)}><Prose value={explanation(step.why)} /></p>{/if}
   <Asked {question} />
   <dl class="facts">
     {#if step.kind}<div>
@@ -90,6 +96,10 @@
     {#if own.value?.attempt}<div>
         <dt>Attempts</dt>
         <dd>{own.value.attempt}</dd>
+      </div>{/if}
+    {#if own.value && progressOf(own.value)}<div>
+        <dt>Progress</dt>
+        <dd>{progressOf(own.value)}</dd>
       </div>{/if}
     {#if step.rounds}<div>
         <dt>Rounds</dt>

@@ -31,7 +31,15 @@
   }, 1500);
 
   const steps = $derived(data.value ?? []);
-  const selected = $derived(steps.find(({ step }) => step === route.get('step')) ?? mostUrgent(steps));
+  let lastSelected: string | undefined;
+  const selected = $derived.by(() => {
+    const named = steps.find(({ step }) => step === route.get('step'));
+    // A step stays while it waits for an answer, so that its buttons do not become another step's.
+    const waiting = steps.find(({ step, awaits_signal }) => step === lastSelected && awaits_signal);
+    const step = named ?? waiting ?? mostUrgent(steps);
+    lastSelected = step?.step;
+    return step;
+  });
   const states = $derived(
     [...new Set(steps.map(stateOf))].map((state) => steps.filter((step) => stateOf(step) === state)),
   );
@@ -62,5 +70,8 @@
   </Loaded>
 </Card>
 {#if selected}
-  {#key selected.step}<StepDetail {path} {run} step={selected} />{/key}
+  <!-- Once the user works in a step, a poll no longer selects another. -->
+  <div class="stack" onfocusin={() => route.set({ step: selected.step })}>
+    {#key selected.step}<StepDetail {path} {run} step={selected} />{/key}
+  </div>
 {/if}

@@ -24,7 +24,8 @@ export type Drawing = {
 function nearest(needs: Needs, center: string): Set<string> {
   const neighbours = new Map(needs.map(([name, parents]) => [name, [...parents]]));
   for (const [name, parents] of needs) parents.forEach((parent) => neighbours.get(parent)?.push(name));
-  const [chosen, queue] = [new Set<string>(), new Set<string>()];
+  const chosen = new Set<string>();
+  const queue = new Set<string>();
   let edges = 0;
   for (const start of [center, ...neighbours.keys()]) {
     queue.add(start);
