@@ -243,6 +243,15 @@ impl Client {
         self.send(Call::new(Method::POST, target, Idempotency::NonIdempotent).json(request)?).await?.json()
     }
 
+    /// Makes the namespace's tasks match an app's code, as [`crate::App::sync`] does.
+    pub async fn sync_tasks(
+        &self,
+        request: &campanile_model::api::SyncRequest,
+    ) -> Result<campanile_model::api::Synced> {
+        let target = self.namespace_path().literal("/tasks:sync").finish();
+        self.send(Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?).await?.json()
+    }
+
     /// Pauses a task. With `version`, only if the task is at that version.
     pub async fn pause_task(&self, name: &str, version: Option<u32>) -> Result<TaskWritten> {
         let call = Call::new(Method::POST, self.task_path(name).literal("/pause").finish(), Idempotency::Idempotent);

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use campanile_model::{APP_LABEL, APP_NAME_LABEL, Dst, Durable, Json, QueueTarget, Schedule, Target, TaskSpec};
+use campanile_model::{Dst, Durable, Json, QueueTarget, Schedule, Target, TaskSpec};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -124,7 +124,7 @@ impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
         R: Serialize + 'static,
         F: Future<Output = Result<R, JobError>> + Send + 'static,
     {
-        let Self { producer, state, tasks, name, former_names, changed, mut spec, is_blocking } = self;
+        let Self { producer, state, tasks, name, former_names, changed, spec, is_blocking } = self;
         let ignored = Mutex::default();
         let handler: Handler = Arc::new(move |job: Job| -> BoxFuture<JobResult> {
             warn_of_ignored_fields::<P>(&job, &ignored);
@@ -136,8 +136,6 @@ impl<'a, S: Send + Sync + 'static> TaskBuilder<'a, S> {
             })
         });
         let handler = if spec.durable.is_some() { to_function(handler) } else { handler };
-        spec.labels.insert(APP_LABEL.to_owned(), "true".to_owned());
-        spec.labels.insert(APP_NAME_LABEL.to_owned(), producer.app.clone());
         let problem = match serde_json::from_str::<P>(spec.payload.as_ref().map_or("null", Json::as_str)) {
             _ if !matches!(spec.target, Target::Queue(_)) => {
                 Some(format!("the target of task {name:?} must be a queue"))

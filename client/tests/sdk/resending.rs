@@ -80,6 +80,7 @@ async fn the_client_resends_what_the_document_allows() {
         create_batch(&[], None);
         create_batch(&[], key);
         write_batch_raw("".into(), BatchMode::Upsert);
+        sync_tasks(&Default::default());
         delete_task("a", DeleteTask::default());
         delete_task("t65536", DeleteTask::default());
         pause_task("a", None);

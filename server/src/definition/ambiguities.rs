@@ -8,7 +8,7 @@ use campanile_model::{
 use super::{expressions, invalid, placeholders};
 use crate::policy::placeholders::paths;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Ambiguity {
     /// The value as it is written. It may be a secret.
     pub text: String,

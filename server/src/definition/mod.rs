@@ -43,7 +43,7 @@ use webhook::check_http;
 pub use webhook::{check_url, unify_urls};
 
 /// A definition as a client sent it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Definition {
     pub name: Option<String>,
     /// The `id` field, which a definition has if it was read back from a cluster.
@@ -77,6 +77,12 @@ impl Definition {
 
     pub(crate) fn spec(&self) -> &TaskSpec {
         &self.spec
+    }
+
+    /// Adds a label, and checks the limits of the labels again.
+    pub(crate) fn add_label(&mut self, key: &str, value: &str) -> Result<(), Rejection> {
+        self.spec.labels.insert(key.to_owned(), value.to_owned());
+        check_labels("labels", &self.spec.labels)
     }
 
     pub(crate) fn is_in_set(&self) -> bool {

@@ -67,6 +67,7 @@ mod steps;
 mod storage;
 mod store_steps;
 mod stuck;
+mod sync;
 mod tasks;
 mod unsettled;
 #[cfg(feature = "grpc")]

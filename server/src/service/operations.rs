@@ -121,6 +121,8 @@ operations! {
     DELETE_TASK = new("delete_task", "DELETE", "/v1/namespaces/{ns}/tasks/{name}", Permission(Write))
         .class(Control).resend(Resend::ById);
     DELETE_TASKS = new("delete_tasks", "POST", "/v1/namespaces/{ns}/tasks:delete", Permission(Write)).class(Control);
+    SYNC_TASKS = new("sync_tasks", "POST", "/v1/namespaces/{ns}/tasks:sync", Permission(Write))
+        .body_bytes(limits::SYNC_BODY_BYTES).resend(Resend::Always);
     PAUSE_TASK = new("pause_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/pause", Permission(Write))
         .class(Control).resend(Resend::Always);
     RESUME_TASK = new("resume_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/resume", Permission(Write))

@@ -69,6 +69,8 @@ pub const BATCH_TASKS: usize = 10_000;
 pub const BODY_BYTES: usize = 1 << 20;
 /// Bytes of a batch's body.
 pub const BATCH_BODY_BYTES: usize = 32 << 20;
+/// Bytes of a sync, which has the definitions of all of an app's tasks.
+pub const SYNC_BODY_BYTES: usize = 8 << 20;
 /// Bytes of one line of a batch.
 pub const BATCH_LINE_BYTES: usize = BODY_BYTES;
 /// Concurrent batch requests on one node.

@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use campanile_model::api::{BatchLine, Change, DeletedTasks, TaskWritten};
+use campanile_model::api::{BatchLine, Change, DeletedTasks, Synced, TaskWritten};
 use campanile_model::{Code, Idempotency, Rejection, Timestamp, limits};
 use http::HeaderMap;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -19,7 +19,7 @@ use crate::service::{BatchItem, Principal, ServiceError, batch_too_long};
 use crate::transport::common::admission;
 use crate::transport::common::extract::trace;
 use crate::transport::common::extract::{
-    Empty, Params, Segments, body, fingerprint, idempotency_key, json, reject_conditions,
+    Empty, Params, Segments, body, fingerprint, idempotency_key, json, read_json, reject_conditions,
 };
 use crate::transport::common::problem;
 
@@ -77,6 +77,22 @@ pub async fn delete(
     let results = api.service.delete_tasks(&caller, &ns, json(request, &[]).await?).await?;
     let items = results.into_iter().zip(1..).map(|(result, line)| result_line(line, result)).collect();
     Ok(axum::Json(DeletedTasks { items }))
+}
+
+/// Makes the namespace's tasks match an app's code. It also needs the permission `read`. Several callers may sync at
+/// once, and a sync that has failed halfway is completed by its repeat.
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::SYNC_TASKS.route, operation_id = op::SYNC_TASKS.name, tag = "tasks", request_body = campanile_model::api::SyncRequest,
+    params(("ns" = String, Path, description = "Namespace")),
+    responses((status = 200, body = Synced))))]
+pub async fn sync(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(ns): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<axum::Json<Synced>> {
+    let request = read_json(&body(request, op::SYNC_TASKS.body_bytes).await?, &[])?;
+    api.service.sync_tasks(&caller, &ns, request).await.map(axum::Json)
 }
 
 /// Builds the response to a batch from each line's number and result.

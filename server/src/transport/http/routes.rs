@@ -46,6 +46,7 @@ handlers! {
         PUT_TASK => tasks::put,
         DELETE_TASK => tasks::delete,
         DELETE_TASKS => batch::delete,
+        SYNC_TASKS => batch::sync,
         PAUSE_TASK => tasks::pause,
         RESUME_TASK => tasks::resume,
         TRIGGER_TASK => jobs::trigger,

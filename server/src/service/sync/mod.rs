@@ -1,0 +1,220 @@
+//! Makes a namespace's tasks match an app's code.
+//!
+//! It must never take another app's task unasked, delete a task that has work, or undo a person's pause. Other syncs
+//! may run at the same time, and any may stop between two writes. So each write names the version that was read.
+
+mod declared;
+mod removed;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use campanile_model::api::{AppTask, PauseView, Removed, SyncRequest, Synced, SyncedTask, Warning};
+use campanile_model::{
+    APP_LABEL, APP_NAME_LABEL, Code, Level, PauseTask, Rejection, Right, SET_LABEL, TaskName, TaskSpec, TaskState,
+    TaskStatus, Timestamp, limits,
+};
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::field_checks::check_count;
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
+use crate::definition::{self, Definition};
+
+/// Names the task that has taken over the schedules of a former one.
+const RENAMED_LABEL: &str = "campanile/app-renamed-to";
+/// Marks a pause as a sync's, so that the sync of a rollback ends it.
+const PAUSE_REASON: &str = "the task is no longer in its app's code";
+/// How often a task is tried while other writers change it.
+const ATTEMPTS: u32 = 5;
+const CONCURRENT_TASKS: usize = 32;
+
+impl Service {
+    /// Creates and updates an app's tasks, and deals with those that have left its code. An invalid definition fails the
+    /// request before anything is written.
+    pub async fn sync_tasks(&self, by: &Principal, namespace: &str, mut request: SyncRequest) -> ServiceResult<Synced> {
+        self.authorize(&op::SYNC_TASKS, by, Some(namespace)).await?;
+        by.check(Right::Read, Some(namespace))?;
+        check_request(&request)?;
+        self.check_namespace(namespace).await?;
+        let tasks = std::mem::take(&mut request.tasks);
+        let order: Vec<String> = tasks.iter().map(|task| task.name.clone()).collect();
+        let names = distinct_names(&tasks)?;
+        let mut left = self.read_app_tasks(tasks, request.app.clone()).await?;
+        request.queues.extend(left.iter().filter_map(|task| task.definition.spec().target.queue()));
+        let sync = Syncer { service: self, by, namespace, request, names };
+
+        let mut changes = BTreeMap::new();
+        let mut warnings = Vec::new();
+        while !left.is_empty() {
+            let results = stream::iter(take_callees(&mut left)).map(|task| sync.sync_task(task));
+            for (name, outcome) in results.buffered(CONCURRENT_TASKS).try_collect::<Vec<_>>().await? {
+                changes.insert(name, outcome.change);
+                warnings.extend(outcome.warnings);
+            }
+        }
+        warnings.extend(sync.handle_removed_tasks().await?);
+        let tasks = order.into_iter().map(|name| SyncedTask { change: changes[&name], name }).collect();
+        Ok(Synced { tasks, warnings })
+    }
+
+    async fn read_app_tasks(&self, tasks: Vec<AppTask>, app: Option<String>) -> ServiceResult<Vec<Declared>> {
+        let now = self.clock.now();
+        let level = self.level();
+        let read_one = move |task: AppTask| {
+            let definition = read_definition(&task, app.as_deref(), now, level);
+            let definition = definition.map_err(|rejection| about_task(&task.name, rejection.into()))?;
+            Ok(Declared { name: task.name, former_names: task.former_names, definition })
+        };
+        let tasks = campanile_seam::run_blocking(move || tasks.into_iter().map(read_one).collect()).await;
+        tasks.map_err(|error| ServiceError::new(Code::Internal, error.to_string()))?
+    }
+}
+
+/// A task in the app's code.
+struct Declared {
+    name: String,
+    former_names: Vec<String>,
+    definition: Definition,
+}
+
+/// A task in the cluster.
+struct Stored {
+    state: TaskState,
+    spec: TaskSpec,
+    is_paused_by_sync: bool,
+}
+
+impl Stored {
+    fn label(&self, key: &str) -> Option<&str> {
+        self.spec.labels.get(key).map(String::as_str)
+    }
+
+    /// Names the task by its id, because another writer may give its name to a new task.
+    fn by_id(&self) -> TaskName {
+        TaskName { namespace: self.state.namespace.clone(), name: self.state.id.to_string() }
+    }
+}
+
+struct Syncer<'a> {
+    service: &'a Service,
+    by: &'a Principal,
+    namespace: &'a str,
+    /// Without its tasks.
+    request: SyncRequest,
+    /// The names in the code, with the former ones.
+    names: BTreeSet<String>,
+}
+
+impl Syncer<'_> {
+    fn task_name(&self, name: &str) -> TaskName {
+        TaskName { namespace: self.namespace.to_owned(), name: name.to_owned() }
+    }
+
+    async fn find(&self, name: &str) -> ServiceResult<Option<Stored>> {
+        self.service.barrier(Consistency::Linearizable).await?;
+        let view = self.service.view();
+        let found = view.find_task(&self.task_name(name))?;
+        let Some(state) = found.filter(|task| task.status != TaskStatus::Deleted) else { return Ok(None) };
+        let Some(spec) = view.spec(state.id, state.version)? else { return Ok(None) };
+        let latest_pause = view.pauses(state.id)?.0.pop().map(|(pause, resume)| PauseView::new(pause, resume));
+        let has_own_reason = latest_pause.is_some_and(|pause| pause.reason.as_deref() == Some(PAUSE_REASON));
+        Ok(Some(Stored { is_paused_by_sync: state.status == TaskStatus::Paused && has_own_reason, state, spec }))
+    }
+
+    /// Returns why the task is not this app's to write.
+    fn objection(&self, task: &Stored, force: bool) -> Option<String> {
+        let app = self.request.app.as_deref();
+        match (task.label(SET_LABEL), task.label(APP_NAME_LABEL)) {
+            (Some(set), _) => Some(format!("it is in the set {set:?} of `campanile apply`")),
+            _ if force => None,
+            (_, Some(owner)) if Some(owner) != app => {
+                let this = app.map_or_else(|| "this unnamed app".to_owned(), |app| format!("the app {app:?}"));
+                Some(format!(
+                    "it belongs to the app {owner:?}, not to {this}; rename one of the tasks, or take it over with `force`"
+                ))
+            }
+            _ if task.label(APP_LABEL).is_none() => Some("something else wrote it; `force` takes it over".to_owned()),
+            _ => None,
+        }
+    }
+
+    /// Pauses a task, unless it is paused or has finished.
+    async fn pause(&self, task: &mut Stored) -> ServiceResult<()> {
+        if task.state.status != TaskStatus::Active {
+            return Ok(());
+        }
+        if !self.request.dry_run {
+            let request_id = self.by.actor().request.clone();
+            let by = self.by.with_request_info(Some(PAUSE_REASON.to_owned()), request_id, Some(self.by.author().name));
+            let pause = PauseTask { task: task.by_id(), if_version: Some(task.state.version), author: None };
+            task.state.version = self.service.pause_task(&by, pause).await?.version;
+        }
+        task.state.status = TaskStatus::Paused;
+        Ok(())
+    }
+}
+
+fn check_request(request: &SyncRequest) -> ServiceResult<()> {
+    check_count("tasks", request.tasks.len(), limits::BATCH_TASKS)?;
+    let invalid = |field, message| Err(ServiceError::field(Code::InvalidField, field, message));
+    if request.app.as_deref() == Some("") {
+        return invalid("app", "the app's name is empty");
+    }
+    if request.removed != Removed::Keep && request.app.is_none() {
+        return invalid("removed", "only a named app knows its own tasks, and can pause or prune them");
+    }
+    if request.removed != Removed::Keep && request.tasks.is_empty() {
+        return invalid("removed", "the app has no tasks, so this would stop all of them");
+    }
+    Ok(())
+}
+
+fn distinct_names(tasks: &[AppTask]) -> ServiceResult<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for name in tasks.iter().flat_map(|task| task.former_names.iter().chain([&task.name])) {
+        definition::check_name(name).map_err(|rejection| about_task(name, rejection.into()))?;
+        if !names.insert(name.clone()) {
+            return Err(ServiceError::field(Code::InvalidField, "tasks", format!("the name {name:?} is used twice")));
+        }
+    }
+    Ok(names)
+}
+
+fn read_definition(task: &AppTask, app: Option<&str>, now: Timestamp, level: Level) -> Result<Definition, Rejection> {
+    let mut definition = definition::read(task.definition.as_str().as_bytes(), now, level)?;
+    definition.add_label(APP_LABEL, "true")?;
+    if let Some(app) = app {
+        definition.add_label(APP_NAME_LABEL, app)?;
+    }
+    Ok(definition)
+}
+
+/// Takes the tasks that call none of the others, or all if they call each other. A write warns of a call to a task that
+/// does not exist yet.
+fn take_callees(tasks: &mut Vec<Declared>) -> Vec<Declared> {
+    let names: BTreeSet<String> = tasks.iter().map(|task| task.name.clone()).collect();
+    let is_callee = |task: &mut Declared| {
+        let references = task.definition.spec().references();
+        !references.iter().filter_map(|it| it.task()).any(|name| name != task.name && names.contains(name))
+    };
+    let callees: Vec<_> = tasks.extract_if(.., is_callee).collect();
+    if callees.is_empty() { std::mem::take(tasks) } else { callees }
+}
+
+/// Returns whether to read a task again and repeat what has failed. Counts the attempt.
+fn may_repeat(error: &ServiceError, attempts: &mut u32) -> bool {
+    *attempts += 1;
+    let has_lost_race = matches!(
+        error.0.code,
+        Code::TaskExists | Code::TaskNotFound | Code::TaskFinished | Code::VersionMismatch | Code::Conflict
+    );
+    has_lost_race && *attempts < ATTEMPTS
+}
+
+fn about_task(name: &str, mut error: ServiceError) -> ServiceError {
+    error.0.message = format!("the task {name:?}: {}", error.0.message);
+    error
+}
+
+fn warning_about(name: &str, warning: Warning) -> Warning {
+    Warning { message: format!("the task {name:?}: {}", warning.message), ..warning }
+}
