@@ -3,6 +3,7 @@ import { spawnSync } from 'node:child_process';
 import type { Locator, Page } from '@playwright/test';
 
 import { parseJson, toJson } from '../src/format/json';
+import { merge } from '../src/format/merge';
 import { fromYaml, toYaml } from '../src/format/yaml';
 import { BINARY, ENVIRONMENT } from './support/cluster';
 import { button, card, confirm, expect, expectAccessible, link, replaceText, test } from './support/fixtures';
@@ -215,7 +216,7 @@ test('the form writes schedules, targets and retries into the text @long', async
   await field(page, 'Cron expression').fill('30 6 * * 0-2');
   await field(page, 'Runs').selectOption('Daily or weekly');
   await page.getByLabel('At', { exact: true }).fill('17:45');
-  await page.getByLabel('Sat', { exact: true }).uncheck();
+  for (const day of ['Wed', 'Thu', 'Fri']) await page.getByLabel(day, { exact: true }).check();
   await page.getByLabel('Sun', { exact: true }).uncheck();
   await field(page, 'Time zone').fill('America/New_York');
   await expect(preview).toContainText(/at 17:45 on Monday to Friday.* 17:45:00 America\/New_York/s);
@@ -321,4 +322,66 @@ test('a task shows its whole target, its set, and a first version without remova
   await link(page, 'Versions').click();
   await expect(card(page, 'Version 1')).toContainText(url);
   await expect(card(page, 'Version 1').locator('del')).toHaveCount(0);
+});
+
+test('a merge keeps the changes of both sides within lists', () => {
+  const daily = { cron: '0 9 * * *', time_zone: 'UTC' };
+  const later = { ...daily, cron: '0 10 * * *' };
+  const other = { cron: '0 5 * * *', time_zone: 'UTC' };
+  const rule = { except_in: 'holidays' };
+  for (const [base, mine, theirs, merged] of [
+    [[daily], [later], [{ ...daily, ...rule }], [{ ...later, ...rule }]],
+    [[daily], [later], [other, { ...daily, ...rule }], [other, { ...later, ...rule }]],
+    [[other, daily], [other, later], [daily], [later]],
+    [
+      [daily, other],
+      [other, daily],
+      [{ ...daily, ...rule }, other],
+      [other, { ...daily, ...rule }],
+    ],
+    [[daily], [later], [other], [later]],
+    [[daily], [later], [], [later]],
+    [undefined, [daily], [daily, other], [daily, other]],
+    [
+      [0, 0, 0],
+      [1, 0, 0],
+      [0, 0, 2],
+      [1, 0, 2],
+    ],
+    ['a', ['a', 'b'], ['a', 'c'], ['a', 'b', 'c']],
+  ]) {
+    expect(merge(base, mine, theirs), JSON.stringify({ base, mine, theirs })).toEqual(merged);
+  }
+});
+
+test('a schedule keeps its zone and calendars through other kinds and a merge', async ({ page, ns, open }) => {
+  await ns.send('PUT', 'calendars/holidays', { dates: ['12-25'] });
+  await ns.send('PUT', 'calendars/workdays', { weekdays: ['mon-fri'] });
+  const schedule = { cron: '30 6 * * mon,tue', time_zone: 'Europe/Berlin', except_in: 'holidays' };
+  const breaker = { after: 5, probe: '1m', key: 'reports' };
+  await ns.put('report', { schedules: [schedule], breaker });
+  await open('tasks/report?tab=definition');
+  for (const kind of ['Once', 'When triggered', 'At an interval', 'Monthly', 'Once', 'By cron', 'Daily or weekly']) {
+    await field(page, 'Runs').selectOption(kind);
+  }
+  await page.getByLabel('At', { exact: true }).fill('07:45');
+  await ns.put('report', { schedules: [{ ...schedule, only_in: 'workdays' }], breaker });
+  await button(page, 'Merge with my changes').click();
+  await save(page, 3);
+  expect(await ns.task('report')).toMatchObject({
+    schedules: [{ ...schedule, cron: '45 7 * * mon,tue', only_in: 'workdays' }],
+    breaker,
+  });
+});
+
+test('a narrow editor shows the error of a name or a field at once', async ({ page, open }) => {
+  await page.setViewportSize({ width: 390, height: 700 });
+  await open('new-task');
+  await field(page, 'Name').fill('daily report');
+  await expect(card(page, 'Definition').getByText('is not a valid name')).toBeInViewport();
+  await expect(button(page, 'Create')).toBeDisabled();
+  await field(page, 'Name').fill('report');
+  await field(page, 'Attempts').fill('many');
+  await expect(card(page, 'Definition').getByText('retry.max_attempts')).toBeInViewport();
+  await expectAccessible(page);
 });

@@ -13,7 +13,7 @@
   import Target from './Target.svelte';
 
   /** While the text cannot be read, there is no `definition`. The form then shows the last one, and is disabled. */
-  let { definition, set }: { definition?: Fields; set: Setter } = $props();
+  let { definition, saved, set }: { definition?: Fields; saved: Fields; set: Setter } = $props();
 
   let shown = $state.raw<Fields>({});
   $effect.pre(() => {
@@ -23,7 +23,7 @@
 </script>
 
 <fieldset class="stack" disabled={!definition}>
-  <div class="fields"><Schedule schedules={shown.schedules} {set} /></div>
+  <div class="fields"><Schedule schedules={shown.schedules} saved={saved.schedules} {set} /></div>
   <div class="fields"><Target target={shown.target} timeout={shown.timeout} {set} /></div>
   <!-- The steps of a workflow have their own retries. -->
   {#if !valueAt(shown, ['target', 'workflow'])}

@@ -3,9 +3,11 @@
   import type { Schemas } from '../../../api/client';
   import { describeFiring } from '../../../api/definition';
   import Card from '../../../components/Card.svelte';
+  import Prose from '../../../components/Prose.svelte';
   import Text from '../../../components/Text.svelte';
   import { relativeTime } from '../../../format/time';
   import { timeFormat } from '../../../state/preferences.svelte';
+  import { splitZone } from './cron';
 
   let { body, preview, error }: { body?: Schemas['TaskSpec']; preview?: Schemas['Preview']; error?: string } = $props();
 
@@ -25,14 +27,14 @@
   });
 
   function zoneOf({ cron, time_zone }: { cron: string; time_zone?: string | null }): string {
-    return /^\s*(?:CRON_)?TZ=(\S+)/.exec(cron)?.[1] ?? time_zone ?? 'UTC';
+    return splitZone(cron).zone ?? time_zone ?? 'UTC';
   }
 </script>
 
 <Card title="Next occurrences">
   <div class="stack tight" aria-live="polite">
     {#if error}
-      <p class="notice error" data-tone="bad"><Text value={error} /></p>
+      <p class="notice error" data-tone="bad"><Prose value={error} /></p>
     {:else if preview}
       <p class="strong">
         <Text value={describeFiring(preview.schedules, body?.triggers) || 'No schedule: it runs when triggered.'} />

@@ -1,14 +1,18 @@
 <!-- @component The form's fields for a task with at most one schedule. -->
 <script lang="ts">
-  import { nodeTime } from '../../../api/client';
+  import { untrack } from 'svelte';
+
   import { isFields, type Fields } from '../../../format/json';
   import { sentenceCase } from '../../../format/text';
   import { fromInput, inputZone, toInput } from '../../../format/time';
+  import CalendarRules from './CalendarRules.svelte';
   import { formatCron, formatWeekdays, parseCron, WEEKDAYS, type SimpleCron } from './cron';
   import Field from './Field.svelte';
   import type { Setter } from './Form.svelte';
+  import { isRecurring, kindOfCron, ScheduleMemory } from './kinds';
 
-  let { schedules, set }: { schedules: unknown; set: Setter } = $props();
+  /** `saved` has the schedules from before the edit. */
+  let { schedules, saved, set }: { schedules: unknown; saved: unknown; set: Setter } = $props();
 
   const KINDS = {
     none: 'When triggered',
@@ -27,29 +31,21 @@
   let showsCron = $state(false);
   const simple = $derived(showsCron ? undefined : parseCron(schedule.cron));
   const kind = $derived.by(() => {
-    if (simple) return simple.day === '*' ? 'weekly' : 'monthly';
+    if (simple) return kindOfCron(schedule.cron);
     return list.length ? (['every', 'at', 'cron'].find((field) => field in schedule) ?? 'other') : 'none';
   });
-  /** What each kind last was, so that a look at another kind loses nothing. */
-  let earlier = $state.raw<Record<string, unknown>>({});
-
-  function initial(chosen: string): Fields | undefined {
-    const { only_in, except_in, shift, time_zone, dst } = schedule;
-    if (chosen === 'none') return undefined;
-    if (chosen === 'at') return { at: new Date(nodeTime() + 86_400_000).toISOString().replace(/:.*/, ':00:00Z') };
-    if (chosen === 'every') return { every: '1h', only_in, except_in, shift };
-    const { minute = 0, hour = 9 } = parseCron(schedule.cron) ?? {};
-    const cron = `${minute} ${hour} ${chosen === 'monthly' ? 1 : '*'} * *`;
-    const zone = 'cron' in schedule ? time_zone : Intl.DateTimeFormat().resolvedOptions().timeZone;
-    return { cron, time_zone: zone, dst, only_in, except_in, shift };
-  }
+  /** The last schedules that the form could not show. */
+  let other = $state.raw<unknown>();
+  const memory = new ScheduleMemory();
+  untrack(() => memory.remember(saved));
 
   function choose(chosen: string): void {
-    earlier = { ...earlier, [kind]: schedules };
+    memory.remember(schedules);
+    if (kind === 'other') other = schedules;
     showsCron = chosen === 'cron';
     if (showsCron && 'cron' in schedule) return;
-    const created = initial(chosen);
-    set(['schedules'], earlier[chosen] ?? (created && [created]));
+    if (chosen === 'none') set(['schedules'], undefined);
+    else set(['schedules'], chosen === 'other' ? other : [memory.create(chosen)]);
   }
 
   const setField = (name: string, value: unknown): void => set(['schedules', 0, name], value);
@@ -70,7 +66,7 @@
   <span>Runs</span>
   <select bind:value={() => kind, choose}>
     {#each Object.entries(KINDS) as [value, text] (value)}<option {value}>{text}</option>{/each}
-    {#if kind === 'other' || earlier.other}<option value="other">As written below</option>{/if}
+    {#if kind === 'other' || other}<option value="other">As written below</option>{/if}
   </select>
 </label>
 {#if kind === 'every'}
@@ -130,6 +126,7 @@
     {/each}
   </div>
 {/if}
+{#if isRecurring(schedule)}<CalendarRules {schedule} set={setField} />{/if}
 
 <style>
   .days {

@@ -33,7 +33,8 @@
   function choose(chosen: string): void {
     earlier = { ...earlier, [kind]: target };
     // The node writes the default timeout of the old kind into a definition. The new kind has its own.
-    if (timeout === (kind === 'http' || valueAt(target, ['publish']) ? '30s' : '1d')) set(['timeout'], undefined);
+    const defaultTimeout = kind === 'http' ? '10m' : valueAt(target, ['publish']) ? '30s' : '1d';
+    if (timeout === defaultTimeout) set(['timeout'], undefined);
     set(['target'], earlier[chosen] ?? { [chosen]: KINDS.find(({ kind }) => kind === chosen)?.initial });
   }
 </script>
@@ -53,7 +54,7 @@
   <label class="field">
     <span>Method</span>
     <select bind:value={() => get('method') ?? 'POST', (method) => set(['target', kind, 'method'], method)}>
-      {#each METHODS as method (method)}<option>{method}</option>{/each}
+      {#each new Set([...METHODS, get('method') ?? 'POST']) as method (method)}<option>{method}</option>{/each}
     </select>
   </label>
   <div class="whole">

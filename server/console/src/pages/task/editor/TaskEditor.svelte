@@ -7,15 +7,18 @@
 
   import { api, ApiError, call, textOf, type Schemas } from '../../../api/client';
   import { definitionOf, permissionToWrite, SET_LABEL, taskOfFile } from '../../../api/definition';
+  import Action from '../../../components/Action.svelte';
   import Card from '../../../components/Card.svelte';
   import Code from '../../../components/Code.svelte';
+  import Prose from '../../../components/Prose.svelte';
   import Text from '../../../components/Text.svelte';
-  import { differences, merge, withEscapesOf, type Fields } from '../../../format/json';
+  import { differences, withEscapesOf, type Fields } from '../../../format/json';
+  import { merge } from '../../../format/merge';
   import { fromYaml, setInYaml, toYaml } from '../../../format/yaml';
   import { drafts, type Base, type Draft } from '../../../state/drafts.svelte';
-  import { act, announce } from '../../../state/messages.svelte';
   import { route } from '../../../state/route.svelte';
   import { session } from '../../../state/session.svelte';
+  import type { Answer } from '../../../state/writes.svelte';
   import Differences from '../Differences.svelte';
   import Form from './Form.svelte';
   import Occurrences from './Occurrences.svelte';
@@ -23,9 +26,15 @@
   import TextEditor from './TextEditor.svelte';
 
   /** Without a `name`, the user enters one. */
-  let { name: givenName = '', task }: { name?: string; task?: Schemas['TaskView'] } = $props();
+  let { name: pageName = '', task }: { name?: string; task?: Schemas['TaskView'] } = $props();
 
-  type Checked = { text: string; body?: Schemas['TaskSpec']; preview?: Schemas['Preview']; error?: string };
+  type Checked = {
+    text: string;
+    name: string;
+    body?: Schemas['TaskSpec'];
+    preview?: Schemas['Preview'];
+    error?: string;
+  };
 
   /** The fields that decide when a task fires. */
   const TIMING = /^(schedules|start_at|end_at|jitter|remaining)/;
@@ -35,13 +44,14 @@
   };
 
   const ns = route.ns;
+  // An answer may arrive after the page has gone, and its props with it.
+  const givenName = untrack(() => pageName);
   const stored = $derived<Fields>(task ? definitionOf(task) : EXAMPLE);
   const latest = (): Base => ({ text: toYaml(stored), id: task?.id, version: task?.version });
   const unedited = (base = latest()): Draft => ({ ns, task: givenName, newName: '', text: base.text, base });
 
   let draft = $state.raw(untrack(() => drafts.get(ns, givenName) ?? unedited()));
   let checked = $state.raw<Checked>();
-  let isSaving = $state(false);
   const { text, base } = $derived(draft);
   const name = $derived(givenName || draft.newName.trim());
   const version = $derived(task?.version);
@@ -51,7 +61,7 @@
   const baseText = $derived(base.text);
   const original = $derived(fromYaml(baseText));
   const isOffline = $derived(!!session.outage);
-  const body = $derived(checked?.text === text ? checked.body : undefined);
+  const body = $derived(checked?.text === text && checked.name === name ? checked.body : undefined);
   /** The text's value, unless it has a syntax error. */
   const fields = $derived.by(() => {
     try {
@@ -71,7 +81,7 @@
     if (isOutdated && !isEdited) untrack(() => update(unedited()));
   });
 
-  async function check(text: string): Promise<Checked> {
+  async function check(text: string, name: string): Promise<Checked> {
     try {
       const body = taskOfFile(fromYaml(text), task?.name ?? name, !task) as Schemas['TaskSpec'];
       const params = { path: { ns }, query: { count: 5 } };
@@ -83,47 +93,47 @@
         const own = { ...params, path: { ns, name } };
         preview.items = (await call(api.GET('/v1/namespaces/{ns}/tasks/{name}/preview', { params: own }))).items;
       }
-      return { text, body, preview };
+      return { text, name, body, preview };
     } catch (error) {
       if (error instanceof ApiError) session.observe(error);
-      return { text, error: error instanceof ApiError ? error.messageWithField : (error as Error).message };
+      return { text, name, error: error instanceof ApiError ? error.messageWithField : (error as Error).message };
     }
   }
 
   $effect(() => {
     // The end of an outage checks the text again.
-    void [name, version, isOffline];
+    void [version, isOffline];
     const typed = text;
+    const typedName = name;
     let isWanted = true;
-    const timer = setTimeout(() => check(typed).then((result) => isWanted && (checked = result)), 250);
+    const timer = setTimeout(() => check(typed, typedName).then((result) => isWanted && (checked = result)), 250);
     return () => {
       isWanted = false;
       clearTimeout(timer);
     };
   });
 
-  async function save(definition: Schemas['TaskSpec']): Promise<string> {
-    const [saved, path, isNew] = [text, { ns, name }, !task];
+  async function save(): Promise<Answer> {
+    const saved = text;
+    const path = { ns, name };
+    const page = route.path;
     // A task that was created again restarts its version numbers.
     if (task && task.id !== base.id) throw new Error('The task was deleted and created again, so nothing was saved.');
-    const header = isNew ? { 'If-None-Match': '*' as const } : { 'If-Match': `"${base.version}"` };
-    const body = withEscapesOf(task ? textOf(task) : '', definition) as unknown as Schemas['TaskSpec'];
-    isSaving = true;
-    const written = await call(api.PUT('/v1/namespaces/{ns}/tasks/{name}', { params: { path, header }, body })).finally(
-      () => (isSaving = false),
-    );
-    written.warnings?.forEach(({ message }) => announce(message, 'warning'));
+    const header = task ? { 'If-Match': `"${base.version}"` } : { 'If-None-Match': '*' as const };
+    const exact = withEscapesOf(task ? textOf(task) : '', body) as unknown as Schemas['TaskSpec'];
+    const written = await call(api.PUT('/v1/namespaces/{ns}/tasks/{name}', { params: { path, header }, body: exact }));
     // What was typed while the node answered is an edit of the new version.
     const typed = drafts.get(ns, givenName)?.text ?? draft.text;
     const next = { ...unedited({ text: saved, id: written.id, version: written.version }), text: typed };
     if (givenName) {
       update(next);
     } else {
-      update(unedited());
+      update(unedited(draft.base));
       drafts.put({ ...next, task: path.name });
-      route.go(route.to(['tasks', path.name], {}, ns));
+      if (route.path === page) route.go(route.to(['tasks', path.name], {}, ns));
     }
-    return written.change === 'unchanged' ? 'Nothing has changed.' : `Saved version ${written.version}.`;
+    const done = written.change === 'unchanged' ? 'Nothing has changed.' : `Saved version ${written.version}.`;
+    return { done, warnings: written.warnings };
   }
 </script>
 
@@ -159,13 +169,9 @@
     {#snippet actions()}
       {#if isEdited}<button class="small" onclick={() => update(unedited())}>Discard</button>{/if}
       {#if mayEdit}
-        <button
-          class="small primary"
-          disabled={!body || !name || isSaving || (!!task && !isEdited)}
-          onclick={() => body && act(() => save(body))}
-        >
+        <Action class="small primary" disabled={!body || !name || (!!task && !isEdited)} write={save}>
           {task ? 'Save' : 'Create'}
-        </button>
+        </Action>
       {/if}
     {/snippet}
     {#if mayEdit}
@@ -181,15 +187,20 @@
           />
         </label>
       {/if}
-      <Form definition={fields} set={(path, value) => update({ text: setInYaml(text, path, value) })} />
+      <Form
+        definition={fields}
+        saved={original}
+        set={(path, value) => update({ text: setInYaml(text, path, value) })}
+      />
       <TextEditor {text} isInvalid={!!checked?.error} onchange={(text) => update({ text })} />
+      {#if checked?.error}<p class="notice error" data-tone="bad"><Prose value={checked.error} /></p>{/if}
     {:else}
       <Code label="Definition as YAML" {text} />
     {/if}
   </Card>
   <div>
     <div class="stack results">
-      <Occurrences {...checked} />
+      <Occurrences body={checked?.body} preview={checked?.preview} error={checked?.error} />
       {#if task && isEdited && checked?.body}
         <Card title="Changes"><Differences before={original} after={checked.body} /></Card>
       {/if}
@@ -206,6 +217,19 @@
     z-index: 1;
     border-radius: var(--radius) var(--radius) 0 0;
     background: var(--surface);
+  }
+
+  /* In one column, the results are far below. Their error then also stays in view at the fields. */
+  .error {
+    position: sticky;
+    bottom: 8px;
+    border: 1px solid var(--tone-mark);
+  }
+
+  @media (min-width: 1150px) {
+    .error {
+      display: none;
+    }
   }
 
   .results {

@@ -44,10 +44,8 @@
     const selection = (view.root as Partial<Document>).getSelection?.();
     const range = selection?.rangeCount ? selection.getRangeAt(0) : undefined;
     if (event.inputType !== 'insertText' || !range || range.collapsed) return false;
-    const [from, to] = [
-      view.posAtDOM(range.startContainer, range.startOffset),
-      view.posAtDOM(range.endContainer, range.endOffset),
-    ];
+    const from = view.posAtDOM(range.startContainer, range.startOffset);
+    const to = view.posAtDOM(range.endContainer, range.endOffset);
     const insert = view.state.toText(event.data ?? '');
     view.dispatch({
       changes: { from, to, insert },

@@ -67,7 +67,8 @@ export async function complete(context: CompletionContext): Promise<CompletionRe
   const { doc } = context.state;
   const from = context.matchBefore(/\w*/)?.from ?? context.pos;
   if (from === context.pos && !context.explicit) return null;
-  const [before, after] = [doc.sliceString(0, from), doc.sliceString(context.pos)];
+  const before = doc.sliceString(0, from);
+  const after = doc.sliceString(context.pos);
   const line = before.slice(doc.lineAt(from).from);
   const colon = /(^[\s-]*|[{,]\s*)$/.test(line) && !/^\w*:/.test(after) ? ': ' : '';
   const quote = line.endsWith('"') && !/^\w*"/.test(after) ? '"' : '';

@@ -33,3 +33,9 @@ export function formatWeekdays(days: number[]): string {
   const names = WEEKDAYS.filter((_, index) => days.includes(index)).join();
   return days.length === WEEKDAYS.length ? '*' : names.replace('mon,tue,wed,thu,fri', 'mon-fri');
 }
+
+/** Separates the `CRON_TZ=` at the start of an expression, which overrides the schedule's zone. */
+export function splitZone(cron: string): { zone?: string; expression: string } {
+  const [prefix = '', zone] = /^\s*(?:CRON_)?TZ=(\S+)\s*/.exec(cron) ?? [];
+  return { zone, expression: cron.slice(prefix.length) };
+}
