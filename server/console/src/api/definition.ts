@@ -1,5 +1,6 @@
 import { isFields, parseJson, withValue, type Fields } from '../format/json';
-import { textOf, type Schemas } from './client';
+import { plural } from '../format/text';
+import { api, call, textOf, type NamePath, type Schemas } from './client';
 
 /** The label that names the set in which `campanile apply` keeps a task. */
 export const SET_LABEL = 'campanile/set';
@@ -22,6 +23,11 @@ export function definitionOf(view: Schemas['TaskView'] | Schemas['VersionView'])
   return Object.fromEntries(
     Object.entries(parseJson(textOf(view)) as Fields).filter(([field]) => !READ_ONLY.has(field)),
   );
+}
+
+export async function readVersion(task: NamePath, version: number): Promise<Fields> {
+  const params = { path: { ...task, version } };
+  return definitionOf(await call(api.GET('/v1/namespaces/{ns}/tasks/{name}/versions/{version}', { params })));
 }
 
 /** Treats the fields that only a file has as `campanile apply` does. The node checks the others. */
@@ -57,6 +63,15 @@ export function describeTrigger({ event, ...rest }: Schemas['Trigger']): string 
     unless && `unless ${unless.type} follows`,
   ];
   return clauses.filter(Boolean).join(', ');
+}
+
+export function describeBreaker({ after, probe = '30s', key = '{{ task }}' }: Schemas['Breaker']): string {
+  const scope = key === '{{ task }}' ? '' : `, for each ${key}`;
+  return `Opens after ${plural(after, 'failure')} in a row${scope}. Probes every ${probe}`;
+}
+
+export function calendarsOf(schedule: Schemas['Schedule']): string[] {
+  return 'at' in schedule || 'delay' in schedule ? [] : [schedule.only_in ?? [], schedule.except_in ?? []].flat();
 }
 
 /** Says when a task fires. The node puts the schedules into words. Empty if the task fires only on request. */

@@ -1,5 +1,6 @@
 <script lang="ts">
-  import { api, call, type NamePath } from '../../api/client';
+  import { api, call, nodeTime, type NamePath } from '../../api/client';
+  import Action from '../../components/Action.svelte';
   import Badge from '../../components/Badge.svelte';
   import Card from '../../components/Card.svelte';
   import Empty from '../../components/Empty.svelte';
@@ -8,38 +9,49 @@
   import Time from '../../components/Time.svelte';
   import { count } from '../../format/text';
   import { Live } from '../../state/live.svelte';
-  import { act } from '../../state/messages.svelte';
   import { session } from '../../state/session.svelte';
-  import NewBackfill from './NewBackfill.svelte';
+  import NewBackfill, { type Range } from './NewBackfill.svelte';
 
-  let { path }: { path: NamePath } = $props();
+  let { path, createdAt }: { path: NamePath; createdAt: string } = $props();
 
   const backfills = new Live(
     () => call(api.GET('/v1/namespaces/{ns}/tasks/{name}/backfills', { params: { path } })),
     2000,
   );
-  let isStarting = $state(false);
+  let range = $state.raw<Range>();
+
+  /** Proposes the last day, or as much of it as came after the task's creation. */
+  function propose(): void {
+    range = { from: Math.max(Date.parse(createdAt) + 1, nodeTime() - 86_400_000), to: nodeTime() };
+  }
 
   async function cancel(backfill: number): Promise<string> {
-    await call(
+    const { state } = await call(
       api.POST('/v1/namespaces/{ns}/tasks/{name}/backfills/{backfill}/cancel', {
         params: { path: { ...path, backfill } },
       }),
     );
+    if (state === 'finished') throw new Error('The backfill had already finished, so nothing was cancelled.');
     return 'Cancelled the backfill. Runs that have started go on.';
   }
 </script>
 
 <Card title="Backfills" table>
   {#snippet actions()}
-    {#if session.may('run')}<button class="small" onclick={() => (isStarting = true)}>New backfill</button>{/if}
+    {#if session.may('run')}<button class="small" onclick={propose}>New backfill</button>{/if}
   {/snippet}
   <Loaded data={backfills}>
     {#snippet children({ items })}
       {#if items.length}
         <table>
           <thead>
-            <tr><th>State</th><th>From</th><th>To</th><th>Runs started</th><th>By</th><th>Created</th><td></td></tr>
+            <tr>
+              <th>State</th><th>From</th><th>To</th><th>Runs started</th><th class="wide-only">By</th><th
+                class="wide-only"
+              >
+                Created
+              </th><td></td>
+            </tr>
           </thead>
           <tbody>
             {#each items as { id, state, from, to, started, total, by, created_at } (id)}
@@ -48,15 +60,12 @@
                 <td><Time at={from} /></td>
                 <td><Time at={to} /></td>
                 <td class="nowrap">{count(started)} of {count(total)}</td>
-                <td><Text value={by} clip={24} /></td>
-                <td><Time at={created_at} /></td>
+                <td class="wide-only"><Text value={by} clip={24} /></td>
+                <td class="wide-only"><Time at={created_at} /></td>
                 <td class="number">
-                  {#if state === 'running' && session.may('run')}<button
-                      class="small"
-                      onclick={() => act(() => cancel(id))}
-                    >
-                      Cancel
-                    </button>{/if}
+                  {#if state === 'running' && session.may('run')}
+                    <Action class="small" write={() => cancel(id)}>Cancel</Action>
+                  {/if}
                 </td>
               </tr>
             {/each}
@@ -69,4 +78,4 @@
   </Loaded>
 </Card>
 
-{#if isStarting}<NewBackfill {path} onclose={() => (isStarting = false)} />{/if}
+{#if range}<NewBackfill {path} {range} onclose={() => (range = undefined)} />{/if}

@@ -1,62 +1,97 @@
+<!-- @component Previews and starts a backfill. `range` is the first proposal, in milliseconds with both ends included. -->
+<script lang="ts" module>
+  export type Range = { from: number; to: number };
+</script>
+
 <script lang="ts">
-  import { api, call, idempotencyKey, nodeTime, type NamePath, type Schemas } from '../../api/client';
+  import { api, call, type IdempotencyKey, type NamePath } from '../../api/client';
   import Dialog from '../../components/Dialog.svelte';
-  import Text from '../../components/Text.svelte';
+  import Prose from '../../components/Prose.svelte';
   import { count, plural } from '../../format/text';
   import { absoluteTime, fromInput, inputZone, toInput } from '../../format/time';
   import { Live } from '../../state/live.svelte';
+  import type { Answer } from '../../state/writes.svelte';
+  import Warnings from './Warnings.svelte';
 
-  let { path, onclose }: { path: NamePath; onclose: () => void } = $props();
+  let { path, range, onclose }: { path: NamePath; range: Range; onclose: () => void } = $props();
 
-  const header = idempotencyKey();
-  let from = $state(toInput(nodeTime() - 86_400_000));
-  let to = $state(toInput(nodeTime()));
+  const SELECTIONS = { '': 'Those that have not fired', failed: 'Those that have failed', again: 'All, again' };
+
+  let typed = $state<{ from?: string; to?: string }>({});
   let rate = $state('10/s');
-  let again = $state(false);
+  let selection = $state('');
 
-  function request(): Schemas['BackfillRequest'] {
-    if (!from || !to) throw new Error('Enter both times.');
-    return { from: fromInput(from), to: fromInput(to), rate, again };
+  /** The inputs hide milliseconds. A proposed time keeps them, and a typed time stands for its whole second. */
+  function instant(end: keyof Range): string {
+    const text = typed[end];
+    if (text === '') throw new Error('Enter both times.');
+    const at = text ? Date.parse(fromInput(text)) + (end === 'to' ? 999 : 0) : range[end];
+    return new Date(at).toISOString();
   }
 
-  const preview = new Live(
-    async () =>
-      call(api.POST('/v1/namespaces/{ns}/tasks/{name}/backfills/preview', { params: { path }, body: request() })),
-    60_000,
-  );
-
-  async function submit(): Promise<string> {
-    const { total } = await call(
-      api.POST('/v1/namespaces/{ns}/tasks/{name}/backfills', { params: { path, header }, body: request() }),
+  const preview = new Live(async () => {
+    const body = {
+      from: instant('from'),
+      to: instant('to'),
+      rate,
+      again: selection === 'again',
+      failed: selection === 'failed',
+    };
+    const found = await call(
+      api.POST('/v1/namespaces/{ns}/tasks/{name}/backfills/preview', { params: { path }, body }),
     );
-    return `Started a backfill of ${plural(total, 'occurrence')}.`;
+    // An occurrence that falls due after the preview must not join the backfill.
+    return { ...found, request: { ...body, to: found.items.at(-1) } };
+  }, 3_600_000);
+  const shown = $derived(preview.error ? undefined : preview.value);
+
+  async function submit(header: IdempotencyKey): Promise<Answer> {
+    if (!shown) throw new Error('There is no preview yet.');
+    const { total, warnings } = await call(
+      api.POST('/v1/namespaces/{ns}/tasks/{name}/backfills', { params: { path, header }, body: shown.request }),
+    );
+    return { done: `Started a backfill of ${plural(total, 'occurrence')}.`, warnings };
   }
 </script>
 
 <Dialog
   title="Backfill {path.name}"
   action="Start"
-  disabled={preview.loading || !preview.value?.items.length}
+  disabled={preview.loading || !shown?.items.length}
   {submit}
   {onclose}
 >
   <div class="row">
-    <label class="field grow">
-      <span>From ({inputZone()})</span><input type="datetime-local" step="1" bind:value={from} />
-    </label>
-    <label class="field grow">
-      <span>To ({inputZone()})</span><input type="datetime-local" step="1" bind:value={to} />
-    </label>
+    {#each ['from', 'to'] as const as end (end)}
+      <label class="field grow">
+        <span>{end === 'from' ? 'From' : 'To'} ({inputZone()})</span>
+        <input
+          type="datetime-local"
+          step="1"
+          max="9999-12-31T23:59:59"
+          bind:value={() => typed[end] ?? toInput(range[end]), (text) => (typed[end] = text)}
+        />
+      </label>
+    {/each}
   </div>
-  <label class="field"><span>Rate</span><input bind:value={rate} /></label>
-  <label class="check"><input type="checkbox" bind:checked={again} />Also run the occurrences that have fired</label>
+  <div class="row">
+    <label class="field grow">
+      <span>Occurrences</span>
+      <select bind:value={selection}>
+        {#each Object.entries(SELECTIONS) as [value, text] (value)}<option {value}>{text}</option>{/each}
+      </select>
+    </label>
+    <label class="field grow"><span>Rate</span><input bind:value={rate} /></label>
+  </div>
   <p class="notice" data-tone={preview.error ? 'bad' : 'active'} aria-live="polite">
     {#if preview.error}
-      <Text value={preview.error.message} />
-    {:else if preview.value}
-      {const { items, already_fired, unknown } = $derived(preview.value)}
-      {const [first, last] = $derived([items[0], items.at(-1)].map((at) => at && absoluteTime(Date.parse(at))))}
-      <strong>{plural(items.length, 'occurrence')} would run</strong>{first ? `, from ${first} to ${last}` : ''}.
+      <Prose value={preview.error.message} />
+    {:else if shown}
+      {const { items, already_fired, unknown } = $derived(shown)}
+      {const ends = $derived([items[0], items.at(-1)].map((at) => at && absoluteTime(Date.parse(at))))}
+      <strong>{plural(items.length, 'occurrence')} would run</strong>{items.length
+        ? `, from ${ends.join(' to ')}`
+        : ''}.
       {#if already_fired + unknown}Left out: {count(already_fired + unknown)} that fired{unknown
           ? ', or may have'
           : ''}.{/if}
@@ -64,4 +99,5 @@
       Counting…
     {/if}
   </p>
+  <Warnings warnings={shown?.warnings} />
 </Dialog>

@@ -1,10 +1,7 @@
 <script lang="ts">
-  import { Pause, Play, Zap } from 'lucide';
+  import { Zap } from 'lucide';
 
   import { api, ApiError, call } from '../../api/client';
-  import { describeTarget, describeTrigger } from '../../api/definition';
-  import Card from '../../components/Card.svelte';
-  import Dialog from '../../components/Dialog.svelte';
   import Icon from '../../components/Icon.svelte';
   import Labels from '../../components/Labels.svelte';
   import Loaded from '../../components/Loaded.svelte';
@@ -13,16 +10,17 @@
   import TaskBadge from '../../components/TaskBadge.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
-  import { plural } from '../../format/text';
   import { drafts } from '../../state/drafts.svelte';
   import { Live } from '../../state/live.svelte';
-  import { act } from '../../state/messages.svelte';
   import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
-  import { DELETE, PAUSE, RESUME, type TaskAction } from '../tasks/actions';
   import Backfills from './Backfills.svelte';
+  import Delete from './Delete.svelte';
   import Drafts from './Drafts.svelte';
   import Editor from './Editor.svelte';
+  import OpenBreakers from './OpenBreakers.svelte';
+  import Pause from './Pause.svelte';
+  import Summary from './Summary.svelte';
   import TaskRuns from './TaskRuns.svelte';
   import Timeline from './Timeline.svelte';
   import Trigger from './Trigger.svelte';
@@ -40,17 +38,6 @@
     10_000,
   );
   let dialog = $state<'trigger' | 'delete'>();
-
-  async function send({ send, past }: TaskAction): Promise<string> {
-    await send({ path });
-    return `${past} ${name}.`;
-  }
-
-  async function remove(): Promise<string> {
-    const result = await send(DELETE);
-    route.go(route.to(['tasks']));
-    return result;
-  }
 </script>
 
 <PageHeader title={data.value?.name ?? name} parents={[{ name: 'Tasks', href: route.to(['tasks']) }]}>
@@ -58,11 +45,7 @@
   {#snippet actions()}
     {#if data.value && session.may('write')}
       <button class="danger" onclick={() => (dialog = 'delete')}>Delete</button>
-      {#if data.value.state !== 'finished'}
-        <button onclick={() => act(() => send(isPaused ? RESUME : PAUSE))}>
-          <Icon icon={isPaused ? Play : Pause} />{isPaused ? 'Resume' : 'Pause'}
-        </button>
-      {/if}
+      {#if data.value.state !== 'finished'}<Pause {path} {isPaused} />{/if}
     {/if}
     {#if data.value && session.may('run')}
       <button class="primary" onclick={() => (dialog = 'trigger')}><Icon icon={Zap} />Trigger</button>
@@ -82,68 +65,9 @@
         />
       </p>
     {/if}
+    {#if task.breaker}<OpenBreakers {path} />{/if}
     {#if route.get('tab') !== 'definition'}<Drafts {name} />{/if}
-    <Card title="Summary" hideTitle>
-      <dl class="facts">
-        <div class="long">
-          <dt>Schedule</dt>
-          <dd>
-            <Text value={task.status?.schedules?.join('; ') ?? (task.triggers?.length ? 'none' : 'when triggered')} />
-          </dd>
-        </div>
-        <div class="long">
-          <dt>Target</dt>
-          <dd class="target"><Text value={describeTarget(task.target)} /></dd>
-        </div>
-        <div>
-          <dt>Next run</dt>
-          <dd><Time isNext at={isPaused ? undefined : task.next?.due_at} /></dd>
-        </div>
-        <div>
-          <dt>Last success</dt>
-          <dd><Time at={task.status?.last_success} /></dd>
-        </div>
-        {#if task.status?.consecutive_failures}
-          <div>
-            <dt>In a row</dt>
-            <dd>
-              <a data-tone="bad" class="toned" href={route.to(route.page, { tab: 'runs' })}>
-                {plural(task.status.consecutive_failures, 'failure')}
-              </a>
-            </dd>
-          </div>
-        {/if}
-        <div>
-          <dt>Version</dt>
-          <dd>{task.version}, written <Time at={task.updated_at} /></dd>
-        </div>
-        {#if task.durable}
-          <div class="whole">
-            <dt>Durable function</dt>
-            <dd class="row">
-              May call
-              {#each task.durable.calls ?? [] as called, index (index)}
-                <a href={route.to(['tasks', called])}><Text value={called} /></a>
-              {:else}
-                no task
-              {/each}
-            </dd>
-          </div>
-        {/if}
-        {#if task.triggers?.length}
-          <div class="whole">
-            <dt>Triggers</dt>
-            {#each task.triggers as trigger, index (index)}
-              <dd>
-                <a href={route.to(['events'], { type: trigger.event.type })}>
-                  <Text value={describeTrigger(trigger)} />
-                </a>
-              </dd>
-            {/each}
-          </div>
-        {/if}
-      </dl>
-    </Card>
+    <Summary {task} />
     <Tabs tabs={['timeline', 'runs', 'definition', 'versions', 'backfills']} />
     {#if route.get('tab') === 'runs'}
       <TaskRuns {path} />
@@ -152,45 +76,18 @@
     {:else if route.get('tab') === 'versions'}
       <Versions {path} current={task.version} />
     {:else if route.get('tab') === 'backfills'}
-      <Backfills {path} />
+      <Backfills {path} createdAt={task.created_at} />
     {:else}
-      <Timeline {path} {isPaused} hasTriggers={!!task.triggers?.length} />
+      <Timeline {path} {task} />
     {/if}
 
     {#if dialog === 'trigger'}
-      <Trigger {path} payload={task.payload} onclose={() => (dialog = undefined)} />
+      <Trigger {path} {task} onclose={() => (dialog = undefined)} />
     {:else if dialog === 'delete'}
-      <Dialog title="Delete {name}?" action="Delete" danger submit={remove} onclose={() => (dialog = undefined)}>
-        <p>{DELETE.consequence}</p>
-      </Dialog>
+      <Delete {path} {task} onclose={() => (dialog = undefined)} />
     {/if}
   {/snippet}
 </Loaded>
 {#if data.error instanceof ApiError && data.error.code === 'task_not_found' && drafts.get(route.ns, name)}
   <Editor {name} />
 {/if}
-
-<style>
-  .facts {
-    display: flex;
-    flex-wrap: wrap;
-    column-gap: 40px;
-  }
-
-  .long {
-    max-width: 64ch;
-  }
-
-  .whole {
-    width: 100%;
-  }
-
-  /* A command may be a whole script. The definition has all of it. */
-  .target {
-    display: -webkit-box;
-    overflow: hidden;
-    -webkit-box-orient: vertical;
-    -webkit-line-clamp: 3;
-    line-clamp: 3;
-  }
-</style>

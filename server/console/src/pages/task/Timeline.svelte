@@ -8,45 +8,32 @@
   import More, { rowCount } from '../../components/More.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
+  import { REASONS } from '../../format/reasons';
   import { errorOf } from '../../format/runs';
   import { toneOf, type Tone } from '../../format/states';
   import { plural, sentenceCase } from '../../format/text';
   import { absoluteTime } from '../../format/time';
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
+  import { session } from '../../state/session.svelte';
   import Durations from './Durations.svelte';
+  import NewBackfill, { type Range } from './NewBackfill.svelte';
 
-  let { path, isPaused, hasTriggers }: { path: NamePath; isPaused: boolean; hasTriggers: boolean } = $props();
+  let { path, task }: { path: NamePath; task: Schemas['TaskView'] } = $props();
 
-  const REASONS: Record<Schemas['Reason'], string> = {
-    overlap: 'An earlier run had not ended.',
-    buffer_full: 'Too many runs were already waiting for an earlier one.',
-    beyond_window: 'The time was missed by more than the catch-up window.',
-    policy_skip: 'The time was missed, and the catch-up policy is skip.',
-    coalesced: 'The time was missed, and the catch-up policy runs only the latest.',
-    paused: 'The task was paused.',
-    deduplicated: 'A run with the same dedup key had fired recently.',
-    not_started: 'No worker or limit let the run start in time.',
-    replaced: 'A later run with the same dedup key replaced it.',
-    calendar: 'A calendar excludes the time.',
-    debounced: 'A later event with the same debounce key replaced it.',
-    withdrawn: 'A later event withdrew it.',
-    filter_error: 'An expression of a trigger raised an error.',
-    chain_too_deep: "The cluster's own events had started too many runs in a row.",
-    rejected: 'A quota was full, or the data lacks a value for one of the keys of the task.',
-  };
   /** The reasons that point to a mistake, and not to a policy. */
   const FAULTS: Schemas['Reason'][] = ['filter_error', 'chain_too_deep', 'rejected'];
 
-  const ledger = new Live(() =>
-    collect(rowCount(), (page) =>
-      call(
-        api.GET('/v1/namespaces/{ns}/tasks/{name}/ledger', {
-          params: { path, query: { newest_first: true, ...page } },
-        }),
-      ),
-    ),
-  );
+  const ledger = new Live(async () => {
+    let decidedUntil: string | null | undefined;
+    const list = await collect(rowCount(), async (query) => {
+      const params = { path, query: { newest_first: true, ...query } };
+      const page = await call(api.GET('/v1/namespaces/{ns}/tasks/{name}/ledger', { params }));
+      decidedUntil ??= page.decided_until;
+      return page;
+    });
+    return { ...list, decidedUntil };
+  });
   // The ledger has no errors. Its failed runs are the task's newest.
   const failures = new Live(async () => {
     const read = (state: Schemas['RunState']) =>
@@ -59,7 +46,9 @@
   const upcoming = new Live(() =>
     call(api.GET('/v1/namespaces/{ns}/tasks/{name}/preview', { params: { path, query: { count: 2 } } })),
   );
+  const isPaused = $derived(task.state === 'paused');
   const next = $derived(isPaused ? [] : (upcoming.value?.items ?? []));
+  let range = $state.raw<Range>();
 
   const stateOf = (entry: Schemas['LedgerLineView']): string => entry.run_state ?? entry.kind;
   const toneOfEntry = (entry: Schemas['LedgerLineView']): Tone =>
@@ -69,12 +58,30 @@
     if (reason) return REASONS[reason];
     return backfill ? 'Started by a backfill.' : origin === 'manual' ? 'Triggered.' : '';
   }
+
+  /** A backfill never runs the times that a calendar excludes. */
+  function mayBackfill({ origin, kind, run, reason }: Schemas['LedgerLineView']): boolean {
+    return session.may('run') && origin === 'schedule' && kind !== 'fired' && !run && reason !== 'calendar';
+  }
+
+  function explainEmpty(): string {
+    if (isPaused) return 'The task is paused. Resume it, or trigger a run.';
+    if (task.triggers?.length) return 'No event has matched its triggers yet.';
+    if (task.schedules?.length) return 'Its schedules have no occurrence left. Trigger the task, or change them.';
+    return 'Trigger the task, or add a schedule to its definition.';
+  }
 </script>
 
 <Durations {path} />
 <Card title="Occurrences" table>
   <Loaded data={ledger}>
     {#snippet children(list)}
+      {#if isPaused && task.schedules?.length}
+        <p class="notice paused" data-tone="warning">
+          The task is paused, and its skipped occurrences are recorded in batches. This list is complete until
+          {absoluteTime(Math.max(Date.parse(list.decidedUntil ?? task.created_at), Date.parse(task.created_at)))}.
+        </p>
+      {/if}
       {#if list.items.length || next.length}
         <div class="strip" aria-hidden="true">
           {#each next.toReversed() as { due_at }, index (index)}
@@ -105,6 +112,14 @@
                 <td><Badge state={stateOf(entry)} tone={toneOfEntry(entry)} /></td>
                 <td>
                   {#if entry.run}<a class="mono" href={route.to(['runs', entry.run])}>{entry.run}</a>{/if}
+                  {#if mayBackfill(entry)}
+                    <button
+                      class="small"
+                      onclick={() => (range = { from: Date.parse(entry.scheduled_at), to: Date.parse(entry.last) })}
+                    >
+                      Run these
+                    </button>
+                  {/if}
                 </td>
                 <td class="muted why">
                   {explain(entry)}
@@ -133,18 +148,20 @@
           </tbody>
         </table>
       {:else}
-        <Empty title="No occurrences">
-          {hasTriggers
-            ? 'No event has matched its triggers yet.'
-            : 'Trigger the task, or add a schedule to its definition.'}
-        </Empty>
+        <Empty title="No occurrences">{explainEmpty()}</Empty>
       {/if}
       <More {list} />
     {/snippet}
   </Loaded>
 </Card>
 
+{#if range}<NewBackfill {path} {range} onclose={() => (range = undefined)} />{/if}
+
 <style>
+  .paused {
+    margin: 6px 16px;
+  }
+
   .strip {
     display: flex;
     flex-direction: row-reverse;

@@ -1,8 +1,7 @@
 <script lang="ts">
   import { api, call, type NamePath } from '../../api/client';
-  import { definitionOf } from '../../api/definition';
+  import { readVersion } from '../../api/definition';
   import Card from '../../components/Card.svelte';
-  import Dialog from '../../components/Dialog.svelte';
   import Loaded from '../../components/Loaded.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
@@ -10,29 +9,20 @@
   import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
   import Differences from './Differences.svelte';
+  import Rollback from './Rollback.svelte';
 
   let { path, current }: { path: NamePath; current: number } = $props();
 
   const versions = new Live(() => call(api.GET('/v1/namespaces/{ns}/tasks/{name}/versions', { params: { path } })));
   const selected = $derived(Number(route.get('version')) || current);
   const previous = $derived(versions.value?.items.find(({ version }) => version < selected)?.version);
-  const read = (version: number): Promise<object> =>
-    call(
-      api.GET('/v1/namespaces/{ns}/tasks/{name}/versions/{version}', { params: { path: { ...path, version } } }),
-    ).then(definitionOf);
-  const change = new Live(() => Promise.all([previous ? read(previous) : {}, read(selected)]), 60_000);
+  const change = new Live(
+    () => Promise.all([previous ? readVersion(path, previous) : {}, readVersion(path, selected)]),
+    60_000,
+  );
 
-  /** The version to restore, and the current version when the user saw the differences. */
-  let rollback = $state.raw<{ version: number; from: number; definitions: Promise<[object, object]> }>();
-
-  async function submit(version: number, from: number): Promise<string> {
-    const params = { path, header: { 'If-Match': `"${from}"` } };
-    const written = await call(api.POST('/v1/namespaces/{ns}/tasks/{name}/rollback', { params, body: { version } }));
-    route.set({ version: undefined });
-    return written.change === 'unchanged'
-      ? 'The task already has this definition.'
-      : `Restored version ${version} as version ${written.version}.`;
-  }
+  /** The version to restore, and the current version when the user asked. */
+  let rollback = $state.raw<{ version: number; from: number }>();
 </script>
 
 <div class="columns">
@@ -64,15 +54,7 @@
   <Card title={previous ? `Changes from version ${previous} to ${selected}` : `Version ${selected}`}>
     {#snippet actions()}
       {#if selected !== current && session.may('write')}
-        <button
-          class="small"
-          onclick={() =>
-            (rollback = {
-              version: selected,
-              from: current,
-              definitions: Promise.all([read(current), read(selected)]),
-            })}
-        >
+        <button class="small" onclick={() => (rollback = { version: selected, from: current })}>
           Roll back to version {selected}
         </button>
       {/if}
@@ -83,19 +65,4 @@
   </Card>
 </div>
 
-{#if rollback}
-  {const { version, from, definitions } = $derived(rollback)}
-  <Dialog
-    title="Roll back to version {version}?"
-    action="Roll back"
-    submit={() => submit(version, from)}
-    onclose={() => (rollback = undefined)}
-  >
-    <p>This writes a new version, with these changes:</p>
-    {#await definitions then [before, after]}
-      <Differences {before} {after} />
-    {:catch error}
-      <p class="notice" data-tone="bad"><Text value={error.message} /></p>
-    {/await}
-  </Dialog>
-{/if}
+{#if rollback}<Rollback {path} {...rollback} onclose={() => (rollback = undefined)} />{/if}

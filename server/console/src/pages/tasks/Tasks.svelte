@@ -4,7 +4,7 @@
   import { api, call, collect, nodeTime, repeated, type Page, type Schemas } from '../../api/client';
   import { describeFiring, describeTarget, withoutImportLabels } from '../../api/definition';
   import type { operations } from '../../api/schema';
-  import Bulk from '../../components/Bulk.svelte';
+  import Bulk, { MAX_AT_ONCE, type Preview } from '../../components/Bulk.svelte';
   import Card from '../../components/Card.svelte';
   import Choice from '../../components/Choice.svelte';
   import Empty from '../../components/Empty.svelte';
@@ -18,8 +18,9 @@
   import TaskBadge from '../../components/TaskBadge.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
+  import { labelError, labelTerms } from '../../format/labels';
   import { DUE_SOON, LATE_AFTER_MS } from '../../format/states';
-  import { count, labelsOf } from '../../format/text';
+  import { count } from '../../format/text';
   import { parseDuration } from '../../format/time';
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
@@ -39,15 +40,20 @@
     paused: 'Paused',
     finished: 'Finished',
   };
-  const MAX_MATCHES = 10_000;
+  const DRY_RUNS_AT_ONCE = 4;
 
   const ns = route.ns;
   const search = $derived(route.get('search').trim());
-  const isFiltered = $derived(Boolean(search || route.get('show') || route.get('labels')));
+  const labelsError = $derived(labelError(route.get('labels')));
+  const isShowKnown = $derived(Object.hasOwn(SHOW, route.get('show')));
+  const isValid = $derived(!labelsError && isShowKnown);
+  const isFiltered = $derived(isValid && Object.values(filter()).flat().some(Boolean));
   const allowed = [TRIGGER, PAUSE, RESUME, DELETE].filter(({ requires }) => session.may(requires));
   let bulk = $state.raw<TaskAction>();
 
+  /** Throws for a filter that it does not understand. Without that part, it would match more than was meant. */
   function filter(): Query {
+    if (!isShowKnown) throw new Error(`There is no filter named ${route.get('show')}.`);
     const dueWithin = (ms: number): Query => ({ state: 'active', due_before: new Date(nodeTime() + ms).toISOString() });
     const shown: Record<string, Query> = {
       failing: { failing: true },
@@ -57,7 +63,8 @@
       paused: { state: 'paused' },
       finished: { state: 'finished' },
     };
-    return { ...shown[route.get('show')], search: search || undefined, label: repeated(labelsOf(route.get('labels'))) };
+    const label = repeated(labelTerms(route.get('labels')));
+    return { ...shown[route.get('show')], search: search || undefined, label };
   }
 
   function pages(query: Query, signal: AbortSignal): (page: Query) => Promise<Page<Schemas['TaskView']>> {
@@ -66,23 +73,35 @@
   }
 
   // Beyond the default, "Show more" also searches further.
-  const found = new Live((signal) =>
-    collect(rowCount(), pages({ ...filter(), include: 'summary' }, signal), rowCount() / 5),
+  const found = new Live(async (signal) =>
+    isValid ? collect(rowCount(), pages({ ...filter(), include: 'summary' }, signal), rowCount() / 5) : undefined,
   );
   // Names that start with the search are found at once, however many tasks there are. They are shown meanwhile.
   const starting = new Live(
     async (signal) =>
-      search ? collect(rowCount(), pages({ ...filter(), prefix: search, include: 'summary' }, signal), 1) : undefined,
+      search && isValid
+        ? collect(rowCount(), pages({ ...filter(), prefix: search, include: 'summary' }, signal), 1)
+        : undefined,
     3_600_000,
   );
   const shown = $derived(found.loading && !starting.loading && starting.value?.items.length ? starting : found);
 
-  async function findMatches(action: TaskAction, signal: AbortSignal): Promise<string[]> {
-    const { items } = await collect(MAX_MATCHES + 1, pages(filter(), signal), Infinity);
-    if (items.length > MAX_MATCHES) {
-      throw new Error(`More than ${count(MAX_MATCHES)} tasks match. Narrow the filters, or use the command line.`);
+  async function findMatches(action: TaskAction, signal: AbortSignal): Promise<Preview> {
+    const { items } = await collect(MAX_AT_ONCE + 1, pages(filter(), signal), Infinity);
+    if (items.length > MAX_AT_ONCE) {
+      throw new Error(`More than ${count(MAX_AT_ONCE)} tasks match. Narrow the filters, or use the command line.`);
     }
-    return items.filter(({ state }) => state === (action.state ?? state)).map(({ name }) => name);
+    const names = items.filter(({ state }) => state === (action.state ?? state)).map(({ name }) => name);
+    const { dryRun } = action;
+    const warnings = [];
+    for (let start = 0; dryRun && start < names.length && !signal.aborted; start += DRY_RUNS_AT_ONCE) {
+      const asked = names.slice(start, start + DRY_RUNS_AT_ONCE).map(async (name) => {
+        const { warnings = [] } = await dryRun({ ns, name });
+        return warnings.map(({ message }) => ({ message: `${name}: ${message}` }));
+      });
+      warnings.push(...(await Promise.all(asked)).flat());
+    }
+    return { names, warnings };
   }
 </script>
 
@@ -98,7 +117,7 @@
 
 <div class="row" role="search">
   <Filter label="Search by name" name="search" grow />
-  <Filter label="Labels" name="labels" placeholder="Labels, such as team=web" />
+  <Filter label="Labels" name="labels" placeholder="Labels, such as team=web" error={labelsError} />
   <Choice label="Show" name="show" choices={SHOW} />
 </div>
 
@@ -112,54 +131,55 @@
 {/if}
 
 <Card title="Tasks" hideTitle table>
-  <Loaded data={shown}>
-    {#snippet children(list)}
-      {#if list.items.length}
-        <table aria-busy={found.loading}>
-          <thead>
-            <tr>
-              <th>Name</th><th>State</th><th class="wide-only">Schedule</th><th>Next run</th><th class="wide-only">
-                Last results
-              </th>
-            </tr>
-          </thead>
-          <tbody>
-            {#each list.items as task (task.id)}
+  {#if isValid}<Loaded data={shown}>
+      {#snippet children(list)}
+        {#if list.items.length}
+          <table aria-busy={found.loading}>
+            <thead>
               <tr>
-                <td>
-                  <div class="row">
-                    <a class="strong" href={route.to(['tasks', task.name])}><Text value={task.name} clip={36} /></a>
-                    <span class="wide-only">
-                      <span class="row"><Labels labels={withoutImportLabels(task.labels)} max={2} /></span>
-                    </span>
-                  </div>
-                  <div class="muted wide-only target"><Text value={describeTarget(task.target)} clip={42} /></div>
-                </td>
-                <td><TaskBadge {task} /></td>
-                <td class="muted wide-only">
-                  <Text value={describeFiring(task.status?.schedules, task.triggers) || 'when triggered'} clip={42} />
-                </td>
-                <td class="next">
-                  {#if task.state === 'active' && !task.next && task.triggers?.length}<span class="muted">
-                      on an event
-                    </span>{:else}
-                    <Time isNext at={task.state === 'active' ? task.next?.due_at : undefined} />{/if}
-                </td>
-                <td class="wide-only"><RunStrip runs={task.status?.recent_runs} /></td>
+                <th>Name</th><th>State</th><th class="wide-only">Schedule</th><th>Next run</th><th class="wide-only">
+                  Last results
+                </th>
               </tr>
-            {/each}
-          </tbody>
-        </table>
-      {:else if list.more}
-        <Empty title="No match so far">The namespace is large. Search further, or by the start of the name.</Empty>
-      {:else if isFiltered}
-        <Empty title="No task matches"><a href={route.to(['tasks'])}>Clear the filters</a></Empty>
-      {:else}
-        <FirstTask />
-      {/if}
-      <More {list} />
-    {/snippet}
-  </Loaded>
+            </thead>
+            <tbody>
+              {#each list.items as task (task.id)}
+                <tr>
+                  <td>
+                    <div class="row">
+                      <a class="strong" href={route.to(['tasks', task.name])}><Text value={task.name} clip={36} /></a>
+                      <span class="wide-only">
+                        <span class="row"><Labels labels={withoutImportLabels(task.labels)} max={2} /></span>
+                      </span>
+                    </div>
+                    <div class="muted wide-only target"><Text value={describeTarget(task.target)} clip={42} /></div>
+                  </td>
+                  <td><TaskBadge {task} /></td>
+                  <td class="muted wide-only">
+                    <Text value={describeFiring(task.status?.schedules, task.triggers) || 'when triggered'} clip={42} />
+                  </td>
+                  <td class="next">
+                    {#if task.state === 'active' && !task.next && task.triggers?.length}<span class="muted">
+                        on an event
+                      </span>{:else}
+                      <Time isNext at={task.state === 'active' ? task.next?.due_at : undefined} />{/if}
+                  </td>
+                  <td class="wide-only"><RunStrip runs={task.status?.recent_runs} /></td>
+                </tr>
+              {/each}
+            </tbody>
+          </table>
+        {:else if list.more}
+          <Empty title="No match so far">The namespace is large. Search further, or by the start of the name.</Empty>
+        {:else if isFiltered}
+          <Empty title="No task matches"><a href={route.to(['tasks'])}>Clear the filters</a></Empty>
+        {:else}
+          <FirstTask />
+        {/if}
+        <More {list} />
+      {/snippet}
+    </Loaded>{:else}
+    <Empty title="The filters are not valid"><a href={route.to(['tasks'])}>Clear the filters</a></Empty>{/if}
 </Card>
 
 {#if bulk}
@@ -172,7 +192,7 @@
     {consequence}
     {danger}
     find={(signal) => findMatches(action, signal)}
-    apply={(name) => send({ path: { ns, name } })}
+    apply={(name, header) => send({ ns, name }, header)}
     onclose={() => (bulk = undefined)}
   />
 {/if}

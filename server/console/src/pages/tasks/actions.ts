@@ -1,5 +1,6 @@
 // What can be done to a task, alone or with all others that match a filter.
-import { api, call, type NamePath, type Schemas } from '../../api/client';
+import { api, call, type IdempotencyKey, type NamePath, type Schemas } from '../../api/client';
+import type { Outcome } from '../../components/Bulk.svelte';
 
 export type TaskAction = {
   verb: string;
@@ -9,24 +10,48 @@ export type TaskAction = {
   danger?: boolean;
   /** The state of the tasks that it changes, if not all. */
   state?: Schemas['TaskStatus'];
-  send: (params: { path: NamePath }) => Promise<unknown>;
+  dryRun?: (path: NamePath) => Promise<Outcome>;
+  send: (path: NamePath, header: IdempotencyKey) => Promise<Outcome>;
 };
+
+export function pause(path: NamePath): Promise<Schemas['TaskWritten']> {
+  return call(api.POST('/v1/namespaces/{ns}/tasks/{name}/pause', { params: { path } }));
+}
+
+/** With a `version`, the node refuses to resume any other. */
+export function resume(
+  path: NamePath,
+  query: { dry_run?: boolean; skip?: boolean } = {},
+  version?: number,
+): Promise<Schemas['TaskWritten']> {
+  const header = version ? { 'If-Match': `"${version}"` } : {};
+  return call(api.POST('/v1/namespaces/{ns}/tasks/{name}/resume', { params: { path, query, header } }));
+}
+
+function outcomeOf({ change, state, warnings }: Schemas['TaskWritten']): Outcome {
+  return { skipped: change === 'unchanged' ? `it is already ${state}` : undefined, warnings };
+}
 
 export const TRIGGER: TaskAction = {
   verb: 'Trigger',
   past: 'Triggered',
   consequence: 'Each task gets one run now, even if it is paused.',
   requires: 'run',
-  send: (params) => call(api.POST('/v1/namespaces/{ns}/tasks/{name}/trigger', { params })),
+  async send(path, header) {
+    const { run, deduplicated, warnings } = await call(
+      api.POST('/v1/namespaces/{ns}/tasks/{name}/trigger', { params: { path, header } }),
+    );
+    return { skipped: deduplicated ? `no run started, because ${run} has the same dedup key` : undefined, warnings };
+  },
 };
 
 export const PAUSE: TaskAction = {
   verb: 'Pause',
   past: 'Paused',
-  consequence: 'Occurrences are skipped until a task is resumed. Runs that have fired go on.',
+  consequence: 'Occurrences are skipped until a task is resumed. Runs that have started go on.',
   requires: 'write',
   state: 'active',
-  send: (params) => call(api.POST('/v1/namespaces/{ns}/tasks/{name}/pause', { params })),
+  send: (path) => pause(path).then(outcomeOf),
 };
 
 export const RESUME: TaskAction = {
@@ -35,15 +60,16 @@ export const RESUME: TaskAction = {
   consequence: 'Each task continues with its next occurrence.',
   requires: 'write',
   state: 'paused',
-  send: (params) => call(api.POST('/v1/namespaces/{ns}/tasks/{name}/resume', { params })),
+  dryRun: (path) => resume(path, { dry_run: true }),
+  send: (path) => resume(path).then(outcomeOf),
 };
 
 export const DELETE: TaskAction = {
   verb: 'Delete',
   past: 'Deleted',
   consequence:
-    'A deleted task loses its history and never fires again. Runs that have fired go on. This cannot be undone.',
+    'A deleted task loses its history and never fires again. This cannot be undone. Its runs go on, unless they are cancelled.',
   requires: 'write',
   danger: true,
-  send: (params) => call(api.DELETE('/v1/namespaces/{ns}/tasks/{name}', { params })),
+  send: (path) => call(api.DELETE('/v1/namespaces/{ns}/tasks/{name}', { params: { path } })),
 };
