@@ -2,12 +2,15 @@
   import { api, call, nodeTime } from '../../api/client';
   import Badge from '../../components/Badge.svelte';
   import Card from '../../components/Card.svelte';
+  import Dialog from '../../components/Dialog.svelte';
   import Loaded from '../../components/Loaded.svelte';
   import PageHeader from '../../components/PageHeader.svelte';
   import Text from '../../components/Text.svelte';
   import { absoluteTime } from '../../format/time';
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
+  import { session } from '../../state/session.svelte';
+  import EditCalendar from './EditCalendar.svelte';
   import Month from './Month.svelte';
   import { layOut, today, zoneOf } from './year';
 
@@ -19,9 +22,33 @@
     return call(api.GET('/v1/namespaces/{ns}/calendars/{name}', { params }));
   }, 10_000);
   const year = $derived(Number(/^[1-9]\d{3}$/.exec(route.get('year'))?.[0] ?? new Date(nodeTime()).getFullYear()));
+  let dialog = $state<'edit' | 'delete'>();
+
+  async function remove(): Promise<string> {
+    const path = { ns: route.ns, name };
+    const page = route.path;
+    await call(api.DELETE('/v1/namespaces/{ns}/calendars/{name}', { params: { path } }));
+    if (route.path === page) route.go(route.to(['calendars']));
+    return `Deleted ${path.name}.`;
+  }
 </script>
 
-<PageHeader title={name} parents={[{ name: 'Calendars', href: route.to(['calendars']) }]} />
+<PageHeader title={name} parents={[{ name: 'Calendars', href: route.to(['calendars']) }]}>
+  {#snippet actions()}
+    {#if data.value && session.may('write')}
+      <button class="danger" onclick={() => (dialog = 'delete')}>Delete</button>
+      <button class="primary" onclick={() => (dialog = 'edit')}>Edit</button>
+    {/if}
+  {/snippet}
+</PageHeader>
+
+{#if dialog === 'edit'}
+  <EditCalendar calendar={data.value} onclose={() => (dialog = undefined)} />
+{:else if dialog === 'delete'}
+  <Dialog title="Delete {name}?" action="Delete" danger submit={remove} onclose={() => (dialog = undefined)}>
+    <p>A calendar has no history, so this cannot be undone. One that a task uses cannot be deleted.</p>
+  </Dialog>
+{/if}
 
 <Loaded {data}>
   {#snippet children(calendar)}

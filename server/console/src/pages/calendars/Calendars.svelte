@@ -1,7 +1,10 @@
 <script lang="ts">
+  import { Plus } from 'lucide';
+
   import { api, call, collect } from '../../api/client';
   import Card from '../../components/Card.svelte';
   import Empty from '../../components/Empty.svelte';
+  import Icon from '../../components/Icon.svelte';
   import Loaded from '../../components/Loaded.svelte';
   import More, { rowCount } from '../../components/More.svelte';
   import PageHeader from '../../components/PageHeader.svelte';
@@ -10,15 +13,26 @@
   import { count } from '../../format/text';
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
+  import { session } from '../../state/session.svelte';
+  import EditCalendar from './EditCalendar.svelte';
 
   const path = { ns: route.ns };
   const calendars = new Live(
     () => collect(rowCount(), (query) => call(api.GET('/v1/namespaces/{ns}/calendars', { params: { path, query } }))),
     10_000,
   );
+  let isCreating = $state(false);
 </script>
 
-<PageHeader title="Calendars" />
+<PageHeader title="Calendars">
+  {#snippet actions()}
+    {#if session.may('write')}
+      <button class="primary" onclick={() => (isCreating = true)}><Icon icon={Plus} />New calendar</button>
+    {/if}
+  {/snippet}
+</PageHeader>
+
+{#if isCreating}<EditCalendar onclose={() => (isCreating = false)} />{/if}
 
 <Card title="Calendars" hideTitle table>
   <Loaded data={calendars}>
