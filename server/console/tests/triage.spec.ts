@@ -71,7 +71,8 @@ test('runs are counted and filtered, and delayed jobs are rescheduled and cancel
   await ns.fail('other', HOSTILE);
   const day = new Date(Date.now() + 30 * 86_400_000).toISOString().slice(0, 10);
   const job = { at: `${day}T03:02:01Z`, labels: { order: '<b>1</b>' } };
-  const [moved, cancelled] = [await submit(ns, 'remind', job), await submit(ns, 'remind', job)];
+  const moved = await submit(ns, 'remind', job);
+  const cancelled = await submit(ns, 'remind', job);
   await submit(ns, 'remind', { delay: '1h', labels: { order: '2' } });
   await ns.trigger('remind');
   const states = page.getByRole('group', { name: 'States' });
@@ -83,7 +84,7 @@ test('runs are counted and filtered, and delayed jobs are rescheduled and cancel
   await page.getByLabel('Task', { exact: true }).fill('remind');
   await expect(states).toContainText('Failed 0');
   await link(page, 'order=<b>1</b>').first().click();
-  await expect(rows(card(page, 'Runs'))).toContainText([`Delayed ${day} 03:02:01 UTC`, moved]);
+  await expect(rows(card(page, 'Runs'))).toContainText([`Due ${day} 03:02:01 UTC`, moved]);
   await expect(page.getByRole('button', { name: /all matches/ })).toHaveCount(0);
   await link(page, moved).click();
   await expect(card(page, 'Summary')).toContainText(`Due ${day}`);
@@ -100,7 +101,7 @@ test('runs are counted and filtered, and delayed jobs are rescheduled and cancel
   await expect(button(page, 'Cancel all matches')).toBeVisible();
   await expect(button(page, 'Retry all matches')).toHaveCount(0);
   await page.getByLabel('Run labels').fill('8812');
-  await expect(page.getByText('Write a label as key=value')).toBeVisible();
+  await expect(page.getByText('8812 is not a label')).toBeVisible();
   await expect(button(page, 'Cancel all matches')).toHaveCount(0);
   await page.getByLabel('Run labels').fill('order=<b>1</b>');
   await expect(rows(card(page, 'Runs'))).toHaveCount(1);
@@ -240,21 +241,22 @@ test('a preview that was cut short says so, and so does its result @long', async
   await ns.work();
   await ns.work({ result: 'fail' });
   await expect.poll(async () => (await ns.run(split)).state).toBe('failed');
-  // Stands for a history too long to search: after the real page, the list never ends.
+  // Stands for a history too long to search: after the real page and a refused run, the list never ends.
   await page.route('**/runs:retry', async (route) => {
     const isFirst = !(route.request().postDataJSON() as Schemas['RunSelection']).page_token;
     const { runs } = (isFirst ? await (await route.fetch()).json() : { runs: [] }) as Schemas['SelectedRuns'];
+    if (isFirst) runs.push({ run: 'r1', code: 'retry_refused', detail: 'its work is in doubt' });
     await route.fulfill({ json: { runs, next_page_token: 'more' } });
   });
   await open('runs?state=failed');
   await button(page, 'Retry all matches').click();
   const dialog = page.getByRole('dialog');
-  await expect(dialog.getByRole('listitem')).toHaveText(ids);
+  await expect(dialog.getByRole('listitem')).toHaveText([...ids, split]);
   await expect(dialog).toContainText('The search was cut short');
-  await expect(dialog).toContainText(`${split}: running it again would repeat its parts`);
+  await expect(dialog).toContainText('r1: its work is in doubt');
   await expectSound(page);
   await confirm(page, 'Retry');
-  await expect(page.getByText('Retried 2 runs. Left out 1 run. The search was cut short')).toBeVisible();
+  await expect(page.getByText('Retried 3 runs. Left out 1 run. The search was cut short')).toBeVisible();
 });
 
 test('a log is searched and downloaded @long', async ({ page, ns, open }) => {
