@@ -4,7 +4,7 @@
 const { rawJSON } = JSON as { rawJSON?: (text: string) => unknown };
 
 /** The fields of the API that hold users' own JSON. */
-const DATA_FIELDS = new Set(['payload', 'with', 'input', 'output', 'data', 'checkpoint', 'body']);
+const DATA_FIELDS = new Set(['payload', 'with', 'input', 'output', 'data', 'checkpoint', 'progress_data', 'body']);
 const STRING = /"[^"\\]*(?:\\.[^"\\]*)*"/g;
 const TOKEN = new RegExp(`${STRING.source}|[[\\]{}]|[\\w.+-]+`, 'g');
 
@@ -124,16 +124,6 @@ export function withValue(parent: unknown, [key, ...rest]: Path, value: unknown)
   }
   const fields = new Map(Object.entries(isFields(parent) ? parent : {})).set(key, child);
   return inOrder([...fields].filter(([, field]) => field !== undefined));
-}
-
-/** Makes in `theirs` the changes that lead from `base` to `mine`. Where both have changed a value, `mine` wins. */
-export function merge(base: unknown, mine: unknown, theirs: unknown): unknown {
-  if (toJson(mine) === toJson(base) && (mine === undefined) === (base === undefined)) return theirs;
-  if (!isFields(mine) || !isFields(theirs) || toJson(theirs) === toJson(base)) return mine;
-  const merged = [...Object.keys(theirs), ...Object.keys(mine)].map(
-    (key) => [key, merge(valueAt(base, [key]), valueAt(mine, [key]), valueAt(theirs, [key]))] as const,
-  );
-  return inOrder(merged.filter(([, field]) => field !== undefined));
 }
 
 export type Difference = { path: string; before?: string; after?: string };

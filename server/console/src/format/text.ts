@@ -28,11 +28,3 @@ export function visible(text: string): string {
     return `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`;
   });
 }
-
-/** Splits a filter such as `team=billing, env=prod` into its labels. */
-export function labelsOf(filter: string): string[] {
-  return filter
-    .split(/[,\s]+(?=[^,\s=]+=)/)
-    .map((label) => label.trim())
-    .filter((label) => label.includes('='));
-}

@@ -1,7 +1,5 @@
 // The results of writes. A confirmation is shown for a few seconds, and anything else until it is dismissed.
 import type { Tone } from '../format/states';
-import { refresh } from './live.svelte';
-import { session } from './session.svelte';
 
 const CONFIRMATION_MS = 5000;
 
@@ -19,15 +17,4 @@ export function announce(text: string, tone: Tone = 'good', details: string[] = 
 export function dismiss(id: number | undefined): void {
   const index = messages.findIndex((message) => message.id === id);
   if (index >= 0) messages.splice(index, 1);
-}
-
-/** Makes a change, announces the sentence that it returns or its error, and reloads the page's data. */
-export async function act(change: () => Promise<string>): Promise<void> {
-  try {
-    announce(await change());
-  } catch (error) {
-    session.observe(error);
-    announce((error as Error).message, 'bad');
-  }
-  refresh();
 }
