@@ -169,6 +169,19 @@ test('a fan-out retries only its failed parts @long', async ({ page, ns, open })
   expect((await ended(ns, (await ns.run(id)).retried_as ?? '')).state).toBe('succeeded');
 });
 
+test('a retry of all matches repeats only the failed parts of a fan-out @long', async ({ page, ns, open }) => {
+  await ns.put('sweep', { shards: 2 });
+  const id = await ns.trigger('sweep');
+  await ns.work();
+  await ns.work(FAILURE);
+  await ended(ns, id);
+  await open('runs?task=sweep');
+  await button(page, 'Retry all matches').click();
+  await confirm(page, 'Retry');
+  await ns.work();
+  expect((await ended(ns, (await ns.run(id)).retried_as ?? '')).state).toBe('succeeded');
+});
+
 test('a retry of all matches only finishes the undos of a cancelled order @long', async ({ page, ns, open }) => {
   await ns.putWorkflow('order', { ...ORDER, ship: { needs: ['charge'], signal: {} } });
   const id = await ns.trigger('order');

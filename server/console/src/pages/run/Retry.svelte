@@ -136,8 +136,7 @@
     </label>
   {:else if hasFailedParts}
     <label class="check">
-      <input type="checkbox" bind:checked={() => !repeatsParts, (only) => (repeatsParts = !only)} />Only the failed
-      parts
+      <input type="checkbox" bind:checked={() => !repeatsParts, (only) => (repeatsParts = !only)} />{CONTROLS.parts}
     </label>
   {/if}
   {#if isWorkflow && (keepsResults || onlyUndoes)}

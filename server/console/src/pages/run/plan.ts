@@ -8,6 +8,7 @@ export const CONTROLS = {
   from: 'Run again',
   keep: 'Keep result',
   latest: 'Use the latest version of the workflow',
+  parts: 'Only the failed parts',
   undo: "Only undo the run's work",
 };
 
@@ -37,6 +38,7 @@ export function withControlNames(advice: string, resendControl: string): string 
     .replaceAll('or in `keep`', `or “${CONTROLS.keep}”`)
     .replaceAll('with `from` in its own version', 'in its own version')
     .replaceAll('retry from `undo`', `choose “${CONTROLS.undo}”`)
+    .replaceAll('use force to repeat all', `clear “${CONTROLS.parts}” to repeat all`)
     .replaceAll('`latest`', `“${CONTROLS.latest}”`)
     .replace(/`resend`|`force`|force(?= to repeat the work)/g, `“${resendControl}”`);
 }

@@ -85,7 +85,8 @@ async function retry(path: RunPath, header: IdempotencyKey): Promise<Outcome> {
   // A step's run is left to the retry of its workflow run. That is no failure.
   if (run.workflow && (await read(run.workflow.run)).retried_as) return {};
   if (run.retried_as) throw new Error(`It has been retried meanwhile, as ${run.retried_as}.`);
-  if (!run.steps && run.state !== 'cancelled') {
+  // A fan-out is no dead letter: its failed parts are.
+  if (!run.steps && !run.parts && run.state !== 'cancelled') {
     await replay({ ns: path.ns, name: run.queue ?? '@http' }, run.id);
     return {};
   }
